@@ -41,7 +41,7 @@ from tests.support.stand import ShiftedClock, Stand
 from tests.unit.core import builders
 
 OPEN_LABELS = {"group", "target", "version"}
-"""Labels of metrics whose values are names, not words of ours."""
+"""Metric labels whose values are arbitrary names, not a fixed set."""
 
 WORDS = {
     "state of a target": ("core", "TargetState", "State"),
@@ -55,12 +55,12 @@ WORDS = {
     "problem in the audit trail": ("adapters.audit", "AuditFindingKind", "Kind"),
     "reason": ("core", "Reason"),
 }
-"""Closed lists of words: the package that has each, and what it is or was called there."""
+"""The fixed sets of values: for each, its package, and the current and former names of its type."""
 
 
 def snapshot(stand: Stand) -> dict[str, Any]:
-    """Return everything, in a stable order."""
-    metrics, routes = served(stand)
+    """Return the whole public interface, in a stable order."""
+    metrics, routes = metrics_and_routes(stand)
     return {
         "commands": dict(commands(cli, "rotator")),
         "exit codes": {
@@ -68,11 +68,11 @@ def snapshot(stand: Stand) -> dict[str, Any]:
         },
         "signals": sorted(set(re.findall(r"SIG[A-Z0-9]+", run.help or ""))),
         "configuration": sorted(set(configuration())),
-        "json": {command: sorted(set(fields(shown))) for command, shown in documents().items()},
+        "json": {command: sorted(set(fields(sample))) for command, sample in documents().items()},
         "audit events": audit_events(),
         "metrics": metrics,
         "routes": routes,
-        "words": {name: words(*where) for name, where in WORDS.items()} | plan_words(),
+        "words": {name: enum_values(*where) for name, where in WORDS.items()} | plan_words(),
         "chart": sorted(chart()),
         "stored documents": {
             name: sorted(set(fields(document))) for name, document in full_documents().items()
@@ -84,18 +84,23 @@ def snapshot(stand: Stand) -> dict[str, Any]:
 def commands(
     command: click.Command, name: str, parent: click.Context | None = None
 ) -> Iterator[tuple[str, list[str]]]:
-    """Yield each command with its options, and with the words that an option takes."""
+    """Yield each command with its options, and with the values that each option accepts."""
     context = click.Context(command, parent, name, **command.context_settings)
-    yield name, sorted({each for param in command.get_params(context) for each in written(param)})
+    yield (
+        name,
+        sorted(
+            {spelling for param in command.get_params(context) for spelling in spellings(param)}
+        ),
+    )
     if isinstance(command, click.Group):
-        for each in sorted(command.list_commands(context)):
-            found = command.get_command(context, each)
-            assert found is not None
-            yield from commands(found, f"{name} {each}", context)
+        for subcommand_name in sorted(command.list_commands(context)):
+            subcommand = command.get_command(context, subcommand_name)
+            assert subcommand is not None
+            yield from commands(subcommand, f"{name} {subcommand_name}", context)
 
 
-def written(param: click.Parameter) -> Iterator[str]:
-    """Yield what a command line can have."""
+def spellings(param: click.Parameter) -> Iterator[str]:
+    """Yield each way in which a parameter can appear on a command line."""
     if isinstance(param, click.Argument):
         yield "NAME"
         if param.nargs < 0:
@@ -111,57 +116,65 @@ def written(param: click.Parameter) -> Iterator[str]:
 
 
 def configuration() -> Iterator[str]:
+    """Yield every configuration setting, and each of its allowed values if they are fixed."""
     yield from settings(TopLevelTable, "")
     for name, model in TABLE_MODELS.items():
         yield from settings(model, f"{name}.NAME." if name == "policy" else f"{name}.")
 
 
-def settings(kind: Any, place: str) -> Iterator[str]:
-    """Yield the keys of a table and of the tables in it, and the words that they take."""
+def settings(kind: Any, prefix: str) -> Iterator[str]:
+    """Yield the keys of a table and of its nested tables, and the fixed values that they accept."""
     if isinstance(kind, type) and issubclass(kind, BaseModel):
         for name, field in kind.model_fields.items():
-            yield f"{place}{name}"
-            yield from settings(field.annotation, f"{place}{name}.")
-        yield from (f"{place}{name}" for name in getattr(kind, "without_effect", ()))
+            yield f"{prefix}{name}"
+            yield from settings(field.annotation, f"{prefix}{name}.")
+        yield from (f"{prefix}{name}" for name in getattr(kind, "without_effect", ()))
     elif typing.get_origin(kind) is typing.Literal:
-        yield from (f"{place.rstrip('.')} = {word}" for word in typing.get_args(kind))
+        yield from (f"{prefix.rstrip('.')} = {word}" for word in typing.get_args(kind))
     else:
-        for each in typing.get_args(kind):
-            yield from settings(each, place)
+        for argument in typing.get_args(kind):
+            yield from settings(argument, prefix)
 
 
 def documents() -> dict[str, Any]:
-    """Return a sample for each command."""
-    found: dict[str, Any] = json.loads(
+    """Return the documentation's sample of each command's JSON output."""
+    samples: dict[str, Any] = json.loads(
         (ROOT / "docs/json-samples.json").read_text(encoding="utf-8")
     )
-    return found
+    return samples
 
 
-def fields(value: Any, place: str = "") -> Iterator[str]:
-    """Yield the place of each field in a JSON document. A name with a slash is a path of Vault."""
+def fields(value: Any, prefix: str = "") -> Iterator[str]:
+    """Yield the path of each field in a JSON document.
+
+    A name with a slash is skipped, because it is a Vault path and not a field name.
+    """
     if isinstance(value, dict):
         for name, inner in value.items():
             if "/" not in name:
-                yield f"{place}{name}"
-                yield from fields(inner, f"{place}{name}.")
+                yield f"{prefix}{name}"
+                yield from fields(inner, f"{prefix}{name}.")
     elif isinstance(value, list):
         for inner in value:
-            yield from fields(inner, f"{place.removesuffix('.')}[].")
+            yield from fields(inner, f"{prefix.removesuffix('.')}[].")
 
 
 def audit_events() -> dict[str, list[str]]:
     schema = json.loads((ROOT / "docs/audit-event.schema.json").read_text(encoding="utf-8"))
-    found = [each["properties"] for each in schema["$defs"].values() if "properties" in each]
-    return {each["event"]["const"]: sorted(each) for each in found}
+    events = [
+        definition["properties"]
+        for definition in schema["$defs"].values()
+        if "properties" in definition
+    ]
+    return {event["event"]["const"]: sorted(event) for event in events}
 
 
-def served(stand: Stand) -> tuple[dict[str, Any], list[str]]:
+def metrics_and_routes(stand: Stand) -> tuple[dict[str, Any], list[str]]:
     """Return the metrics of a running daemon, and the paths that it serves."""
     stand.write(more=table(more="page = true"))
     process, port = running(stand)
     metrics = {
-        each.name: {label: set[str]() for label in each.labels} for each in METRIC_DEFINITIONS
+        metric.name: {label: set[str]() for label in metric.labels} for metric in METRIC_DEFINITIONS
     }
     for family in text_string_to_metric_families(asked(port, "/metrics")[1]):
         for sample in family.samples:
@@ -179,17 +192,17 @@ def served(stand: Stand) -> tuple[dict[str, Any], list[str]]:
     }, routes
 
 
-def words(package: str, *names: str) -> list[str]:
-    """Return the words of an enumeration, or the codes of the classes in a union."""
+def enum_values(package: str, *names: str) -> list[str]:
+    """Return the values of an enumeration, or the codes of the classes in a union."""
     parent = import_module(f"rotator.{package}")
-    below = walk_packages(getattr(parent, "__path__", ()), f"{parent.__name__}.")
-    for module in [parent, *(import_module(each.name) for each in below)]:
+    submodules = walk_packages(getattr(parent, "__path__", ()), f"{parent.__name__}.")
+    for module in [parent, *(import_module(submodule.name) for submodule in submodules)]:
         for name in names:
-            found = getattr(module, name, None)
-            if isinstance(found, type) and issubclass(found, Enum):
-                return sorted(each.value for each in found)
-            if typing.get_args(found):
-                return sorted(member.code for member in typing.get_args(found))
+            candidate = getattr(module, name, None)
+            if isinstance(candidate, type) and issubclass(candidate, Enum):
+                return sorted(member.value for member in candidate)
+            if typing.get_args(candidate):
+                return sorted(member.code for member in typing.get_args(candidate))
     return []
 
 
@@ -208,7 +221,7 @@ def plan_words() -> dict[str, list[str]]:
 
 
 def exports() -> dict[str, list[str]]:
-    """Return the exported names that can really be imported, by module."""
+    """Return the exported names that can actually be imported, by module."""
     names = [module.name for module in walk_packages(rotator.__path__, "rotator.")]
     exported = {
         module: {*getattr(module, "__all__", ()), *ALIASES.get(module.__name__, ())}
@@ -222,15 +235,16 @@ def exports() -> dict[str, list[str]]:
 
 
 def chart() -> Iterator[str]:
+    """Yield the path of each value of the Helm chart."""
     schema = ROOT / "deploy/helm/values.schema.json"
     if schema.exists():
         yield from properties(json.loads(schema.read_text(encoding="utf-8")), "")
 
 
-def properties(schema: dict[str, Any], place: str) -> Iterator[str]:
+def properties(schema: dict[str, Any], prefix: str) -> Iterator[str]:
     for name, inner in schema.get("properties", {}).items():
-        yield f"{place}{name}"
-        yield from properties(inner, f"{place}{name}.")
+        yield f"{prefix}{name}"
+        yield from properties(inner, f"{prefix}{name}.")
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""The files of earlier releases, taken from the history of this repository."""
+"""The source trees of earlier releases, extracted from this repository's git history."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def side_by_side(releases: Iterable[int] = COMMITS) -> list[Any]:
 
 
 class Release(NamedTuple):
-    """An earlier release whose program can run."""
+    """An earlier release, with the directory of its extracted source."""
 
     number: int
     files: Path
@@ -43,22 +43,22 @@ class HistoryMissingError(Exception):
 
 
 def unpack(release: int, folder: Path, *, root: Path = ROOT) -> Path:
-    """Put the files of a release into a new folder below another one, and return it.
+    """Extract a release into a new subdirectory of `folder`, and return that subdirectory.
 
-    Its program runs where `PYTHONPATH` names that folder.
+    To run the release, set `PYTHONPATH` to the returned path.
     """
     commit, target = COMMITS[release], folder / f"release-{release}"
     command = ["git", "-C", str(root), "archive", "--format=zip", commit]
     try:
-        done = subprocess.run(command, capture_output=True, check=False)
+        result = subprocess.run(command, capture_output=True, check=False)
     except FileNotFoundError:
         raise HistoryMissingError(f"release {release} needs git to be built: install it") from None
-    if done.returncode != 0:
+    if result.returncode != 0:
         raise HistoryMissingError(
             f"release {release} is built from commit {commit}, which is not in {root}: run "
             "`git fetch --unshallow` in a shallow clone, or use a clone in place of an archive "
-            f"({done.stderr.decode(errors='replace').strip()})"
+            f"({result.stderr.decode(errors='replace').strip()})"
         )
-    with zipfile.ZipFile(io.BytesIO(done.stdout)) as files:
+    with zipfile.ZipFile(io.BytesIO(result.stdout)) as files:
         files.extractall(target)
     return target

@@ -14,7 +14,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from sandbox.server import Sandbox
-from tests.compatibility.stages import Program, Scene
+from tests.compatibility.stages import Program, UpgradeScenario
 from tests.compatibility.stored_state import fixtures_of
 from tests.support.paths import ROOT
 from tests.support.stand import ShiftedClock, Stand, eventually
@@ -30,7 +30,7 @@ CUSTOMER_COMMANDS = (
 
 def bring_to_stages(stand: Stand) -> None:
     """Leave the sandbox's Vault with a document of each kind."""
-    program, scene = Program(stand), Scene(stand, 'watch = "1s"', customers=True)
+    program, scene = Program(stand), UpgradeScenario(stand, 'watch = "1s"', customers=True)
     daemon = scene.begin(program)
     with scene.applications() as applications:
         eventually(

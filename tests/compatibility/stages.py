@@ -1,4 +1,4 @@
-"""A target in each stage of its life: brought there by one program, to be taken on by another one."""
+"""One release leaves a target in each lifecycle stage, so that another release can take over."""
 
 from __future__ import annotations
 
@@ -19,16 +19,17 @@ from tests.support.stand import FIELD, Stand, eventually
 
 KEYS = "/api/v1/keys"
 
-PATIENT = 'every = "30d"\ngrace = "1d"'
+LONG_GRACE = 'every = "30d"\ngrace = "1d"'
 """A policy under which an old key stays in its grace period."""
 
-STAYING = {
+STAGE_POLICIES = {
     "in-drain": 'grace = "10ms"\ndrain = { quiet_for = "1d", deadline = "2d" }',
     "blocked": 'grace = "10ms"\ndrain = { quiet_for = "10ms", deadline = "10ms" }',
-    # A look at the key allows its removal for half of the grace period: on a busy machine, longer than 1 s.
+    # A lookup justifies a removal for half of the grace period. On a busy machine, that must be
+    # more than one second.
     "in-quarantine": 'grace = "8s"\ndrain = { quiet_for = "1s", deadline = "1d" }\nquarantine = "1d"',
 }
-"""By target, the policy under which its old key stays in a later stage."""
+"""By target, a policy that keeps its old key in a later stage."""
 
 QUICK = """\
 every = "30d"
@@ -36,7 +37,7 @@ grace = "2s"
 drain = { quiet_for = "1s", deadline = "1d" }
 quarantine = "1s"
 """
-"""A policy under which an old key goes within seconds."""
+"""A policy under which an old key is deleted within seconds."""
 
 CALLING = (
     "in-grace",
@@ -49,12 +50,12 @@ CALLING = (
     "published",
     "disabling",
 )
-"""Targets whose applications call all the time. Of the last three, a process dies in a change."""
+"""Targets whose applications call continuously. The last three have an interrupted action."""
 
 TARGETS = (*CALLING, "blocked", "foreign", "refused")
 
 FIRST = "first-key"
-"""A target whose first key is being made when the daemon is killed."""
+"""A target whose first key is being created when the daemon is killed."""
 
 CUSTOMERS = ("customers/active", "customers/suspended", "customers/ended", "customers/over")
 
@@ -81,70 +82,73 @@ STAGES = {
     "customers/ended": "ended",
     "customers/over": "over_limit",
 }
-"""How each target that no process holds is: its state, or the stage of its old key if all is well."""
+"""For each target without a claim: its state, or its old key's stage if the state is `ok`."""
 
-BEHIND = timedelta(seconds=295)
-"""How far the services' clock is behind until the next program comes; five minutes are too much.
+CLOCK_LAG = timedelta(seconds=295)
+"""How far the services' clock lags until the second release takes over. The limit is five minutes.
 
-Then it is put right, so that the claims of the killed processes are over, which are good for four
-minutes: on a slow machine no other process must run out of time.
+The clock is then corrected, which expires the claims of the killed processes. Claims last four
+minutes so that no other process times out on a slow machine.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """The command line of a release over a stand.
+    """The command line of one release.
 
     Attributes:
         stand: the services and the configuration.
-        folder: the release's files, None for today's.
+        folder: the release's source, or None for this version.
     """
 
     stand: Stand
     folder: Path | None = None
 
-    def start(self, *words: str, python: str | None = None) -> Process:
+    def start(self, *arguments: str, python: str | None = None) -> Process:
         path = {} if self.folder is None else {"PYTHONPATH": str(self.folder)}
-        return self.stand.start(*words, python=python, **path)
+        return self.stand.start(*arguments, python=python, **path)
 
-    def run(self, *words: str, python: str | None = None) -> subprocess.CompletedProcess[str]:
-        """Run a command to its end."""
-        (done,) = finished([self.start(*words, python=python)])
-        return done
+    def run(self, *arguments: str, python: str | None = None) -> subprocess.CompletedProcess[str]:
+        """Run a command and wait until it exits."""
+        (result,) = wait_for_all([self.start(*arguments, python=python)])
+        return result
 
     def do(self, *commands: str) -> None:
-        """Run commands side by side; each must succeed."""
-        for done in finished([self.start(*command.split()) for command in commands]):
+        """Run commands concurrently, and assert that each succeeds."""
+        for done in wait_for_all([self.start(*command.split()) for command in commands]):
             assert done.returncode == 0, f"{done.args}: {done.stdout}{done.stderr}"
 
     def stages(self) -> dict[str, str]:
-        """What `status` says, as in `STAGES`."""
+        """Return what `status` reports, in the format of `STAGES`."""
         targets = json.loads(self.run("status", "--json", "--all").stdout)["targets"]
         return {
-            each["name"]: each["retiring"][0]["stage"] if each["state"] == "ok" else each["state"]
-            for each in targets
-            if each["name"] in STAGES
+            target["name"]: target["retiring"][0]["stage"]
+            if target["state"] == "ok"
+            else target["state"]
+            for target in targets
+            if target["name"] in STAGES
         }
 
 
-def finished(
-    running: Iterable[Process],
+def wait_for_all(
+    processes: Iterable[Process],
 ) -> list[subprocess.CompletedProcess[str]]:
-    """Wait for processes, and return what they said."""
-    said = [(each, *each.communicate(timeout=240)) for each in running]
+    """Wait for processes, and return their results."""
+    outputs = [(process, *process.communicate(timeout=240)) for process in processes]
     return [
-        subprocess.CompletedProcess(each.args, each.returncode, out, err) for each, out, err in said
+        subprocess.CompletedProcess(process.args, process.returncode, out, err)
+        for process, out, err in outputs
     ]
 
 
 @dataclass(frozen=True, slots=True)
-class Scene:
-    """One configuration and state for two programs.
+class UpgradeScenario:
+    """A configuration and a state that two releases share.
 
     Attributes:
         stand: the services and the configuration.
-        daemon: lines of the daemon's table.
-        customers: whether both programs know customers.
+        daemon: TOML for the `[daemon]` table.
+        customers: whether both releases support customers.
     """
 
     stand: Stand
@@ -153,24 +157,24 @@ class Scene:
 
     @property
     def everyone(self) -> tuple[str, ...]:
-        """All targets but the one that comes last."""
+        """All targets except `FIRST`, which is added last."""
         return (*TARGETS, *(CUSTOMERS if self.customers else ()))
 
     @property
     def calling(self) -> tuple[str, ...]:
-        """The targets whose applications call all the time."""
+        """The targets whose applications call continuously."""
         return (*CALLING, *(CUSTOMERS[:1] if self.customers else ()))
 
     def configure(self, policy: str, *targets: str, staying: bool = False) -> None:
-        """Write the configuration, with or without the policies of `STAYING`."""
-        apart = STAYING if staying else {}
+        """Write the configuration. With `staying`, it includes the policies of `STAGE_POLICIES`."""
+        own_policies = STAGE_POLICIES if staying else {}
         tables = [
             f'[policy.{name}]\nevery = "30d"\nmin_age = "10ms"\n{lines}\n[[target]]\n'
             f'name = "{name}"\nsecret = "secret/apps/{name}"\npolicy = "{name}"\n'
-            for name, lines in apart.items()
+            for name, lines in own_policies.items()
         ]
         self.stand.write(
-            [name for name in targets if name not in apart],
+            [name for name in targets if name not in own_policies],
             policy,
             daemon=self.daemon,
             timeout="30s",
@@ -179,7 +183,7 @@ class Scene:
         )
 
     def applications(self) -> ConsumerFleet:
-        """One application for each target that calls; it holds a key for less than `QUICK` allows."""
+        """Return an application for each calling target, with a cache shorter than any grace."""
         return ConsumerFleet(
             [ConsumerTarget(name, "secret", f"apps/{name}", FIELD) for name in self.calling],
             openrouter_url=self.stand.sandbox.openrouter_url,
@@ -190,15 +194,15 @@ class Scene:
         )
 
     def begin(self, program: Program) -> Process:
-        """Let a daemon make the first key of each target, and return the daemon."""
+        """Start a daemon, wait until each target has its first key, and return the daemon."""
         stand = self.stand
-        stand.times.shift = -BEHIND
+        stand.times.shift = -CLOCK_LAG
         stand.put(stand.make_key(), "blocked")
         stand.put("a value that is no key", "foreign")
         if self.customers:
             names = [name.removeprefix("customers/") for name in CUSTOMERS]
             stand.sandbox.vault.write("customers", {name: {} for name in names})
-        self.configure(PATIENT, *TARGETS, staying=True)
+        self.configure(LONG_GRACE, *TARGETS, staying=True)
         daemon = program.start("run")
         paths, secrets = {f"apps/{name}" for name in self.everyone}, stand.sandbox.vault.secrets
         eventually(lambda: paths <= secrets.keys() or daemon.poll() is not None, "first keys", 120)
@@ -206,10 +210,11 @@ class Scene:
         return daemon
 
     def bring_to_stages(self, program: Program, daemon: Process) -> None:
-        """Bring each target to its stage, and kill what is left of the program."""
+        """Bring each target to its stage, and leave no process of the program running."""
         stand, account = self.stand, self.stand.sandbox.account
         first = {name: stand.served(name) for name in self.everyone if name != "foreign"}
-        # The wait after spending has grown starts by the later clock, so it would last `BEHIND` longer.
+        # The wait after an increase in spending starts by the later of the two clocks, so it would
+        # last `CLOCK_LAG` longer. Free calls avoid it.
         cost, account.completion_cost = account.completion_cost, 0.0
         daemon.send_signal(signal.SIGUSR1)
         for name, key in first.items():
@@ -221,9 +226,9 @@ class Scene:
         eventually(lambda: not account.works(first["in-quarantine"]), "a quarantine", 120)
         account.completion_cost = cost
         for name in ("in-drain", "blocked"):
-            eventually(partial(self.looked_at, name), f"a look at the old key of {name}", 120)
-        self.configure(PATIENT, *TARGETS, FIRST, staying=True)
-        self.kill(partial(told_to_reload, daemon), method="POST", path=KEYS)
+            eventually(partial(self.looked_at, name), f"a lookup of the old key of {name}", 120)
+        self.configure(LONG_GRACE, *TARGETS, FIRST, staying=True)
+        self.kill(partial(send_reload, daemon), method="POST", path=KEYS)
 
         account.set_disabled(stand.served("refused"), disabled=True)
         program.do(
@@ -231,20 +236,20 @@ class Scene:
             "hold on-hold --why incident",
             *(("member suspend suspended", "member end ended") if self.customers else ()),
         )
-        written = "/v1/secret/data/apps/{}"
-        refused = Fault(
-            kind=FaultKind.ERROR, status=403, method="POST", path=written.format("failing")
+        secret_path = "/v1/secret/data/apps/{}"
+        forbidden = Fault(
+            kind=FaultKind.ERROR, status=403, method="POST", path=secret_path.format("failing")
         )
-        stand.sandbox.faults.add(refused)
+        stand.sandbox.faults.add(forbidden)
         assert program.run("rotate", "failing").returncode == 1
         self.kill(partial(program.start, "retire", "disabling"), method="PATCH", path=f"{KEYS}/*")
         self.kill(partial(program.start, "rotate", "created"), method="GET", path="/api/v1/key")
-        writes = written.format("published")
-        self.kill(partial(program.start, "rotate", "published"), method="POST", path=writes)
+        publish_path = secret_path.format("published")
+        self.kill(partial(program.start, "rotate", "published"), method="POST", path=publish_path)
         stand.times.shift = timedelta()
 
     def kill(self, act: Callable[[], Process], *, method: str, path: str) -> None:
-        """Let a process act, and kill it while it waits for the answer to a call that took effect."""
+        """Start an action, and kill its process between a request's effect and the response."""
         faults = self.stand.sandbox.faults
         fault = faults.add(
             Fault(kind=FaultKind.LATENCY, seconds=600.0, effect=True, method=method, path=path)
@@ -257,18 +262,18 @@ class Scene:
         faults.clear()
 
     def ledgers(self) -> dict[str, dict[str, Any]]:
-        """The ledger of each target."""
+        """Return the ledger of each target."""
         prefix, vault = "rotator/targets/", self.stand.sandbox.vault
         paths = [path for path in list(vault.secrets) if path.startswith(prefix)]
         return {path.removeprefix(prefix): vault.read(path)["data"] for path in paths}
 
     def looked_at(self, target: str) -> str | None:
-        """When the use of a target's old key was last looked at."""
-        found: str | None = self.ledgers()[target]["retiring"][0]["looked_at"]
-        return found
+        """Return when the usage of a target's old key was last looked up."""
+        looked_at: str | None = self.ledgers()[target]["retiring"][0]["looked_at"]
+        return looked_at
 
     def unfinished(self) -> list[str]:
-        """The targets for which something is left to do. Release 1 called a claim `pending`."""
+        """Return the targets with outstanding work. Release 1 called a claim `pending`."""
         return [
             name
             for name, ledger in self.ledgers().items()
@@ -276,6 +281,6 @@ class Scene:
         ]
 
 
-def told_to_reload(daemon: Process) -> Process:
+def send_reload(daemon: Process) -> Process:
     daemon.send_signal(signal.SIGHUP)
     return daemon

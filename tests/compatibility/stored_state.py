@@ -37,7 +37,7 @@ def documents(release: str, folder: str = "") -> dict[str, Any]:
 
 
 def restore(stand: Stand, release: str, *more: str) -> list[str]:
-    """Store all documents of a release, configure its targets and `more`, and return its targets."""
+    """Store a release's documents, configure its targets and `more`, and return its targets."""
     targets = []
     for name, document in documents(release).items():
         if name.startswith("targets/"):

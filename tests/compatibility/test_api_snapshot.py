@@ -1,4 +1,4 @@
-"""What an earlier release offered is still there. `make release` adds a record."""
+"""Everything in the API snapshot of an earlier release still exists. `make release` adds one."""
 
 from __future__ import annotations
 
@@ -28,8 +28,10 @@ GONE_ON_PURPOSE = {
     "1: metrics: rotator_targets: state: disabled": "CHANGELOG.md names its successor",
     "1: words: ": "CHANGELOG.md names their successors",
 }
-"""The beginnings of what may be missing, with what people have instead. From release 2 on no word
-is renamed, and nothing is removed: keep the old name beside the new one."""
+"""Prefixes of what was removed on purpose, each with its replacement.
+
+From release 2 on, nothing is renamed or removed: keep the old name next to the new one.
+"""
 
 
 def printed(stand: Stand) -> dict[str, set[str]]:
@@ -70,7 +72,7 @@ def printed(stand: Stand) -> dict[str, set[str]]:
 
 
 def missing(before: Any, now: Any, place: str) -> Iterator[str]:
-    """Yield what a record has and another one lacks."""
+    """Yield the entries of an earlier snapshot that a later one lacks."""
     for each in before:
         if each not in now:
             yield f"{place}: {each}"
@@ -78,7 +80,7 @@ def missing(before: Any, now: Any, place: str) -> Iterator[str]:
             yield from missing(before[each], now[each], f"{place}: {each}")
 
 
-def test_whatever_a_release_offered_is_still_there(stand: Stand) -> None:
+def test_the_public_interface_of_every_release_still_exists(stand: Stand) -> None:
     shown = snapshot(stand)
     today = {**shown, "json": printed(stand)}
     records = {

@@ -1,4 +1,4 @@
-"""Customers' settings that have a day, while release 2 or 3 runs beside."""
+"""Scheduled customer settings while release 2 or 3, which do not support them, runs too."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TRIAL = {"state": "active until 2099-01-15 then ended"}
 
 
 @pytest.mark.parametrize("release", [2, 3])
-def test_a_release_forgets_no_day_and_gives_new_customers_with_one_no_key(
+def test_an_earlier_release_keeps_scheduled_settings_and_gives_new_customers_with_one_no_key(
     stand: Stand, released: Callable[[int], Path], release: int
 ) -> None:
     stand.write([], more=GROUP)

@@ -1,4 +1,4 @@
-"""An earlier release took over a key that has an end. Its application is supplied by today's program, too."""
+"""After an upgrade, an expiring key that an earlier release adopted is replaced in time."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PROMISED = "access continues after"
 @pytest.mark.parametrize("life", [20 * DAY, 40 * DAY], ids=["short", "long"])
 @pytest.mark.parametrize("release", side_by_side())
 @pytest.mark.slow
-def test_an_upgrade_keeps_an_application_supplied(
+def test_after_an_upgrade_an_application_with_an_expiring_key_always_has_a_working_key(
     stand: Stand,
     released: Callable[[int], Path],
     later: Later,

@@ -1,4 +1,4 @@
-"""Earlier customers' lists that are written again, where an earlier release ran before or runs beside."""
+"""A stale customer list is written back, after or while an earlier release manages the group."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def off(stand: Stand) -> set[str]:
 
 
 @pytest.mark.parametrize("release", [2, 3])
-def test_nothing_is_old_before_two_changes_were_seen(
+def test_a_list_counts_as_stale_only_after_this_version_has_seen_two_changes(
     stand: Stand, released: Released, release: int
 ) -> None:
     stand.write([], more=GROUP)
@@ -46,7 +46,7 @@ def test_nothing_is_old_before_two_changes_were_seen(
 
 
 @pytest.mark.parametrize("release", [2, 3])
-def test_what_an_earlier_release_changed_meanwhile_makes_no_list_old(
+def test_a_change_by_an_earlier_release_does_not_make_a_list_stale(
     stand: Stand, released: Released, release: int
 ) -> None:
     stand.write([], more=GROUP)

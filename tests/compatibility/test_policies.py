@@ -13,7 +13,7 @@ from tests.support.stand import Stand
 
 
 @pytest.mark.slow
-def test_release_4_replaces_a_leaked_key_and_its_policy_follows(
+def test_release_4_replaces_a_leaked_key_and_this_version_restores_its_policy(
     stand: Stand, released: Callable[[int], Path]
 ) -> None:
     account, first = stand.sandbox.account, adopt(stand, tags=TAGS)

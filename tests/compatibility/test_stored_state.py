@@ -1,4 +1,4 @@
-"""What an earlier release stored is read, changed and written again."""
+"""This version can read, change and rewrite what earlier releases stored."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def again(file: str, document: Any) -> Any:
 
 
 @pytest.mark.parametrize("file", IN_TODAYS_FORMAT)
-def test_what_releases_from_2_on_stored_is_the_same_when_it_is_written_again(file: str) -> None:
+def test_documents_from_release_2_on_are_unchanged_by_a_round_trip(file: str) -> None:
     assert json.loads(json.dumps(again(file, IN_TODAYS_FORMAT[file]))) == IN_TODAYS_FORMAT[file]
 
 
@@ -114,12 +114,12 @@ def test_an_audit_trail_can_be_continued_and_verified(stand: Stand, name: str) -
 
 
 @pytest.mark.parametrize("release", RELEASES_WITH_STATE)
-def test_the_example_of_a_release_is_a_configuration(release: str) -> None:
+def test_the_example_configuration_of_each_release_still_loads(release: str) -> None:
     assert len(load(fixtures_of(release) / "config.example.toml").targets) == 1
 
 
 @pytest.mark.parametrize("release", RELEASES_WITH_STATE)
-def test_a_new_version_goes_on_with_the_state_of_a_release(stand: Stand, release: str) -> None:
+def test_this_version_continues_with_the_state_of_each_release(stand: Stand, release: str) -> None:
     targets = restore(stand, release, "new")
     result = stand.call("run", "--once", "--json")
     # The secrets were not recorded, so some targets fail (1) or need attention (3).
@@ -145,7 +145,7 @@ def test_customers_of_release_2_keep_their_settings_and_can_be_changed(stand: St
 
 
 @pytest.mark.parametrize("file", ROSTERS)
-def test_a_customer_who_had_more_than_max_limit_allows_today_keeps_it(file: str) -> None:
+def test_an_existing_customer_keeps_a_limit_above_the_current_max_limit(file: str) -> None:
     roster = decode_roster(ROSTERS[file])
     group = replace(GROUP, key=KeySettings())
     had: tuple[dict[str, Any], ...] = (

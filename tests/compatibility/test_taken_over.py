@@ -1,4 +1,4 @@
-"""A program of an earlier release and today's, one after the other on one configuration and state."""
+"""Upgrades and downgrades: two releases run one after the other on one configuration and state."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.history import COMMITS, PREVIOUS, HistoryMissingError, side_by_side, unpack
-from tests.compatibility.stages import FIRST, QUICK, STAGES, TARGETS, Program, Scene
+from tests.compatibility.stages import FIRST, QUICK, STAGES, TARGETS, Program, UpgradeScenario
 from tests.support.paths import ROOT
 from tests.support.stand import Stand, eventually
 
@@ -20,7 +20,7 @@ Released = Callable[[int], Path]
 WHICH = "import rotator; print(rotator.__file__)"
 
 
-def test_a_program_of_an_earlier_release_runs_beside_the_installed_one(
+def test_an_earlier_release_runs_from_its_own_source_and_not_from_the_installed_one(
     stand: Stand, released: Released
 ) -> None:
     files = released(PREVIOUS)
@@ -37,7 +37,7 @@ def test_without_the_history_the_error_says_how_to_get_it(tmp_path: Path) -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", side_by_side())
-def test_an_upgrade_brings_every_target_to_its_end_and_no_application_is_refused(
+def test_an_upgrade_finishes_every_stage_without_a_failed_application_call(
     stand: Stand, released: Released, release: int
 ) -> None:
     hand_over(stand, Program(stand, released(release)), Program(stand), of_release_1=release == 1)
@@ -45,7 +45,7 @@ def test_an_upgrade_brings_every_target_to_its_end_and_no_application_is_refused
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", side_by_side(set(COMMITS) - {1}))
-def test_a_downgrade_brings_every_target_to_its_end_and_no_application_is_refused(
+def test_a_downgrade_finishes_every_stage_without_a_failed_application_call(
     stand: Stand, released: Released, release: int
 ) -> None:
     hand_over(stand, Program(stand), Program(stand, released(release)), of_release_1=False)
@@ -53,7 +53,9 @@ def test_a_downgrade_brings_every_target_to_its_end_and_no_application_is_refuse
 
 def hand_over(stand: Stand, before: Program, after: Program, *, of_release_1: bool) -> None:
     """Let one program leave a target in each stage, and check that the other one finishes all."""
-    scene = Scene(stand, 'lease = "1s"' if of_release_1 else 'watch = "1s"', not of_release_1)
+    scene = UpgradeScenario(
+        stand, 'lease = "1s"' if of_release_1 else 'watch = "1s"', not of_release_1
+    )
     daemon = scene.begin(before)
     with scene.applications() as calling:
         eventually(lambda: len(calling.report().calls_by_key) >= len(scene.calling), "first calls")
@@ -83,12 +85,12 @@ def hand_over(stand: Stand, before: Program, after: Program, *, of_release_1: bo
 
 
 @pytest.mark.full
-def test_release_2_leaves_alone_and_reports_what_uses_something_new_and_rotates_all_others(
+def test_release_2_reports_and_skips_a_ledger_with_an_unknown_field_and_rotates_the_rest(
     stand: Stand, released: Released
 ) -> None:
     stand.write(("newer", "other"))
     stand.call("run", "--once")
-    ledgers = Scene(stand, "", customers=False).ledgers
+    ledgers = UpgradeScenario(stand, "", customers=False).ledgers
     newer = ledgers()["newer"] | {"something": "new"}
     stand.sandbox.vault.write("rotator/targets/newer", newer)
     before = stand.served("newer"), stand.served("other")

@@ -1,4 +1,4 @@
-"""Before the restart, `check` of the new version names each target that it will treat differently."""
+"""Before an upgrade, the new version's `check` names each target that it will treat differently."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def told(stand: Stand) -> list[str]:
 @pytest.mark.parametrize(
     "release", [*side_by_side([1, 2]), pytest.param(3, marks=pytest.mark.slow)]
 )
-def test_a_key_inside_a_text_is_named_until_rotator_has_taken_it_over(
+def test_check_names_a_key_embedded_in_text_until_this_version_has_adopted_it(
     stand: Stand, released: Callable[[int], Path], release: int
 ) -> None:
     stand.write(("quoted", "plain"), CALM)

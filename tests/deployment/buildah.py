@@ -1,9 +1,9 @@
-"""Builds an image: ``python buildah.py [OPTION...] FOLDER``, with the options of ``buildah bud``.
+"""Build an image: ``python buildah.py [OPTION...] FOLDER``, with the options of ``buildah bud``.
 
-Each step of a build begins with buildah copying itself into memory and sealing the copy. Linux
-refuses the seal while it holds one of the copy's pages for itself, as when it looks for memory
-to reclaim; that was so in two of some five hundred steps, and is over a moment later. Such a
-build is begun again, and no other.
+Each build step starts with buildah copying itself into a memfd and sealing the copy. Linux rejects
+the seal while it holds a reference to one of the copy's pages, for example during memory reclaim.
+That happened in two of about five hundred steps, and is transient. A build that fails for this
+reason is retried, but no other.
 """
 
 from __future__ import annotations
@@ -12,29 +12,29 @@ import subprocess
 import sys
 
 BUILD = ("buildah", "bud", "--isolation", "chroot", "--pull-never")
-UNSEALED = "sealing memfd copy: Device or resource busy"
-TRIES = 5
+SEAL_ERROR = "sealing memfd copy: Device or resource busy"
+MAX_ATTEMPTS = 5
 
 
-def build(words: list[str]) -> tuple[int, bool]:
-    """Build once, writing what buildah writes; return its exit code, and whether a seal failed."""
-    unsealed = False
+def build(arguments: list[str]) -> tuple[int, bool]:
+    """Build once and relay buildah's output. Return its exit code, and whether a seal failed."""
+    seal_failed = False
     with subprocess.Popen(
-        [*BUILD, *words], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        [*BUILD, *arguments], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
     ) as process:
         assert process.stdout is not None
         for line in process.stdout:
-            unsealed = unsealed or UNSEALED in line
+            seal_failed = seal_failed or SEAL_ERROR in line
             sys.stdout.write(line)
             sys.stdout.flush()
-    return process.returncode, unsealed
+    return process.returncode, seal_failed
 
 
-def main(words: list[str]) -> int:
-    """Build until it was not for want of a seal that it failed."""
-    for _ in range(TRIES):
-        code, unsealed = build(words)
-        if not (code and unsealed):
+def main(arguments: list[str]) -> int:
+    """Build, and retry if the build failed because of a seal."""
+    for _ in range(MAX_ATTEMPTS):
+        code, seal_failed = build(arguments)
+        if not (code and seal_failed):
             return code
     return 1
 

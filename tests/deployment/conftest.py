@@ -11,7 +11,7 @@ from tests.deployment import containers
 from tests.support.programs import find_program
 
 NOT_DONE = "not done"
-"""The property of a test that says what it could not test here; it is said loudly at the end."""
+"""The name of a test property that says what could not be tested. The summary highlights it."""
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -22,26 +22,26 @@ def _root() -> None:
 
 @pytest.fixture(scope="session")
 def context(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """What the session's image is built from: the source as it was when the session began."""
+    """The image's build context: a copy of the source as it was when the session started."""
     return containers.copy_of_context(tmp_path_factory.mktemp("context"))
 
 
 @pytest.fixture(scope="session")
 def engine() -> None:
-    """The programs that build images and run containers."""
+    """Fail unless the programs that build images and run containers are installed."""
     for name in ("buildah", "podman", "crun", "mmdebstrap", "unshare"):
         find_program(name)
 
 
 @pytest.fixture(scope="session")
 def image(engine: None, context: Path) -> str:
-    """The image, built once a session; returns its name."""
+    """Build the image once per session, and return its name."""
     containers.build(context)
     return containers.IMAGE
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Say what was left out."""
+    """Print what the tests could not check."""
     for report in terminalreporter.stats.get("passed", []):
         for name, line in report.user_properties:
             if name == NOT_DONE:

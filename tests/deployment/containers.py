@@ -1,9 +1,9 @@
-"""Builds the image and runs containers from it, on a machine without a container engine of its own.
+"""Build the image and run containers with buildah and podman, without a container daemon.
 
-Where no registry is reachable, a Debian with Python takes the place of the published base image;
-ROTATOR_TEST_BASE names another that is in the local store already. Containers run in a mount
-namespace with a cgroup2 tree of its own, as hybrid cgroups are nothing that crun runs in, and
-without control groups and limits that a container may not set here.
+Because no registry may be reachable, a Debian with Python replaces the published base image.
+ROTATOR_TEST_BASE can name another image that is already in the local store. Containers run in a
+mount namespace with its own cgroup2 tree, because crun does not support hybrid cgroups. They run
+without cgroups, and without the limits that a nested container may not set.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.support.paths import ROOT
 
 IMAGE = "localhost/openrouter-rotator:test"
 SUITE = "trixie"
-STAND_IN = f"localhost/rotator-test-base:{SUITE}"
+SUBSTITUTE_BASE = f"localhost/rotator-test-base:{SUITE}"
 PACKAGES = "python3,python3-venv,python3-pip,ca-certificates,passwd"
 CONTEXT = (
     "requirements",
@@ -64,8 +64,8 @@ exec crun --cgroup-manager=disabled "$@"
 DOCKER = """\
 #!{python}
 import os, sys
-# What the guides call docker: podman, which takes the same commands, as it can run here. There is no
-# registry, no control group and no network but the machine's own, so what asks for these is left out.
+# Translates the guides' docker commands to podman. There is no registry, no cgroup and no network
+# except the host's, so options that need them are dropped.
 given, taken = sys.argv[1:], []
 while given:
     word = given.pop(0)
@@ -79,7 +79,8 @@ if command == "build":
     words = [*{buildah}, "--layers", "--format", "docker", "--volume", "/etc/ssl/certs:/etc/ssl/certs:ro",
              "--build-arg", "BASE={base}", *rest]
 elif command == "compose":
-    # A second file says what differs here; `up` returns, as nobody is there to end it; there is no terminal.
+    # here.yaml overrides what differs in tests. `up` detaches so that it returns, and `exec` has no
+    # terminal.
     at = next(number for number, word in enumerate(rest) if word in ("up", "exec", "down"))
     verb = {{"up": ["up", "--detach"], "exec": ["exec", "-T"], "down": ["down", "--timeout", "5"]}}[rest[at]]
     words = ["{compose}", *rest[:at], "-f", os.path.join(os.path.dirname(rest[1]), "here.yaml"), *verb,
@@ -95,7 +96,7 @@ os.execvp(words[0], words)
 
 @functools.cache
 def settings() -> Path:
-    """Return a configuration for podman with which containers run here; it is removed at the end."""
+    """Write a podman configuration that works here, and return its path. It is removed at exit."""
     folder = Path(tempfile.mkdtemp(prefix="rotator-podman-"))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
     runtime = folder / "crun-without-cgroups"
@@ -107,7 +108,7 @@ def settings() -> Path:
 
 
 def docker(folder: Path, name: str = "docker") -> Path:
-    """Write a program `docker` into a folder, for guides that say docker; return the folder."""
+    """Write a `docker` wrapper for the guides' commands into `folder`, and return `folder`."""
     program = folder / name
     program.write_text(
         DOCKER.format(
@@ -126,30 +127,34 @@ def docker(folder: Path, name: str = "docker") -> Path:
     return folder
 
 
-def ran(
-    words: Sequence[str], *, check: bool = True, stdin: str | None = None, cwd: Path = ROOT
+def run_program(
+    arguments: Sequence[str], *, check: bool = True, stdin: str | None = None, cwd: Path = ROOT
 ) -> subprocess.CompletedProcess[str]:
-    """Run a command; the error of one that fails shows what it wrote."""
-    done = subprocess.run(words, check=False, capture_output=True, text=True, input=stdin, cwd=cwd)
-    if check and done.returncode != 0:
-        raise AssertionError(f"{' '.join(words)}: {done.returncode}\n{done.stdout}\n{done.stderr}")
-    return done
+    """Run a command. With `check`, a failure raises an `AssertionError` with its output."""
+    result = subprocess.run(
+        arguments, check=False, capture_output=True, text=True, input=stdin, cwd=cwd
+    )
+    if check and result.returncode != 0:
+        raise AssertionError(
+            f"{' '.join(arguments)}: {result.returncode}\n{result.stdout}\n{result.stderr}"
+        )
+    return result
 
 
 def base_image() -> str:
-    """Return the name of a base image in the local store, making the stand-in where it is missing."""
+    """Return the name of a local base image, and build the substitute if it is missing."""
     if named := os.environ.get("ROTATOR_TEST_BASE"):
         return named
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     archive = cache / "openrouter-rotator" / "images" / f"base-{SUITE}.tar"
     archive.parent.mkdir(parents=True, exist_ok=True)
     with archive.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # one worker makes it, and the others wait
-        if ran(["podman", "image", "exists", STAND_IN], check=False).returncode == 0:
-            return STAND_IN
+        fcntl.flock(lock, fcntl.LOCK_EX)  # one worker builds it, and the others wait
+        if run_program(["podman", "image", "exists", SUBSTITUTE_BASE], check=False).returncode == 0:
+            return SUBSTITUTE_BASE
         if not archive.exists():
             partial = archive.with_suffix(".partial.tar")
-            ran(
+            run_program(
                 [
                     "mmdebstrap",
                     "--quiet",
@@ -160,12 +165,12 @@ def base_image() -> str:
                 ]
             )
             partial.rename(archive)
-        ran(["podman", "import", "--quiet", str(archive), STAND_IN])
-    return STAND_IN
+        run_program(["podman", "import", "--quiet", str(archive), SUBSTITUTE_BASE])
+    return SUBSTITUTE_BASE
 
 
 def copy_of_context(folder: Path, source_folder: Path = ROOT) -> Path:
-    """Copy what the image is built from, without what running the tests leaves in it."""
+    """Copy the image's build context to `folder`, without bytecode caches."""
     ignored = shutil.ignore_patterns("__pycache__")
     folder.mkdir(exist_ok=True)
     for name in CONTEXT:
@@ -178,25 +183,25 @@ def copy_of_context(folder: Path, source_folder: Path = ROOT) -> Path:
 
 
 def build(context: Path, name: str = IMAGE, *, arguments: Mapping[str, str] | None = None) -> str:
-    """Build the image from a folder, without any cache; return its id."""
-    given = {"BASE": base_image(), "VERSION": rotator.__version__, **(arguments or {})}
-    ran(
+    """Build the image from a context directory without any cache, and return its id."""
+    build_args = {"BASE": base_image(), "VERSION": rotator.__version__, **(arguments or {})}
+    run_program(
         [
             *BUILDAH, "--format", "docker", "--timestamp", "0", "--no-cache",
             "--volume", "/etc/ssl/certs:/etc/ssl/certs:ro",
-            *(f"--build-arg={key}={value}" for key, value in given.items()),
+            *(f"--build-arg={key}={value}" for key, value in build_args.items()),
             "--file", "deploy/Dockerfile", "--tag", name, ".",
         ],
         cwd=context,
     )  # fmt: skip
-    return ran(["podman", "image", "inspect", "--format", "{{.Id}}", name]).stdout.strip()
+    return run_program(["podman", "image", "inspect", "--format", "{{.Id}}", name]).stdout.strip()
 
 
-def podman(*words: str) -> list[str]:
-    """Return a command line that runs podman where containers can run."""
-    return ["env", f"CONTAINERS_CONF={settings()}", *IN_NAMESPACE, "podman", *words]
+def podman(*arguments: str) -> list[str]:
+    """Return a command line that runs podman in a mount namespace in which containers work."""
+    return ["env", f"CONTAINERS_CONF={settings()}", *IN_NAMESPACE, "podman", *arguments]
 
 
-def run_command(*words: str, options: Sequence[str] = (), network: str = "none") -> list[str]:
-    """Return a command line for one container as Kubernetes would harden it, removed at its end."""
-    return podman("run", "--rm", *HARDENED, f"--network={network}", *options, IMAGE, *words)
+def run_command(*arguments: str, options: Sequence[str] = (), network: str = "none") -> list[str]:
+    """Return a command line for a temporary container that is hardened as in Kubernetes."""
+    return podman("run", "--rm", *HARDENED, f"--network={network}", *options, IMAGE, *arguments)

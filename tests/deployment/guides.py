@@ -1,4 +1,4 @@
-"""Runs the commands of an installation guide, block by block, as somebody would who follows it."""
+"""Run the commands of an installation guide block by block, as a reader would."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 
 LOGIN = "](security.md#a-login-for-rotator)"
-"""Where a guide says to give the commands of another page."""
+"""The link at which a guide tells the reader to run the commands of another page."""
 
 BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
 def blocks(page: str, section: str = "", *, root: Path = ROOT) -> list[str]:
-    """Return the blocks of commands of a page in `docs/`, or of one of its sections, in their order."""
+    """Return the shell blocks of a page in `docs/`, or of one of its sections, in order."""
     text = (root / "docs" / page).read_text(encoding="utf-8")
     if section:
         text = text.partition(f"\n## {section}\n")[2].partition("\n## ")[0]
@@ -32,19 +32,19 @@ def blocks(page: str, section: str = "", *, root: Path = ROOT) -> list[str]:
     return BLOCK.findall(text)
 
 
-def on_a_hardened_server(block: str) -> str:
-    """Return a block as it is given where root's new files are closed to others; it must leave that so."""
+def with_strict_umask(block: str) -> str:
+    """Wrap a block so that it runs with umask 027, and fails if it changes the umask."""
     return f"umask 027\n{block}\ntest $(umask) = 0027"
 
 
-def advice(told: str) -> str:
-    """Return the command that a message says to type."""
-    (command,) = re.findall(r"administrator, run `(.+?)`", " ".join(told.split()))
+def suggested_command(message: str) -> str:
+    """Return the command that an error message tells a Vault administrator to run."""
+    (command,) = re.findall(r"administrator, run `(.+?)`", " ".join(message.split()))
     return str(command)
 
 
-def first_hour(folder: Path, vault: VaultServer, sandbox: Sandbox) -> None:
-    """Leave in a folder what somebody has there after the first page: a configuration, and a first key in Vault.
+def run_quickstart(folder: Path, vault: VaultServer, sandbox: Sandbox) -> None:
+    """Follow the quickstart: leave a configuration in `folder` and a first key in Vault.
 
     The target is `billing-api`, as in the guides.
     """
@@ -69,34 +69,34 @@ def first_hour(folder: Path, vault: VaultServer, sandbox: Sandbox) -> None:
     (folder / "management-key").write_text(sandbox.management_key, encoding="utf-8")
 
 
-def programs_beside(environment: Mapping[str, str], *folders: Path) -> dict[str, str]:
-    """Return an environment that finds programs in some folders before all others."""
+def prepend_to_path(environment: Mapping[str, str], *folders: Path) -> dict[str, str]:
+    """Return a copy of an environment with directories prepended to its `PATH`."""
     path = ":".join(str(folder) for folder in folders)
     return {**environment, "PATH": f"{path}:{environment['PATH']}"}
 
 
 @dataclass(frozen=True, slots=True)
-class Follower:
-    """Somebody at a shell who follows a guide.
+class GuideShell:
+    """A shell in which a reader follows a guide.
 
     Attributes:
-        folder: where the commands are given.
-        environment: the shell's.
+        folder: the working directory.
+        environment: the shell's initial environment.
     """
 
     folder: Path
     environment: Mapping[str, str]
 
-    def do(self, block: str) -> str:
-        """Give the commands of a block; return all that they wrote, and fail where one fails.
+    def run_block(self, block: str) -> str:
+        """Run a block, assert that it succeeds, and return its output.
 
-        What a block exports is there in the next ones, as in one shell.
+        Exported variables carry over to later blocks, as in a single shell.
         """
         exports = self.folder.parent / "exports"
         exports.touch()
-        given = f". {exports}\n{on_a_hardened_server(block)}\nexport -p > {exports}"
-        done = subprocess.run(
-            ["bash", "-euo", "pipefail", "-c", given],
+        script = f". {exports}\n{with_strict_umask(block)}\nexport -p > {exports}"
+        result = subprocess.run(
+            ["bash", "-euo", "pipefail", "-c", script],
             check=False,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -104,17 +104,18 @@ class Follower:
             cwd=self.folder,
             env=dict(self.environment),
         )
-        assert done.returncode == 0, f"{block}\n{done.stdout}"
-        return done.stdout
+        assert result.returncode == 0, f"{block}\n{result.stdout}"
+        return result.stdout
 
-    def do_all(self, given: Iterator[str], until: str) -> dict[str, str]:
-        """Give the next blocks up to the first that has a text in it, and that one too.
+    def run_until(self, remaining: Iterator[str], until: str) -> dict[str, str]:
+        """Run blocks up to and including the first that contains `until`.
 
-        Returns what each wrote, by the block.
+        Returns:
+            The output of each block, by the block's text.
         """
-        written = {}
-        for block in given:
-            written[block] = self.do(block)
+        outputs = {}
+        for block in remaining:
+            outputs[block] = self.run_block(block)
             if until in block:
-                return written
+                return outputs
         raise AssertionError(f"the guide has no {until!r} where it is expected")

@@ -10,7 +10,7 @@ from rotator.adapters.clock import SystemClock
 from tests.support.stand import Stand
 
 
-def test_root_gives_a_new_file_to_the_owner_of_its_folder_but_nothing_elsewhere(
+def test_root_gives_a_new_file_to_its_directory_s_owner_but_not_through_a_symlink(
     tmp_path: Path,
 ) -> None:
     folder, elsewhere = tmp_path / "log", tmp_path / "of-root"
@@ -23,7 +23,7 @@ def test_root_gives_a_new_file_to_the_owner_of_its_folder_but_nothing_elsewhere(
     assert elsewhere.stat().st_uid == 0
 
 
-def test_check_tells_root_that_the_service_cannot_write_the_trail(stand: Stand) -> None:
+def test_check_warns_root_that_the_service_cannot_write_the_audit_trail(stand: Stand) -> None:
     folder = stand.folder / "log"
     folder.mkdir()
     stand.write(audit=str(folder / "audit.jsonl"))

@@ -1,7 +1,7 @@
-"""The first page: from an empty directory to a first key, by the commands that stand there.
+"""The quickstart: its commands lead from an empty directory to a first key.
 
-They are given in a network of their own, so that port 8200 is free; there, a simulated OpenRouter
-takes the place of the real one.
+The commands run in their own network namespace, so that port 8200 is free. A simulated OpenRouter
+replaces the real one.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ kill %1
 """
 
 
-def test_the_first_page_leads_from_an_empty_directory_to_a_first_key(
+def test_the_quickstart_leads_from_an_empty_directory_to_a_first_key(
     vault_binary: Path, tmp_path: Path
 ) -> None:
     find_program("unshare")
@@ -58,24 +58,28 @@ def test_the_first_page_leads_from_an_empty_directory_to_a_first_key(
         configure=configure.replace("rotator init ", here, 1),
         rotate=rotate,
     )
-    told = _typed(script, home, {**environment, "HOME": str(home)})
+    told = _run_in_namespace(script, home, {**environment, "HOME": str(home)})
     assert "sk-or-v1-" in told  # what the service reads
     assert "1 target: 1 ok" in told
 
 
-def test_it_can_be_tried_without_an_account(tmp_path: Path) -> None:
+def test_rotator_can_be_tried_without_an_account(tmp_path: Path) -> None:
     find_program("unshare")
     first, second = blocks("index.md", "Without an account")
     (tmp_path / ".venv").symlink_to(sys.prefix)
     serve = first.replace("make venv && ", "").replace("python -m sandbox ", "python -m sandbox & ")
     ready = "until [ -f try-out/config.toml ]; do sleep 0.1; done"
-    told = _typed(f"set -euo pipefail\nip link set lo up\n{serve}\n{ready}\n{second}", tmp_path)
+    told = _run_in_namespace(
+        f"set -euo pipefail\nip link set lo up\n{serve}\n{ready}\n{second}", tmp_path
+    )
     assert "billing-api" in told
     assert "rolled back by " in told  # `rotator history`
 
 
-def _typed(script: str, where: Path, environment: Mapping[str, str] | None = None) -> str:
-    """Return what commands print that are typed in a network of their own, where ports are free."""
+def _run_in_namespace(
+    script: str, where: Path, environment: Mapping[str, str] | None = None
+) -> str:
+    """Run a script in its own network namespace, where ports are free; return its output."""
     done = subprocess.run(
         ["unshare", "--net", "--pid", "--fork", "--kill-child", "bash", "-c", script],
         cwd=where,

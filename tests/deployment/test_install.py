@@ -1,4 +1,4 @@
-"""The Debian packages that the deployment tests need are installed, and installing twice does nothing."""
+"""The Debian packages for the deployment tests are installed, and installing is idempotent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A release, as far as it can be made without its platform; and the workflows, by actionlint."""
+"""The release process, as far as it runs without GitHub, and the workflow files."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from zipfile import ZipFile
 import pytest
 import yaml
 
-from tests.deployment.containers import ran
+from tests.deployment.containers import run_program
 from tests.support.paths import ROOT
 from tests.support.programs import find_program
 
@@ -22,7 +22,7 @@ COPY = 'git ls-files -coz --exclude-standard | tar -c --null -T - | tar -x -C "$
 
 def test_actionlint_finds_nothing_in_the_workflows() -> None:
     workflows = sorted((ROOT / ".github/workflows").glob("*.yml"))
-    done = ran([find_program("actionlint"), *map(str, workflows)], cwd=Path("/"))
+    done = run_program([find_program("actionlint"), *map(str, workflows)], cwd=Path("/"))
     assert (len(workflows), done.stdout) == (4, "")
 
 
@@ -39,7 +39,7 @@ def checkout(tmp_path: Path) -> Path:
     """A repository of its own with the source as it is now, and something to release."""
     folder = tmp_path / "checkout"
     folder.mkdir()
-    ran(["sh", "-c", COPY, str(folder)])
+    run_program(["sh", "-c", COPY, str(folder)])
     changes = folder / "CHANGELOG.md"
     section = "\n## [9.8.7] - unreleased\n\nSomething is new.\n"
     if "] - unreleased\n" not in (text := changes.read_text(encoding="utf-8")):
@@ -53,7 +53,7 @@ def checkout(tmp_path: Path) -> Path:
 
 
 def git(folder: Path, *words: str) -> str:
-    return ran(["git", *words], cwd=folder).stdout
+    return run_program(["git", *words], cwd=folder).stdout
 
 
 def make(folder: Path, *words: str, **environment: str) -> subprocess.CompletedProcess[str]:
@@ -64,7 +64,7 @@ def make(folder: Path, *words: str, **environment: str) -> subprocess.CompletedP
     )  # fmt: skip
 
 
-def test_one_command_makes_a_version_and_records_what_it_offers(checkout: Path) -> None:
+def test_make_release_tags_a_version_and_records_its_api_snapshot(checkout: Path) -> None:
     assert "Say which version" in make(checkout, "release").stderr
     released = make(checkout, "release", "VERSION=9.8.7")
     assert "git push origin HEAD v9.8.7" in released.stdout, released.stderr
@@ -77,7 +77,7 @@ def test_one_command_makes_a_version_and_records_what_it_offers(checkout: Path) 
     assert "released already" in make(checkout, "release", "VERSION=9.8.7").stderr
 
 
-def test_the_tag_of_a_version_starts_what_is_published(checkout: Path) -> None:
+def test_make_dist_builds_the_wheel_chart_and_notes_of_a_tagged_version(checkout: Path) -> None:
     programs = find_program("helm").parent
     found = {"PATH": f"{programs}:{os.environ['PATH']}", "GITHUB_REF_NAME": "v9.8.7"}
     wrong = make(checkout, "dist", f"IMAGE={IMAGE}", **found)
@@ -100,6 +100,8 @@ def test_the_tag_of_a_version_starts_what_is_published(checkout: Path) -> None:
     assert notes.rstrip().endswith(changes.partition("\n")[2].strip()), (
         "only this version's section"
     )
-    chart = ran([str(programs / "helm"), "show", "all", str(dist / "rotator-9.8.7.tgz")]).stdout
+    chart = run_program(
+        [str(programs / "helm"), "show", "all", str(dist / "rotator-9.8.7.tgz")]
+    ).stdout
     assert "version: 9.8.7" in chart
     assert f"image: {IMAGE}" in chart

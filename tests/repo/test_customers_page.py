@@ -1,4 +1,4 @@
-"""The page on customers: its configuration loads, and each command on it works, one after the other."""
+"""docs/customers.md: its configuration loads, and its commands work in sequence."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_a_key_that_was_mailed_to_a_student_works_until_the_course_is_over(stand
     assert min(due) > datetime.now(UTC) + timedelta(days=59)
 
 
-def test_who_tries_it_has_the_plans_of_the_page(stand: Stand) -> None:
+def test_the_sandbox_configuration_has_the_same_plans_as_the_page(stand: Stand) -> None:
     def plans(text: str) -> list[str]:
         return re.findall(r"\[group\.plan\.\w+\]\nlimit = [\d.]+", text)
 
@@ -75,7 +75,7 @@ def test_who_tries_it_has_the_plans_of_the_page(stand: Stand) -> None:
 
 
 @pytest.mark.slow
-def test_everybody_gets_more_for_a_while_and_nobody_less_and_one_plan_is_stopped(
+def test_the_bulk_scripts_increase_every_limit_temporarily_and_suspend_one_plan(
     stand: Stand,
 ) -> None:
     stand.write([], policy=CALM, more=blocks("toml")[0])

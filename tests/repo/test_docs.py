@@ -1,4 +1,4 @@
-"""The documentation is true where a program can tell: links, commands, samples, tables, rights."""
+"""Automated checks of the documentation: links, commands, samples and the Vault policy."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def anchors(page: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
-def test_each_link_leads_to_a_file_and_heading_that_there_is(page: Path) -> None:
+def test_each_link_leads_to_an_existing_file_and_heading(page: Path) -> None:
     broken = []
     for link in LINK.findall(prose(page)):
         if re.match(r"[a-z]+:", link):
@@ -65,7 +65,7 @@ def test_each_link_leads_to_a_file_and_heading_that_there_is(page: Path) -> None
     assert broken == []
 
 
-def test_every_page_is_linked_from_the_front_page_or_for_developers() -> None:
+def test_every_page_is_linked_from_the_readme_or_the_contributing_guide() -> None:
     front = [ROOT / "README.md", ROOT / "CONTRIBUTING.md"]
     linked = {link.partition("#")[0] for page in front for link in LINK.findall(prose(page))}
     pages = {name_of(path) for path in (ROOT / "docs").glob("*.md")}
@@ -154,7 +154,7 @@ def complaint(words: tuple[str, ...]) -> str | None:
         return error.format_message()
 
 
-def test_each_command_line_that_is_shown_is_one() -> None:
+def test_each_documented_command_line_parses() -> None:
     shown = list(shown_commands())
     assert {"README.md", "docs/operations.md", "rotator rotate --help"} <= {
         each.where for each in shown
@@ -163,7 +163,7 @@ def test_each_command_line_that_is_shown_is_one() -> None:
     assert wrong == {}
 
 
-def test_a_wrong_command_line_would_be_found() -> None:
+def test_a_wrong_command_line_is_detected() -> None:
     lines = "rotator hold x --wy y\nrotator audit check\n/opt/bin/rotator stat | rotator run"
     calls = list(command_lines("here", lines))
     assert [call.words[0] for call in calls] == ["hold", "audit", "stat", "run"]
@@ -179,7 +179,7 @@ def test_every_command_shows_examples_of_itself() -> None:
     assert without == []
 
 
-def test_every_command_that_is_written_can_be_typed() -> None:
+def test_every_click_command_is_reachable_from_the_command_line() -> None:
     modules = [import_module(each.name) for each in walk_packages(cli_path, "rotator.cli.")]
     written = {
         each for it in modules for each in vars(it).values() if isinstance(each, click.Command)
@@ -188,7 +188,7 @@ def test_every_command_that_is_written_can_be_typed() -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
-def test_each_make_target_that_is_named_is_one(page: Path) -> None:
+def test_each_documented_make_target_exists(page: Path) -> None:
     makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
     targets = set(re.findall(r"^([a-z-]+):", makefile, re.MULTILINE))
     text = page.read_text(encoding="utf-8")
@@ -208,7 +208,7 @@ def samples(language: str) -> list[tuple[str, str]]:
     ]
 
 
-def test_each_whole_configuration_that_is_shown_loads(tmp_path: Path) -> None:
+def test_each_complete_configuration_in_the_docs_loads(tmp_path: Path) -> None:
     whole = []
     for where, sample in samples("toml"):
         tomllib.loads(sample)
@@ -223,7 +223,7 @@ def test_each_whole_configuration_that_is_shown_loads(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "page", ["CONTRIBUTING.md", "SECURITY.md", "rotator/engine/decisions.md", "tests/README.md"]
 )
-def test_each_file_that_is_named_to_developers_is_there(page: str) -> None:
+def test_each_path_in_the_developer_docs_exists(page: str) -> None:
     place = re.compile(r"(?:rotator|tests|docs|requirements|\.ci|deploy)/[\w./-]*")
     named = [span for span in SPAN.findall(prose(ROOT / page)) if place.fullmatch(span)]
     assert [name for name in named if not (ROOT / name).exists()] == []
@@ -232,7 +232,7 @@ def test_each_file_that_is_named_to_developers_is_there(page: str) -> None:
 # --- rights in Vault -----------------------------------------------------------------------------
 
 
-def test_the_policy_that_the_page_on_security_shows_is_the_one_that_is_printed(
+def test_the_policy_on_the_security_page_is_what_vault_policy_prints(
     tmp_path: Path,
 ) -> None:
     ((_, policy),) = samples("hcl")
@@ -245,7 +245,7 @@ def test_the_policy_that_the_page_on_security_shows_is_the_one_that_is_printed(
     assert printed == policy
 
 
-def test_the_policy_that_the_page_on_security_shows_is_enough_for_every_command(
+def test_the_policy_on_the_security_page_is_enough_for_every_command(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, real_vault: VaultServer
 ) -> None:
     ((_, policy),) = samples("hcl")

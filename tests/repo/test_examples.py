@@ -1,4 +1,4 @@
-"""The examples for services: each is run while its key is rotated, and no call may be refused."""
+"""The example applications: each runs while its key is rotated, and no call may be rejected."""
 
 from __future__ import annotations
 
@@ -189,7 +189,7 @@ def test_a_service_that_vault_agent_restarts_never_fails(
             stop_process(agent, 20)
 
 
-def test_the_hash_of_a_services_key_tells_if_it_has_the_new_one(stand: Stand) -> None:
+def test_the_hash_of_a_service_s_key_shows_whether_it_has_the_served_key(stand: Stand) -> None:
     page = (ROOT / "docs/consumers.md").read_text(encoding="utf-8")
     (command,) = re.findall(r"^printf .*sha256sum$", page, re.MULTILINE)
     stand.call("run", "--once")

@@ -1,4 +1,4 @@
-"""Each list on a page of what rotator has or takes is the program's own list."""
+"""Each list in the documentation, such as of settings, signals or states, matches the code."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def literals(module: Path) -> set[str]:
     return {each for each in texts if isinstance(each, str) and re.fullmatch("[A-Z][A-Z_]+", each)}
 
 
-def test_a_page_is_as_make_docs_writes_it_and_an_edited_table_is_noticed(tmp_path: Path) -> None:
+def test_the_generated_tables_are_up_to_date_and_a_manual_edit_is_detected(tmp_path: Path) -> None:
     page = Path(shutil.copytree(DOCS, tmp_path / "docs")) / "reasons.md"
     text = page.read_text(encoding="utf-8")
     assert find_outdated_files(page.parent) == {}
@@ -56,12 +56,12 @@ def test_a_page_is_as_make_docs_writes_it_and_an_edited_table_is_noticed(tmp_pat
 
 
 @pytest.mark.parametrize("slip", ["\n        b: two", "    b: two", "        `b`: two"])
-def test_a_slip_in_the_text_of_a_field_loses_no_row_silently(slip: str) -> None:
+def test_a_malformed_field_description_raises_instead_of_dropping_a_row(slip: str) -> None:
     with pytest.raises(AssertionError, match="name: text"):
         list(parse_field_entries(f"        a: one\n{slip}"))
 
 
-def test_fields_that_no_page_shows_are_noticed(tmp_path: Path) -> None:
+def test_fields_that_no_page_documents_are_detected(tmp_path: Path) -> None:
     page = Path(shutil.copytree(DOCS, tmp_path / "docs")) / "json.md"
     page.write_bytes(page.read_bytes().replace(b"<!-- table: fields of spend -->", b""))
     with pytest.raises(AssertionError, match="spend"):
@@ -93,7 +93,7 @@ def test_every_reference_to_a_secret_is_listed() -> None:
         {each for each in api_snapshot.configuration() if " = " in each and "group." not in each}
     ),
 )
-def test_every_word_that_a_setting_takes_is_explained(option: str) -> None:
+def test_every_value_that_a_setting_accepts_is_documented(option: str) -> None:
     """What a group takes is as for a target."""
     setting, _, word = option.partition(" = ")
     page = (ROOT / "docs/configuration.md").read_text(encoding="utf-8")
@@ -118,18 +118,18 @@ def test_every_stage_of_an_old_key_is_listed() -> None:
     assert sorted(told) == sorted(RetirementStage)
 
 
-def test_every_state_that_needs_nobody_is_listed() -> None:
+def test_every_state_that_needs_no_operator_is_listed() -> None:
     told = SPAN.findall(
         part("docs/operations.md", "a sentence below the table explains it. ", " |")
     )
     assert set(told) == set(TargetState) - ATTENTION_STATES - FAILURE_STATES - {TargetState.UNSEEN}
 
 
-def test_everything_that_a_verification_finds_is_listed() -> None:
+def test_every_finding_of_audit_verify_is_listed() -> None:
     assert first_column(part("docs/audit.md", "| found |")) == set(AuditFindingKind)
 
 
-def test_the_front_page_has_the_pages_in_the_order_of_the_site() -> None:
+def test_the_readme_lists_the_pages_in_the_order_of_the_site() -> None:
     table = part("README.md", "## Documentation\n\n")
     text = (ROOT / "mkdocs.yml").read_text(encoding="utf-8")
     pages = re.findall(r": ([\w-]+\.md)$", text.partition("nav:")[2], re.MULTILINE)
@@ -147,14 +147,14 @@ def test_every_folder_is_listed(page: str, folder: str) -> None:
     assert there - listed <= {"__pycache__"}
 
 
-def test_the_first_keys_of_a_day_are_as_many_as_the_page_on_performance_says() -> None:
+def test_the_daily_quota_of_first_keys_matches_the_performance_page() -> None:
     allowed = OpenRouterConfig.model_fields["writes_per_day"].default * _SIGN_UP_QUOTA_FRACTION
     assert f"{allowed:,.0f} customers have their first key" in part(
         "docs/performance.md", "**Customers**", "## "
     )
 
 
-def test_everything_that_the_web_server_has_is_listed() -> None:
+def test_every_http_route_is_listed() -> None:
     told = SPAN.findall(
         part("docs/configuration.md", "With this table, `rotator run` serves ", ".")
     )

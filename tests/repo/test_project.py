@@ -36,7 +36,7 @@ def pins(lock: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("lock", LOCKS)
-def test_a_lock_pins_what_the_project_asks_for(lock: str) -> None:
+def test_a_lock_satisfies_the_project_s_requirements(lock: str) -> None:
     config = pyproject()
     groups = config["dependency-groups"]
     dev = [each for each in groups["dev"] if isinstance(each, str)]

@@ -1,4 +1,4 @@
-"""The examples for a sign-up service, with no more rights than the policy that we print for it."""
+"""The sign-up service examples work with only the Vault policy that rotator prints for them."""
 
 from __future__ import annotations
 
@@ -157,7 +157,7 @@ def test_a_customer_signs_up_and_has_a_key(
 
 
 @pytest.mark.slow
-def test_whatever_is_away_other_pages_answer(stand: Stand) -> None:
+def test_the_shop_serves_other_pages_while_vault_and_rotator_are_unresponsive(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("run", "--once")
     with (
@@ -200,7 +200,7 @@ def test_whatever_is_away_other_pages_answer(stand: Stand) -> None:
         assert {each.result().status_code for each in sign_ups} == {202}
 
 
-def test_the_first_click_may_come_before_the_key(stand: Stand) -> None:
+def test_a_request_before_the_key_exists_raises_being_prepared(stand: Stand) -> None:
     stand.write()
     vault = hvac.Client(url=stand.sandbox.vault_url, token=stand.sandbox.vault_token)
     module = example("openrouter_key")
@@ -239,7 +239,7 @@ def change(vault: VaultServer, members: str, settings: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("name", ["", ".hidden", "a b", 'x": {"state": "ended"}, "acme'])
-def test_the_script_sends_no_name_that_is_none(name: str) -> None:
+def test_the_script_rejects_an_invalid_customer_id(name: str) -> None:
     done = subprocess.run([EXAMPLES / "sign_up.sh", name], capture_output=True, check=False)
     assert done.returncode == 2
     assert b"begins with a letter or a digit" in done.stderr
@@ -254,7 +254,7 @@ def exists(hands: hvac.Client, path: str = "customers") -> bool:
 
 
 @pytest.mark.slow
-def test_whatever_happens_to_the_list_nobody_loses_a_key(
+def test_no_customer_loses_a_key_when_the_list_is_overwritten_deleted_or_corrupted(
     stand: Stand, real_vault: VaultServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Ten writers at once; then it is overwritten, deleted, brought back, and filled with nonsense."""

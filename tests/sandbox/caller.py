@@ -1,4 +1,4 @@
-"""Calls a simulated OpenRouter account without HTTP."""
+"""A client that calls a simulated OpenRouter account directly, without HTTP."""
 
 from __future__ import annotations
 
@@ -13,33 +13,35 @@ from sandbox.openrouter import ApiError, OpenRouterAccount
 
 
 class Caller:
-    """An account with a management key, and the words to use it briefly."""
+    """An account with a management key, and shorthand methods for its API."""
 
     def __init__(self, clock: Callable[[], datetime]) -> None:
         self.account = OpenRouterAccount(now=clock, rng=random.Random(7))
         self.management = f"Bearer {self.account.add_management_key()}"
 
     def create(self, **fields: Any) -> tuple[str, dict[str, Any]]:
-        """Return the `Authorization` of a new key, and its object."""
-        answer = self.account.create_key(self.management, {"name": "a key", **fields})
-        return f"Bearer {answer['key']}", answer["data"]
+        """Create a key, and return its `Authorization` header and its JSON object."""
+        response = self.account.create_key(self.management, {"name": "a key", **fields})
+        return f"Bearer {response['key']}", response["data"]
 
-    def look(self, key: dict[str, Any]) -> dict[str, Any]:
-        found: dict[str, Any] = self.account.get_key(self.management, key["hash"])["data"]
-        return found
+    def get(self, key: dict[str, Any]) -> dict[str, Any]:
+        data: dict[str, Any] = self.account.get_key(self.management, key["hash"])["data"]
+        return data
 
     def update(self, key: dict[str, Any], **fields: Any) -> dict[str, Any]:
-        found: dict[str, Any] = self.account.update_key(self.management, key["hash"], fields)
-        return found["data"]  # type: ignore[no-any-return]
+        response: dict[str, Any] = self.account.update_key(self.management, key["hash"], fields)
+        return response["data"]  # type: ignore[no-any-return]
 
     def names(self, **query: Any) -> list[str]:
+        """Return the names in one page of the key listing."""
         return [row["name"] for row in self.account.list_keys(self.management, query)["data"]]
 
     def complete(self, authorization: str) -> None:
         self.account.complete(authorization, {})
 
 
-def refusal(act: Callable[[], object]) -> int:
+def error_status(call: Callable[[], object]) -> int:
+    """Return the HTTP status of the `ApiError` that a call must raise."""
     with pytest.raises(ApiError) as caught:
-        act()
+        call()
     return caught.value.status

@@ -1,4 +1,4 @@
-"""What the tests of the sandbox share: a clock that stands still, and a running sandbox."""
+"""Fixtures of the sandbox's tests: a manual clock, a running sandbox, and clients for it."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from openrouter import OpenRouter
 
 from sandbox.server import Sandbox
 from tests.sandbox.caller import Caller
-from tests.sandbox.published import Published
+from tests.sandbox.published import ValidatingClient
 from tests.sandbox.sdk import client
 
 
-class StillClock:
+class ManualClock:
     """A clock that moves only when a test moves it."""
 
     def __init__(self) -> None:
@@ -28,21 +28,21 @@ class StillClock:
 
 
 @pytest.fixture
-def clock() -> StillClock:
-    return StillClock()
+def clock() -> ManualClock:
+    return ManualClock()
 
 
 @pytest.fixture
-def sandbox(clock: StillClock) -> Iterator[Sandbox]:
-    """Both APIs on free ports, over the still clock."""
+def sandbox(clock: ManualClock) -> Iterator[Sandbox]:
+    """Both simulated APIs on free ports, with the manual clock."""
     with Sandbox(now=clock, seed=1) as running:
         yield running
 
 
 @pytest.fixture
-def published(sandbox: Sandbox) -> Published:
-    """Every answer of the sandbox, judged by the published document."""
-    return Published(sandbox)
+def published(sandbox: Sandbox) -> ValidatingClient:
+    """A client that validates each of the sandbox's responses against the OpenAPI document."""
+    return ValidatingClient(sandbox)
 
 
 @pytest.fixture
@@ -53,5 +53,5 @@ def sdk(sandbox: Sandbox) -> Iterator[OpenRouter]:
 
 
 @pytest.fixture
-def caller(clock: StillClock) -> Caller:
+def caller(clock: ManualClock) -> Caller:
     return Caller(clock)

@@ -25,7 +25,7 @@ from pydantic import BaseModel
 EXTRACT = Path(__file__).with_suffix(".json")
 
 Surface = dict[str, dict[str, str]]
-"""By endpoint, the type of each field: ``{"GET /keys": {"200 data[].hash": "string"}}``."""
+"""The type of each field, by endpoint: ``{"GET /keys": {"200 data[].hash": "string"}}``."""
 
 KEY_PATH = re.compile(r"(?<!/auth)/(api-)?keys?(/|$)")
 """Every endpoint with such a path is recorded, so that a new one is noticed too. `/auth` is OAuth."""
@@ -55,6 +55,7 @@ _SCALARS = {
 
 
 def installed() -> Surface:
+    """Return the surface of the installed SDK."""
     surface = {}
     for endpoint, source in _operations():
         if endpoint in RELATED or KEY_PATH.search(endpoint):
@@ -63,6 +64,7 @@ def installed() -> Surface:
 
 
 def recorded() -> Surface:
+    """Return the surface that is recorded in `sdk_surface.json`."""
     return json.loads(EXTRACT.read_bytes())["endpoints"]
 
 

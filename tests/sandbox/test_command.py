@@ -1,4 +1,4 @@
-"""`python -m sandbox`: its configuration is all that one needs to try everything."""
+"""`python -m sandbox` writes a configuration that is enough to try rotator."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def served(tmp_path: Path) -> Iterator[str]:
 
 
 @pytest.mark.slow
-def test_its_configuration_is_enough_to_rotate_a_key(served: str) -> None:
+def test_the_generated_configuration_is_enough_to_rotate_a_key(served: str) -> None:
     config = re.findall(r"export ROTATOR_CONFIG=(\S+)", served)[0]
     for words in (["check"], ["run", "--once"], ["rotate", "billing-api"]):
         done = subprocess.run(
@@ -45,7 +45,9 @@ def test_its_configuration_is_enough_to_rotate_a_key(served: str) -> None:
     assert " -> " in done.stdout
 
 
-def test_what_one_adds_to_its_configuration_stays(served: str, tmp_path: Path) -> None:
+def test_additions_to_the_generated_configuration_survive_a_restart(
+    served: str, tmp_path: Path
+) -> None:
     config = Path(re.findall(r"export ROTATOR_CONFIG=(\S+)", served)[0])
     mine = '\n[[target]]\nname = "mine"\nsecret = "secret/mine"\nfield = "KEY"\n'
     before = config.read_text()

@@ -55,7 +55,7 @@ def wait_for(running: ConsumerFleet, seen: Callable[[Report], bool]) -> Report:
     return report
 
 
-def test_a_rotation_with_a_grace_period_costs_its_consumer_no_call(sandbox: Sandbox) -> None:
+def test_no_call_fails_during_a_rotation_with_a_grace_period(sandbox: Sandbox) -> None:
     old = serve_new_key(sandbox)
     running = fleet(sandbox).start()
     wait_for(running, lambda report: report.calls_by_key.get(("billing", old), 0) >= 3)
@@ -85,7 +85,7 @@ def test_a_disabled_key_that_is_still_served_fails_every_call(sandbox: Sandbox) 
     assert report.calls == len(report.failures) + report.calls_by_key["billing", served]
 
 
-def test_a_key_that_is_cached_is_used_on_and_its_401_counts(sandbox: Sandbox) -> None:
+def test_a_cached_key_stays_in_use_and_its_401_counts_as_a_failure(sandbox: Sandbox) -> None:
     old = serve_new_key(sandbox)
     with fleet(sandbox, cache_for=3600) as running:
         wait_for(running, lambda report: report.calls >= 2)
@@ -97,7 +97,7 @@ def test_a_key_that_is_cached_is_used_on_and_its_401_counts(sandbox: Sandbox) ->
     assert report.reads == 1
 
 
-def test_a_read_that_fails_leaves_the_consumer_the_key_it_has(sandbox: Sandbox) -> None:
+def test_a_consumer_keeps_its_key_when_a_read_fails(sandbox: Sandbox) -> None:
     serve_new_key(sandbox)
     with fleet(sandbox) as running:
         wait_for(running, lambda report: report.calls >= 2)
@@ -107,7 +107,7 @@ def test_a_read_that_fails_leaves_the_consumer_the_key_it_has(sandbox: Sandbox) 
     assert report.failures == ()
 
 
-def test_a_read_that_is_given_up_holds_up_no_call_for_long(sandbox: Sandbox) -> None:
+def test_a_read_that_times_out_delays_calls_only_briefly(sandbox: Sandbox) -> None:
     serve_new_key(sandbox)
     with fleet(sandbox, read_timeout=0.2) as running:
         wait_for(running, lambda report: report.calls >= 2)
@@ -119,7 +119,7 @@ def test_a_read_that_is_given_up_holds_up_no_call_for_long(sandbox: Sandbox) -> 
     assert report.failed_reads == 1
 
 
-def test_without_a_key_every_call_fails_as_such(sandbox: Sandbox) -> None:
+def test_without_a_key_every_call_fails_with_no_key(sandbox: Sandbox) -> None:
     serve_new_key(sandbox)
     stranger = sandbox.vault.add_token(("none",))
     with fleet(sandbox, token=stranger) as running:
@@ -138,7 +138,7 @@ def test_without_a_key_every_call_fails_as_such(sandbox: Sandbox) -> None:
         (Fault(kind=FaultKind.ERROR, status=503, path="/api/v1/chat/*"), 503),
     ],
 )
-def test_a_faulty_answer_is_one_failure_and_the_next_call_succeeds(
+def test_a_faulty_response_is_one_failure_and_the_next_call_succeeds(
     sandbox: Sandbox, fault: Fault, status: int
 ) -> None:
     serve_new_key(sandbox)
@@ -149,7 +149,7 @@ def test_a_faulty_answer_is_one_failure_and_the_next_call_succeeds(
     assert [failure.status for failure in report.failures] == [status]
 
 
-def test_twenty_consumers_share_the_work_over_two_connections_each(sandbox: Sandbox) -> None:
+def test_twenty_consumers_each_call_with_their_own_key(sandbox: Sandbox) -> None:
     targets = [ConsumerTarget(f"app-{n}", "secret", f"apps/{n}", "KEY") for n in range(20)]
     hashes = {(target.name, serve_new_key(sandbox, target)) for target in targets}
     with fleet(sandbox, *targets, cache_for=0.05) as running:
@@ -160,7 +160,7 @@ def test_twenty_consumers_share_the_work_over_two_connections_each(sandbox: Sand
     assert set(report.calls_by_key) == hashes
 
 
-def test_no_plaintext_stands_in_a_report_or_a_fleet(sandbox: Sandbox) -> None:
+def test_no_plaintext_appears_in_the_repr_of_a_report_or_a_fleet(sandbox: Sandbox) -> None:
     served = serve_new_key(sandbox)
     plaintext = sandbox.vault.read("apps/billing")["data"]["KEY"]
     sandbox.account.set_disabled(served, disabled=True)
@@ -173,7 +173,7 @@ def test_no_plaintext_stands_in_a_report_or_a_fleet(sandbox: Sandbox) -> None:
     assert plaintext not in repr(report) + repr(running) + repr(vars(running))
 
 
-def test_a_call_that_is_given_up_is_one_failure_and_the_next_call_succeeds(
+def test_a_call_that_times_out_is_one_failure_and_the_next_call_succeeds(
     sandbox: Sandbox,
 ) -> None:
     serve_new_key(sandbox)

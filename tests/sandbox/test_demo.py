@@ -1,4 +1,4 @@
-"""``python -m sandbox demo`` as a person starts it: a process of its own, on a terminal and without one."""
+"""``python -m sandbox demo`` as a separate process, with and without a terminal."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def processes() -> Iterator[list[subprocess.Popen[Any]]]:
 
 
 @pytest.mark.slow
-def test_without_a_terminal_it_prints_whole_lives_and_a_last_line_that_is_true(
+def test_without_a_terminal_the_demo_prints_every_lifecycle_stage_and_a_summary(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
     process = started(tmp_path, "--seconds", "8")
@@ -89,7 +89,7 @@ def test_without_a_terminal_it_prints_whole_lives_and_a_last_line_that_is_true(
 
 
 @pytest.mark.slow
-def test_on_a_terminal_of_80_columns_it_draws_a_screen_on_which_everything_fits(
+def test_on_a_terminal_of_80_columns_every_frame_fits(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
     ours, theirs = pty.openpty()
@@ -156,7 +156,7 @@ def wait_for(path: Path, text: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_served_key_that_somebody_disables_makes_it_fail_and_it_says_why(
+def test_the_demo_fails_and_says_why_when_a_served_key_is_disabled_manually(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
     folder = tmp_path / "kept"
@@ -180,7 +180,7 @@ def test_a_served_key_that_somebody_disables_makes_it_fail_and_it_says_why(
 
 
 @pytest.mark.slow
-def test_control_c_stops_the_daemon_in_good_order_and_still_says_what_was_seen(
+def test_control_c_stops_the_daemon_gracefully_and_still_prints_the_summary(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
     folder = tmp_path / "kept"
@@ -196,7 +196,7 @@ def test_control_c_stops_the_daemon_in_good_order_and_still_says_what_was_seen(
     assert last["event"] == "process.stop"
 
 
-def test_it_does_not_write_into_a_folder_that_holds_something(
+def test_the_demo_does_not_write_into_a_directory_that_is_not_empty(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
     (tmp_path / "precious").write_text("mine")
@@ -246,7 +246,9 @@ def test_an_audit_trail_with_a_changed_line_is_not_intact(idle: Sandbox, tmp_pat
     assert judged(idle, tmp_path).summary.endswith("audit chain broken")
 
 
-def test_a_lost_key_that_was_deleted_is_not_called_left_over(idle: Sandbox, tmp_path: Path) -> None:
+def test_a_lost_key_that_was_deleted_is_not_reported_as_left_over(
+    idle: Sandbox, tmp_path: Path
+) -> None:
     audit, lost = tmp_path / "audit.jsonl", "f" * 64
     trail = AuditFollower(audit)
     judged(idle, tmp_path)  # writes the audit trail

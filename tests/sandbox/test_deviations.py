@@ -11,10 +11,10 @@ import pytest
 
 from sandbox.openrouter import ApiError, Deviations, key_hash
 from sandbox.server import Sandbox
-from tests.sandbox.caller import Caller, refusal
-from tests.sandbox.conftest import StillClock
+from tests.sandbox.caller import Caller, error_status
+from tests.sandbox.conftest import ManualClock
 
-Probe = Callable[[Caller, StillClock], Any]
+Probe = Callable[[Caller, ManualClock], Any]
 """Observes one behavior of a new account."""
 
 
@@ -28,7 +28,7 @@ def status(call: Callable[..., object], *arguments: Any, **keywords: Any) -> int
 
 def created(field: str, **sent: Any) -> Probe:
     """Observe a field of a key that was created with these settings."""
-    return lambda caller, _: caller.look(caller.create(**sent)[1]).get(field, "missing")
+    return lambda caller, _: caller.get(caller.create(**sent)[1]).get(field, "missing")
 
 
 def creation_status(**sent: Any) -> Probe:
@@ -39,41 +39,41 @@ def patched_limit(**sent: Any) -> Probe:
     return lambda caller, _: caller.update(caller.create(limit=5)[1], **sent)["limit"]
 
 
-def before_and_after_a_minute(clock: StillClock, observe: Callable[[], Any]) -> list[Any]:
+def before_and_after_a_minute(clock: ManualClock, observe: Callable[[], Any]) -> list[Any]:
     before = observe()
     clock.advance(minutes=1)
     return [before, observe()]
 
 
 def use_is_shown(model: str) -> Probe:
-    def probe(caller: Caller, clock: StillClock) -> list[bool]:
+    def probe(caller: Caller, clock: ManualClock) -> list[bool]:
         authorization, key = caller.create()
         caller.account.complete(authorization, {"model": model})
-        return before_and_after_a_minute(clock, lambda: bool(caller.look(key)["last_used_at"]))
+        return before_and_after_a_minute(clock, lambda: bool(caller.get(key)["last_used_at"]))
 
     return probe
 
 
-def lookup_is_a_use(caller: Caller, _: StillClock) -> bool:
+def lookup_is_a_use(caller: Caller, _: ManualClock) -> bool:
     authorization, key = caller.create()
     caller.account.current_key(authorization)
-    return caller.look(key)["last_used_at"] is not None
+    return caller.get(key)["last_used_at"] is not None
 
 
-def call_with_zero_limit(caller: Caller, _: StillClock) -> int:
+def call_with_zero_limit(caller: Caller, _: ManualClock) -> int:
     return status(caller.complete, caller.create(limit=0)[0])
 
 
-def ordinary_lookup(caller: Caller, _: StillClock) -> int:
+def ordinary_lookup(caller: Caller, _: ManualClock) -> int:
     return status(caller.account.current_key, caller.create()[0])
 
 
-def management_lookup(caller: Caller, _: StillClock) -> int:
+def management_lookup(caller: Caller, _: ManualClock) -> int:
     return status(caller.account.current_key, caller.management)
 
 
 def calls_after(*disabled: bool) -> Probe:
-    def probe(caller: Caller, clock: StillClock) -> list[int]:
+    def probe(caller: Caller, clock: ManualClock) -> list[int]:
         authorization, key = caller.create()
         for value in disabled:
             response = caller.account.update_key(
@@ -85,57 +85,57 @@ def calls_after(*disabled: bool) -> Probe:
     return probe
 
 
-def credits_and_call(caller: Caller, _: StillClock) -> tuple[float, int]:
+def credits_and_call(caller: Caller, _: ManualClock) -> tuple[float, int]:
     bought = caller.account.credits(caller.management)["data"]["total_credits"]
     caller.account.total_credits = 0
     return bought, status(caller.complete, caller.create()[0])
 
 
-def new_key_is_read_listed_and_assigned(caller: Caller, clock: StillClock) -> list[Any]:
+def new_key_is_read_listed_and_assigned(caller: Caller, clock: ManualClock) -> list[Any]:
     (_, key), guardrail = caller.create(), caller.account.add_guardrail()
 
     def observe() -> tuple[int, int, int]:
         response = caller.account.assign(
             caller.management, guardrail, {"key_hashes": [key["hash"]]}
         )
-        return status(caller.look, key), len(caller.names()), response["assigned_count"]
+        return status(caller.get, key), len(caller.names()), response["assigned_count"]
 
     return before_and_after_a_minute(clock, observe)
 
 
-def listed_account_wide_byok(caller: Caller, _: StillClock) -> int:
+def listed_account_wide_byok(caller: Caller, _: ManualClock) -> int:
     caller.account.add_list("/byok", workspace_id=None)
     return len(caller.account.list_lists("/byok", caller.management, {})["data"])
 
 
-def read_of_another_workspace(caller: Caller, _: StillClock) -> int:
+def read_of_another_workspace(caller: Caller, _: ManualClock) -> int:
     key = caller.create()[1]
     caller.account.only_workspace = caller.account.add_workspace("Other", "other")
-    return refusal(lambda: caller.look(key))
+    return error_status(lambda: caller.get(key))
 
 
-def hash_is_sha256(caller: Caller, _: StillClock) -> bool:
+def hash_is_sha256(caller: Caller, _: ManualClock) -> bool:
     authorization, key = caller.create()
     caller.complete(authorization)
-    return bool(caller.look(key)["hash"] == key_hash(authorization.removeprefix("Bearer ")))
+    return bool(caller.get(key)["hash"] == key_hash(authorization.removeprefix("Bearer ")))
 
 
-def two_listings(caller: Caller, _: StillClock) -> list[str]:
+def two_listings(caller: Caller, _: ManualClock) -> list[str]:
     for name in "abc":
         caller.create(name=name)
     return ["".join(caller.names()), "".join(caller.names())]
 
 
-def read_only_change_of_unknown_key(caller: Caller, _: StillClock) -> int:
+def read_only_change_of_unknown_key(caller: Caller, _: ManualClock) -> int:
     caller.account.read_only = True
-    return refusal(lambda: caller.update({"hash": "0" * 64}, disabled=True))
+    return error_status(lambda: caller.update({"hash": "0" * 64}, disabled=True))
 
 
-def daily_usage_at_midnight(caller: Caller, clock: StillClock) -> list[float]:
+def daily_usage_at_midnight(caller: Caller, clock: ManualClock) -> list[float]:
     key = caller.create()[1]
     caller.account.spend(key["hash"], 3)
     clock.advance(hours=12)
-    return before_and_after_a_minute(clock, lambda: caller.look(key)["usage_daily"])
+    return before_and_after_a_minute(clock, lambda: caller.get(key)["usage_daily"])
 
 
 # Switch: its value, a probe, and what the probe observes without and with the switch.
@@ -181,7 +181,7 @@ CASES: dict[str, tuple[Any, Probe, Any, Any]] = {
 @pytest.mark.parametrize("switch", CASES)
 @pytest.mark.parametrize("is_on", [False, True])
 def test_a_switch_changes_what_a_client_observes(
-    caller: Caller, clock: StillClock, switch: str, is_on: bool
+    caller: Caller, clock: ManualClock, switch: str, is_on: bool
 ) -> None:
     value, probe, assumed, deviating = CASES[switch]
     if is_on:

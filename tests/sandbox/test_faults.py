@@ -1,4 +1,4 @@
-"""Every kind of fault, as it arrives on the wire: raw sockets see what a client library would hide."""
+"""Every kind of fault, observed with raw sockets because a client library would hide details."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def wait_until(holds: Callable[[], bool]) -> None:
         (FaultKind.HTML, 502, ("content-type", "text/html; charset=utf-8"), b"<!DOCTYPE html>"),
     ],
 )
-def test_an_answer_is_replaced_before_or_after_the_effect(
+def test_a_response_is_replaced_before_or_after_the_request_takes_effect(
     sandbox: Sandbox,
     wire: Wire,
     kind: FaultKind,
@@ -113,7 +113,7 @@ def test_an_error_may_have_a_body_of_its_own(sandbox: Sandbox, wire: Wire) -> No
 
 
 @pytest.mark.parametrize(("effect", "made"), [(False, []), (True, ["x"])])
-def test_a_cut_ends_the_connection_without_a_byte(
+def test_a_cut_closes_the_connection_without_sending_a_byte(
     sandbox: Sandbox, wire: Wire, effect: bool, made: list[str]
 ) -> None:
     sandbox.faults.add(on_create(FaultKind.CUT, effect=effect))
@@ -133,7 +133,7 @@ def test_a_cut_may_be_a_reset(sandbox: Sandbox, wire: Wire, effect: bool, made: 
     assert names(sandbox) == made
 
 
-def test_a_cut_ends_one_connection_only(sandbox: Sandbox, wire: Wire) -> None:
+def test_a_cut_closes_only_one_connection(sandbox: Sandbox, wire: Wire) -> None:
     sandbox.faults.add(on_create(FaultKind.CUT))
     other = Wire(sandbox)
     other.send("GET", "/keys")
@@ -146,7 +146,9 @@ def test_a_cut_ends_one_connection_only(sandbox: Sandbox, wire: Wire) -> None:
     other.socket.close()
 
 
-def test_a_truncated_answer_promises_more_than_it_sends(sandbox: Sandbox, wire: Wire) -> None:
+def test_a_truncated_response_is_shorter_than_its_content_length(
+    sandbox: Sandbox, wire: Wire
+) -> None:
     sandbox.faults.add(on_create(FaultKind.TRUNCATE))
     wire.send("POST", "/keys", {"name": "x"})
     with pytest.raises(http.client.IncompleteRead) as caught:
@@ -160,7 +162,7 @@ def test_a_truncated_answer_promises_more_than_it_sends(sandbox: Sandbox, wire: 
 
 
 @pytest.mark.parametrize(("effect", "made"), [(False, []), (True, ["x"])])
-def test_latency_outlasts_a_caller_before_or_after_the_effect(
+def test_latency_times_out_a_client_before_or_after_the_request_takes_effect(
     sandbox: Sandbox, effect: bool, made: list[str]
 ) -> None:
     sandbox.faults.add(Fault(kind=FaultKind.LATENCY, seconds=60, effect=effect))
@@ -173,7 +175,7 @@ def test_latency_outlasts_a_caller_before_or_after_the_effect(
     wire.socket.close()
 
 
-def test_an_effect_may_come_after_its_caller_has_gone(sandbox: Sandbox) -> None:
+def test_a_request_can_take_effect_after_its_client_has_disconnected(sandbox: Sandbox) -> None:
     number = sandbox.faults.add(on_create(FaultKind.LATENCY, seconds=60))
     wire = Wire(sandbox)
     wire.send("POST", "/keys", {"name": "late"})
@@ -186,7 +188,7 @@ def test_an_effect_may_come_after_its_caller_has_gone(sandbox: Sandbox) -> None:
 
 
 @pytest.mark.parametrize("effect", [False, True])
-def test_a_call_is_held_until_its_fault_is_switched_off(
+def test_a_delayed_request_continues_when_its_fault_is_cleared(
     sandbox: Sandbox, wire: Wire, effect: bool
 ) -> None:
     number = sandbox.faults.add(on_create(FaultKind.LATENCY, seconds=60, effect=effect))
@@ -198,7 +200,7 @@ def test_a_call_is_held_until_its_fault_is_switched_off(
     assert names(sandbox) == ["held"]
 
 
-def test_latency_and_another_fault_strike_together(sandbox: Sandbox, wire: Wire) -> None:
+def test_latency_and_another_fault_apply_together(sandbox: Sandbox, wire: Wire) -> None:
     numbers = [
         sandbox.faults.add(Fault(kind=FaultKind.LATENCY, seconds=0.01)),
         sandbox.faults.add(on_create(FaultKind.ERROR, status=500, effect=True)),
@@ -210,7 +212,7 @@ def test_latency_and_another_fault_strike_together(sandbox: Sandbox, wire: Wire)
     assert names(sandbox) == ["x"]
 
 
-def test_a_fault_strikes_the_vault_api_too(sandbox: Sandbox) -> None:
+def test_faults_also_apply_to_the_vault_api(sandbox: Sandbox) -> None:
     sandbox.faults.add(Fault(kind=FaultKind.ERROR, status=500, api="vault", effect=True))
     address = urlsplit(sandbox.vault_url)
     connection = http.client.HTTPConnection(address.hostname or "", address.port, timeout=60)
@@ -226,7 +228,7 @@ def test_a_fault_strikes_the_vault_api_too(sandbox: Sandbox) -> None:
 # The book of faults itself.
 
 
-def test_a_fault_strikes_only_what_it_names_and_only_so_often() -> None:
+def test_a_fault_applies_only_to_matching_requests_and_at_most_count_times() -> None:
     faults = Faults()
     number = faults.add(
         Fault(kind=FaultKind.CUT, api="vault", method="POST", path="/v1/*/data/apps/*", count=2)
@@ -243,7 +245,7 @@ def test_a_fault_strikes_only_what_it_names_and_only_so_often() -> None:
     assert faults.hits(number) == 2
 
 
-def test_a_probability_strikes_the_same_calls_for_the_same_seed() -> None:
+def test_a_probabilistic_fault_hits_the_same_requests_for_the_same_seed() -> None:
     def strikes(seed: int) -> list[bool]:
         faults = Faults()
         faults.add(Fault(kind=FaultKind.CUT, count=None, probability=0.3, seed=seed))

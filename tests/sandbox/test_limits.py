@@ -1,4 +1,4 @@
-"""How many calls the simulated OpenRouter takes: in a day, and from an address in a minute."""
+"""The simulated OpenRouter's rate limits: writes per day, and requests per minute and address."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
-from tests.sandbox.conftest import StillClock
+from tests.sandbox.conftest import ManualClock
 
 NOBODY = f"/keys/{'ab' * 32}"
 
@@ -40,8 +40,8 @@ def call(
     }
 
 
-def test_all_changes_of_keys_count_together_until_midnight_utc_even_if_they_are_refused(
-    sandbox: Sandbox, clock: StillClock
+def test_all_key_writes_share_one_quota_until_midnight_utc_even_if_they_are_rejected(
+    sandbox: Sandbox, clock: ManualClock
 ) -> None:
     sandbox.account.changes_per_day = 4
     sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="POST", status=403))
@@ -64,8 +64,8 @@ def test_all_changes_of_keys_count_together_until_midnight_utc_even_if_they_are_
     assert call(sandbox, "POST", "/keys", {"name": "x"})[0] == 201
 
 
-def test_an_address_may_send_so_many_calls_a_minute_to_each_endpoint(
-    sandbox: Sandbox, clock: StillClock
+def test_each_address_has_a_per_minute_limit_for_each_endpoint(
+    sandbox: Sandbox, clock: ManualClock
 ) -> None:
     sandbox.account.calls_per_minute = {"GET /keys": 2, "PATCH /keys/{hash}": 1}
     assert [call(sandbox, "GET", "/keys")[0] for _ in range(2)] == [200, 200]

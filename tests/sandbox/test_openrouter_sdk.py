@@ -1,4 +1,4 @@
-"""The official SDK drives the simulated OpenRouter API, and the published document judges it."""
+"""The simulated OpenRouter API works with the official SDK, and matches the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from sandbox.faults import Fault, FaultKind
 from sandbox.openrouter import ALLOWLIST_FIELDS, Budget
 from sandbox.openrouter.requests import KeyChange, NewKey
 from sandbox.server import Sandbox
-from tests.sandbox.conftest import StillClock
-from tests.sandbox.published import Published
+from tests.sandbox.conftest import ManualClock
+from tests.sandbox.published import ValidatingClient
 from tests.sandbox.sdk import client, listed_keys
 
 # The SDK warns of deprecated fields while it reads an answer that holds them.
@@ -116,7 +116,7 @@ def test_the_sdk_moves_keys_between_guardrails(sdk: OpenRouter, sandbox: Sandbox
         sdk.guardrails.list_key_assignments()
 
 
-def test_the_sdk_reads_and_changes_lists_of_keys(sdk: OpenRouter, sandbox: Sandbox) -> None:
+def test_the_sdk_reads_and_changes_allowlists(sdk: OpenRouter, sandbox: Sandbox) -> None:
     first, second = (sdk.api_keys.create(name=name).data.hash for name in ("first", "second"))
     account = sandbox.account
     provider_key = account.add_list("/byok", first)
@@ -151,7 +151,7 @@ def test_the_sdk_completes_a_chat_with_a_minted_key(sdk: OpenRouter, sandbox: Sa
     assert sdk.api_keys.get(hash=made.data.hash).data.usage > 0
 
 
-def test_the_sdk_gets_the_errors_it_knows(sdk: OpenRouter, sandbox: Sandbox) -> None:
+def test_the_sdk_raises_its_typed_errors(sdk: OpenRouter, sandbox: Sandbox) -> None:
     with pytest.raises(errors.BadRequestResponseError, match="No update fields provided"):
         sdk.api_keys.update(hash=sdk.api_keys.create(name="x").data.hash)
     with pytest.raises(errors.UnauthorizedResponseError, match="User not found"):
@@ -199,7 +199,7 @@ def test_the_sdk_sets_replaces_and_filters_by_tags(sdk: OpenRouter) -> None:
 
 
 def test_a_revoked_key_is_accepted_for_the_reported_propagation_time(
-    sdk: OpenRouter, sandbox: Sandbox, clock: StillClock
+    sdk: OpenRouter, sandbox: Sandbox, clock: ManualClock
 ) -> None:
     account = sandbox.account
     account.propagation_seconds = 60
@@ -271,7 +271,7 @@ def test_the_sdk_reads_a_destination_that_filters_by_key_name(
 
 
 def test_unknown_fields_appear_in_responses_and_cannot_be_written(
-    sdk: OpenRouter, published: Published
+    sdk: OpenRouter, published: ValidatingClient
 ) -> None:
     account = published.sandbox.account
     account.unknown_key_fields, account.unknown_response_fields = {"region": None}, {"trace": 1}
@@ -295,8 +295,8 @@ def test_faults_inject_a_firewall_page_and_a_conflict(sdk: OpenRouter, sandbox: 
     assert blocked.value.status_code == 403
 
 
-def test_every_answer_is_one_that_the_published_document_describes(
-    published: Published, clock: StillClock
+def test_every_response_matches_the_openapi_document(
+    published: ValidatingClient, clock: ManualClock
 ) -> None:
     call = published.call
     everything = {
@@ -340,7 +340,7 @@ def test_every_answer_is_one_that_the_published_document_describes(
     for method, path in (("POST", "/keys"), ("PATCH", one), ("DELETE", one)):
         call(method, path, {"name": "x"})
 
-    judged = {(method, template, status) for method, template, status in published.judged}
+    judged = {(method, template, status) for method, template, status in published.validated}
     for method, template in (("GET", "/keys"), ("GET", "/keys/{hash}"), ("DELETE", "/keys/{hash}")):
         assert {(method, template, 200), (method, template, 401)} <= judged
     assert {status for *_, status in judged} == {200, 201, 400, 401, 403, 404, 429}

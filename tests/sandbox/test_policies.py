@@ -10,7 +10,7 @@ from openrouter.components import GuardrailPolicyAssignmentState
 
 from sandbox.openrouter import POLICY_ASSIGNMENTS
 from sandbox.server import Sandbox
-from tests.sandbox.caller import refusal
+from tests.sandbox.caller import error_status
 
 
 class Subject:
@@ -72,7 +72,7 @@ def test_budgets_apply_to_each_key_and_a_default_can_be_overridden_or_opted_out_
     account.spend(key.hash, 2)
     assert key.read().workspace_default_policy_ids == [default]
     assert key.budgets() == [("workspace_default_key", default)]
-    assert refusal(lambda: key.complete({})) == 403
+    assert error_status(lambda: key.complete({})) == 403
     sibling.complete({})
 
     account.opt_out(default, key.hash)
@@ -84,13 +84,13 @@ def test_budgets_apply_to_each_key_and_a_default_can_be_overridden_or_opted_out_
     assert (key.read().opted_out, key.budgets()) == (False, [("api_key", own)])
     key.complete({})
     account.spend(key.hash, 3)
-    assert refusal(lambda: key.complete({})) == 403
+    assert error_status(lambda: key.complete({})) == 403
 
 
 def test_a_model_allowlist_is_enforced(sandbox: Sandbox, key: Subject) -> None:
     policy = sandbox.account.add_policy("model_availability", key.hash, allowed_models=["a/b"])
     key.complete({"model": "a/b"})
-    assert refusal(lambda: key.complete({"model": "c/d"})) == 403
+    assert error_status(lambda: key.complete({"model": "c/d"})) == 403
     sandbox.account.delete_policy(policy)
     key.complete({"model": "c/d"})
 

@@ -1,4 +1,4 @@
-"""The running sandbox: ports, start and stop, and what tests in other processes use."""
+"""The sandbox server: ports, start and stop, and the control API for other processes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from sandbox.server import Sandbox
-from tests.sandbox.conftest import StillClock
+from tests.sandbox.conftest import ManualClock
 
 
 def call(url: str, method: str, path: str, body: Any = None) -> tuple[int, Any]:
@@ -25,7 +25,7 @@ def call(url: str, method: str, path: str, body: Any = None) -> tuple[int, Any]:
     return answer.status, value
 
 
-def test_the_ports_asked_for_are_used_and_free_again_after_the_stop() -> None:
+def test_the_requested_ports_are_used_and_are_free_again_after_the_stop() -> None:
     with Sandbox() as first:
         ports = [urlsplit(url).port or 0 for url in (first.openrouter_url, first.vault_url)]
         with pytest.raises(OSError, match="in use"):
@@ -35,7 +35,7 @@ def test_the_ports_asked_for_are_used_and_free_again_after_the_stop() -> None:
         assert call(second.vault_url, "GET", "/v1/sys/health")[0] == 200
 
 
-def test_a_stop_ends_open_connections() -> None:
+def test_a_stop_closes_open_connections() -> None:
     with Sandbox() as sandbox:
         address = ("127.0.0.1", urlsplit(sandbox.openrouter_url).port or 0)
         kept = socket.create_connection(address, 10)
@@ -59,7 +59,7 @@ def test_other_processes_set_faults_and_see_every_key(sandbox: Sandbox) -> None:
     assert sandbox.calls.count("openrouter") == 2
 
 
-def test_each_service_may_have_a_clock_of_its_own(sandbox: Sandbox, clock: StillClock) -> None:
+def test_each_service_may_have_a_clock_of_its_own(sandbox: Sandbox, clock: ManualClock) -> None:
     sandbox.account.now = lambda: clock() - timedelta(hours=2)
     sandbox.vault.now = lambda: clock() + timedelta(hours=3)
     made = sandbox.account.create_key(f"Bearer {sandbox.management_key}", {"name": "x"})
@@ -73,7 +73,7 @@ def test_each_service_may_have_a_clock_of_its_own(sandbox: Sandbox, clock: Still
         connection.close()
 
 
-def test_what_the_api_does_not_have_is_refused_in_its_own_shape(sandbox: Sandbox) -> None:
+def test_an_unknown_route_or_method_gets_an_error_in_the_api_s_format(sandbox: Sandbox) -> None:
     for method, path, status in (
         ("GET", "/api/v1/models", 404),
         ("PUT", "/api/v1/keys", 405),

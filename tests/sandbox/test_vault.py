@@ -1,4 +1,4 @@
-"""The simulated Vault. The real server judges its answers: each call is sent to both."""
+"""The simulated Vault. Most tests send each request to a real Vault too, and compare responses."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from sandbox.vault import (
     SimulatedVault,
     VaultError,
 )
-from tests.sandbox.conftest import StillClock
+from tests.sandbox.conftest import ManualClock
 from tests.support.programs import find_program
 from tests.support.servers.vault_cluster import VaultCluster
 from tests.support.servers.vault_server import VaultServer
 
 
-def test_a_secret_that_is_made_again_repeats_its_version_but_not_its_time(
-    clock: StillClock,
+def test_a_recreated_secret_repeats_its_version_number_but_not_its_creation_time(
+    clock: ManualClock,
 ) -> None:
     vault = SimulatedVault(now=clock)
     first = vault.write("a", {"x": "1"}, cas=0)
@@ -41,7 +41,7 @@ def test_a_secret_that_is_made_again_repeats_its_version_but_not_its_time(
     assert again["created_time"] != first["created_time"]
 
 
-def test_a_token_expires_unless_it_is_renewed(clock: StillClock) -> None:
+def test_a_token_expires_unless_it_is_renewed(clock: ManualClock) -> None:
     vault = SimulatedVault(now=clock)
     token = vault.add_token(("reader",), ttl=timedelta(minutes=10))
     for _ in range(3):
@@ -52,7 +52,7 @@ def test_a_token_expires_unless_it_is_renewed(clock: StillClock) -> None:
         vault.check(token, "auth/token/lookup-self", "read")
 
 
-def test_every_answer_has_the_servers_date(sandbox: Sandbox, clock: StillClock) -> None:
+def test_every_response_has_the_server_s_date(sandbox: Sandbox, clock: ManualClock) -> None:
     clock.advance(days=400)
     for path in ("secret/data/none", "sys/health", "auth/token/lookup-self", "x"):
         headers = call(sandbox.vault_url, sandbox.vault_token, "GET", path)[2]
@@ -195,7 +195,7 @@ def pair(sandbox: Sandbox) -> Iterator[Pair]:
         yield Pair(sandbox, server)
 
 
-def test_the_simulated_vault_answers_as_the_real_one_does(pair: Pair) -> None:
+def test_the_simulated_vault_responds_as_the_real_one_does(pair: Pair) -> None:
     def prepare(method: str, path: str, body: Any = None) -> Any:
         status, answer, _ = call(pair.real.address, pair.real.root_token, method, path, body)
         assert status in {200, 204}, (path, answer)
@@ -228,7 +228,7 @@ def test_the_simulated_vault_answers_as_the_real_one_does(pair: Pair) -> None:
     pair.compare(AS_NOBODY, ("hvs.unknown", "hvs.unknown"))
 
 
-def test_a_sealed_simulated_vault_answers_as_a_sealed_real_one_does(pair: Pair) -> None:
+def test_a_sealed_simulated_vault_responds_as_a_sealed_real_one_does(pair: Pair) -> None:
     assert call(pair.real.address, pair.real.root_token, "PUT", "sys/seal")[0] == 204
     pair.sandbox.vault.sealed = True
     paths = ("secret/data/a", "sys/health", "sys/seal-status", "auth/token/lookup-self")
@@ -240,7 +240,7 @@ def test_a_sealed_simulated_vault_answers_as_a_sealed_real_one_does(pair: Pair) 
     ("engine", "own"),
     [("5m", "0s"), ("5m", "1h30m"), ("5m", "1m"), ("0s", "1m"), ("-1s", "1m"), ("0s", "0s")],
 )
-def test_a_new_version_lives_as_long_as_in_the_real_vault(
+def test_a_new_version_gets_the_same_deletion_time_as_in_the_real_vault(
     pair: Pair, engine: str, own: str
 ) -> None:
     pair.compare(
@@ -261,8 +261,8 @@ def test_a_new_version_lives_as_long_as_in_the_real_vault(
     assert lives[0] == lives[1]
 
 
-def test_a_version_whose_time_has_come_is_deleted_as_in_the_real_vault(
-    pair: Pair, clock: StillClock
+def test_a_version_is_deleted_at_its_deletion_time_as_in_the_real_vault(
+    pair: Pair, clock: ManualClock
 ) -> None:
     read: Step = ("GET", "secret/data/a", None)
     lives: Step = ("POST", "secret/metadata/a", {"delete_version_after": "1s"})
@@ -277,7 +277,7 @@ def test_a_version_whose_time_has_come_is_deleted_as_in_the_real_vault(
     pair.compare([read, metadata, ("DELETE", "secret/data/a", None), read, write, read], pair.root)
 
 
-def test_what_is_too_large_is_refused_as_by_the_real_vault(pair: Pair) -> None:
+def test_an_oversized_write_is_rejected_as_by_the_real_vault(pair: Pair) -> None:
     text = "v" * MAX_VALUE_BYTES
     many = {str(number): "" for number in range(MAX_JSON_ENTRIES)}
     pair.compare(
@@ -294,7 +294,7 @@ def test_what_is_too_large_is_refused_as_by_the_real_vault(pair: Pair) -> None:
     )
 
 
-def test_a_version_that_is_too_large_is_refused_as_by_raft(
+def test_an_oversized_version_is_rejected_as_by_raft_storage(
     sandbox: Sandbox, vault_binary: Path, tmp_path: Path
 ) -> None:
     half = "v" * (MAX_VALUE_BYTES // 2)
@@ -314,7 +314,7 @@ def test_a_version_that_is_too_large_is_refused_as_by_raft(
         )
 
 
-def test_a_damaged_path_answers_500_as_in_the_real_vault(
+def test_a_corrupted_path_returns_500_as_in_the_real_vault(
     sandbox: Sandbox, vault_binary: Path, tmp_path: Path
 ) -> None:
     sandbox.faults.add(
@@ -336,7 +336,7 @@ def test_a_damaged_path_answers_500_as_in_the_real_vault(
 
 
 @pytest.mark.slow
-def test_a_standby_answers_as_in_the_real_vault(
+def test_a_standby_redirects_as_in_the_real_vault(
     sandbox: Sandbox, vault_binary: Path, tmp_path: Path
 ) -> None:
     """A standby hands calls on to the active server, unless it cannot; here it is told not to."""

@@ -1,4 +1,4 @@
-"""The alert rules, judged by Prometheus's own tool: each comes when it should, and not before."""
+"""The alert rules, tested with promtool: each alert fires when it should, and not earlier."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ UP = {f'rotator_build_info{{version="1",{WHO}}}': "1x6000"}
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """Series by the minute, and what comes of them.
+    """Input series, and when an alert must fire for them.
 
     Attributes:
-        alert: its name.
-        series: by name with labels, in promtool's notation; one value a minute.
-        fires: minutes after which it has come.
-        silent: minutes at which it has not, or None.
-        labels: of the alert, without the severity.
-        value: what the annotations show as the value.
+        alert: the alert's name.
+        series: values in promtool's notation, one per minute, by series name with labels.
+        fires: the minute at which the alert must be firing.
+        silent: a minute at which it must not be firing yet, or None.
+        labels: the alert's labels, without the severity.
+        value: the value that the annotations show.
     """
 
     alert: str
@@ -179,8 +179,8 @@ def filled_in(rule: dict[str, Any], case: Case) -> dict[str, str]:
     return {name: filled(text) for name, text in rule["annotations"].items()}
 
 
-def judged(promtool: str, folder: Path, tests: list[dict[str, Any]]) -> str:
-    """Run the tests; return what promtool says, "" where all hold."""
+def run_promtool(promtool: str, folder: Path, tests: list[dict[str, Any]]) -> str:
+    """Run promtool's unit tests. Return its output, or "" if all of them pass."""
     path = folder / "tests.yaml"
     document = {"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": tests}
     path.write_text(yaml.safe_dump(document), encoding="utf-8")
@@ -218,7 +218,7 @@ def test_every_rule_has_a_case() -> None:
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.alert)
-def test_an_alert_comes_when_it_should_and_not_before(case: Case, tmp_path: Path) -> None:
+def test_an_alert_fires_when_it_should_and_not_earlier(case: Case, tmp_path: Path) -> None:
     rule = rules()[case.alert]
     series = case.series if case.alert == "RotatorAbsent" else {**UP, **case.series}
     expected = {
@@ -228,17 +228,18 @@ def test_an_alert_comes_when_it_should_and_not_before(case: Case, tmp_path: Path
     checks = [check(case.alert, case.fires, [expected])]
     if case.silent is not None:
         checks.append(check(case.alert, case.silent, []))
-    assert judged(find_program("promtool"), tmp_path, [test_of(series, checks)]) == ""
+    assert run_promtool(find_program("promtool"), tmp_path, [test_of(series, checks)]) == ""
 
 
 @pytest.mark.parametrize("name", list(QUIET))
-def test_no_alert_comes_where_nothing_is_wrong(name: str, tmp_path: Path) -> None:
+def test_no_alert_fires_when_nothing_is_wrong(name: str, tmp_path: Path) -> None:
     checks = [check(alert, 5000, []) for alert in rules()]
     assert (
-        judged(find_program("promtool"), tmp_path, [test_of({**UP, **QUIET[name]}, checks)]) == ""
+        run_promtool(find_program("promtool"), tmp_path, [test_of({**UP, **QUIET[name]}, checks)])
+        == ""
     )
 
 
-def test_a_wrong_expectation_would_be_found(tmp_path: Path) -> None:
+def test_promtool_reports_a_wrong_expectation(tmp_path: Path) -> None:
     wrong = [check("RotatorAbsent", 100, [{"exp_labels": {"severity": "critical"}}])]
-    assert "FAILED" in judged(find_program("promtool"), tmp_path, [test_of(UP, wrong)])
+    assert "FAILED" in run_promtool(find_program("promtool"), tmp_path, [test_of(UP, wrong)])

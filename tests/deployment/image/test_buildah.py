@@ -1,4 +1,4 @@
-"""Only a build that Linux would not let begin is begun again."""
+"""A build is retried only if buildah could not seal its in-memory copy."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ test "$(wc -l < tries)" -gt {fails} || {{ echo "Close_Fd {why}" >&2; {end}; }}
 @pytest.mark.parametrize(
     ("fails", "why", "end", "tries", "code"),
     [
-        (0, buildah.UNSEALED, "exit 7", 1, 0),
-        (2, buildah.UNSEALED, "exit 7", 3, 0),
-        (99, buildah.UNSEALED, "exit 7", buildah.TRIES, 1),
+        (0, buildah.SEAL_ERROR, "exit 7", 1, 0),
+        (2, buildah.SEAL_ERROR, "exit 7", 3, 0),
+        (99, buildah.SEAL_ERROR, "exit 7", buildah.MAX_ATTEMPTS, 1),
         (99, "no space left on device", "exit 7", 1, 7),
         (99, "out of memory", "kill -9 $$", 1, 247),
     ],
     ids=["built", "built at last", "never", "another error", "killed"],
 )
-def test_a_build_is_begun_again_only_where_its_copy_could_not_be_sealed(
+def test_a_build_is_retried_only_after_a_seal_error(
     tmp_path: Path, fails: int, why: str, end: str, *, tries: int, code: int
 ) -> None:
     program = tmp_path / "buildah"

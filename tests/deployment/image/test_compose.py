@@ -1,4 +1,4 @@
-"""The try-out: compose starts a real Vault, a simulated OpenRouter and rotator, and keys are rotated."""
+"""The compose demo starts a real Vault, a simulated OpenRouter and rotator, and rotates keys."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 import yaml
 
 from tests.deployment import containers
-from tests.deployment.guides import Follower, blocks, programs_beside
+from tests.deployment.guides import GuideShell, blocks, prepend_to_path
 from tests.support.paths import ROOT
 from tests.support.programs import VAULT_VERSION, find_program
 from tests.support.servers.vault_server import free_port
@@ -39,17 +39,17 @@ COMMAND = "docker compose -f deploy/compose/compose.yaml"
 def vault_image(tmp_path_factory: pytest.TempPathFactory) -> None:
     """An image that stands for the published one, whose entry point takes the same variables."""
     vault = find_program("vault")
-    if containers.ran(["podman", "image", "exists", SERVED], check=False).returncode == 0:
+    if containers.run_program(["podman", "image", "exists", SERVED], check=False).returncode == 0:
         return
     folder = tmp_path_factory.mktemp("vault-image")
     shutil.copy(vault, folder / "vault")
     (folder / "Dockerfile").write_text(VAULT_IMAGE.format(base=containers.base_image()))
-    containers.ran([*containers.BUILDAH, "--tag", SERVED, "."], cwd=folder)
+    containers.run_program([*containers.BUILDAH, "--tag", SERVED, "."], cwd=folder)
 
 
 @pytest.fixture
-def follower(vault_image: None, context: Path, tmp_path: Path) -> Iterator[Follower]:
-    """Somebody in a checkout whose try-out has ports of its own."""
+def shell(vault_image: None, context: Path, tmp_path: Path) -> Iterator[GuideShell]:
+    """A shell in a checkout whose compose demo uses free ports."""
     checkout = containers.copy_of_context(tmp_path / "checkout", context)
     folder = checkout / "deploy/compose"
     for port in ("8081", "8200", "9464"):
@@ -57,17 +57,17 @@ def follower(vault_image: None, context: Path, tmp_path: Path) -> Iterator[Follo
         for file in folder.iterdir():
             file.write_text(re.sub(rf"\b{port}\b", own, file.read_text(encoding="utf-8")))
     (folder / "here.yaml").write_text(HERE, encoding="utf-8")
-    containers.ran(["chmod", "-R", "o=", str(checkout)])  # cloned where that is the rule
+    containers.run_program(["chmod", "-R", "o=", str(checkout)])  # cloned where that is the rule
     tools = tmp_path / "bin"
     tools.mkdir()
     for name in ("docker", "podman"):
         containers.docker(tools, name)
-    follower = Follower(checkout, programs_beside(os.environ, tools))
-    yield follower
-    follower.do(f"{COMMAND} down")
+    shell = GuideShell(checkout, prepend_to_path(os.environ, tools))
+    yield shell
+    shell.run_block(f"{COMMAND} down")
 
 
-def test_the_file_pins_its_images_and_gives_rotator_no_rights() -> None:
+def test_the_compose_file_pins_vault_drops_capabilities_and_publishes_only_on_loopback() -> None:
     services: dict[str, Any] = yaml.safe_load(COMPOSE.read_text(encoding="utf-8"))["services"]
     assert services["vault"]["image"] == SERVED
     for name in ("openrouter", "rotator"):
@@ -76,18 +76,18 @@ def test_the_file_pins_its_images_and_gives_rotator_no_rights() -> None:
     assert all(port.startswith("127.0.0.1:") for port in published)
 
 
-def test_the_try_out_comes_up_and_rotates_by_the_commands_of_the_guide(follower: Follower) -> None:
+def test_the_guide_s_commands_start_the_compose_demo_and_rotate_its_keys(shell: GuideShell) -> None:
     up, look, end = (block for block in blocks("install-container.md") if "docker compose" in block)
-    follower.do(up)
+    shell.run_block(up)
 
     def served() -> bool:
-        answer = follower.do(f"{COMMAND} exec rotator rotator status --json || true")
+        answer = shell.run_block(f"{COMMAND} exec rotator rotator status --json || true")
         lines = [line for line in answer.splitlines() if line.startswith("{")]
         return bool(lines) and all(each["served"] for each in json.loads(lines[-1])["targets"])
 
     assert eventually(served, "both targets are served", seconds=90)
-    written = follower.do(look)
+    written = shell.run_block(look)
     assert "billing-api" in written
     assert "support-bot" in written
-    follower.do(end)
-    assert "rotator-try-out" not in containers.ran(["podman", "ps", "--all"]).stdout
+    shell.run_block(end)
+    assert "rotator-try-out" not in containers.run_program(["podman", "ps", "--all"]).stdout

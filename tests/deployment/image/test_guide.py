@@ -1,4 +1,4 @@
-"""The guide for containers: each command in it is given, in its order, and does what it says."""
+"""The container guide: every command runs, in order, and does what the guide says."""
 
 from __future__ import annotations
 
@@ -13,7 +13,13 @@ import pytest
 
 from sandbox.server import Sandbox
 from tests.deployment import containers
-from tests.deployment.guides import Follower, advice, blocks, first_hour, programs_beside
+from tests.deployment.guides import (
+    GuideShell,
+    blocks,
+    prepend_to_path,
+    run_quickstart,
+    suggested_command,
+)
 from tests.support.paths import EXECUTABLE
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer, free_port
@@ -22,15 +28,15 @@ from tests.support.stand import eventually
 
 @pytest.fixture
 def own_vault(tmp_path: Path) -> Iterator[VaultServer]:
-    """A Vault without anything in it, as the guide's commands name mounts and roles."""
+    """An empty Vault for this test alone, because the guide uses fixed mount and role names."""
     binary = find_program("vault")
     with VaultServer(binary) as server:
         yield server
 
 
 @pytest.fixture
-def follower(image: str, context: Path, tmp_path: Path, own_vault: VaultServer) -> Follower:
-    """Somebody in a fresh checkout, with docker and vault at hand."""
+def shell(image: str, context: Path, tmp_path: Path, own_vault: VaultServer) -> GuideShell:
+    """A shell in a fresh checkout, with `docker`, `vault` and `rotator` on its `PATH`."""
     folder = containers.copy_of_context(tmp_path / "checkout", context)
     tools = tmp_path / "bin"
     tools.mkdir()
@@ -44,7 +50,7 @@ def follower(image: str, context: Path, tmp_path: Path, own_vault: VaultServer) 
         "VAULT_ADDR": own_vault.address,
         "VAULT_TOKEN": own_vault.root_token,
     }
-    return Follower(folder, programs_beside(environment, containers.docker(tools)))
+    return GuideShell(folder, prepend_to_path(environment, containers.docker(tools)))
 
 
 def served(vault: VaultServer) -> str:
@@ -58,11 +64,11 @@ def served(vault: VaultServer) -> str:
 @pytest.fixture
 def no_container_left() -> Iterator[None]:
     yield
-    containers.ran(containers.podman("rm", "--force", "--time=0", "--ignore", "rotator"))
+    containers.run_program(containers.podman("rm", "--force", "--time=0", "--ignore", "rotator"))
 
 
 def test_following_the_guide_leads_to_a_daemon_that_rotates(
-    follower: Follower, own_vault: VaultServer, no_container_left: None
+    shell: GuideShell, own_vault: VaultServer, no_container_left: None
 ) -> None:
     find_program("unshare")
     given = iter(
@@ -70,36 +76,36 @@ def test_following_the_guide_leads_to_a_daemon_that_rotates(
     )  # what is of the try-out is given in test_compose.py
     port = free_port()
     with Sandbox(with_vault=False) as sandbox:
-        first_hour(follower.folder, own_vault, sandbox)
+        run_quickstart(shell.folder, own_vault, sandbox)
         first = served(own_vault)
-        follower.do_all(given, until="> rotator-home/config.toml")
-        config = follower.folder / "rotator-home/config.toml"
+        shell.run_until(given, until="> rotator-home/config.toml")
+        config = shell.folder / "rotator-home/config.toml"
         text = config.read_text(encoding="utf-8")
         config.write_text(text.replace(":9464", f":{port}"), encoding="utf-8")
 
-        follower.do_all(given, until="docker run --detach")
-        answers = follower.do_all(given, until="docker logs")
+        shell.run_until(given, until="docker run --detach")
+        answers = shell.run_until(given, until="docker logs")
         (block,) = answers
         assert "billing-api" in answers[block]
         assert '"event":"key.create"' in answers[block].replace(" ", "")
         assert served(own_vault) != first
-        known = follower.do("docker exec rotator rotator status --json")
+        known = shell.run_block("docker exec rotator rotator status --json")
         assert sha256(first.encode()).hexdigest() in known, "the first hour's key is not forgotten"
         for path in ("/healthz", "/readyz", "/metrics"):
             with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=60) as answer:
                 assert answer.status == 200
-        follower.do_all(given, until="docker kill --signal HUP")
+        shell.run_until(given, until="docker kill --signal HUP")
         assert eventually(
-            lambda: "nothing has changed in" in follower.do("docker logs rotator"),
+            lambda: "nothing has changed in" in shell.run_block("docker logs rotator"),
             "the daemon heard the signal",
         )
         stop = next(given)
         assert list(given) == []
         (look,) = blocks("operations.md", "Remove rotator")
-        allow = advice(follower.do(f"{stop}{look.strip()} || true"))
+        allow = suggested_command(shell.run_block(f"{stop}{look.strip()} || true"))
         (again,) = (each for each in stop.splitlines() if each.startswith("rotator()"))
-        told = follower.do(f"{again}\n{allow}\n{look}rotator uninstall --yes")
+        told = shell.run_block(f"{again}\n{allow}\n{look}rotator uninstall --yes")
         assert "billing-api" in told
-        follower.do(told.rpartition("To remove the rest, run:\n")[2])
-        assert "rotator" not in follower.do("vault policy list; vault secrets list")
+        shell.run_block(told.rpartition("To remove the rest, run:\n")[2])
+        assert "rotator" not in shell.run_block("vault policy list; vault secrets list")
         assert served(own_vault), "the application's key stays"

@@ -1,4 +1,4 @@
-"""The container image: what is in it, that it is built the same again, and that it works as nobody."""
+"""The container image: its contents, that it builds reproducibly, and that it runs unprivileged."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ import rotator
 from sandbox.server import Sandbox
 from tests.deployment import containers
 from tests.deployment.conftest import NOT_DONE
-from tests.deployment.containers import ran, run_command
+from tests.deployment.containers import run_command, run_program
 from tests.support.paths import ROOT
 from tests.support.servers.vault_server import VaultServer
 
@@ -30,7 +30,7 @@ LOCK = ROOT / "requirements/run.txt"
 
 @pytest.fixture(scope="module")
 def inspected(image: str) -> dict[str, Any]:
-    (found,) = json.loads(ran(["podman", "image", "inspect", image]).stdout)
+    (found,) = json.loads(run_program(["podman", "image", "inspect", image]).stdout)
     assert isinstance(found, dict)
     return found
 
@@ -38,7 +38,7 @@ def inspected(image: str) -> dict[str, Any]:
 def shell(image: str, script: str) -> str:
     """Run a script by the image's shell and return what it printed."""
     command = run_command("-c", script, options=["--entrypoint", "sh"])
-    return ran(command).stdout
+    return run_program(command).stdout
 
 
 # --- what is in it -------------------------------------------------------------------------------
@@ -46,7 +46,7 @@ def shell(image: str, script: str) -> str:
 
 def test_hadolint_finds_nothing() -> None:
     hadolint = Path(sys.executable).with_name("hadolint")
-    assert ran([str(hadolint), "deploy/Dockerfile"]).stdout == ""
+    assert run_program([str(hadolint), "deploy/Dockerfile"]).stdout == ""
 
 
 def test_the_base_is_pinned_to_a_patch_release_of_python() -> None:
@@ -56,7 +56,7 @@ def test_the_base_is_pinned_to_a_patch_release_of_python() -> None:
     assert re.findall(r"^FROM (\S+)", dockerfile, re.MULTILINE) == ["${BASE}", "build", "${BASE}"]
 
 
-def test_the_image_says_what_it_is_and_runs_as_a_number(inspected: dict[str, Any]) -> None:
+def test_the_image_has_oci_labels_and_runs_as_a_numeric_user(inspected: dict[str, Any]) -> None:
     labels = inspected["Labels"]
     prefix = "org.opencontainers.image."
     assert labels[prefix + "version"] == rotator.__version__
@@ -87,12 +87,12 @@ def test_there_is_no_simulator(image: str) -> None:
     )
 
 
-def test_nothing_in_it_belongs_to_or_can_be_written_by_the_one_who_runs_it(image: str) -> None:
+def test_the_runtime_user_owns_no_file_and_cannot_write_to_the_installation(image: str) -> None:
     looked = "find /opt/rotator ! -type l -writable; find / -xdev -user 10001 2>/dev/null || true"
     assert shell(image, looked) == ""
 
 
-def test_every_module_is_compiled_as_nothing_can_be_written_later(image: str) -> None:
+def test_every_module_is_precompiled_because_the_file_system_is_read_only(image: str) -> None:
     listed = shell(image, "find /opt/rotator/lib -name '*.py' -o -name '*.pyc'").split()
     sources = {Path(each) for each in listed if each.endswith(".py")}
     compiled = {Path(each) for each in listed if each.endswith(".pyc")}
@@ -124,7 +124,7 @@ def test_a_second_build_from_the_same_source_is_the_same_image(
     elsewhere = tmp_path / "checkout"
     shutil.copytree(context, elsewhere, copy_function=shutil.copyfile)  # with times of its own
     containers.build(elsewhere, name)
-    (again,) = json.loads(ran(["podman", "image", "inspect", name]).stdout)
+    (again,) = json.loads(run_program(["podman", "image", "inspect", name]).stdout)
     assert again["RootFS"] == inspected["RootFS"]  # the digests of its layers
     assert again["Config"] == inspected["Config"]
 
@@ -133,7 +133,7 @@ def test_the_locked_versions_are_not_known_to_be_vulnerable(
     record_property: Callable[[str, object], None],
 ) -> None:
     audit = Path(sys.executable).with_name("pip-audit")
-    done = ran(
+    done = run_program(
         [
             str(audit), "--requirement", str(LOCK), "--require-hashes", "--disable-pip",
             "--progress-spinner", "off", "--format", "json",
@@ -205,14 +205,14 @@ def mounted(tmp_path: Path, real_vault: VaultServer) -> Iterator[tuple[list[str]
         yield options, f"{prefix}/billing"
 
 
-def test_help_and_an_offline_check_need_no_network_and_nothing_to_write(
+def test_help_and_an_offline_check_need_no_network_and_no_writable_file_system(
     image: str, mounted: tuple[list[str], str]
 ) -> None:
     options, _ = mounted
-    assert "Usage: rotator" in ran(run_command("--help")).stdout
-    checked = ran(run_command("check", "--offline", options=options))
+    assert "Usage: rotator" in run_program(run_command("--help")).stdout
+    checked = run_program(run_command("check", "--offline", options=options))
     assert "billing-api" in checked.stdout or "OK" in checked.stdout.upper()
-    refused = ran(run_command("check", "--offline"), check=False)
+    refused = run_program(run_command("check", "--offline"), check=False)
     assert refused.returncode == 2  # no configuration was mounted
 
 
@@ -220,12 +220,12 @@ def test_a_key_is_rotated_from_the_image_and_the_audit_trail_is_on_standard_outp
     image: str, mounted: tuple[list[str], str], real_vault: VaultServer
 ) -> None:
     options, path = mounted
-    once = ran(run_command("run", "--once", options=options, network="host"))
+    once = run_program(run_command("run", "--once", options=options, network="host"))
     events = [json.loads(line)["event"] for line in once.stdout.splitlines() if line[0] == "{"]
     assert {"key.create", "secret.publish"} <= set(events)
     client = hvac.Client(url=real_vault.address, token=real_vault.root_token)
     first = client.secrets.kv.v2.read_secret_version(path, raise_on_deleted_version=True)
-    ran(run_command("rotate", "billing-api", options=options, network="host"))
+    run_program(run_command("rotate", "billing-api", options=options, network="host"))
     second = client.secrets.kv.v2.read_secret_version(path, raise_on_deleted_version=True)
     client.adapter.close()
     values = [found["data"]["data"]["OPENROUTER_API_KEY"] for found in (first, second)]
@@ -233,7 +233,7 @@ def test_a_key_is_rotated_from_the_image_and_the_audit_trail_is_on_standard_outp
     assert not any(value in once.stdout + once.stderr for value in values)
 
 
-def test_the_daemons_log_has_the_events_of_a_command_and_it_ends_well_on_sigterm(
+def test_the_daemon_s_output_has_a_command_s_events_and_sigterm_stops_it_cleanly(
     image: str, mounted: tuple[list[str], str]
 ) -> None:
     options, _ = mounted
@@ -245,8 +245,8 @@ def test_the_daemons_log_has_the_events_of_a_command_and_it_ends_well_on_sigterm
         assert run.stdout
         first = json.loads(run.stdout.readline())
         assert first["instance"] == "image"
-        told = ran(containers.podman("exec", name, "rotator", "rotate", "billing-api"))
-        ran(containers.podman("stop", "--time=60", name))
+        told = run_program(containers.podman("exec", name, "rotator", "rotate", "billing-api"))
+        run_program(containers.podman("stop", "--time=60", name))
         out, logs = run.communicate(timeout=240)
     assert run.returncode == 0, logs
     events = [json.loads(line) for line in out.splitlines()]

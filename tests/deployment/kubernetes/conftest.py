@@ -1,4 +1,4 @@
-"""One cluster, one Vault and one sandbox for these tests, into which the guide has been followed."""
+"""A cluster, a Vault and a sandbox in which rotator is installed by following the guide."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ import pytest
 
 from sandbox.server import Sandbox
 from tests.deployment import containers
-from tests.deployment.guides import Follower, blocks, first_hour, programs_beside
+from tests.deployment.guides import GuideShell, blocks, prepend_to_path, run_quickstart
 from tests.deployment.kubernetes.node import Node
 from tests.support.paths import EXECUTABLE
 from tests.support.programs import find_program
 from tests.support.servers.kubernetes_server import KubernetesServer
 from tests.support.servers.vault_server import VaultServer
 
-MOVE = ("../deploy/README.md", "From the kustomize files to the chart")
-"""For those who have the first release."""
+MIGRATION_SECTION = ("../deploy/README.md", "From the kustomize files to the chart")
+"""The page and section with the migration for users of the first release."""
 
 REPLICAS = ("127.0.0.2", "127.0.0.3")
 
@@ -40,69 +40,69 @@ def cluster(kubectl: Path) -> Iterator[KubernetesServer]:
 
 
 @dataclass(slots=True)
-class Installed:
-    """Somebody who follows a guide into a cluster, and what it has led to so far.
+class ClusterInstallation:
+    """An installation into a cluster by a guide, and its progress so far.
 
     Attributes:
-        cluster: the API server, with everything applied.
-        vault: the Vault that knows the cluster.
-        sandbox: stands for OpenRouter.
+        cluster: the API server.
+        vault: the Vault that authenticates the cluster's service accounts.
+        sandbox: the simulated OpenRouter.
         node: runs the pods.
-        follower: gives the commands.
-        rest: the blocks that were not given yet.
-        written: what each of the others wrote.
+        shell: runs the guide's commands.
+        remaining: the blocks that have not been run yet.
+        outputs: the output of each block that has been run.
     """
 
     cluster: KubernetesServer
     vault: VaultServer
     sandbox: Sandbox
     node: Node
-    follower: Follower
-    rest: Iterator[str]
-    written: dict[str, str] = field(default_factory=dict)
+    shell: GuideShell
+    remaining: Iterator[str]
+    outputs: dict[str, str] = field(default_factory=dict)
 
-    def go_on(self, until: str) -> None:
-        """Give the next blocks, up to the first that has some text in it."""
-        self.written |= self.follower.do_all(self.rest, until)
+    def follow_guide(self, until: str) -> None:
+        """Run the next blocks, up to and including the first that contains `until`."""
+        self.outputs |= self.shell.run_until(self.remaining, until)
 
-    def said(self, part: str) -> str:
-        """What the block wrote that has some text in it."""
-        (found,) = (text for block, text in self.written.items() if part in block)
-        return found
+    def output_of(self, part: str) -> str:
+        """Return the output of the block that contains `part`."""
+        (output,) = (text for block, text in self.outputs.items() if part in block)
+        return output
 
     def edit(self, name: str, *changes: tuple[str, str]) -> None:
-        """Change a file as the guide says it in words: each first text becomes the second."""
-        file = self.follower.folder / name
+        """Edit a file as the guide's prose instructs, with pairs of old and new text."""
+        file = self.shell.folder / name
         text = file.read_text(encoding="utf-8")
         for old, new in changes:
             assert old in text, f"{name} has no {old!r}"
             text = text.replace(old, new)
         file.write_text(text, encoding="utf-8")
 
-    def put_in_addresses(self, name: str, daemon: str) -> None:
-        """Put in Vault's address and OpenRouter's, and a `[daemon]` table that makes tests quick."""
+    def insert_addresses(self, name: str, daemon: str) -> None:
+        """Insert the addresses of Vault and OpenRouter, and a `[daemon]` table, into a file."""
         openrouter = f'[openrouter]\nbase_url = "{self.sandbox.openrouter_url}"'
         vault = ("https://vault.vault.svc:8200", self.vault.address)
         self.edit(name, vault, ("[openrouter]", f"{daemon}\n{openrouter}"))
 
     def served(self) -> str:
-        """The value that consumers of the target are served."""
+        """Return the key in the target's secret."""
         client = hvac.Client(url=self.vault.address, token=self.vault.root_token)
         kv = client.secrets.kv.v2
-        found = kv.read_secret_version("apps/billing", raise_on_deleted_version=True)
+        secret = kv.read_secret_version("apps/billing", raise_on_deleted_version=True)
         client.adapter.close()
-        return str(found["data"]["data"]["OPENROUTER_API_KEY"])
+        return str(secret["data"]["data"]["OPENROUTER_API_KEY"])
 
 
 @contextmanager
-def reader(
+def prepare_installation(
     cluster: KubernetesServer,
     home: Path,
     checkout: Path,
-    given: Sequence[str],
+    guide_blocks: Sequence[str],
     addresses: Sequence[str],
-) -> Iterator[Installed]:
-    """Somebody in a checkout who will follow a guide, with all programs that it needs."""
+) -> Iterator[ClusterInstallation]:
+    """Set up the services, a node, and a shell in a checkout with the guide's programs."""
     vault_program = find_program("vault")
     tools = home / "bin"
     tools.mkdir()
@@ -122,9 +122,9 @@ def reader(
             "VAULT_ADDR": vault.address,
             "VAULT_TOKEN": vault.root_token,
         }
-        follower = Follower(checkout, programs_beside(environment, containers.docker(tools)))
+        shell = GuideShell(checkout, prepend_to_path(environment, containers.docker(tools)))
         (checkout / "management-key").write_text(sandbox.management_key, encoding="utf-8")
-        yield Installed(cluster, vault, sandbox, node, follower, iter(given))
+        yield ClusterInstallation(cluster, vault, sandbox, node, shell, iter(guide_blocks))
 
 
 @pytest.fixture(scope="session")
@@ -133,18 +133,20 @@ def installed(
     engine: None,
     context: Path,
     tmp_path_factory: pytest.TempPathFactory,
-) -> Iterator[Installed]:
-    """Follow the guide up to its last daily command, with two pods running."""
+) -> Iterator[ClusterInstallation]:
+    """Follow the guide up to its last day-to-day command, with two pods running."""
     home = tmp_path_factory.mktemp("kubernetes")
     checkout = containers.copy_of_context(home / "checkout", context)
-    with reader(cluster, home, checkout, blocks("install-kubernetes.md"), REPLICAS) as it:
-        first_hour(it.follower.folder, it.vault, it.sandbox)
-        it.go_on(until="> cluster.toml")
-        it.edit("cluster.toml", ("[openrouter]", f"{DAEMON}\n[openrouter]"))
-        it.go_on(until="helm install")
-        it.node.run_pods()
-        it.go_on(until="kubectl --namespace rotator logs")
-        yield it
+    with prepare_installation(
+        cluster, home, checkout, blocks("install-kubernetes.md"), REPLICAS
+    ) as installation:
+        run_quickstart(installation.shell.folder, installation.vault, installation.sandbox)
+        installation.follow_guide(until="> cluster.toml")
+        installation.edit("cluster.toml", ("[openrouter]", f"{DAEMON}\n[openrouter]"))
+        installation.follow_guide(until="helm install")
+        installation.node.run_pods()
+        installation.follow_guide(until="kubectl --namespace rotator logs")
+        yield installation
 
 
 DAEMON = """

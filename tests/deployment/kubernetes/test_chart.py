@@ -1,4 +1,4 @@
-"""The Helm chart as helm renders it: valid, hardened, and in step with the rest of the project."""
+"""The rendered Helm chart is valid, hardened, and consistent with the rest of the project."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ import yaml
 from rotator.config import load
 from sandbox.server import Sandbox
 from tests.deployment import containers
-from tests.deployment.guides import blocks, first_hour
+from tests.deployment.guides import blocks, run_quickstart
 from tests.support.paths import ROOT
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
@@ -38,10 +38,10 @@ Helm = Callable[..., subprocess.CompletedProcess[str]]
 
 @pytest.fixture(scope="module")
 def config(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The configuration that the guide makes of the first hour's."""
+    """The configuration that the guide derives from the quickstart's."""
     folder, vault = tmp_path_factory.mktemp("guide"), find_program("vault")
     with VaultServer(vault) as server, Sandbox(with_vault=False) as sandbox:
-        first_hour(folder, server, sandbox)
+        run_quickstart(folder, server, sandbox)
     (block,) = (each for each in blocks("install-kubernetes.md") if "> cluster.toml" in each)
     subprocess.run(["bash", "-c", block], check=True, cwd=folder)
     return folder / "cluster.toml"
@@ -58,7 +58,9 @@ def helm(kubectl: Path, config: Path, tmp_path: Path) -> Helm:
         name = ["rotator"] if verb == "template" else []
         words = [str(kubectl.with_name("helm")), verb, *name, str(CHART), *given]
         how = "--values=" if file.suffix == ".yaml" else "--set-file=config="
-        return containers.ran(["env", f"HOME={tmp_path}", *words, f"{how}{file}"], check=check)
+        return containers.run_program(
+            ["env", f"HOME={tmp_path}", *words, f"{how}{file}"], check=check
+        )
 
     return call
 
@@ -124,13 +126,13 @@ def test_the_guide_s_configuration_loads_and_fits_the_pod(helm: Helm, config: Pa
         (("networkPolicy.ports={vault}",), "networkPolicy"),
     ],
 )
-def test_a_mistake_in_the_values_is_named(helm: Helm, settings: tuple[str, ...], told: str) -> None:
+def test_an_error_in_the_values_is_named(helm: Helm, settings: tuple[str, ...], told: str) -> None:
     done = helm("template", *settings, check=False)
     assert done.returncode != 0
     assert told in done.stderr
 
 
-def test_a_configuration_that_is_missing_or_has_no_web_server_is_refused(
+def test_a_configuration_that_is_missing_or_has_no_web_server_is_rejected(
     helm: Helm, config: Path, tmp_path: Path
 ) -> None:
     missing = helm("template", check=False, file=Path(os.devnull))
@@ -168,7 +170,7 @@ def test_the_job_is_as_hardened_as_the_daemon(helm: Helm) -> None:
 
 
 @pytest.mark.parametrize("switches", SWITCHES)
-def test_what_concerns_the_pods_selects_them_and_no_others(helm: Helm, switches: str) -> None:
+def test_every_selector_matches_exactly_the_labels_of_the_pods(helm: Helm, switches: str) -> None:
     documents = rendered(helm, *SWITCHES[switches])
     labels = pod_of(documents)["metadata"]["labels"]
     assert labels == {"app.kubernetes.io/name": "rotator", "app.kubernetes.io/instance": "rotator"}
@@ -193,7 +195,7 @@ def test_only_the_named_namespaces_reach_the_metrics(helm: Helm) -> None:
     assert admitted("networkPolicy.namespaces=null") == []
 
 
-def test_a_secret_that_exists_becomes_files(helm: Helm) -> None:
+def test_an_existing_secret_is_mounted_as_files(helm: Helm) -> None:
     spec = pod_of(rendered(helm, "secret=mine"))["spec"]
     assert spec["volumes"][-1]["secret"]["secretName"] == "mine"
     mount = spec["containers"][0]["volumeMounts"][-1]
@@ -212,12 +214,12 @@ def test_the_values_of_an_older_release_keep_the_user(helm: Helm) -> None:
     assert {security[each] for each in ("runAsUser", "runAsGroup", "fsGroup")} == {10001}
 
 
-def test_more_of_a_pod_s_specification_can_be_given(helm: Helm) -> None:
+def test_values_can_add_to_the_pod_spec(helm: Helm) -> None:
     spec = pod_of(rendered(helm, "pod.nodeSelector.disk=ssd"))["spec"]
     assert spec["nodeSelector"] == {"disk": "ssd"}
 
 
-def test_the_rules_for_the_operator_are_those_that_promtool_tests(helm: Helm) -> None:
+def test_the_prometheus_rule_contains_the_rules_that_promtool_tests(helm: Helm) -> None:
     rules = yaml.safe_load((ROOT / "deploy/prometheus/rules.yaml").read_text())
     assert one(rendered(helm, *SWITCHES["operator"]), "PrometheusRule")["spec"] == rules
     address = "https://example.com/rotator/"

@@ -1,6 +1,6 @@
-"""The examples for operators, judged by an API server that knows the operators' resources.
+"""The examples for secrets operators, validated by an API server that has the operators' CRDs.
 
-The definitions are extracts of the published ones: see `tests/support/schemas/extract.py`.
+The CRDs are extracts of the published ones: see `tests/support/schemas/extract.py`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def operators(cluster: KubernetesServer) -> KubernetesServer:
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.stem)
-def test_the_api_server_takes_each_object_and_the_pods_get_what_the_operator_writes(
+def test_the_api_server_accepts_each_object_and_the_pods_use_the_operator_s_secret(
     operators: KubernetesServer, example: Path
 ) -> None:
     operators.kubectl("create", "namespace", example.stem)

@@ -1,4 +1,4 @@
-"""The guide for Kubernetes, followed into a real API server, and the pods that come of it."""
+"""The Kubernetes guide, followed against a real API server, and the resulting pods."""
 
 from __future__ import annotations
 
@@ -12,20 +12,22 @@ import pytest
 from sandbox.faults import Fault, FaultKind
 from tests.deployment import containers
 from tests.deployment.guides import blocks
-from tests.deployment.kubernetes.conftest import Installed
+from tests.deployment.kubernetes.conftest import ClusterInstallation
 from tests.deployment.kubernetes.node import NAMESPACE
 from tests.support.stand import eventually
 
 # --- the objects ---------------------------------------------------------------------------------
 
 
-def test_the_namespace_of_the_guide_refuses_nothing_of_the_chart(installed: Installed) -> None:
-    said = installed.said("helm install")
+def test_the_chart_installs_into_the_guide_s_namespace_without_a_warning(
+    installed: ClusterInstallation,
+) -> None:
+    said = installed.output_of("helm install")
     assert "STATUS: deployed" in said
     assert "Warning" not in said  # Pod Security warns of a template that it would refuse
 
 
-def pod(installed: Installed, name: str) -> dict[str, Any]:
+def pod(installed: ClusterInstallation, name: str) -> dict[str, Any]:
     """The pod that the Deployment's template makes."""
     template = copy.deepcopy(installed.node.template())
     return {
@@ -34,13 +36,13 @@ def pod(installed: Installed, name: str) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def create(installed: Installed, document: dict[str, Any]) -> tuple[int, str]:
+def create(installed: ClusterInstallation, document: dict[str, Any]) -> tuple[int, str]:
     done = installed.cluster.kubectl("create", "-f", "-", stdin=json.dumps(document), check=False)
     return done.returncode, done.stdout + done.stderr
 
 
 def test_a_pod_of_the_template_is_admitted_under_pod_security_restricted(
-    installed: Installed,
+    installed: ClusterInstallation,
 ) -> None:
     assert create(installed, pod(installed, "of-the-template")) == (
         0,
@@ -57,8 +59,8 @@ def test_a_pod_of_the_template_is_admitted_under_pod_security_restricted(
         ("unconfined", {"seccompProfile": {"type": "Unconfined"}}),
     ],
 )
-def test_a_pod_that_wants_more_is_refused(
-    installed: Installed, what: str, change: dict[str, Any]
+def test_a_pod_with_more_privileges_is_rejected(
+    installed: ClusterInstallation, what: str, change: dict[str, Any]
 ) -> None:
     wanting = pod(installed, f"wants-{what}")
     wanting["spec"]["containers"][0]["securityContext"] |= change
@@ -68,7 +70,7 @@ def test_a_pod_that_wants_more_is_refused(
     assert "violates PodSecurity" in told
 
 
-def test_the_service_account_may_do_nothing_in_the_cluster(installed: Installed) -> None:
+def test_the_service_account_may_do_nothing_in_the_cluster(installed: ClusterInstallation) -> None:
     who = f"--as=system:serviceaccount:{NAMESPACE}:rotator"
     for verb, kind in (
         ("get", "secrets"),
@@ -83,7 +85,7 @@ def test_the_service_account_may_do_nothing_in_the_cluster(installed: Installed)
 # --- Vault ---------------------------------------------------------------------------------------
 
 
-def login(installed: Installed, token: str) -> Any:
+def login(installed: ClusterInstallation, token: str) -> Any:
     client = hvac.Client(url=installed.vault.address)
     try:
         return client.auth.kubernetes.login(role="rotator", jwt=token)["auth"]
@@ -91,15 +93,17 @@ def login(installed: Installed, token: str) -> Any:
         client.adapter.close()
 
 
-def test_vault_reviews_the_token_at_the_api_server_and_lets_the_pods_account_in(
-    installed: Installed,
+def test_vault_reviews_the_pod_s_token_at_the_api_server_and_accepts_the_login(
+    installed: ClusterInstallation,
 ) -> None:
     auth = login(installed, installed.node.token())
     assert auth["metadata"]["service_account_name"] == "rotator"
     assert auth["token_policies"] == ["default", "rotator"]
 
 
-def test_vault_refuses_another_audience_and_another_account(installed: Installed) -> None:
+def test_vault_rejects_another_audience_and_another_service_account(
+    installed: ClusterInstallation,
+) -> None:
     with pytest.raises(hvac.exceptions.Forbidden):
         login(installed, installed.node.token(audience="somebody-else"))
     installed.cluster.kubectl("create", "serviceaccount", "other", "--namespace", NAMESPACE)
@@ -110,9 +114,9 @@ def test_vault_refuses_another_audience_and_another_account(installed: Installed
 # --- the pods ------------------------------------------------------------------------------------
 
 
-def test_the_commands_of_the_guide_worked_inside_a_pod(installed: Installed) -> None:
-    assert "billing-api" in installed.said("-- rotator check")
-    logs = installed.said("-- rotator rotate billing-api")
+def test_the_commands_of_the_guide_worked_inside_a_pod(installed: ClusterInstallation) -> None:
+    assert "billing-api" in installed.output_of("-- rotator check")
+    logs = installed.output_of("-- rotator rotate billing-api")
     lines = [json.loads(line) for line in logs.splitlines() if line.startswith("{")]
     assert {"seq", "prev"} <= set().union(*lines)  # the audit trail, on standard output
     assert installed.served().startswith("sk-or-")
@@ -120,46 +124,50 @@ def test_the_commands_of_the_guide_worked_inside_a_pod(installed: Installed) -> 
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_each_pod_answers_its_probes(installed: Installed, number: int) -> None:
+def test_each_pod_passes_its_probes(installed: ClusterInstallation, number: int) -> None:
     node = installed.node
     assert eventually(lambda: node.probe(number, "livenessProbe") == 200, "it lives")
     assert eventually(lambda: node.probe(number, "readinessProbe") == 200, "it is ready")
 
 
-def test_a_pod_runs_as_the_template_says(installed: Installed) -> None:
+def test_a_pod_runs_as_the_template_says(installed: ClusterInstallation) -> None:
     name = installed.node.container(0)
-    (found,) = json.loads(containers.ran(["podman", "inspect", name]).stdout)
+    (found,) = json.loads(containers.run_program(["podman", "inspect", name]).stdout)
     assert found["HostConfig"]["ReadonlyRootfs"] is True
     assert found["EffectiveCaps"] in (None, [])
-    status = installed.node.inside(
+    status = installed.node.exec_in_pod(
         0, "sh", "-c", "id -u; grep -E 'NoNewPrivs|CapBnd' /proc/1/status"
     )
     assert status.split() == ["10001", "CapBnd:", "0" * 16, "NoNewPrivs:", "1"]
 
 
-def test_one_pod_is_killed_and_the_other_goes_on(installed: Installed) -> None:
+def test_one_pod_keeps_working_when_the_other_is_killed(installed: ClusterInstallation) -> None:
     before = installed.served()
     installed.node.kill(0)
     assert installed.node.probe(1, "livenessProbe") == 200
-    installed.node.inside(1, "rotator", "rotate", "billing-api")
+    installed.node.exec_in_pod(1, "rotator", "rotate", "billing-api")
     assert installed.served() != before
     assert installed.node.probe(1, "readinessProbe") == 200
 
 
-def test_an_upgrade_in_the_middle_of_a_rotation_loses_nothing(installed: Installed) -> None:
+def test_an_upgrade_in_the_middle_of_a_rotation_loses_nothing(
+    installed: ClusterInstallation,
+) -> None:
     before, node = installed.served(), installed.node
     slow = Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=3, effect=True)
     number = installed.sandbox.faults.add(slow)
-    containers.ran(containers.podman("kill", "--signal=USR1", node.container(1)))  # rotate all
+    containers.run_program(
+        containers.podman("kill", "--signal=USR1", node.container(1))
+    )  # rotate all
     assert eventually(lambda: installed.sandbox.faults.hits(number), "a key is being made")
     (upgrade,) = (each for each in blocks("install-kubernetes.md") if "helm upgrade" in each)
-    installed.follower.do(upgrade)
+    installed.shell.run_block(upgrade)
     for each in range(2):
         node.replace(each)
     assert eventually(lambda: installed.served() != before, "the new key is served", 60)
 
     def known() -> set[str]:
-        (target,) = json.loads(node.inside(0, "rotator", "status", "--json"))["targets"]
+        (target,) = json.loads(node.exec_in_pod(0, "rotator", "status", "--json"))["targets"]
         return {each["hash"] for each in (target["served"], *target["retiring"])}
 
     keys = installed.sandbox.account.all_keys()
@@ -167,22 +175,24 @@ def test_an_upgrade_in_the_middle_of_a_rotation_loses_nothing(installed: Install
     assert eventually(lambda: working == known(), "each key is served or on its way out", 60)
 
 
-def test_the_rest_of_the_guide_changes_and_uninstalls(installed: Installed) -> None:
-    file = installed.follower.folder / "cluster.toml"
+def test_the_rest_of_the_guide_changes_the_configuration_and_uninstalls(
+    installed: ClusterInstallation,
+) -> None:
+    file = installed.shell.folder / "cluster.toml"
     before = installed.node.template()["spec"]
     file.write_text(file.read_text(encoding="utf-8").replace('"1s"', '"2s"'), encoding="utf-8")
-    installed.go_on(until="helm upgrade")
+    installed.follow_guide(until="helm upgrade")
     after = installed.node.template()["spec"]
     names = [each["volumes"][0]["configMap"]["name"] for each in (before, after)]
     assert names[0] != names[1]  # so the pods are replaced
     assert after["containers"][0]["image"] == before["containers"][0]["image"]
-    installed.go_on(until="helm uninstall")
-    assert list(installed.rest) == []
+    installed.follow_guide(until="helm uninstall")
+    assert list(installed.remaining) == []
     first_hour = (
         f"ROTATOR_CONFIG=config.toml OPENROUTER_MANAGEMENT_KEY={installed.sandbox.management_key}"
     )
     (look,) = blocks("operations.md", "Remove rotator")
-    assert "documents at rotator/main" in installed.follower.do(f"export {first_hour}\n{look}")
+    assert "documents at rotator/main" in installed.shell.run_block(f"export {first_hour}\n{look}")
     words = ("get", "deployment,configmap,serviceaccount,networkpolicy", "--namespace", NAMESPACE)
     left = installed.cluster.kubectl(*words, "--selector=app.kubernetes.io/name=rotator")
     assert "No resources found" in left.stderr

@@ -1,4 +1,4 @@
-"""From the first release's kustomize files to the chart, as the guide says it, while an application uses its key."""
+"""Migration from the first release's kustomize files to the chart, while the key is in use."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ from sandbox.consumers import ConsumerFleet, ConsumerTarget, Report
 from tests.compatibility.history import unpack
 from tests.deployment import containers
 from tests.deployment.guides import blocks
-from tests.deployment.kubernetes.conftest import MOVE, Installed, reader
+from tests.deployment.kubernetes.conftest import (
+    MIGRATION_SECTION,
+    ClusterInstallation,
+    prepare_installation,
+)
 from tests.deployment.kubernetes.node import NAMESPACE
 from tests.support.servers.kubernetes_server import KubernetesServer
 
@@ -29,31 +33,31 @@ adopt_over = "0s"
 """
 OF_THE_OPERATOR = {"ServiceMonitor": "servicemonitors", "PrometheusRule": "prometheusrules"}
 SETTINGS = "--set secret=rotator-files,serviceMonitor.enabled=true,prometheusRule.enabled=true"
-"""What the guide tells this reader to add."""
+"""The options that the guide tells a user with this setup to add."""
 
 LABELLED = "--selector=app.kubernetes.io/name=rotator"
 
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """An installation of the first release that now runs by the chart.
+    """An installation of the first release that was migrated to the chart.
 
     Attributes:
-        now: what there is.
-        before: the target, as the first release's `status --json` showed it last.
-        after: the same from today's, right after the move.
-        seen: what the application saw from before the move until after it.
+        now: the migrated installation.
+        before: the target in the first release's last `status --json`.
+        after: the same from this version, right after the migration.
+        seen: the application's report, from before the migration until after it.
     """
 
-    now: Installed
+    now: ClusterInstallation
     before: dict[str, Any]
     after: dict[str, Any]
     seen: Report
 
 
-def status(installed: Installed) -> dict[str, Any]:
+def status(installed: ClusterInstallation) -> dict[str, Any]:
     """The one target, as a pod shows it."""
-    (target,) = json.loads(installed.node.inside(0, "rotator", "status", "--json"))["targets"]
+    (target,) = json.loads(installed.node.exec_in_pod(0, "rotator", "status", "--json"))["targets"]
     assert isinstance(target, dict)
     return target
 
@@ -84,11 +88,11 @@ def moved(
     given = blocks("install-kubernetes.md", root=checkout)
     with (
         KubernetesServer(kubectl.parent) as cluster,
-        reader(cluster, home, checkout, given, ["127.0.0.4"]) as it,
+        prepare_installation(cluster, home, checkout, given, ["127.0.0.4"]) as it,
     ):
         know_the_operator(cluster)
-        it.go_on(until="cp -r deploy/kubernetes/overlays/example")
-        it.put_in_addresses(f"{OVERLAY}/config.toml", OF_RELEASE_1)
+        it.follow_guide(until="cp -r deploy/kubernetes/overlays/example")
+        it.insert_addresses(f"{OVERLAY}/config.toml", OF_RELEASE_1)
         it.edit(f"{OVERLAY}/config.toml", ("# ca_cert", "ca_cert"))
         (checkout / OVERLAY / "ca.pem").write_text(cluster.ca_cert, encoding="utf-8")
         it.edit(
@@ -99,10 +103,10 @@ def moved(
             ("      - config.toml", "      - config.toml\n      - ca.pem"),
         )
         # The first release's own guide does not work with a strict umask.
-        containers.ran(["chmod", "-R", "a+rX", str(checkout / OVERLAY)])
-        it.go_on(until="kubectl apply")
+        containers.run_program(["chmod", "-R", "a+rX", str(checkout / OVERLAY)])
+        it.follow_guide(until="kubectl apply")
         it.node.run_pods()
-        it.go_on(until="rotator rotate billing-api")
+        it.follow_guide(until="rotator rotate billing-api")
         cluster.kubectl("create", "secret", "generic", "mine", "--namespace", NAMESPACE)
         before = status(it)
 
@@ -111,43 +115,45 @@ def moved(
         shutil.rmtree(checkout)
         containers.copy_of_context(checkout, context)
         shutil.copytree(overlay, checkout / OVERLAY)
-        today = [*blocks("install-kubernetes.md")[:1], *blocks(*MOVE)]
-        it.rest = iter(each.replace("helm install", f"helm install {SETTINGS}") for each in today)
+        today = [*blocks("install-kubernetes.md")[:1], *blocks(*MIGRATION_SECTION)]
+        it.remaining = iter(
+            each.replace("helm install", f"helm install {SETTINGS}") for each in today
+        )
         with ConsumerFleet(
             [APPLICATION],
             openrouter_url=it.sandbox.openrouter_url,
             vault_url=it.vault.address,
             vault_token=it.vault.root_token,
         ) as application:
-            it.go_on(until="check --offline")
+            it.follow_guide(until="check --offline")
             it.edit("config.toml", ("/etc/rotator/ca.pem", "/run/secrets/rotator/ca.pem"))
-            it.go_on(until="helm install")
+            it.follow_guide(until="helm install")
             it.node.run_pods()
-            it.go_on(until="rotator check")
+            it.follow_guide(until="rotator check")
             after = status(it)
-        assert list(it.rest) == []
+        assert list(it.remaining) == []
         yield Moved(it, before, after, application.report())
 
 
-def test_the_application_is_never_refused(moved: Moved) -> None:
+def test_no_call_of_the_application_fails(moved: Moved) -> None:
     assert moved.seen.failures == ()
     assert moved.seen.of(APPLICATION.name)[0] > 0
 
 
-def test_the_new_pod_goes_on_with_the_keys_of_the_old_one(moved: Moved) -> None:
+def test_the_new_pod_continues_with_the_keys_of_the_old_pod(moved: Moved) -> None:
     assert moved.before["retiring"], "the first release has rotated, and the old key still works"
     assert moved.after["served"]["hash"] == moved.before["served"]["hash"]
     hashes = [[each["hash"] for each in seen["retiring"]] for seen in (moved.before, moved.after)]
     assert hashes[0] == hashes[1]
 
 
-def test_it_can_rotate_by_the_role_that_the_first_release_had(moved: Moved) -> None:
+def test_the_new_pod_can_rotate_with_the_vault_role_of_the_first_release(moved: Moved) -> None:
     before = moved.now.served()
-    moved.now.node.inside(0, "rotator", "rotate", "billing-api")
+    moved.now.node.exec_in_pod(0, "rotator", "rotate", "billing-api")
     assert moved.now.served() != before
 
 
-def test_only_objects_of_the_chart_are_left_and_what_is_not_rotator_s(moved: Moved) -> None:
+def test_helm_manages_all_of_rotator_s_objects_and_unrelated_objects_remain(moved: Moved) -> None:
     cluster = moved.now.cluster
     kinds = cluster.kubectl("api-resources", "--namespaced", "--verbs=list", "--output=name")
     words = ("get", ",".join(kinds.stdout.split()), "--namespace", NAMESPACE, "--output=json")

@@ -1,4 +1,4 @@
-"""One machine for all tests of this folder, on which the installation guide was followed."""
+"""One systemd machine for all tests in this directory, set up by following the guide."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ import pytest
 
 from rotator.core.formatting import format_target_count
 from sandbox.server import Sandbox
-from tests.deployment.guides import blocks, first_hour
-from tests.deployment.systemd.machine import SOURCE, Machine, unpacked
+from tests.deployment.guides import blocks, run_quickstart
+from tests.deployment.systemd.machine import SOURCE, Machine, copy_source
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, FIELD, eventually
@@ -56,48 +56,48 @@ secret = "secret/apps/{name}"
 field = "OPENROUTER_API_KEY"
 """
 
-RIGHTS = """\
+BROAD_POLICY = """\
 path "rotator/*" { capabilities = ["create", "read", "update", "list"] }
 path "secret/*" { capabilities = ["create", "read", "update", "list"] }
 path "sys/internal/ui/mounts/*" { capabilities = ["read"] }
 """
 
 
-class Home:
-    """The machine, the services that it uses, and what a test asks of them."""
+class SystemdHost:
+    """The machine and the services that it uses, with helpers for the tests."""
 
     def __init__(self, machine: Machine, sandbox: Sandbox, vault: VaultServer) -> None:
         self.machine = machine
         self.sandbox = sandbox
         self.vault = vault
-        self.written: dict[str, str] = {}
+        self.outputs: dict[str, str] = {}
         self._client = hvac.Client(url=vault.address, token=vault.root_token)
         self._names = iter(range(10_000))
 
     # --- the guide -----------------------------------------------------------------------------
 
-    def follow(self, given: Iterator[str], until: str) -> None:
-        """Give the commands of the guide up to a block that has a text in it, and that one too."""
-        for block in given:
-            self.written[block] = self.machine.do(block)
+    def follow(self, guide_blocks: Iterator[str], until: str) -> None:
+        """Run the guide's blocks up to and including the first that contains `until`."""
+        for block in guide_blocks:
+            self.outputs[block] = self.machine.run_block(block)
             if until in block:
                 return
         raise AssertionError(f"the guide has no {until!r} where it is expected")
 
     def follow_guide(self) -> None:
-        """Install it as the guide says, up to its start."""
-        given = iter(blocks(GUIDE))
-        self.follow(given, until="systemctl enable")
-        self.guide_goes_on = given
+        """Follow the guide until the service is started."""
+        guide_blocks = iter(blocks(GUIDE))
+        self.follow(guide_blocks, until="systemctl enable")
+        self.remaining_blocks = guide_blocks
 
     def allow_everything(self) -> None:
-        """Let the service have more targets than the guide's."""
-        self.machine.do(f"vault policy write rotator - <<'END'\n{RIGHTS}END")
+        """Widen the Vault policy, so that the service can manage more targets than the guide's."""
+        self.machine.run_block(f"vault policy write rotator - <<'END'\n{BROAD_POLICY}END")
 
     # --- the service ---------------------------------------------------------------------------
 
     def names(self, count: int = 1) -> list[str]:
-        """Return names of targets that no other test has."""
+        """Return target names that no other test uses."""
         return [f"t{next(self._names)}" for _ in range(count)]
 
     def configure(
@@ -109,7 +109,7 @@ class Home:
         shutdown_grace: str = "20s",
         watch: str = "1m",
     ) -> str:
-        """Write the configuration file, and return what it holds."""
+        """Write the configuration file, and return its text."""
         text = CONFIG.format(
             openrouter=self.sandbox.openrouter_url,
             vault=vault or self.vault.address,
@@ -121,45 +121,44 @@ class Home:
         return text
 
     def start(self, names: list[str], policy: str = CALM, **settings: str) -> None:
-        """Start the service with some targets, and wait until each is served."""
+        """Start the service with the named targets, and wait until each has a key."""
         self.configure(names, policy, **settings)
         self.machine.systemctl("restart", "rotator.service")
         for name in names:
-            self.is_served(name)
+            self.wait_for_key(name)
         eventually(
             lambda: self.status_line() == format_target_count(len(names)),
             "the first resync is over",
             60,
         )
 
-    def is_served(self, name: str, other_than: str | None = None) -> str:
-        """Wait until a target is served, by another key than the given one."""
+    def wait_for_key(self, name: str, other_than: str | None = None) -> str:
+        """Wait until a target serves a key other than `other_than`, and return the key."""
         eventually(lambda: self.value(name) not in (None, other_than), f"{name} is served", 60)
-        found = self.value(name)
-        assert found is not None
-        return found
+        key = self.value(name)
+        assert key is not None
+        return key
 
     def status_line(self) -> str:
-        """Return what the service says of itself."""
+        """Return the status text that the service reports to systemd."""
         return self.machine.property("StatusText")
 
     def main_pid(self) -> int:
-        """Return the service's process."""
         return int(self.machine.property("MainPID"))
 
     def value(self, name: str) -> str | None:
-        """Return what a target serves, or None."""
+        """Return the key in a target's secret, or None."""
         try:
-            read = self._client.secrets.kv.v2.read_secret_version(
+            secret = self._client.secrets.kv.v2.read_secret_version(
                 path=f"apps/{name}", raise_on_deleted_version=True
             )
         except hvac.exceptions.InvalidPath:
             return None
-        found: str | None = read["data"]["data"].get(FIELD)
-        return found
+        key: str | None = secret["data"]["data"].get(FIELD)
+        return key
 
     def issued(self, name: str) -> list[dict[str, Any]]:
-        """Return the keys that were made for a target, deleted ones too."""
+        """Return the keys that were created for a target, including deleted keys."""
         return [
             key
             for key in self.sandbox.account.all_keys()
@@ -167,14 +166,14 @@ class Home:
         ]
 
     def events(self) -> list[dict[str, Any]]:
-        """Return the audit trail."""
+        """Return the events in the audit trail."""
         text = self.machine.read("/var/log/rotator/audit.jsonl")
         return [json.loads(line) for line in text.splitlines()]
 
 
 @pytest.fixture(scope="session")
-def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Home]:
-    """The machine after the guide."""
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SystemdHost]:
+    """The machine after the guide has been followed."""
     for name in ("systemd-nspawn", "nsenter"):
         find_program(name)
     binary = find_program("vault")
@@ -184,19 +183,19 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Home]:
     with VaultServer(binary) as vault, Sandbox(with_vault=False) as sandbox:
         environment = {"VAULT_ADDR": vault.address, "VAULT_TOKEN": vault.root_token}
         binds = {binary.parent: "/opt/tools"}
-        source = unpacked(folder)
-        first_hour(source, vault, sandbox)
+        source = copy_source(folder)
+        run_quickstart(source, vault, sandbox)
         writable = {sbin: "/usr/local/sbin", source: SOURCE}
         with Machine(folder, binds, writable, environment) as machine:
-            home = Home(machine, sandbox, vault)
-            home.follow_guide()
-            home.allow_everything()
-            yield home
+            host = SystemdHost(machine, sandbox, vault)
+            host.follow_guide()
+            host.allow_everything()
+            yield host
 
 
 @pytest.fixture
-def home(installed: Home) -> Iterator[Home]:
-    """The machine, with the service as it was installed, stopped."""
+def host(installed: SystemdHost) -> Iterator[SystemdHost]:
+    """The machine with the service stopped. Faults and drop-ins are removed afterwards."""
     machine = installed.machine
     machine.systemctl("stop", "rotator.service", check=False)
     yield installed

@@ -1,6 +1,6 @@
-"""A machine that systemd has booted: a container on this machine's own /usr, with nothing else of it.
+"""A container that is booted with systemd, and shares only the host's /usr and network.
 
-It shares the network with us, so that servers of the tests answer it at their loopback addresses.
+Because of the shared network, it reaches the tests' servers at their loopback addresses.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Self
 
-from tests.deployment.guides import on_a_hardened_server
+from tests.deployment.guides import with_strict_umask
 from tests.support.paths import ROOT
 from tests.support.stand import eventually
 
 SOURCE = "/srv/rotator"
-HOSTS_OWN = (
+INHERITED_ENV_PREFIXES = (
     "PIP_",
     "HTTP_PROXY",
     "HTTPS_PROXY",
@@ -27,11 +27,11 @@ HOSTS_OWN = (
     "https_proxy",
     "no_proxy",
 )
-"""How pip reaches an index from here is this machine's own matter."""
+"""Prefixes of the host's environment variables that pip may need to reach a package index."""
 
 
 class Machine:
-    """One booted container. `with` it; it is powered off in the end."""
+    """A booted container. As a context manager, it is powered off on exit."""
 
     def __init__(
         self,
@@ -44,7 +44,11 @@ class Machine:
         self._binds = binds
         self._writable = writable
         self._environment = {
-            **{name: value for name, value in os.environ.items() if name.startswith(HOSTS_OWN)},
+            **{
+                name: value
+                for name, value in os.environ.items()
+                if name.startswith(INHERITED_ENV_PREFIXES)
+            },
             "PATH": "/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin:/opt/tools",
             "HOME": "/root",
             **environment,
@@ -53,12 +57,16 @@ class Machine:
         self._init = ""
 
     def __enter__(self) -> Self:
-        # The key that credentials are encrypted with is not kept on a temporary file system.
+        # systemd does not keep its key for encrypting credentials on a tmpfs.
         state = self._folder / "var-lib-systemd"
         state.mkdir()
         binds = [f"--bind={state}:/var/lib/systemd"]
-        binds += [f"--bind-ro={here}:{there}" for here, there in self._binds.items()]
-        binds += [f"--bind={here}:{there}" for here, there in self._writable.items()]
+        binds += [
+            f"--bind-ro={source}:{destination}" for source, destination in self._binds.items()
+        ]
+        binds += [
+            f"--bind={source}:{destination}" for source, destination in self._writable.items()
+        ]
         if Path("/etc/ssl").is_dir():
             binds.append("--bind-ro=/etc/ssl")
         with (self._folder / "console.log").open("wb") as console:
@@ -99,14 +107,14 @@ class Machine:
         return state.stdout.strip() in ("running", "degraded")
 
     def run(
-        self, *words: str, check: bool = True, stdin: str | None = None
+        self, *arguments: str, check: bool = True, stdin: str | None = None
     ) -> subprocess.CompletedProcess[str]:
-        """Run a program in the machine."""
-        done = subprocess.run(
+        """Run a program in the machine. With `check`, a failure shows output and journal."""
+        result = subprocess.run(
             [
                 *("nsenter", "--target", self._init, "--all", "env", "--ignore-environment"),
                 *(f"{name}={value}" for name, value in self._environment.items()),
-                *words,
+                *arguments,
             ],
             check=False,
             input=stdin,
@@ -115,46 +123,44 @@ class Machine:
             text=True,
         )
         if check:
-            told = f"{shlex.join(words)}\n{done.stdout}"
-            if done.returncode:
-                told += self.journal()
-            assert done.returncode == 0, told
-        return done
+            message = f"{shlex.join(arguments)}\n{result.stdout}"
+            if result.returncode:
+                message += self.journal()
+            assert result.returncode == 0, message
+        return result
 
-    def do(self, block: str) -> str:
-        """Give the commands of a block of a guide, in the unpacked source."""
-        given = f"cd {SOURCE}\n{on_a_hardened_server(block)}"
-        return self.run("bash", "-euo", "pipefail", "-c", given).stdout
+    def run_block(self, block: str) -> str:
+        """Run a block of a guide in the unpacked source, and return its output."""
+        script = f"cd {SOURCE}\n{with_strict_umask(block)}"
+        return self.run("bash", "-euo", "pipefail", "-c", script).stdout
 
     # --- files ---------------------------------------------------------------------------------
 
     def read(self, path: str) -> str:
-        """Return what a file holds."""
         return self.run("cat", path).stdout
 
     def write(self, path: str, text: str) -> None:
-        """Write a file as a whole."""
+        """Replace a file atomically."""
         self.run("sh", "-c", 'cat > "$0.new" && mv "$0.new" "$0"', path, stdin=text)
 
     # --- units ---------------------------------------------------------------------------------
 
-    def systemctl(self, *words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """Give a command to systemd."""
-        return self.run("systemctl", *words, check=check)
+    def systemctl(self, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
+        return self.run("systemctl", *arguments, check=check)
 
     def property(self, name: str, unit: str = "rotator.service") -> str:
         """Return one property of a unit."""
-        shown = self.systemctl("show", "--value", f"--property={name}", unit)
-        return shown.stdout.strip()
+        result = self.systemctl("show", "--value", f"--property={name}", unit)
+        return result.stdout.strip()
 
     def journal(self, unit: str = "rotator.service", lines: int = 60) -> str:
-        """Return what a unit has logged lately."""
+        """Return the last lines of a unit's log."""
         return self.run(
             "journalctl", "--no-pager", "-o", "cat", "-n", str(lines), "-u", unit, check=False
         ).stdout
 
     def drop_in(self, text: str, unit: str = "rotator.service") -> None:
-        """Add settings to a unit; none removes them."""
+        """Replace a unit's drop-in settings. An empty text removes them."""
         folder = f"/etc/systemd/system/{unit}.d"
         self.run("rm", "-rf", folder)
         if text:
@@ -163,14 +169,14 @@ class Machine:
         self.systemctl("daemon-reload")
 
 
-def unpacked(folder: Path) -> Path:
-    """Copy what somebody who unpacks the source would have, readable for all."""
+def copy_source(folder: Path) -> Path:
+    """Copy the files of an unpacked source archive, readable by all, and return the copy."""
     copy = folder / "source"
     copy.mkdir(mode=0o755)
     for name in ("requirements", "rotator", "deploy", "pyproject.toml", "README.md", "LICENSE"):
-        here = ROOT / name
-        if here.is_dir():
-            shutil.copytree(here, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
+        source = ROOT / name
+        if source.is_dir():
+            shutil.copytree(source, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
         else:
-            shutil.copy(here, copy / name)
+            shutil.copy(source, copy / name)
     return copy

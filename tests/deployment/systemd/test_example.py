@@ -1,4 +1,4 @@
-"""The example for a service of one's own: systemd gives it the key, and a timer restarts it for a new one."""
+"""The systemd example: a service gets its key from systemd, and restarts when the key changes."""
 
 from __future__ import annotations
 

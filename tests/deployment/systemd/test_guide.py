@@ -1,11 +1,11 @@
-"""The installation guide: each command in it was given, in its order, and did what it says."""
+"""The systemd guide: every command runs, in order, and does what the guide says."""
 
 from __future__ import annotations
 
 from hashlib import sha256
 
-from tests.deployment.guides import advice, blocks
-from tests.deployment.systemd.conftest import GUIDE, Home
+from tests.deployment.guides import blocks, suggested_command
+from tests.deployment.systemd.conftest import GUIDE, SystemdHost
 from tests.support.stand import eventually
 
 INSTALLED = (
@@ -18,44 +18,44 @@ INSTALLED = (
 )
 
 
-def wrote(home: Home, text: str) -> str:
+def wrote(host: SystemdHost, text: str) -> str:
     """Return what the block with a text in it has written."""
-    return next(written for block, written in home.written.items() if text in block)
+    return next(written for block, written in host.outputs.items() if text in block)
 
 
-def test_following_the_guide_leads_to_a_service_that_rotates_and_ends_with_none(
-    installed: Home,
+def test_following_the_guide_installs_a_service_that_rotates_and_then_removes_it(
+    installed: SystemdHost,
 ) -> None:
-    home, machine = installed, installed.machine
-    assert "rotator, version" in wrote(home, "rotator --version")
-    assert "billing-api" in wrote(home, "rotator plan")
-    assert "active (running)" in wrote(home, "systemctl status --no-pager")
-    first = home.is_served("billing")
-    assert home.sandbox.account.works(first) is not None, "the key of the first hour"
+    host, machine = installed, installed.machine
+    assert "rotator, version" in wrote(host, "rotator --version")
+    assert "billing-api" in wrote(host, "rotator plan")
+    assert "active (running)" in wrote(host, "systemctl status --no-pager")
+    first = host.wait_for_key("billing")
+    assert host.sandbox.account.works(first) is not None, "the key of the first hour"
     machine.run("tar", "-cPf", "/opt/kept.tar", "/etc/rotator", *INSTALLED)
-    home.follow(home.guide_goes_on, until="rotator status")
-    second = home.is_served("billing", other_than=first)
-    assert home.sandbox.account.works(second) is not None
-    assert "billing-api" in wrote(home, "rotator status")
+    host.follow(host.remaining_blocks, until="rotator status")
+    second = host.wait_for_key("billing", other_than=first)
+    assert host.sandbox.account.works(second) is not None
+    assert "billing-api" in wrote(host, "rotator status")
     known = machine.run("rotator", "status", "--json").stdout
     assert sha256(first.encode()).hexdigest() in known, "the first hour's key is not forgotten"
-    home.follow(home.guide_goes_on, until="systemctl reload")
-    home.follow(home.guide_goes_on, until="systemctl restart")
+    host.follow(host.remaining_blocks, until="systemctl reload")
+    host.follow(host.remaining_blocks, until="systemctl restart")
     assert machine.property("ActiveState") == "active"
-    home.follow(home.guide_goes_on, until="systemctl disable")
+    host.follow(host.remaining_blocks, until="systemctl disable")
     (look,) = blocks("operations.md", "Remove rotator")
-    machine.do("rotator vault-policy | vault policy write rotator -")
-    allow = advice(machine.run("bash", "-c", look, check=False).stdout)
-    assert "billing-api" in machine.do(f"{allow}\n{look}")
-    rest = machine.do("rotator uninstall --yes").partition("To remove the rest, run:\n")[2]
+    machine.run_block("rotator vault-policy | vault policy write rotator -")
+    allow = suggested_command(machine.run("bash", "-c", look, check=False).stdout)
+    assert "billing-api" in machine.run_block(f"{allow}\n{look}")
+    rest = machine.run_block("rotator uninstall --yes").partition("To remove the rest, run:\n")[2]
     assert "vault delete auth/approle/role/rotator\n" in rest
-    machine.do("\n".join(each for each in rest.splitlines() if "vault " not in each))
+    machine.run_block("\n".join(each for each in rest.splitlines() if "vault " not in each))
     assert machine.run("ls", "-d", *INSTALLED, check=False).stdout.count("No such file") == 5
     assert machine.property("LoadState") == "not-found"
-    assert home.value("billing") is not None
-    assert next(home.guide_goes_on, None) is None
-    assert set(home.written) == set(blocks(GUIDE)), "no command was left out"
+    assert host.value("billing") is not None
+    assert next(host.remaining_blocks, None) is None
+    assert set(host.outputs) == set(blocks(GUIDE)), "no command was left out"
     machine.run("tar", "-xPf", "/opt/kept.tar")  # for other tests
-    home.allow_everything()
+    host.allow_everything()
     machine.systemctl("daemon-reload")
     eventually(lambda: machine.property("LoadState") == "loaded", "it is there again")

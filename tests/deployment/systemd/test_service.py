@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 import httpx
 
 from sandbox.faults import Fault, FaultKind
-from tests.deployment.systemd.conftest import Home
+from tests.deployment.systemd.conftest import SystemdHost
 from tests.support.servers.vault_server import free_port
 from tests.support.stand import CALM, DUE, eventually
 
@@ -76,213 +76,221 @@ def forwarded(port: int, to: str) -> Iterator[None]:
             each.close()
 
 
-def restarts(home: Home) -> int:
-    return int(home.machine.property("NRestarts"))
+def restarts(host: SystemdHost) -> int:
+    return int(host.machine.property("NRestarts"))
 
 
-def test_it_is_up_while_vault_is_away_and_goes_on_by_itself(home: Home) -> None:
+def test_the_service_starts_while_vault_is_unavailable_and_continues_when_it_returns(
+    host: SystemdHost,
+) -> None:
     port = free_port()
-    (name,) = home.names()
-    home.configure([name], vault=f"http://127.0.0.1:{port}")
-    home.machine.systemctl("start", "rotator.service")
-    assert home.machine.property("ActiveState") == "active"
-    eventually(lambda: home.status_line() == "waiting for Vault", "it says what it waits for")
-    with forwarded(port, home.vault.address):
-        home.is_served(name)
-        eventually(lambda: home.status_line() == "one target", "it says how it does", 60)
+    (name,) = host.names()
+    host.configure([name], vault=f"http://127.0.0.1:{port}")
+    host.machine.systemctl("start", "rotator.service")
+    assert host.machine.property("ActiveState") == "active"
+    eventually(lambda: host.status_line() == "waiting for Vault", "it says what it waits for")
+    with forwarded(port, host.vault.address):
+        host.wait_for_key(name)
+        eventually(lambda: host.status_line() == "one target", "it says how it does", 60)
 
 
-def test_a_reload_takes_a_good_file_and_keeps_the_old_one_instead_of_a_bad_one(home: Home) -> None:
-    names = home.names(2)
-    home.start(names[:1])
-    home.configure(names)
-    home.machine.systemctl("reload", "rotator.service")
-    home.is_served(names[1])
-    pid = home.main_pid()
-    good = home.configure(names)
-    home.machine.write("/etc/rotator/config.toml", good + "[[target]]\n")
-    home.machine.systemctl("reload", "rotator.service")
+def test_a_reload_applies_a_valid_file_and_keeps_the_old_configuration_otherwise(
+    host: SystemdHost,
+) -> None:
+    names = host.names(2)
+    host.start(names[:1])
+    host.configure(names)
+    host.machine.systemctl("reload", "rotator.service")
+    host.wait_for_key(names[1])
+    pid = host.main_pid()
+    good = host.configure(names)
+    host.machine.write("/etc/rotator/config.toml", good + "[[target]]\n")
+    host.machine.systemctl("reload", "rotator.service")
     eventually(
-        lambda: "the last configuration reload failed" in home.status_line(), "the status says so"
+        lambda: "the last configuration reload failed" in host.status_line(), "the status says so"
     )
-    assert "keeping the previous configuration" in home.machine.journal()
-    home.machine.write("/etc/rotator/config.toml", good.replace("rotator/prod", "rotator/other"))
-    home.machine.systemctl("reload", "rotator.service")
+    assert "keeping the previous configuration" in host.machine.journal()
+    host.machine.write("/etc/rotator/config.toml", good.replace("rotator/prod", "rotator/other"))
+    host.machine.systemctl("reload", "rotator.service")
     eventually(
-        lambda: "a change of vault.state needs a restart" in home.machine.journal(), "it says why"
+        lambda: "a change of vault.state needs a restart" in host.machine.journal(), "it says why"
     )
-    home.machine.write("/etc/rotator/config.toml", good)
-    home.machine.systemctl("reload", "rotator.service")
-    eventually(lambda: home.status_line() == "2 targets", "all is well again")
-    assert home.main_pid() == pid
-    assert home.machine.property("ActiveState") == "active"
+    host.machine.write("/etc/rotator/config.toml", good)
+    host.machine.systemctl("reload", "rotator.service")
+    eventually(lambda: host.status_line() == "2 targets", "all is well again")
+    assert host.main_pid() == pid
+    assert host.machine.property("ActiveState") == "active"
 
 
-def test_usr1_rotates_every_target_once(home: Home) -> None:
-    names = home.names(3)
-    home.start(names)
-    before = {name: home.is_served(name) for name in names}
-    home.machine.systemctl("kill", "--kill-whom=main", "-s", "USR1", "rotator.service")
+def test_usr1_rotates_every_target_once(host: SystemdHost) -> None:
+    names = host.names(3)
+    host.start(names)
+    before = {name: host.wait_for_key(name) for name in names}
+    host.machine.systemctl("kill", "--kill-whom=main", "-s", "USR1", "rotator.service")
     for name in names:
-        home.is_served(name, other_than=before[name])
-    assert [len(home.issued(name)) for name in names] == [2, 2, 2]
+        host.wait_for_key(name, other_than=before[name])
+    assert [len(host.issued(name)) for name in names] == [2, 2, 2]
 
 
-def test_the_rotate_unit_rotates_one_target_beside_the_daemon(home: Home) -> None:
-    names = home.names(2)
-    home.start(names)
-    before = home.is_served(names[0])
-    home.machine.systemctl("start", f"rotator-rotate@{names[0]}.service")
-    assert home.value(names[0]) != before, "it has returned, so the new key is served"
-    assert len(home.issued(names[1])) == 1
+def test_the_rotate_unit_rotates_one_target_while_the_daemon_runs(host: SystemdHost) -> None:
+    names = host.names(2)
+    host.start(names)
+    before = host.wait_for_key(names[0])
+    host.machine.systemctl("start", f"rotator-rotate@{names[0]}.service")
+    assert host.value(names[0]) != before, "it has returned, so the new key is served"
+    assert len(host.issued(names[1])) == 1
 
 
 def test_the_rotate_unit_rotates_without_a_daemon_and_fails_for_an_unknown_name(
-    home: Home,
+    host: SystemdHost,
 ) -> None:
-    (name,) = home.names()
-    home.start([name])
-    home.machine.systemctl("stop", "rotator.service")
-    before = home.is_served(name)
-    home.machine.systemctl("start", f"rotator-rotate@{name}.service")
-    assert home.value(name) != before
-    done = home.machine.systemctl("start", "rotator-rotate@nobody.service", check=False)
+    (name,) = host.names()
+    host.start([name])
+    host.machine.systemctl("stop", "rotator.service")
+    before = host.wait_for_key(name)
+    host.machine.systemctl("start", f"rotator-rotate@{name}.service")
+    assert host.value(name) != before
+    done = host.machine.systemctl("start", "rotator-rotate@nobody.service", check=False)
     assert done.returncode != 0
-    assert home.machine.property("ExecMainStatus", "rotator-rotate@nobody.service") == "2"
+    assert host.machine.property("ExecMainStatus", "rotator-rotate@nobody.service") == "2"
 
 
-def test_the_one_shot_unit_makes_a_pass_and_the_timer_can_be_enabled(home: Home) -> None:
-    (name,) = home.names()
-    home.configure([name])
-    home.machine.do(
+def test_the_one_shot_unit_runs_once_and_its_timer_can_be_started(host: SystemdHost) -> None:
+    (name,) = host.names()
+    host.configure([name])
+    host.machine.run_block(
         "cp deploy/systemd/rotator-once.service deploy/systemd/rotator-once.timer "
         "/etc/systemd/system/\nsystemctl daemon-reload"
     )
-    home.machine.systemctl("start", "rotator-once.service")
-    assert home.value(name) is not None
-    home.machine.systemctl("start", "rotator-once.timer")
-    assert home.machine.property("ActiveState", "rotator-once.timer") == "active"
-    home.machine.systemctl("stop", "rotator-once.timer")
+    host.machine.systemctl("start", "rotator-once.service")
+    assert host.value(name) is not None
+    host.machine.systemctl("start", "rotator-once.timer")
+    assert host.machine.property("ActiveState", "rotator-once.timer") == "active"
+    host.machine.systemctl("stop", "rotator-once.timer")
 
 
-def test_after_a_kill_it_is_restarted_and_what_was_cut_short_is_settled(home: Home) -> None:
-    (name,) = home.names()
-    home.start([name], watch="2s")  # The lost key is found by the next key listing.
-    home.machine.drop_in("[Service]\nRestartSec=100ms\n")
-    before, pid = home.is_served(name), home.main_pid()
+def test_after_a_kill_the_service_restarts_and_recovers_the_interrupted_rotation(
+    host: SystemdHost,
+) -> None:
+    (name,) = host.names()
+    host.start([name], watch="2s")  # The lost key is found by the next key listing.
+    host.machine.drop_in("[Service]\nRestartSec=100ms\n")
+    before, pid = host.wait_for_key(name), host.main_pid()
     fault = Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=60, effect=True)
-    hit = home.sandbox.faults.add(fault)
-    home.machine.systemctl("kill", "--kill-whom=main", "-s", "USR1", "rotator.service")
-    eventually(lambda: home.sandbox.faults.hits(hit), "a create is under way")
-    home.machine.run("kill", "-9", str(pid))
-    home.sandbox.faults.clear()
-    eventually(lambda: home.main_pid() not in (0, pid), "it is restarted", 60)
-    assert restarts(home) == 1
-    assert home.value(name) == before
+    hit = host.sandbox.faults.add(fault)
+    host.machine.systemctl("kill", "--kill-whom=main", "-s", "USR1", "rotator.service")
+    eventually(lambda: host.sandbox.faults.hits(hit), "a create is under way")
+    host.machine.run("kill", "-9", str(pid))
+    host.sandbox.faults.clear()
+    eventually(lambda: host.main_pid() not in (0, pid), "it is restarted", 60)
+    assert restarts(host) == 1
+    assert host.value(name) == before
     eventually(
-        lambda: len([key for key in home.issued(name) if not key["deleted"]]) == 1,
+        lambda: len([key for key in host.issued(name) if not key["deleted"]]) == 1,
         "the key whose plaintext was lost is removed",
         120,
     )
-    assert home.is_served(name) == before
+    assert host.wait_for_key(name) == before
 
 
-def test_a_process_that_stands_still_is_restarted_by_the_watchdog(home: Home) -> None:
-    (name,) = home.names()
-    home.machine.drop_in(WATCHED)
-    home.start([name])
-    pid = home.main_pid()
-    home.machine.run("kill", "-STOP", str(pid))
-    eventually(lambda: home.main_pid() not in (0, pid), "it is restarted", 90)
-    assert "Watchdog timeout" in home.machine.journal()
-    assert restarts(home) >= 1
+def test_a_frozen_process_is_restarted_by_the_watchdog(host: SystemdHost) -> None:
+    (name,) = host.names()
+    host.machine.drop_in(WATCHED)
+    host.start([name])
+    pid = host.main_pid()
+    host.machine.run("kill", "-STOP", str(pid))
+    eventually(lambda: host.main_pid() not in (0, pid), "it is restarted", 90)
+    assert "Watchdog timeout" in host.machine.journal()
+    assert restarts(host) >= 1
 
 
-def test_a_loop_that_is_wedged_while_the_process_lives_is_restarted_too(home: Home) -> None:
-    (name,) = home.names()
-    home.machine.write("/opt/wedged.py", WEDGED)
-    home.machine.run("chmod", "0644", "/opt/wedged.py")
-    home.machine.drop_in(
+def test_a_hung_main_loop_in_a_running_process_is_restarted_by_the_watchdog(
+    host: SystemdHost,
+) -> None:
+    (name,) = host.names()
+    host.machine.write("/opt/wedged.py", WEDGED)
+    host.machine.run("chmod", "0644", "/opt/wedged.py")
+    host.machine.drop_in(
         WATCHED + "ExecStart=\nExecStart=/opt/rotator/bin/python -I /opt/wedged.py\n"
     )
-    home.configure([name])
-    home.machine.systemctl("start", "rotator.service")
-    home.is_served(name)
-    eventually(lambda: "Watchdog timeout" in home.machine.journal(), "it was noticed", 90)
-    home.machine.write("/run/not-wedged", "")
-    eventually(lambda: home.status_line() == "one target", "another one works", 90)
-    home.machine.systemctl("stop", "rotator.service")
-    home.machine.run("rm", "/run/not-wedged")
+    host.configure([name])
+    host.machine.systemctl("start", "rotator.service")
+    host.wait_for_key(name)
+    eventually(lambda: "Watchdog timeout" in host.machine.journal(), "it was noticed", 90)
+    host.machine.write("/run/not-wedged", "")
+    eventually(lambda: host.status_line() == "one target", "another one works", 90)
+    host.machine.systemctl("stop", "rotator.service")
+    host.machine.run("rm", "/run/not-wedged")
 
 
-def test_a_stop_lets_the_rotation_in_hand_come_to_its_end(home: Home) -> None:
-    (name,) = home.names()
-    home.start([name])
-    before = home.is_served(name)
+def test_a_stop_lets_the_current_rotation_finish(host: SystemdHost) -> None:
+    (name,) = host.names()
+    host.start([name])
+    before = host.wait_for_key(name)
     fault = Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=60, effect=True)
-    hit = home.sandbox.faults.add(fault)
-    home.machine.systemctl("kill", "--kill-whom=main", "-s", "USR1", "rotator.service")
-    eventually(lambda: home.sandbox.faults.hits(hit), "a create is under way")
-    home.machine.systemctl("stop", "--no-block", "rotator.service")
-    eventually(lambda: "finishing the current step" in home.machine.journal(), "it was told")
-    home.sandbox.faults.clear()
-    eventually(lambda: home.machine.property("ActiveState") == "inactive", "it has stopped", 60)
-    assert home.machine.property("Result") == "success"
-    assert home.value(name) not in (None, before)
-    assert len(home.issued(name)) == 2
-    assert home.events()[-1]["event"] == "process.stop"
+    hit = host.sandbox.faults.add(fault)
+    host.machine.systemctl("kill", "--kill-whom=main", "-s", "USR1", "rotator.service")
+    eventually(lambda: host.sandbox.faults.hits(hit), "a create is under way")
+    host.machine.systemctl("stop", "--no-block", "rotator.service")
+    eventually(lambda: "finishing the current step" in host.machine.journal(), "it was told")
+    host.sandbox.faults.clear()
+    eventually(lambda: host.machine.property("ActiveState") == "inactive", "it has stopped", 60)
+    assert host.machine.property("Result") == "success"
+    assert host.value(name) not in (None, before)
+    assert len(host.issued(name)) == 2
+    assert host.events()[-1]["event"] == "process.stop"
 
 
-def test_a_wrong_configuration_is_not_tried_again(home: Home) -> None:
-    home.machine.write("/etc/rotator/config.toml", "instance = 5\n")
-    done = home.machine.systemctl("start", "rotator.service", check=False)
+def test_an_invalid_configuration_fails_the_service_without_a_restart(host: SystemdHost) -> None:
+    host.machine.write("/etc/rotator/config.toml", "instance = 5\n")
+    done = host.machine.systemctl("start", "rotator.service", check=False)
     assert done.returncode != 0
-    eventually(lambda: home.machine.property("ActiveState") == "failed", "it has failed")
-    assert home.machine.property("ExecMainStatus") == "2"
-    assert restarts(home) == 0
+    eventually(lambda: host.machine.property("ActiveState") == "failed", "it has failed")
+    assert host.machine.property("ExecMainStatus") == "2"
+    assert restarts(host) == 0
 
 
-def test_secrets_reach_the_service_and_nobody_else(home: Home) -> None:
-    (name,) = home.names()
-    home.start([name])
-    pid = home.main_pid()
-    key = home.sandbox.management_key
+def test_only_the_service_can_read_its_secrets(host: SystemdHost) -> None:
+    (name,) = host.names()
+    host.start([name])
+    pid = host.main_pid()
+    key = host.sandbox.management_key
     for path in (f"/proc/{pid}/environ", f"/proc/{pid}/cmdline"):
-        assert key not in home.machine.read(path)
+        assert key not in host.machine.read(path)
     folder = "/run/credentials/rotator.service"
-    stored = home.machine.run("sh", "-c", f"ls {folder}; cat {folder}/rotator.management-key")
+    stored = host.machine.run("sh", "-c", f"ls {folder}; cat {folder}/rotator.management-key")
     assert key in stored.stdout
-    other = home.machine.run(
+    other = host.machine.run(
         "setpriv", "--reuid=65534", "--regid=65534", "--clear-groups",
         "cat", f"{folder}/rotator.management-key", check=False,
     )  # fmt: skip
     assert other.returncode != 0
-    encrypted = home.machine.run("cat", "/etc/credstore.encrypted/rotator.management-key")
+    encrypted = host.machine.run("cat", "/etc/credstore.encrypted/rotator.management-key")
     assert key not in encrypted.stdout
-    assert key not in home.machine.journal(lines=1000)
+    assert key not in host.machine.journal(lines=1000)
 
 
-def test_a_new_management_key_is_in_use_after_a_restart(home: Home) -> None:
-    (name,) = home.names()
-    home.start([name])
-    before = home.is_served(name)
-    old = next(key["hash"] for key in home.sandbox.account.all_keys() if key["management"])
-    fresh = home.sandbox.account.add_management_key()
-    home.machine.run(
+def test_a_new_management_key_is_in_use_after_a_restart(host: SystemdHost) -> None:
+    (name,) = host.names()
+    host.start([name])
+    before = host.wait_for_key(name)
+    old = next(key["hash"] for key in host.sandbox.account.all_keys() if key["management"])
+    fresh = host.sandbox.account.add_management_key()
+    host.machine.run(
         "systemd-creds", "encrypt", "--name=rotator.management-key", "-",
         "/etc/credstore.encrypted/rotator.management-key", stdin=fresh,
     )  # fmt: skip
-    home.machine.systemctl("restart", "rotator.service")
-    home.sandbox.account.set_deleted(old)
-    home.machine.systemctl("start", f"rotator-rotate@{name}.service")
-    assert home.is_served(name, other_than=before)
-    home.sandbox.management_key = fresh
+    host.machine.systemctl("restart", "rotator.service")
+    host.sandbox.account.set_deleted(old)
+    host.machine.systemctl("start", f"rotator-rotate@{name}.service")
+    assert host.wait_for_key(name, other_than=before)
+    host.sandbox.management_key = fresh
 
 
-def test_the_service_has_no_rights_and_a_user_of_its_own(home: Home) -> None:
-    (name,) = home.names()
-    home.start([name])
-    status = home.machine.read(f"/proc/{home.main_pid()}/status")
+def test_the_service_has_no_capabilities_and_a_dynamic_user(host: SystemdHost) -> None:
+    (name,) = host.names()
+    host.start([name])
+    status = host.machine.read(f"/proc/{host.main_pid()}/status")
 
     def field(name: str) -> str:
         found = re.search(rf"^{name}:\s*(.*)$", status, re.MULTILINE)
@@ -295,17 +303,17 @@ def test_the_service_has_no_rights_and_a_user_of_its_own(home: Home) -> None:
     assert field("Seccomp") == "2"
     uid = int(field("Uid").split()[0])
     assert 61184 <= uid <= 65519, "a dynamic user"
-    mode = home.machine.run("stat", "-c", "%a %u", "/var/log/rotator/audit.jsonl").stdout
+    mode = host.machine.run("stat", "-c", "%a %u", "/var/log/rotator/audit.jsonl").stdout
     assert mode.split() == ["600", str(uid)]
 
 
-def test_process_metrics_are_served_although_most_of_proc_is_hidden(home: Home) -> None:
+def test_process_metrics_are_served_although_most_of_proc_is_hidden(host: SystemdHost) -> None:
     port = free_port()
-    config = home.configure(home.names()) + f'[http]\nlisten = "127.0.0.1:{port}"\n'
-    home.machine.write("/etc/rotator/config.toml", config)
-    home.machine.systemctl("start", "rotator.service")
-    hidden = home.machine.run(
-        "test", "!", "-e", f"/proc/{home.main_pid()}/root/proc/stat", check=False
+    config = host.configure(host.names()) + f'[http]\nlisten = "127.0.0.1:{port}"\n'
+    host.machine.write("/etc/rotator/config.toml", config)
+    host.machine.systemctl("start", "rotator.service")
+    hidden = host.machine.run(
+        "test", "!", "-e", f"/proc/{host.main_pid()}/root/proc/stat", check=False
     )
     assert hidden.returncode == 0, "ProcSubset=pid is not in effect"
     metrics = httpx.get(f"http://127.0.0.1:{port}/metrics", timeout=60, trust_env=False).text
@@ -314,23 +322,23 @@ def test_process_metrics_are_served_although_most_of_proc_is_hidden(home: Home) 
         assert float(values.get(name, 0)) > 0, name
 
 
-def test_logrotate_renames_the_audit_file_and_the_chain_goes_on(home: Home) -> None:
-    (name,) = home.names()
-    home.start([name], DUE)
-    home.machine.run("sh", "-c", "rm -f /var/log/rotator/audit.jsonl-*")
-    home.machine.run(
+def test_logrotate_renames_the_audit_file_and_the_hash_chain_continues(host: SystemdHost) -> None:
+    (name,) = host.names()
+    host.start([name], DUE)
+    host.machine.run("sh", "-c", "rm -f /var/log/rotator/audit.jsonl-*")
+    host.machine.run(
         "logrotate", "--force", "--state", "/run/logrotate-state", "/etc/logrotate.d/rotator"
     )
     eventually(
         lambda: (
-            home.machine.run("test", "-s", "/var/log/rotator/audit.jsonl", check=False).returncode
+            host.machine.run("test", "-s", "/var/log/rotator/audit.jsonl", check=False).returncode
             == 0
         ),
         "the new file has lines",
         60,
     )
-    home.machine.systemctl("stop", "rotator.service")
-    verified = home.machine.run(
+    host.machine.systemctl("stop", "rotator.service")
+    verified = host.machine.run(
         "sh", "-c",
         "/opt/rotator/bin/rotator audit verify /var/log/rotator/audit.jsonl-* "
         "/var/log/rotator/audit.jsonl",
@@ -338,12 +346,12 @@ def test_logrotate_renames_the_audit_file_and_the_chain_goes_on(home: Home) -> N
     assert verified.returncode == 0
 
 
-def test_a_calm_service_starts_again_where_it_was(home: Home) -> None:
-    (name,) = home.names()
-    home.start([name], CALM)
-    served = home.is_served(name)
+def test_restarts_do_not_rotate_a_key_that_is_not_due(host: SystemdHost) -> None:
+    (name,) = host.names()
+    host.start([name], CALM)
+    served = host.wait_for_key(name)
     for _ in range(3):
-        home.machine.systemctl("restart", "rotator.service")
-        eventually(lambda: home.status_line() == "one target", "it works", 60)
-    assert home.value(name) == served
-    assert len(home.issued(name)) == 1
+        host.machine.systemctl("restart", "rotator.service")
+        eventually(lambda: host.status_line() == "one target", "it works", 60)
+    assert host.value(name) == served
+    assert len(host.issued(name)) == 1

@@ -1,4 +1,4 @@
-"""The unit files as systemd judges them, without a booted machine."""
+"""Static checks of the unit files, which need no booted machine."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def shared(path: Path) -> str:
 
 
 @pytest.mark.parametrize("unit", SERVICES, ids=named)
-def test_systemd_finds_little_that_a_service_is_exposed_to(unit: Path) -> None:
+def test_each_service_has_a_low_exposure_score(unit: Path) -> None:
     done = subprocess.run(
         [find_program("systemd-analyze"), "security", "--offline=true", "--no-pager", unit],
         check=False,
@@ -41,7 +41,7 @@ def test_systemd_finds_little_that_a_service_is_exposed_to(unit: Path) -> None:
     assert float(found.group(1)) <= MOST, done.stdout
 
 
-def test_systemd_finds_no_mistake_in_the_units(tmp_path: Path) -> None:
+def test_systemd_analyze_finds_no_error_in_the_units(tmp_path: Path) -> None:
     for unit in sorted(UNITS.glob("*.service")) + sorted(UNITS.glob("*.timer")):
         text = unit.read_text(encoding="utf-8").replace("/opt/rotator/bin/rotator", "/bin/true")
         (tmp_path / unit.name.replace("@.", "@billing-api.")).write_text(text)
@@ -63,7 +63,7 @@ def test_every_service_is_hardened_in_the_same_way() -> None:
         assert shared(unit) == first
 
 
-def test_commands_given_by_hand_leave_folders_and_memory_as_the_service_does() -> None:
+def test_manual_commands_get_the_service_s_user_directory_and_core_dump_settings() -> None:
     """systemd sets a folder's mode at each start, and the process holds the same secrets."""
     lines = shared(SERVICES[0]).splitlines()
     given = re.findall(r"--property=(\S+)", (UNITS / "rotator-admin").read_text(encoding="utf-8"))
@@ -74,7 +74,7 @@ def test_commands_given_by_hand_leave_folders_and_memory_as_the_service_does() -
 
 
 @pytest.mark.parametrize("unit", SERVICES, ids=named)
-def test_a_stop_is_given_more_time_than_the_daemon_takes_for_itself(unit: Path) -> None:
+def test_the_stop_timeout_is_longer_than_the_daemon_s_shutdown_grace(unit: Path) -> None:
     found = re.search(r"^TimeoutStopSec=(\S+)$", unit.read_text(encoding="utf-8"), re.MULTILINE)
     assert found
     assert parse_duration(found.group(1)) > DaemonConfig().shutdown_grace

@@ -135,11 +135,13 @@ def test_a_due_target_shows_what_would_be_done(stand: Stand) -> None:
 def test_each_word_of_the_first_release_exists_or_is_in_the_table_of_old_ones() -> None:
     old = {word for row in OLD_WORDS for word in re.findall(r"`(\w+)`", row[1])}
     for kind, released in FIRST_RELEASE["words"].items():
-        assert set(released) - set(api_snapshot.words(*api_snapshot.WORDS[kind])) <= old, kind
+        assert set(released) - set(api_snapshot.enum_values(*api_snapshot.WORDS[kind])) <= old, kind
 
 
 def test_the_word_that_took_the_place_of_an_old_one_exists() -> None:
-    words = {word for where in api_snapshot.WORDS.values() for word in api_snapshot.words(*where)}
+    words = {
+        word for where in api_snapshot.WORDS.values() for word in api_snapshot.enum_values(*where)
+    }
     for _, old, today in OLD_WORDS:
         assert set(re.findall(r"`(\w+)`", today)) <= words, old
 
