@@ -25,7 +25,7 @@ from tests.integration.adapters.test_connectivity import CERTIFICATE, Proxy
 from tests.integration.cli.test_json import SHOWN, assert_same_shape
 from tests.integration.cli.test_proxy_and_tls import Tls
 from tests.repo.test_docs import FENCE
-from tests.repo.test_lists import first_column, part
+from tests.repo.test_documented_lists import first_column, part
 from tests.support.paths import ROOT
 from tests.support.stand import Stand, preserve_logging
 
