@@ -39,7 +39,9 @@ def test_targets_rotate_under_load_without_failed_calls_orphaned_keys_or_excess_
 
     assert seen.consumers.failures == ()
     assert seen.consumers.failed_reads == 0
-    assert all(seen.consumers.of(each)[0] > SECONDS for each in targets), "one was hardly running"
+    assert all(seen.consumers.counts_for(each)[0] > SECONDS for each in targets), (
+        "one was hardly running"
+    )
     assert seen.orphans == []
     assert seen.samples > SECONDS / 5, "the watcher was hardly running"
     assert seen.unattributed == []

@@ -137,7 +137,7 @@ def moved(
 
 def test_no_call_of_the_application_fails(moved: Moved) -> None:
     assert moved.seen.failures == ()
-    assert moved.seen.of(APPLICATION.name)[0] > 0
+    assert moved.seen.counts_for(APPLICATION.name)[0] > 0
 
 
 def test_the_new_pod_continues_with_the_keys_of_the_old_pod(moved: Moved) -> None:
