@@ -13,9 +13,9 @@ from collections import Counter
 from pathlib import Path
 
 from bench.servers import FIELD
-from sandbox.config import write_config
-from sandbox.openrouter import ALLOWLIST_FIELDS
-from sandbox.server import Sandbox
+from rotator.sandbox.config import write_config
+from rotator.sandbox.openrouter import ALLOWLIST_FIELDS
+from rotator.sandbox.server import Sandbox
 
 
 def main() -> None:

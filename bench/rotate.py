@@ -22,8 +22,8 @@ import hvac
 
 from bench.servers import FIELD, Servers, start_servers
 from rotator.adapters.clock import SystemClock
-from sandbox.config import write_config
-from sandbox.server import Sandbox
+from rotator.sandbox.config import write_config
+from rotator.sandbox.server import Sandbox
 
 THREADS = 8  # rotator's default
 

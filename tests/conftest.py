@@ -13,7 +13,7 @@ import pytest
 from hypothesis import settings
 
 from rotator.adapters.clock import SystemClock
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.compatibility.history import unpack
 from tests.support import tiers
 from tests.support.embedded import EmbeddedStand

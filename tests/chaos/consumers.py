@@ -13,7 +13,7 @@ import threading
 from dataclasses import dataclass
 from typing import Any, Self
 
-from sandbox.consumers import ConsumerFleet, ConsumerTarget, Report
+from rotator.sandbox.consumers import ConsumerFleet, ConsumerTarget, Report
 
 READ_TIMEOUT = 1.0
 """The timeout for Vault reads. A waiting consumer makes no calls, so its key would look idle."""

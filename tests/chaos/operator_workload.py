@@ -24,7 +24,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.e2e.harness import FIELD, JsonClient, RotatorProcess, eventually
 from tests.support.paths import EXECUTABLE
 from tests.support.programs import find_program

@@ -32,8 +32,8 @@ from rotator.compat import ALIASES
 from rotator.config.load import TABLE_MODELS, TopLevelTable
 from rotator.core.model.actions import Action, ObservationNeed
 from rotator.core.planner.status import build_target_status
+from rotator.sandbox.server import Sandbox
 from rotator.web.metrics import METRIC_DEFINITIONS
-from sandbox.server import Sandbox
 from tests.compatibility.stored_fields import full_documents
 from tests.integration.daemon.test_http import asked, ended, running, table
 from tests.support.paths import ROOT
@@ -223,6 +223,7 @@ def plan_words() -> dict[str, list[str]]:
 def exports() -> dict[str, list[str]]:
     """Return the exported names that can actually be imported, by module."""
     names = [module.name for module in walk_packages(rotator.__path__, "rotator.")]
+    names = [name for name in names if not name.startswith("rotator.sandbox")]  # not public
     exported = {
         module: {*getattr(module, "__all__", ()), *ALIASES.get(module.__name__, ())}
         for module in map(import_module, ["rotator", *names])

@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.compatibility.stages import Program, UpgradeScenario
 from tests.compatibility.stored_state import fixtures_of
 from tests.support.paths import ROOT

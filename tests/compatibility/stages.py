@@ -12,8 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from sandbox.consumers import ConsumerFleet, ConsumerTarget
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.consumers import ConsumerFleet, ConsumerTarget
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.forkserver import Process
 from tests.support.stand import FIELD, Stand, eventually
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from rotator.engine.selftest.calls import ProbeCallRunner
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.compatibility.api_snapshot import fields, snapshot
 from tests.compatibility.stored_state import FIXTURES, GROUP, restore
 from tests.support.stand import Stand

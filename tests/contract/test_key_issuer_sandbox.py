@@ -14,9 +14,9 @@ from rotator.adapters.openrouter.attachments import LISTING_PATHS
 from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.errors import RejectedError
 from rotator.ports import KeyIssuer
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret
-from sandbox.faults import Fault, FaultKind
-from sandbox.server import Sandbox
 from tests.contract.key_issuer_contract import KeyIssuerBench, KeyIssuerContract
 
 WRITES = ("POST", "PATCH", "DELETE")

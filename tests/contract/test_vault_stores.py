@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from rotator.ports import LedgerStore, SecretStore
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.contract.ledger_store_contract import LedgerBench, VaultLedgerStoreContract
 from tests.contract.secret_store_contract import SecretBench, VaultSecretStoreContract
 from tests.contract.vault_bench import VaultLedgerBench, VaultSecretBench, relayed

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer

@@ -22,7 +22,7 @@ from click.testing import CliRunner
 from rotator.adapters.audit.verify import read_lines, verify_audit_trail
 from rotator.cli.app import cli
 from rotator.core.keys.marker import KeyMarker, parse_marker
-from sandbox.consumers import ConsumerTarget
+from rotator.sandbox.consumers import ConsumerTarget
 from tests.e2e.proxy import IDLE_SECONDS, digest
 from tests.support.forkserver import ForkedCommand, can_fork
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from rotator.core.keys.marker import parse_marker
-from sandbox.consumers import ConsumerFleet, Report
+from rotator.sandbox.consumers import ConsumerFleet, Report
 from tests.e2e.harness import Installation, eventually
 from tests.e2e.proxy import Exchange, Proxy, digest
 

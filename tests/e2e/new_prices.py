@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from rotator.core.keys.marker import parse_marker
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.compatibility.history import HistoryMissingError, unpack
 from tests.e2e.harness import CommandResult, JsonClient, RotatorProcess, eventually
 from tests.e2e.proxy import Forward, Proxy, Request, Response

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from sandbox.consumers import ConsumerFleet, Report
+from rotator.sandbox.consumers import ConsumerFleet, Report
 from tests.e2e.harness import CommandResult, Installation, eventually, has_open_intents
 from tests.e2e.proxy import KillAtStep, Proxy, Request, pass_through
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from sandbox.consumers import ConsumerFleet
+from rotator.sandbox.consumers import ConsumerFleet
 from tests.e2e.harness import Installation, eventually, verify_audit_files
 from tests.e2e.many_targets import OrphanWatcher
 

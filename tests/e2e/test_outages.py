@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from sandbox.consumers import ConsumerFleet, Report
+from rotator.sandbox.consumers import ConsumerFleet, Report
 from tests.e2e.harness import CommandResult, Installation, JsonClient, SandboxProcess, eventually
 from tests.e2e.many_targets import OrphanWatcher
 from tests.e2e.proxy import Forward, Interceptor, Proxy, Request, Response

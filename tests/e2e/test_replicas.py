@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 import pytest
 
-from sandbox.consumers import ConsumerFleet
+from rotator.sandbox.consumers import ConsumerFleet
 from tests.e2e.harness import Installation, RotatorProcess, eventually, verify_audit_files
 from tests.e2e.many_targets import OrphanWatcher
 from tests.support.pause import pause

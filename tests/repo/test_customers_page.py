@@ -11,8 +11,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from rotator.sandbox.__main__ import SETTINGS
 
-from sandbox.__main__ import SETTINGS
 from tests.integration.daemon.test_customers import GROUP
 from tests.support.paths import ROOT
 from tests.support.stand import CALM, Stand

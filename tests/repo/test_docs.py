@@ -20,7 +20,7 @@ from click.testing import CliRunner
 from rotator.cli import __path__ as cli_path
 from rotator.cli.app import cli
 from rotator.config import load
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.support.paths import ROOT
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import QUICK, ShiftedClock, Stand, eventually

@@ -22,6 +22,7 @@ from rotator.daemon.supervisor import RELOAD_SIGNAL, ROTATE_SIGNAL, STOP_SIGNALS
 from rotator.engine.actions.hooks import run_hooks
 from rotator.engine.rate_limiter import _SIGN_UP_QUOTA_FRACTION
 from tests.compatibility import api_snapshot
+from tests.support.modules import product_files
 from tests.support.paths import ROOT
 
 SPAN = re.compile(r"`([^`]+)`")
@@ -70,7 +71,7 @@ def test_fields_that_no_page_documents_are_detected(tmp_path: Path) -> None:
 
 def test_every_environment_variable_is_listed() -> None:
     told = first_column(part("docs/configuration.md", "**Environment variables**", "\n## "))
-    modules = (each for each in (ROOT / "rotator").rglob("*.py") if each.name != "hooks.py")
+    modules = (each for each in product_files() if each.name != "hooks.py")
     reading = [each for each in modules if "environ" in each.read_text(encoding="utf-8")]
     used = set().union(*map(literals, reading)) - {"MANAGEMENT_KEY", "URL"}  # those are examples
     assert told == used | {"SSL_CERT_DIR", "SSL_CERT_FILE"}  # OpenSSL reads these by itself

@@ -24,8 +24,8 @@ import pytest
 from openrouter import OpenRouter, errors
 from openrouter.components import ChatUserMessage
 
-from sandbox.faults import Fault, FaultKind
-from sandbox.server import Sandbox
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.server import Sandbox
 from tests.support.paths import ROOT
 from tests.support.servers.lifetime import stop_process
 from tests.support.servers.vault_server import VaultServer

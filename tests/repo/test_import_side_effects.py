@@ -5,8 +5,10 @@ from __future__ import annotations
 import subprocess
 import sys
 
+from tests.support.modules import product_modules
+
 SCRIPT = """\
-import gc, importlib, logging, os, pkgutil, signal, sys, threading
+import gc, importlib, logging, os, signal, sys, threading
 import http.client, socket, ssl
 import httpcore, requests, urllib3
 
@@ -32,9 +34,9 @@ def global_state():
     }
 
 before = global_state()
-import rotator
-for module in pkgutil.walk_packages(rotator.__path__, "rotator."):
-    importlib.import_module(module.name)
+for name in sys.argv[1:]:
+    importlib.import_module(name)
+assert not {"rotator.sandbox", "starlette"} & set(sys.modules), "the product imports the sandbox"
 assert "rotator.adapters.openrouter.client" in sys.modules
 print([name for name, value in global_state().items() if value != before[name]])
 """
@@ -42,6 +44,9 @@ print([name for name, value in global_state().items() if value != before[name]])
 
 def test_importing_every_module_leaves_global_state_unchanged() -> None:
     result = subprocess.run(
-        [sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=False
+        [sys.executable, "-c", SCRIPT, *product_modules()],
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert (result.stderr, result.stdout) == ("", "[]\n")

@@ -25,7 +25,7 @@ import pytest
 import uvicorn
 
 from rotator.daemon.loop import Daemon
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import running
 from tests.repo.test_examples import EXAMPLES, example
 from tests.support.servers.vault_server import VaultServer

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from sandbox.openrouter import ApiError, OpenRouterAccount
+from rotator.sandbox.openrouter import ApiError, OpenRouterAccount
 
 
 class Caller:

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from openrouter import OpenRouter
 
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.sandbox.caller import Caller
 from tests.sandbox.published import ValidatingClient
 from tests.sandbox.sdk import client

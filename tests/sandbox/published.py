@@ -12,7 +12,7 @@ from jsonschema import Draft202012Validator
 from referencing import Registry
 from referencing.jsonschema import DRAFT202012
 
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.support.schemas.extract import OPENROUTER
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from openrouter import OpenRouter
 
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 
 
 def client(sandbox: Sandbox, key: str | None = None) -> OpenRouter:

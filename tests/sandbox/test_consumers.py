@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 import pytest
 
-from sandbox.consumers import ConsumerFleet, ConsumerTarget, Report
-from sandbox.faults import Fault, FaultKind
-from sandbox.server import Sandbox
+from rotator.sandbox.consumers import ConsumerFleet, ConsumerTarget, Report
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.server import Sandbox
 
 TARGET = ConsumerTarget("billing", "secret", "apps/billing", "KEY")
 PATIENCE = 30.0

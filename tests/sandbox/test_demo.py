@@ -25,11 +25,11 @@ import pytest
 from rotator.adapters.audit import FileAuditTrail
 from rotator.adapters.clock import SystemClock
 from rotator.events import Phase, ProcessStop, Result
-from sandbox.consumers import Report
-from sandbox.demo.audit_events import AuditFollower
-from sandbox.demo.result import DemoResult, check_outcome
-from sandbox.demo.targets import TARGET_NAMES, create_initial_keys
-from sandbox.server import Sandbox
+from rotator.sandbox.consumers import Report
+from rotator.sandbox.demo.audit_events import AuditFollower
+from rotator.sandbox.demo.result import DemoResult, check_outcome
+from rotator.sandbox.demo.targets import TARGET_NAMES, create_initial_keys
+from rotator.sandbox.server import Sandbox
 
 PATIENCE = 90.0
 """Seconds after which a test gives up; a demo of a few seconds may go on for 40 more."""

@@ -9,8 +9,8 @@ from typing import Any
 import httpx
 import pytest
 
-from sandbox.openrouter import ApiError, Deviations, key_hash
-from sandbox.server import Sandbox
+from rotator.sandbox.openrouter import ApiError, Deviations, key_hash
+from rotator.sandbox.server import Sandbox
 from tests.sandbox.caller import Caller, error_status
 from tests.sandbox.conftest import ManualClock
 

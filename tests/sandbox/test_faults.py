@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from sandbox.faults import Fault, FaultKind, Faults
-from sandbox.server import Sandbox
+from rotator.sandbox.faults import Fault, FaultKind, Faults
+from rotator.sandbox.server import Sandbox
 
 
 class Wire:

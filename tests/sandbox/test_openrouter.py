@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sandbox.openrouter import ApiError, Budget
+from rotator.sandbox.openrouter import ApiError, Budget
 from tests.sandbox.caller import Caller, error_status
 from tests.sandbox.conftest import ManualClock
 

@@ -7,10 +7,10 @@ from datetime import UTC, datetime
 import pytest
 from openrouter import OpenRouter, errors, operations
 
-from sandbox.faults import Fault, FaultKind
-from sandbox.openrouter import ALLOWLIST_FIELDS, Budget
-from sandbox.openrouter.requests import KeyChange, NewKey
-from sandbox.server import Sandbox
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.openrouter import ALLOWLIST_FIELDS, Budget
+from rotator.sandbox.openrouter.requests import KeyChange, NewKey
+from rotator.sandbox.server import Sandbox
 from tests.sandbox.conftest import ManualClock
 from tests.sandbox.published import ValidatingClient
 from tests.sandbox.sdk import client, listed_keys

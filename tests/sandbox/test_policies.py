@@ -8,8 +8,8 @@ import pytest
 from openrouter import OpenRouter, errors
 from openrouter.components import GuardrailPolicyAssignmentState
 
-from sandbox.openrouter import POLICY_ASSIGNMENTS
-from sandbox.server import Sandbox
+from rotator.sandbox.openrouter import POLICY_ASSIGNMENTS
+from rotator.sandbox.server import Sandbox
 from tests.sandbox.caller import error_status
 
 

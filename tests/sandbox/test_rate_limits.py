@@ -7,8 +7,8 @@ import json
 from typing import Any
 from urllib.parse import urlsplit
 
-from sandbox.faults import Fault, FaultKind
-from sandbox.server import Sandbox
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.server import Sandbox
 from tests.sandbox.conftest import ManualClock
 
 NOBODY = f"/keys/{'ab' * 32}"

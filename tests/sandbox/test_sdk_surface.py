@@ -13,7 +13,7 @@ NEXT_STEPS = f"""
 If the installed SDK is older than the source named in {EXTRACT.name}, run `make venv`. Otherwise:
 1. Read the SDK's description of each change. A new setting of a key, or anything new that is
    attached to a key, must survive a rotation: see rotator/adapters/openrouter/.
-2. Make sandbox/ behave as the SDK describes, and add a contract test.
+2. Make rotator/sandbox/ behave as the SDK describes, and add a contract test.
 3. Record the new SDK: {sys.executable} -m tests.sandbox.sdk_surface
 4. Lock it: make lock ARGS="--upgrade-package openrouter"
 If no endpoint is found at all, the SDK's layout has changed: adapt tests/sandbox/sdk_surface.py."""

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.sandbox.conftest import ManualClock
 
 

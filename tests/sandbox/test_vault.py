@@ -15,9 +15,9 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from sandbox.faults import Fault, FaultKind
-from sandbox.server import Sandbox
-from sandbox.vault import (
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.server import Sandbox
+from rotator.sandbox.vault import (
     ENTRY_OVERHEAD_BYTES,
     MAX_JSON_ENTRIES,
     MAX_VALUE_BYTES,

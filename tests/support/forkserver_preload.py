@@ -3,16 +3,15 @@
 import gc
 import os
 from importlib import import_module
-from pkgutil import walk_packages
 
 os.environ["PYDANTIC_DISABLE_PLUGINS"] = "1"  # as `rotator.cli.main` does before its imports
 
-import rotator
 from rotator.config import load
+from tests.support.modules import product_modules
 from tests.support.paths import ROOT
 
-for module in walk_packages(rotator.__path__, "rotator."):
-    import_module(module.name)
+for module in product_modules():
+    import_module(module)
 import_module("tests.support.forkserver")
 load(ROOT / "config.example.toml")  # pydantic builds its validators on first use
 

@@ -21,7 +21,7 @@ from click.testing import CliRunner, Result
 
 from rotator.cli.app import cli
 from rotator.config import Config, load
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.support.forkserver import ForkedCommand, Process, can_fork
 from tests.support.paths import EXECUTABLE
 from tests.support.tiers import FULL

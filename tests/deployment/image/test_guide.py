@@ -11,7 +11,7 @@ from pathlib import Path
 import hvac
 import pytest
 
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.deployment import containers
 from tests.deployment.guides import (
     GuideShell,

@@ -18,7 +18,7 @@ from cyclonedx.schema import SchemaVersion
 from cyclonedx.validation.json import JsonStrictValidator
 
 import rotator
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.deployment import containers
 from tests.deployment.conftest import NOT_DONE
 from tests.deployment.containers import run_command, run_program

@@ -11,7 +11,7 @@ from pathlib import Path
 import hvac
 import pytest
 
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.deployment import containers
 from tests.deployment.guides import GuideShell, blocks, prepend_to_path, run_quickstart
 from tests.deployment.kubernetes.node import Node

@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from rotator.config import load
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.deployment import containers
 from tests.deployment.guides import blocks, run_quickstart
 from tests.support.paths import ROOT

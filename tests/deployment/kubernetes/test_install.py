@@ -9,7 +9,7 @@ from typing import Any
 import hvac
 import pytest
 
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.deployment import containers
 from tests.deployment.guides import blocks
 from tests.deployment.kubernetes.conftest import ClusterInstallation

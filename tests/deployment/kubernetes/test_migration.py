@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from sandbox.consumers import ConsumerFleet, ConsumerTarget, Report
+from rotator.sandbox.consumers import ConsumerFleet, ConsumerTarget, Report
 from tests.compatibility.history import unpack
 from tests.deployment import containers
 from tests.deployment.guides import blocks

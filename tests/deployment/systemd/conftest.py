@@ -10,7 +10,7 @@ import hvac
 import pytest
 
 from rotator.core.formatting import format_target_count
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.deployment.guides import blocks, run_quickstart
 from tests.deployment.systemd.machine import SOURCE, Machine, copy_source
 from tests.support.programs import find_program

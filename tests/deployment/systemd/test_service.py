@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 
 import httpx
 
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.deployment.systemd.conftest import SystemdHost
 from tests.support.servers.vault_server import free_port
 from tests.support.stand import CALM, DUE, eventually

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
-from sandbox.faults import Fault, FaultKind
-from sandbox.openrouter import ALLOWLIST_FIELDS
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.openrouter import ALLOWLIST_FIELDS
 from tests.support.stand import Stand
 
 

@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from sandbox.faults import Fault, FaultKind
-from sandbox.openrouter import Budget
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.openrouter import Budget
 from tests.integration.daemon.test_customers import GROUP, PLANS
 from tests.support.stand import CALM, DUE, Stand, eventually
 

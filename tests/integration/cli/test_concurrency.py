@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.forkserver import Process
 from tests.support.pause import pause
 from tests.support.stand import CALM, Stand, eventually

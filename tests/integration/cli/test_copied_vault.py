@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.support.stand import QUICK, Stand
 
 NAMES = ("billing", "search", "chat")

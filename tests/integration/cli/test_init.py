@@ -28,7 +28,7 @@ from rotator.cli.app import cli
 from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
 from rotator.config import load
 from rotator.core.keys.marker import KeyMarker
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.support.paths import EXECUTABLE
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import eventually, preserve_logging

@@ -11,7 +11,7 @@ import pytest
 from click.testing import Result
 
 from rotator.config import SecretSource, load
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.integration.adapters.test_connectivity import CERTIFICATE, Proxy
 from tests.integration.cli.test_init import Newcomer
 from tests.integration.cli.test_proxy_and_tls import Tls

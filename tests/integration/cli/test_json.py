@@ -8,7 +8,7 @@ from typing import Any
 
 from rotator.cli import exit_codes
 from rotator.cli.app import cli
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.compatibility import api_snapshot
 from tests.compatibility.stored_state import fixtures_of
 from tests.integration.daemon.test_customers import GROUP

@@ -16,8 +16,8 @@ from click.testing import CliRunner, Result
 from rotator.cli.app import cli
 from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
 from rotator.core.keys.marker import KeyMarker
-from sandbox.faults import Fault, FaultKind
-from sandbox.server import Sandbox
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.server import Sandbox
 from tests.support.stand import ShiftedClock, Stand, preserve_logging
 
 

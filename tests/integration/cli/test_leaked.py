@@ -17,8 +17,8 @@ import pytest
 
 from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
 from rotator.core.keys.marker import KeyMarker
-from sandbox.faults import Fault, FaultKind
-from sandbox.server import Sandbox
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.server import Sandbox
 from tests.integration.cli.test_outages import closed_port
 from tests.integration.daemon.test_customers import GROUP
 from tests.support.forkserver import ForkedCommand

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from rotator.config import load
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 from tests.integration.cli.test_init import Newcomer
 
 CUSTOMERS = """

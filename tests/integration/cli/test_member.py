@@ -7,7 +7,7 @@ import re
 import pytest
 
 from rotator.core.customers.settings import SETTING_PARSERS
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.test_customers import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.cli.test_newer_ledgers import on_a_terminal
 from tests.integration.daemon.test_customers import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand

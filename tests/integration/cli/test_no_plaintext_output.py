@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.stand import FIELD, QUICK, Stand
 
 pytestmark = pytest.mark.slow

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.stand import Stand
 
 TAGS = [{"key": "team", "value": "search"}, {"key": "production", "value": None}]

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from rotator.cli.app import cli
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.stand import DUE, Stand, eventually
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.stand import BLOCKING, FIELD, QUICK, Stand, eventually
 
 PUBLISHED = Fault(

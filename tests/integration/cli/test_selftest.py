@@ -19,8 +19,8 @@ from rotator.adapters.openrouter.probe import OpenRouterProbe
 from rotator.cli import app
 from rotator.cli.common import standalone
 from rotator.core.selftest import SelftestCheck
-from sandbox.faults import Fault, FaultKind
-from sandbox.openrouter import key_hash
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.openrouter import key_hash
 from tests.integration.adapters.test_connectivity import CERTIFICATE, Proxy
 from tests.integration.cli.test_json import SHOWN, assert_same_shape
 from tests.integration.cli.test_proxy_and_tls import Tls

@@ -24,7 +24,7 @@ import pytest
 from rotator.core.formatting import format_timestamp
 from rotator.core.keys.model import get_limit_period_end
 from rotator.core.spending.usage import PeriodUsage, SpendAmount, UsageSnapshot, format_period_name
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.cli.test_terminal import on_a_terminal
 from tests.integration.daemon.test_customers import GROUP, key_of
 from tests.support.paths import ROOT

@@ -14,7 +14,7 @@ from rotator.core.ledger.model import KeyTerms
 from rotator.core.planner.plan import plan_target
 from rotator.core.planner.status import build_target_status
 from rotator.core.target import NO_EXPIRY, KeySettings
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.stand import QUICK, Stand, eventually
 from tests.unit.core.builders import DAY, NOW, WRITTEN, ledger, served, snapshot, target
 

@@ -9,7 +9,7 @@ import hvac
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.cli.test_real_vault import prepared
 from tests.integration.daemon.harness import running
 from tests.support.servers.vault_server import VaultServer

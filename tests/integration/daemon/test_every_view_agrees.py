@@ -19,7 +19,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from rotator.core.reasons import Reason
-from sandbox.openrouter import ApiError
+from rotator.sandbox.openrouter import ApiError
 from tests.integration.daemon.harness import running, wait_until_resynced, web_views
 from tests.integration.daemon.test_customers import GROUP, patch
 from tests.support.stand import FIELD, eventually

@@ -9,7 +9,7 @@ import urllib.request
 
 import httpx
 
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.forkserver import Process
 from tests.support.stand import CALM, DUE, Stand, eventually
 

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.engine.storage import ledger_changes
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import running, wait_until_resynced, web_views
 from tests.support.stand import eventually
 

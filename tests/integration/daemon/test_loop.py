@@ -19,7 +19,7 @@ from rotator.core.reasons import Reason
 from rotator.daemon.controller.timers import TimerScheduler
 from rotator.daemon.loop import Daemon
 from rotator.engine.reconcile import ReconcileReport
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import (
     ShiftedClock,
     running,

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.stand import QUICK, Stand, eventually
 
 

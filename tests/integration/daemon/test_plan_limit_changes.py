@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rotator.engine.reconcile import ReconcileReport
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import running, wait_until_reconciled, wait_until_resynced
 from tests.integration.daemon.test_customers import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand, eventually

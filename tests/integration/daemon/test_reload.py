@@ -11,7 +11,7 @@ import pytest
 from rotator.config import Config
 from rotator.daemon.loop import Daemon
 from rotator.engine.context import Context
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import (
     ShiftedClock,
     running,

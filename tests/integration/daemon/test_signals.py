@@ -13,7 +13,7 @@ from typing import IO
 import pytest
 
 from rotator.pipes import ATOMIC_WRITE_BYTES
-from sandbox.faults import Fault, FaultKind
+from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.forkserver import Process
 from tests.support.stand import CALM, Stand, eventually
 

@@ -14,10 +14,10 @@ from rotator.core.model.alerts import AlertSet, find_new_alerts, mark_alerts_sen
 from rotator.daemon import notifications
 from rotator.daemon.loop import Daemon
 from rotator.daemon.notifications import NotificationLoop
+from rotator.sandbox.faults import Fault, FaultKind
 from rotator.secret import Secret
 from rotator.web.summary import collect_notices
 from rotator.wiring import create_runtime
-from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.integration.daemon.test_notifications import Receiver
 from tests.support.stand import DUE, Stand, eventually

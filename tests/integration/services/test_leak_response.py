@@ -7,13 +7,13 @@ import hashlib
 import pytest
 
 from rotator.core.keys.leak_response import DisableStrategy, ReplaceStrategy
+from rotator.sandbox.faults import Fault, FaultKind
 from rotator.services.connection import Caller
 from rotator.services.errors import CancelledError
 from rotator.services.leak_response.candidates import find_candidates
 from rotator.services.leak_response.interaction import ConfirmHashLeaked, ConfirmStop
 from rotator.services.leak_response.results import KeyVerdict
 from rotator.services.leak_response.workflow import respond_to_leak
-from sandbox.faults import Fault, FaultKind
 
 NAMES = ("billing-api", "search")
 

@@ -11,8 +11,8 @@ from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
 from rotator.core.keys.model import IssuedKey, KeyLimit, KeySelfInfo, NewKeySpec, Workspace
 from rotator.errors import RejectedError
 from rotator.ports import MintedKey
+from rotator.sandbox.openrouter import PAGE_SIZE, ApiError, OpenRouterAccount
 from rotator.secret import Secret
-from sandbox.openrouter import PAGE_SIZE, ApiError, OpenRouterAccount
 from tests.support.fakes.faults import Faults
 
 T = TypeVar("T")

@@ -17,6 +17,7 @@ from rotator.config import load
 from rotator.config.schema import VaultAuth
 from rotator.config.targets import PolicyTable, TargetKeyTable
 from rotator.core.target import KeySettings, RotationPolicy
+from tests.support.modules import product_files
 from tests.support.paths import ROOT
 
 EXAMPLE = ROOT / "config.example.toml"
@@ -100,7 +101,7 @@ def test_every_setting_has_an_effect(settings: type) -> None:
     declared = {ROOT / "rotator" / "core" / "target.py"}
     code = "".join(
         file.read_text("utf-8")
-        for file in (ROOT / "rotator").rglob("*.py")
+        for file in product_files()
         if file not in declared and "config" not in file.relative_to(ROOT).parts
     )
     unread = [each.name for each in fields(settings) if not re.search(rf"\.{each.name}\b", code)]

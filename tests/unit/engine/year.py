@@ -16,7 +16,7 @@ from rotator.engine.observation.key_watch import observe_with_listing, poll_key_
 from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.engine.resync import resync
 from rotator.engine.usage import save_usage
-from sandbox.openrouter import OpenRouterAccount
+from rotator.sandbox.openrouter import OpenRouterAccount
 from tests.support.fakes.faults import Kind, ProcessDeath
 from tests.support.fakes.sandbox import SandboxIssuer
 from tests.unit.engine.harness import Lab, Process

@@ -14,9 +14,9 @@ from rotator.adapters.vault.connection import MAX_ATTEMPTS
 from rotator.adapters.vault.consistency import MAX_REPLICATION_LAG_SECONDS
 from rotator.adapters.vault.login import AppRoleLogin, TokenLogin
 from rotator.errors import CheckAndSetConflictError, OutcomeUnknownError, TransientError
+from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret, SecretFields
 from rotator.wait_budget import WaitBudget
-from sandbox.server import Sandbox
 from tests.e2e.proxy import Proxy, Response
 from tests.integration.adapters.vault.conftest import Connect, ManualClock
 from tests.integration.adapters.vault.raw_vault import RawVault, errors, value, written

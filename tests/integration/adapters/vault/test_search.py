@@ -15,9 +15,9 @@ from rotator.adapters.vault import VaultClient, VaultSearch, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
 from rotator.errors import TransientError, UnauthorizedError
 from rotator.ports import SecretVersion
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret
-from sandbox.faults import Fault, FaultKind
-from sandbox.server import Sandbox
 from tests.support.servers.vault_server import VaultServer
 
 

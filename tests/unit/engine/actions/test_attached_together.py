@@ -19,9 +19,9 @@ from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
 from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.resync import resync
+from rotator.sandbox.openrouter import ALLOWLIST_FIELDS, OpenRouterAccount
+from rotator.sandbox.server import Sandbox
 from rotator.secret import Secret
-from sandbox.openrouter import ALLOWLIST_FIELDS, OpenRouterAccount
-from sandbox.server import Sandbox
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault

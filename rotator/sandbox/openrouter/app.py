@@ -12,11 +12,11 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from sandbox.openrouter.account import OpenRouterAccount
-from sandbox.openrouter.allowlists import ALLOWLIST_FIELDS
-from sandbox.openrouter.errors import ApiError
-from sandbox.openrouter.policies import POLICY_ASSIGNMENTS, POLICY_PATHS
-from sandbox.openrouter.rate_limits import PREFIX
+from rotator.sandbox.openrouter.account import OpenRouterAccount
+from rotator.sandbox.openrouter.allowlists import ALLOWLIST_FIELDS
+from rotator.sandbox.openrouter.errors import ApiError
+from rotator.sandbox.openrouter.policies import POLICY_ASSIGNMENTS, POLICY_PATHS
+from rotator.sandbox.openrouter.rate_limits import PREFIX
 
 _ASSIGNMENTS = "/guardrails/{id}/assignments/keys"
 _POLICY_ASSIGNMENT = f"{POLICY_ASSIGNMENTS}/{{hash}}"

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from sandbox.openrouter.errors import USER
-from sandbox.openrouter.requests import Listing, parse
-from sandbox.openrouter.state import AccountState
-from sandbox.openrouter.windows import render_time
+from rotator.sandbox.openrouter.errors import USER
+from rotator.sandbox.openrouter.requests import Listing, parse
+from rotator.sandbox.openrouter.state import AccountState
+from rotator.sandbox.openrouter.windows import render_time
 
 
 class WorkspaceEndpoints(AccountState):

@@ -7,9 +7,9 @@ from typing import Annotated, Any, TypeVar
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError
 
-from sandbox.openrouter.errors import ApiError
-from sandbox.openrouter.records import PolicyType
-from sandbox.openrouter.windows import Reset
+from rotator.sandbox.openrouter.errors import ApiError
+from rotator.sandbox.openrouter.records import PolicyType
+from rotator.sandbox.openrouter.windows import Reset
 
 
 class _RequestBody(BaseModel):

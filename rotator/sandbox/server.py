@@ -18,9 +18,9 @@ from starlette.routing import Route
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
-from sandbox.faults import CallLog, Fault, Faults, FaultyApi
-from sandbox.openrouter import PREFIX, ApiError, OpenRouterAccount, openrouter_app
-from sandbox.vault import SimulatedVault, VaultError, vault_app
+from rotator.sandbox.faults import CallLog, Fault, Faults, FaultyApi
+from rotator.sandbox.openrouter import PREFIX, ApiError, OpenRouterAccount, openrouter_app
+from rotator.sandbox.vault import SimulatedVault, VaultError, vault_app
 
 
 def _utc_now() -> datetime:

@@ -13,9 +13,9 @@ from rich.live import Live
 from rich.text import Text
 
 from rotator.cli.output import escape_controls
-from sandbox.consumers import Report
-from sandbox.demo.audit_events import SHORT_HASH_LENGTH, DemoEvent
-from sandbox.demo.targets import KEY_CACHE_SECONDS, POLICY_SUMMARY, TARGET_NAMES
+from rotator.sandbox.consumers import Report
+from rotator.sandbox.demo.audit_events import SHORT_HASH_LENGTH, DemoEvent
+from rotator.sandbox.demo.targets import KEY_CACHE_SECONDS, POLICY_SUMMARY, TARGET_NAMES
 
 _BAR_WIDTH = 10
 _OLD_KEYS_WIDTH = 78

@@ -21,7 +21,7 @@ class Daemon:
         """Start the daemon in its own session, so that Ctrl-C reaches only the demo."""
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "sandbox.demo.daemon", str(self._config)],
+                [sys.executable, "-m", "rotator.sandbox.demo.daemon", str(self._config)],
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,

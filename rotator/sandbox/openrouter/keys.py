@@ -8,11 +8,11 @@ from datetime import datetime, timedelta
 from decimal import ROUND_CEILING, Decimal
 from typing import Any
 
-from sandbox.openrouter.errors import ApiError
-from sandbox.openrouter.records import Key
-from sandbox.openrouter.requests import KeyChange, KeyListing, NewKey, parse
-from sandbox.openrouter.state import AccountState
-from sandbox.openrouter.windows import render_time
+from rotator.sandbox.openrouter.errors import ApiError
+from rotator.sandbox.openrouter.records import Key
+from rotator.sandbox.openrouter.requests import KeyChange, KeyListing, NewKey, parse
+from rotator.sandbox.openrouter.state import AccountState
+from rotator.sandbox.openrouter.windows import render_time
 
 PAGE_SIZE = 100
 """The number of keys on one page of the key listing."""

@@ -12,9 +12,9 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any
 
-from sandbox.openrouter.deviations import Deviations
-from sandbox.openrouter.errors import ApiError
-from sandbox.openrouter.records import Budget, Key, Policy, PolicyType, key_hash
+from rotator.sandbox.openrouter.deviations import Deviations
+from rotator.sandbox.openrouter.errors import ApiError
+from rotator.sandbox.openrouter.records import Budget, Key, Policy, PolicyType, key_hash
 
 
 class AccountState:

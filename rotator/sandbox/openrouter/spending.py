@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, get_args
 
-from sandbox.openrouter.errors import ApiError
-from sandbox.openrouter.records import Budget, BudgetScope, Key, find_effective_budget
-from sandbox.openrouter.state import AccountState
+from rotator.sandbox.openrouter.errors import ApiError
+from rotator.sandbox.openrouter.records import Budget, BudgetScope, Key, find_effective_budget
+from rotator.sandbox.openrouter.state import AccountState
 
 _BUDGET_ERRORS = {
     "workspace_default_member": ("openrouter_guardrail_budget", "Member budget limit exceeded"),

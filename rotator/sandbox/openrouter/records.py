@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Literal
 
-from sandbox.openrouter.windows import Reset, render_time, window_end, window_start
+from rotator.sandbox.openrouter.windows import Reset, render_time, window_end, window_start
 
 PolicyType = Literal["budget", "model_availability", "moderation", "rate_limit"]
 BudgetScope = Literal[

@@ -6,9 +6,9 @@ import math
 import re
 from datetime import timedelta
 
-from sandbox.openrouter.errors import ApiError
-from sandbox.openrouter.state import AccountState
-from sandbox.openrouter.windows import window_start
+from rotator.sandbox.openrouter.errors import ApiError
+from rotator.sandbox.openrouter.state import AccountState
+from rotator.sandbox.openrouter.windows import window_start
 
 PREFIX = "/api/v1"
 DAILY_QUOTA = "keys-modify-api-rpd-v2"

@@ -10,11 +10,11 @@ from rotator.core.keys.marker import parse_marker
 from rotator.core.ledger.codec import decode_ledger
 from rotator.core.ledger.model import Ledger
 from rotator.engine.context import ledger_document_name
-from sandbox.consumers import Report
-from sandbox.demo.audit_events import SHORT_HASH_LENGTH, AuditFollower
-from sandbox.demo.targets import TARGET_NAMES, served_hash
-from sandbox.server import Sandbox
-from sandbox.vault import VaultError
+from rotator.sandbox.consumers import Report
+from rotator.sandbox.demo.audit_events import SHORT_HASH_LENGTH, AuditFollower
+from rotator.sandbox.demo.targets import TARGET_NAMES, served_hash
+from rotator.sandbox.server import Sandbox
+from rotator.sandbox.vault import VaultError
 
 
 @dataclass(frozen=True, slots=True)

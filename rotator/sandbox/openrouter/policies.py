@@ -10,10 +10,10 @@ import uuid
 from collections.abc import Mapping
 from typing import Any
 
-from sandbox.openrouter.errors import ApiError
-from sandbox.openrouter.records import Key, Policy, PolicyType
-from sandbox.openrouter.requests import Listing, PolicyChange, PolicyQuery, parse
-from sandbox.openrouter.state import AccountState
+from rotator.sandbox.openrouter.errors import ApiError
+from rotator.sandbox.openrouter.records import Key, Policy, PolicyType
+from rotator.sandbox.openrouter.requests import Listing, PolicyChange, PolicyQuery, parse
+from rotator.sandbox.openrouter.state import AccountState
 
 POLICIES = "/guardrails/policies"
 POLICY_PATHS: dict[PolicyType, str] = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from sandbox.server import Sandbox
+from rotator.sandbox.server import Sandbox
 
 CONFIG_FILE_NAME = "config.toml"
 AUDIT_FILE_NAME = "audit.jsonl"

@@ -6,13 +6,13 @@ import random
 from collections.abc import Callable
 from datetime import datetime
 
-from sandbox.openrouter.allowlists import AllowlistEndpoints
-from sandbox.openrouter.guardrails import GuardrailEndpoints
-from sandbox.openrouter.keys import KeyEndpoints
-from sandbox.openrouter.policies import PolicyEndpoints
-from sandbox.openrouter.rate_limits import RateLimits
-from sandbox.openrouter.spending import SpendingEndpoints
-from sandbox.openrouter.workspaces import WorkspaceEndpoints
+from rotator.sandbox.openrouter.allowlists import AllowlistEndpoints
+from rotator.sandbox.openrouter.guardrails import GuardrailEndpoints
+from rotator.sandbox.openrouter.keys import KeyEndpoints
+from rotator.sandbox.openrouter.policies import PolicyEndpoints
+from rotator.sandbox.openrouter.rate_limits import RateLimits
+from rotator.sandbox.openrouter.spending import SpendingEndpoints
+from rotator.sandbox.openrouter.workspaces import WorkspaceEndpoints
 
 
 class OpenRouterAccount(

@@ -7,15 +7,15 @@ that `Deviations` lists.
 To configure the account, set the attributes that `AccountState` documents.
 """
 
-from sandbox.openrouter.account import OpenRouterAccount
-from sandbox.openrouter.allowlists import ALLOWLIST_FIELDS
-from sandbox.openrouter.app import openrouter_app
-from sandbox.openrouter.deviations import Deviations
-from sandbox.openrouter.errors import ApiError
-from sandbox.openrouter.keys import PAGE_SIZE
-from sandbox.openrouter.policies import POLICY_ASSIGNMENTS, POLICY_PATHS
-from sandbox.openrouter.rate_limits import PREFIX
-from sandbox.openrouter.records import Budget, key_hash
+from rotator.sandbox.openrouter.account import OpenRouterAccount
+from rotator.sandbox.openrouter.allowlists import ALLOWLIST_FIELDS
+from rotator.sandbox.openrouter.app import openrouter_app
+from rotator.sandbox.openrouter.deviations import Deviations
+from rotator.sandbox.openrouter.errors import ApiError
+from rotator.sandbox.openrouter.keys import PAGE_SIZE
+from rotator.sandbox.openrouter.policies import POLICY_ASSIGNMENTS, POLICY_PATHS
+from rotator.sandbox.openrouter.rate_limits import PREFIX
+from rotator.sandbox.openrouter.records import Budget, key_hash
 
 __all__ = [
     "ALLOWLIST_FIELDS",

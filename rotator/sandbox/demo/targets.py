@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from sandbox.consumers import ConsumerFleet, ConsumerTarget
-from sandbox.openrouter import key_hash
-from sandbox.server import Sandbox
-from sandbox.vault import VaultError
+from rotator.sandbox.consumers import ConsumerFleet, ConsumerTarget
+from rotator.sandbox.openrouter import key_hash
+from rotator.sandbox.server import Sandbox
+from rotator.sandbox.vault import VaultError
 
 TARGET_NAMES = ("support-bot", "chat-frontend", "billing-api", "evals")
 """The target names, in the order of their rotation. A target's jitter derives from its name."""

@@ -17,14 +17,19 @@ import click
 
 from rotator.cli.app import cli
 from rotator.core.keys.marker import parse_marker
-from sandbox.config import AUDIT_FILE_NAME, write_config
-from sandbox.demo.audit_events import DAEMON_TARGET, SHORT_HASH_LENGTH, AuditFollower, DemoEvent
-from sandbox.demo.daemon import Daemon
-from sandbox.demo.result import check_outcome, has_completed_lifecycles
-from sandbox.demo.screen import create_screen
-from sandbox.demo.targets import SETTINGS, create_consumers, create_initial_keys
-from sandbox.faults import Fault, FaultKind
-from sandbox.server import Sandbox
+from rotator.sandbox.config import AUDIT_FILE_NAME, write_config
+from rotator.sandbox.demo.audit_events import (
+    DAEMON_TARGET,
+    SHORT_HASH_LENGTH,
+    AuditFollower,
+    DemoEvent,
+)
+from rotator.sandbox.demo.daemon import Daemon
+from rotator.sandbox.demo.result import check_outcome, has_completed_lifecycles
+from rotator.sandbox.demo.screen import create_screen
+from rotator.sandbox.demo.targets import SETTINGS, create_consumers, create_initial_keys
+from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.server import Sandbox
 
 _TICK_SECONDS = 0.1
 _MAX_OVERTIME_SECONDS = 40.0
