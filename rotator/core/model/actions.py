@@ -181,8 +181,8 @@ class WithdrawField:
     """Remove an ended target's field from its secret."""
 
     code: ClassVar[str] = "Withdraw"
-    pending_text: ClassVar[str] = "remove the key from Vault"
-    done_text: ClassVar[str] = "removed the key from Vault"
+    pending_text: ClassVar[str] = "remove the key from the secret"
+    done_text: ClassVar[str] = "removed the key from the secret"
 
     claim: Claim
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
+from rotator.core.formatting import format_exact_money, format_money
 from rotator.core.ledger.model import FailureRecord, LimitWarning
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import Reason
@@ -67,16 +68,16 @@ def build_target_alerts(
         detail = (
             failure.detail
             if failure.reason is Reason.HOOK_FAILED
-            else "`rotator status` says more."
+            else "Run `rotator status` for details."
         )
-        summary = f"a change has failed for more than an hour: {failure.reason.meaning}"
+        summary = f"a change has been failing for more than an hour: {failure.reason.meaning}"
         yield "failing", f"{summary} {consumer_impact} rotator keeps trying. {detail}"
     if limit_warning is not None:
         period_start = f" {limit_warning.since:%Y-%m-%d}" if limit_warning.since else ""
-        spent = f"${limit_warning.spent:.2f} of ${limit_warning.limit:g}"
+        spent = f"{format_money(limit_warning.spent)} of {format_exact_money(limit_warning.limit)}"
         yield (
             f"limit {limit_warning.share} of {limit_warning.limit:g}{period_start}",
-            f"has spent {limit_warning.share} % of its limit: {spent}",
+            f"has spent {limit_warning.share}% of its limit: {spent}",
         )
 
 

@@ -15,14 +15,14 @@ LIVENESS_INTERVAL = timedelta(minutes=5)
 _MAX_CRON_RUN_GAP = timedelta(days=2)
 """The age at which a record from `run --once` is stale: a nightly job has then missed two runs."""
 
-_NO_RUN_PREFIX = "no run of rotator is known"
+_NO_RUN_PREFIX = "no run of rotator is recorded"
 NO_RUN_MESSAGE = (
-    f"{_NO_RUN_PREFIX}, and only a run disables old keys: start the service, or `rotator run --once` "
-    "from cron"
+    f"{_NO_RUN_PREFIX}, and only a run disables old keys: start the daemon, or run "
+    "`rotator run --once` from cron"
 )
 LEGACY_DAEMON_WARNING = (
-    f"{_NO_RUN_PREFIX}, but a daemon of 0.3.0 or earlier gives no sign of life, and may run: stop it first, with "
-    "`systemctl stop rotator` or `kubectl -n rotator scale deployment rotator --replicas 0`"
+    f"{_NO_RUN_PREFIX}, but daemons of 0.3.0 or earlier record none, so one may be running: "
+    "stop it first, with `systemctl stop rotator` or `kubectl -n rotator scale deployment rotator --replicas 0`"
 )
 
 
@@ -78,14 +78,14 @@ class LastRun:
         """
         last_ran = f"rotator last ran {format_time_ago(self.at, now)} on {self.host}"
         if self.is_stale(now):
-            return f"{last_ran}, and not since: start the service there, or `rotator run --once` from cron"
+            return f"{last_ran}, and its next run is overdue: start the daemon there, or run `rotator run --once` from cron"
         if not self.can_write_audit:
-            advice = f"`rotator check` on {self.host}, with the service's account, says why"
+            advice = f"to find the cause, run `rotator check` on {self.host} as the service's user"
             return f"{last_ran}, and cannot write its audit trail there, so no key is changed: {advice}"
         if self.is_daemon_running(now) and self.rules_digest not in ("", rules):
-            reload_hint = "`systemctl reload rotator`, or the signal SIGHUP"
-            return f"rotator runs on {self.host} with other targets, groups or policies than this file has: reload it there ({reload_hint}), or correct this file"
-        return f"rotator runs on {self.host}" if self.is_daemon_running(now) else last_ran
+            reload_hint = "`systemctl reload rotator`, or send SIGHUP"
+            return f"rotator is running on {self.host} with targets, groups or policies that differ from this file: reload it there ({reload_hint}), or correct this file"
+        return f"rotator is running on {self.host}" if self.is_daemon_running(now) else last_ran
 
     def to_json(self) -> dict[str, Any]:
         return {

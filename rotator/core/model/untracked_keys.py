@@ -68,8 +68,8 @@ def check_untracked_keys(snapshot: Snapshot) -> tuple[Finding, ...]:
         hashes = tuple(key.hash for key in keys if key.created_at and key.created_at < cutoff)
     instance = snapshot.identity.instance
     detail = (
-        "If it was restored, type `rotator adopt --all`. If there is a copy of it, for staging "
-        "for instance, change the copy's configuration: give it an `instance` of its own, and add "
-        f'`copy_of = "{instance}"` to the table [vault].'
+        "If it was restored from a backup, run `rotator adopt --all`. If it was copied, for example "
+        "for staging, change the copy's configuration: give it its own `instance`, and add "
+        f'`copy_of = "{instance}"` to its [vault] or [store] table.'
     )
     return tuple(Finding(Reason.UNEXPLAINED_KEY, detail, key_hash) for key_hash in hashes)

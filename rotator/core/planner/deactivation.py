@@ -69,13 +69,13 @@ def plan_deactivation(snapshot: Snapshot) -> Plan | None:
 def _describe_deactivation_source(snapshot: Snapshot, deactivation: Deactivation) -> str:
     """Return which end date or operator deactivated the target and how to undo that, or ""."""
     if deactivation.why is Reason.ENDED and snapshot.target.key.ends is not None:
-        return "Its `ends` says so: a later day, or none, gives it a key again."
+        return "Its `ends` date has passed. To restore access, set a later date or remove `ends`."
     if not deactivation.by:
         return ""
-    resume_hint = f"`rotator member resume {snapshot.target.name}` ends that."
+    resume_hint = f"To lift the suspension, run `rotator member resume {snapshot.target.name}`."
     if deactivation.locked:
-        return f"{deactivation.by} locked it, whatever its settings say: {resume_hint}"
-    return f"{deactivation.by} did it by hand, and its settings do not say so yet: {resume_hint}"
+        return f"{deactivation.by} suspended it with a lock, which overrides the customer list. {resume_hint}"
+    return f"{deactivation.by} suspended it manually, and the customer list does not show that yet. {resume_hint}"
 
 
 def _is_left_behind(key: ServedKey | RetiringKey) -> bool:

@@ -196,11 +196,14 @@ def _build_unread_change_finding(snapshot: Snapshot) -> Finding:
     """Return the finding for a changed or deleted secret that a read-only command may not read."""
     secret = snapshot.secret
     if not secret.live and snapshot.ledger.paused is None:
-        return Finding(Reason.SECRET_DELETED, "`rotator run --once` does it now.")
+        return Finding(Reason.SECRET_DELETED, "To do that now, run `rotator run --once`.")
     age = snapshot.vault_now - (secret.created_time or snapshot.vault_now)
     if age > snapshot.settings.resync:
-        return Finding(Reason.LEFT_UNREAD, f"Version {secret.version} of {snapshot.target.secret}.")
-    detail = f"Version {secret.version}: `rotator run --once` looks now."
+        return Finding(
+            Reason.LEFT_UNREAD,
+            f"Start the daemon, or run `rotator run --once` to read version {secret.version} of {snapshot.target.secret}.",
+        )
+    detail = f"To read version {secret.version} now, run `rotator run --once`."
     return Finding(Reason.CHANGED_NOT_READ, detail)
 
 
@@ -313,7 +316,14 @@ def _plan_record_value(
         lost_limit=lost_limit,
     )
     findings = (
-        (Finding(reason, "To change one field, use `vault kv patch`."),) if is_key_missing else ()
+        (
+            Finding(
+                reason,
+                "In Vault, use `vault kv patch` to change one field without removing the others.",
+            ),
+        )
+        if is_key_missing
+        else ()
     )
     return Plan(reason, UpdateLedger(edit), findings=findings)
 
@@ -348,7 +358,7 @@ def _plan_record_put_back(snapshot: Snapshot, served: ServedKey) -> Plan:
         and previous_put_back is not None
         and now - previous_put_back.at < get_rotation_period(snapshot.target.policy)
     ):
-        explanation = "known keys were put back twice within one period"
+        explanation = "old keys were put back twice within one rotation period"
         hold = Hold(Reason.CONTESTED, explanation, "rotator", now)
     edit = edits.RecordSecretDrift(
         served,
@@ -467,11 +477,9 @@ def diagnose_served_key(snapshot: Snapshot) -> tuple[Reason | None, Plan | None]
     ):
         name = snapshot.target.name
         marker = parse_marker(lookup.key.name) if lookup.key is not None else None
-        detail = (
-            f"Replace it: `rotator rotate {name}`. Or enable it at OpenRouter, if it did not leak."
-        )
+        detail = f"To replace it, run `rotator rotate {name}`. If it did not leak, you can enable it at OpenRouter instead."
         if marker is not None and marker.target != name:
-            origin = f"It is an old key of {marker.target}, which may have leaked"
+            origin = f"It is an old key of {marker.target} and may have leaked"
             detail = f"{origin}: replace it with `rotator rotate {name}`."
         return None, Plan.from_blocker(Finding(Reason.DISABLED_BY_HAND, detail, served.hash))
     return reason, None

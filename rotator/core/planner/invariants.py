@@ -84,7 +84,7 @@ def _find_violation(snapshot: Snapshot, action: Action) -> str | None:
         snapshot.observed_ledger.ledger is not None and snapshot.ledger.paused is not None
     )
     if is_deactivated and isinstance(action, RotateKey | RollBackKey | EnableServedKey):
-        return "no key of a paused target may work"
+        return "no key of a deactivated target may work"
     match action:
         case UpdateLedger(edit):
             in_progress = "another change is in progress" if snapshot.claim is not None else None
@@ -103,7 +103,7 @@ def _find_violation(snapshot: Snapshot, action: Action) -> str | None:
         case RunHooks(key):
             served = snapshot.ledger.served
             is_served = served is not None and served.hash == key
-            return None if is_served else "only a served key is announced"
+            return None if is_served else "hooks run only for the served key"
         case RecoverClaim():
             return _check_claim_recovery(snapshot, action)
         case RotateKey(claim):
@@ -151,7 +151,7 @@ def _check_new_claim(snapshot: Snapshot, claim: Claim, kind: ClaimKind) -> str |
     """Check that the target is unclaimed, and that the new claim is of the expected kind."""
     if snapshot.claim is not None:
         return "another change is in progress"
-    return None if claim.kind is kind else f"a {claim.kind} cannot claim it"
+    return None if claim.kind is kind else f"a {claim.kind} claim does not allow this action"
 
 
 def _check_ledger_edit(snapshot: Snapshot, edit: LedgerEdit) -> str | None:
@@ -162,7 +162,7 @@ def _check_ledger_edit(snapshot: Snapshot, edit: LedgerEdit) -> str | None:
                 "there is a ledger already" if snapshot.observed_ledger.ledger is not None else None
             )
         case AbandonAttempt():
-            return "an attempt is given up only behind a fence"
+            return "an attempt is abandoned only after a fence"
         case PromoteKey(served):
             value = snapshot.secret.value
             if value is None or value.sha256 != served.value_sha256:
@@ -173,7 +173,7 @@ def _check_ledger_edit(snapshot: Snapshot, edit: LedgerEdit) -> str | None:
 def _check_claim_recovery(snapshot: Snapshot, action: RecoverClaim) -> str | None:
     """Check that the claim may be recovered, and that the recovery's fence and edit are valid."""
     if not snapshot.is_claim_recoverable():
-        return "the claim is not over"
+        return "the claim has not expired"
     if action.fence and not snapshot.secret.live:
         return "there is no live version to write again"
     if isinstance(action.edit, AbandonAttempt) and action.fence:
@@ -193,12 +193,12 @@ def _check_limit_change(snapshot: Snapshot, action: SetKeyLimit) -> str | None:
     ):
         return "only the limit of the target's own keys is set"
     if any(key.hash == action.key and key.limit_kept for key in ledger.list_tracked_keys()):
-        return "a key of release 1 keeps its limit"
+        return "the key keeps its own limit"
     amount = inf if action.limit.amount is None else action.limit.amount
     return (
         None
         if configured_limit is not None and amount <= configured_limit
-        else "a limit above the configured one"
+        else "the limit exceeds the configured limit"
     )
 
 
@@ -232,7 +232,7 @@ def _is_compromised_in_peer_ledger(snapshot: Snapshot, key: str) -> bool:
 def _check_deactivation(snapshot: Snapshot, claim: Claim) -> str | None:
     """Check that the target is deactivated, and that the key is its own and used nowhere else."""
     if snapshot.ledger.paused is None:
-        return "a served key is disabled only if the target is paused"
+        return "a served key is disabled only if the target is deactivated"
     if claim.key is None or not snapshot.ledger.tracks_key(claim.key):
         return "only a key of the target is disabled"
     return (
@@ -286,7 +286,7 @@ def _check_removal_timing(
     key = lookup.key if lookup is not None else None
     if isinstance(action, DeleteOldKey):
         if key is None or not key.disabled:
-            return "only a key that a look shows disabled is deleted"
+            return "a key is deleted only if a lookup shows it disabled"
         if entry.disabled_at is None or entry.enabled_by_hand:
             return "its quarantine has not begun"
         is_quarantine_over = (

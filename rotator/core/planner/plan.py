@@ -171,7 +171,7 @@ def _collect_account_findings(snapshot: Snapshot) -> tuple[Finding, ...]:
     if snapshot.request is not None:
         return ()
     unknown = ", ".join(sorted(snapshot.unknown_workspaces & snapshot.list_workspaces()))
-    findings = (Finding(Reason.WORKSPACE_UNKNOWN, f"It is {unknown}."),) if unknown else ()
+    findings = (Finding(Reason.WORKSPACE_UNKNOWN, f"Workspace: {unknown}."),) if unknown else ()
     return (*findings, *check_untracked_keys(snapshot))
 
 
@@ -245,7 +245,11 @@ def _plan_expired_claim(snapshot: Snapshot) -> Plan:
     if not snapshot.may_read_values:
         claim = snapshot.claim
         assert claim is not None
-        finding = Finding(Reason.CLAIM_EXPIRED, f"It was {claim.holder} ({claim.kind}).", claim.key)
+        finding = Finding(
+            Reason.CLAIM_EXPIRED,
+            f"Process {claim.holder} held the claim ({claim.kind}).",
+            claim.key,
+        )
         return Plan.from_blocker(finding)
     return plan_claim_recovery(snapshot)
 

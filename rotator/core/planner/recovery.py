@@ -113,7 +113,9 @@ def _plan_rotation_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
             )
     fence, request = _can_fence(snapshot), snapshot.request
     is_secret_unchanged = claim.is_based_on(snapshot.secret.version, snapshot.secret.created_time)
-    cause = FailureCause(Reason.CLAIM_EXPIRED, f"It was {claim.holder} ({claim.kind}).")
+    cause = FailureCause(
+        Reason.CLAIM_EXPIRED, f"Process {claim.holder} held the claim ({claim.kind})."
+    )
     failure = build_target_failure(snapshot, cause)
     assert claim.nonce is not None
     # An unchanged secret proves that the key was not published, and the fence that it never will

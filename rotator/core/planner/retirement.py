@@ -238,7 +238,7 @@ def _find_retirement_blocker(
 
 def build_unreadable_peers_finding(names: Collection[str]) -> Finding:
     """Return the finding that a removal waits for the named targets, which may use the key."""
-    return Finding(Reason.OTHERS_UNREAD, f"It waits for {format_names(sorted(names))}.")
+    return Finding(Reason.OTHERS_UNREAD, f"rotator is waiting for {format_names(sorted(names))}.")
 
 
 def _find_next_allowed_time(
@@ -328,17 +328,21 @@ def check_retiring_key(
         return (used_elsewhere,)
     if reason is Reason.BLOCKED and _was_grace_just_restarted(snapshot, entry):
         return (_build_grace_restart_finding(snapshot, entry),)
-    advice = f"`rotator retire {snapshot.target.name} {entry.hash[:12]}` disables it."
+    retire = f"run `rotator retire {snapshot.target.name} {entry.hash[:12]}`"
+    advice = f"To disable it again, {retire}."
     if reason is Reason.BLOCKED:
-        used_at, reload_hint = entry.last_used_at, "Let the application read its key again"
+        used_at = entry.last_used_at
         last_use = (
             f"It was last used on {used_at:%Y-%m-%d at %H:%M} UTC. " if used_at is not None else ""
         )
-        advice = f"{last_use}{reload_hint}: then rotator disables the old one. If you do not know that use, {advice}"
+        advice = (
+            f"{last_use}Make the application read its key again, and rotator will disable the old "
+            f"key. If you do not recognize that use, {retire} to disable the key now."
+        )
     if reason is Reason.LEFT_BEHIND:
         is_configured = snapshot.target.is_configured  # commands only accept configured targets
         advice = (
-            f"When it is not used any more, remove it from {entry.secret}, then {advice}"
+            f"When it is no longer used, remove it from {entry.secret}, then {retire} to disable it."
             if is_configured
             else ""
         )

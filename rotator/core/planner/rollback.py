@@ -34,7 +34,7 @@ _VERSION_BATCH_SIZE = 10
 _MAYBE_SERVED_REASONS = frozenset({Reason.ORPHANED, Reason.MAYBE_SERVED})
 """Reasons of retiring keys that may never have been served. Such keys are chosen last."""
 
-_COMPROMISED_KEY_HINT = "Name a compromised key by its hash to get it back."
+_COMPROMISED_KEY_HINT = "To roll back to a compromised key, name it by its hash."
 
 
 def choose_rollback_key(snapshot: Snapshot) -> RetiringKey | Finding:
@@ -98,9 +98,9 @@ def plan_rollback(snapshot: Snapshot, rollback: RollbackSelection) -> Plan:
     if lookup.key.disabled and not entry.disable_claimed and rollback.is_auto_selected:
         # The key may have been disabled after a leak that a restored ledger does not record.
         override_hint = (
-            f"`rotator rollback {snapshot.target.name} {entry.hash[:12]}` serves it all the same."
+            f"To serve it anyway, run `rotator rollback {snapshot.target.name} {entry.hash[:12]}`."
         )
-        detail = f"It is disabled, and not by rotator as far as the ledger knows. {override_hint}"
+        detail = f"It is disabled, and the ledger does not show that rotator disabled it. {override_hint}"
         return Plan.from_blocker(Finding(Reason.OLD_KEY_REFUSED, detail, entry.hash))
     version, unread_versions = _find_version_with_key(snapshot, entry)
     if unread_versions:
@@ -122,7 +122,7 @@ def _find_target_rollback_blocker(snapshot: Snapshot) -> Finding | None:
     if not snapshot.secret.live:
         return Finding(
             Reason.NO_LIVE_VERSION,
-            f"An old key cannot be served either. {_format_rotate_hint(snapshot)}",
+            f"A rollback is not possible either. {_format_rotate_hint(snapshot)}",
         )
     return check_key_served_twice(snapshot)
 
@@ -134,9 +134,9 @@ def find_key_rollback_blocker(snapshot: Snapshot, key: str) -> Finding | None:
     """
     entry = snapshot.ledger.find_retiring_key(key)
     if entry is None:
-        return Finding(Reason.NO_OLDER_KEY, "It is no longer kept.", key)
+        return Finding(Reason.NO_OLDER_KEY, "The ledger no longer tracks it.", key)
     if entry.removal is RemovalMode.NEVER or entry.secret != snapshot.target.secret:
-        return Finding(Reason.NO_OLDER_KEY, f"This one was served at {entry.secret}.", key)
+        return Finding(Reason.NO_OLDER_KEY, f"That key was served at {entry.secret}.", key)
     if peers := snapshot.served_by_peers.get(key):
         return Finding(Reason.SERVED_TWICE, f"It is used by {', '.join(sorted(peers))}.", key)
     # The delete of a stalled process can still arrive, and nothing can fence it off.
@@ -166,4 +166,4 @@ def _find_version_with_key(
 
 def _format_rotate_hint(snapshot: Snapshot) -> str:
     """Return the sentence that suggests a rotation when a rollback is impossible."""
-    return f"`rotator rotate {snapshot.target.name}` makes a new one."
+    return f"To create a new key, run `rotator rotate {snapshot.target.name}`."

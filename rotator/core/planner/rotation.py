@@ -101,7 +101,9 @@ def check_overdue(snapshot: Snapshot) -> tuple[Finding, ...]:
         > _OVERDUE_AFTER
     )
     policy = snapshot.target.policy
-    windows_hint = f"rotator must run within the policy's `windows` ({policy.timezone}) for that."
+    windows_hint = (
+        f"To rotate it, rotator must run within the policy's `windows` ({policy.timezone})."
+    )
     return (
         (Finding(Reason.OVERDUE, windows_hint if policy.windows else "", served.hash),)
         if is_overdue

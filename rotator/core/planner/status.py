@@ -87,7 +87,7 @@ class TargetStatus:
     claim: Claim | None = None
     claim_expires_at: datetime | None = None
     limit: KeyLimit | None = None
-    consumer_impact: str = "The value in Vault stays as it is."
+    consumer_impact: str = "The value in the secret is unchanged."
     failure: FailureRecord | None = None
     findings: tuple[Finding, ...] = ()
     observed_at: datetime | None = None
@@ -245,7 +245,7 @@ def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
     if cause is None and served.expires_at is not None and served.expires_at <= now:
         cause = Reason.EXPIRED
     if cause is not None:
-        detail = f"Replace it now: `rotator rotate {target.name}`."
+        detail = f"To replace it now, run `rotator rotate {target.name}`."
         yield Finding(cause, detail, served.hash)
 
 
@@ -269,7 +269,9 @@ def _check_key_removed(snapshot: Snapshot) -> Iterator[Finding]:
         and last_retired.why is Reason.WITHDRAWN
         and snapshot.access is AccessState.ACTIVE
     ):
-        yield Finding(last_retired.why, f"Make another one now: `rotator rotate {target.name}`.")
+        yield Finding(
+            last_retired.why, f"To create a new key now, run `rotator rotate {target.name}`."
+        )
 
 
 def _build_retiring_status(snapshot: Snapshot, entry: RetiringKey) -> RetiringKeyStatus:
@@ -302,7 +304,7 @@ def _describe_consumer_impact(snapshot: Snapshot) -> str:
     """Return whether applications have a working key, as a sentence to show beside a failure."""
     ledger = snapshot.observed_ledger.ledger
     if ledger is None:
-        return "The value in Vault stays as it is."
+        return "The value in the secret is unchanged."
     if (deactivation := ledger.paused) is not None:
         keys_to_disable = (
             key
@@ -310,12 +312,12 @@ def _describe_consumer_impact(snapshot: Snapshot) -> str:
             if compute_desired_state(snapshot, key).why is deactivation.why
         )
         if any(snapshot.is_key_valid(key.hash) for key in keys_to_disable):
-            return "A key that must be off still works. rotator keeps trying to disable it."
+            return "A key that should be disabled still works. rotator keeps trying to disable it."
         if deactivation.why is Reason.OVER_LIMIT:
-            return "The served key is off until the limit resets."
-        return "All keys of the target are off, as they should be."
+            return "The served key is disabled until the limit resets."
+        return "All of the target's keys are disabled, as intended."
     if ledger.foreign is not None:
-        return "The foreign value stays as it is."
+        return "The foreign value is unchanged."
     if ledger.served is None:
         return "Applications have no key yet."
     if ledger.served.compromised:
@@ -323,7 +325,9 @@ def _describe_consumer_impact(snapshot: Snapshot) -> str:
             ledger.served.hash
         ):
             return "The served key is compromised, so it is replaced and not enabled."
-        return "The served key is compromised and may still work: `rotator leaked` stops it now."
+        return (
+            "The served key is compromised and may still work: run `rotator leaked` to stop it now."
+        )
     if not snapshot.secret.live:
         return "The secret is deleted, so applications get no key."
     expires_at = ledger.served.expires_at
@@ -333,9 +337,9 @@ def _describe_consumer_impact(snapshot: Snapshot) -> str:
             if rejection.reason is Reason.EXPIRED
             else "does not work"
         )
-        return f"The served key {problem}, so OpenRouter refuses applications."
+        return f"The served key {problem}, so applications' requests are rejected."
     if ledger.failure is not None and ledger.failure.reason is Reason.OUTAGE:
-        return "The served key stays, but OpenRouter did not accept it either."
+        return "The served key is unchanged, but OpenRouter did not accept it either."
     until = (
         f" until {format_timestamp(expires_at)}, when it expires" if expires_at is not None else ""
     )

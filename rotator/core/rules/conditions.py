@@ -39,8 +39,12 @@ def check_claim_in_progress(snapshot: Snapshot) -> Finding | None:
     claim = snapshot.claim
     if claim is None or snapshot.is_claim_recoverable():
         return None
-    takeover = f"If it is dead, another one takes over at {snapshot.observed_ledger.claim_expires_at():%H:%M:%S} UTC."
-    return Finding(Reason.CLAIMED, f"It is {claim.holder} ({claim.kind}). {takeover}", claim.key)
+    takeover = f"If that process has crashed, the change is recovered after {snapshot.observed_ledger.claim_expires_at():%H:%M:%S} UTC."
+    return Finding(
+        Reason.CLAIMED,
+        f"Process {claim.holder} holds the claim ({claim.kind}). {takeover}",
+        claim.key,
+    )
 
 
 def check_foreign_value(snapshot: Snapshot) -> Finding | None:
@@ -59,11 +63,13 @@ def check_foreign_value(snapshot: Snapshot) -> Finding | None:
             f"{command}. Then delete it at {MANAGEMENT_KEYS_URL}; if rotator itself uses it, give rotator another one first."
         )
     elif ledger.foreign.several and is_leak:
-        detail = "It has several keys: `rotator leaked` asks which one leaked, and stops it."
+        detail = "It contains several keys: run `rotator leaked`, which asks for the leaked key and stops it."
     elif ledger.foreign.several:
-        detail = f"It has several keys: leave one in {target.secret}, or give each a field and a target of its own."
+        detail = f"It contains several keys: leave only one in {target.secret}, or give each key its own field and target."
     else:
-        detail = f"Put one into {target.secret}, or replace the value: {command}."
+        detail = (
+            f"Write a key of this account to {target.secret}, or replace the value with {command}."
+        )
     return Finding(Reason.FOREIGN_VALUE, detail)
 
 
@@ -73,7 +79,7 @@ def check_key_served_twice(snapshot: Snapshot) -> Finding | None:
     if served is None or not (peers := snapshot.served_by_peers.get(served.hash)):
         return None
     names = " ".join(sorted({snapshot.target.name, *peers}))
-    detail = f"`rotator rotate {names}` gives each its own."
+    detail = f"To give each target its own key, run `rotator rotate {names}`."
     return Finding(Reason.SERVED_TWICE, detail, served.hash)
 
 
@@ -91,7 +97,7 @@ def check_target_held(snapshot: Snapshot) -> Finding | None:
     if hold is None or hold.reason is Reason.CONTESTED:
         return None
     until = f" until {hold.until:%Y-%m-%d %H:%M} UTC" if hold.until is not None else ""
-    release_hint = f"`rotator release {snapshot.target.name}` ends the hold"
+    release_hint = f"run `rotator release {snapshot.target.name}` to end the hold"
     return Finding(hold.reason, f"By {hold.by}{until}: {hold.why} ({release_hint}).")
 
 
@@ -101,7 +107,7 @@ def check_field_contested(snapshot: Snapshot) -> Finding | None:
         return None
     target = snapshot.target
     detail = (
-        f"Often it is Terraform or a deployment. Let it leave `{target.secret}` alone, "
+        f"The writer is often Terraform or a deployment pipeline. Stop it from writing `{target.secret}`, "
         f"then run `rotator release {target.name}`."
     )
     return Finding(Reason.CONTESTED, detail)
@@ -123,8 +129,9 @@ def check_access_expired(snapshot: Snapshot) -> Finding | None:
     if has_expiry_settings or not (expired_before_adoption or served.temporary):
         return None
     detail = (
-        f"It ended at {format_timestamp(served.expires_at)}. `rotator rotate {snapshot.target.name}` makes a new "
-        f"one. If access is over, say so: {format_end_access_hint(snapshot.target, served.expires_at)}."
+        f"It expired at {format_timestamp(served.expires_at)}. To create a new key, run "
+        f"`rotator rotate {snapshot.target.name}`. If access should end instead, use "
+        f"{format_end_access_hint(snapshot.target, served.expires_at)}."
     )
     return Finding(Reason.ACCESS_OVER, detail, served.hash)
 
@@ -134,7 +141,9 @@ def check_clock_skew(snapshot: Snapshot) -> Finding | None:
     if not snapshot.has_clock_skew():
         return None
     seconds = (snapshot.now - snapshot.vault_now).total_seconds()
-    return Finding(Reason.CLOCKS_DISAGREE, f"Local minus Vault: {seconds:+.0f} s.")
+    return Finding(
+        Reason.CLOCKS_DISAGREE, f"The local clock's offset from Vault's is {seconds:+.0f} s."
+    )
 
 
 def check_no_live_version(snapshot: Snapshot) -> Finding | None:
@@ -205,9 +214,7 @@ def check_missing_attachments(snapshot: Snapshot) -> Finding | None:
         return None
     is_expected = guardrail_changed and not served.unguarded and snapshot.ledger.failure is None
     detail = (
-        "The configuration names another guardrail now."
-        if guardrail_changed
-        else "rotator keeps trying."
+        "The configured guardrail has changed." if guardrail_changed else "rotator keeps trying."
     )
     return Finding(Reason.UNGUARDED, detail, served.hash, is_expected)
 
@@ -236,5 +243,8 @@ def check_too_many_invalid_keys(snapshot: Snapshot) -> Finding | None:
     invalid_count = snapshot.invalid_peer_key_count + 1
     if invalid_count <= snapshot.settings.max_dead or snapshot.serves_removed_key():
         return None
-    detail = f"{invalid_count} are dead, and `daemon.max_dead` allows {snapshot.settings.max_dead}."
+    detail = (
+        f"{invalid_count} keys are invalid, and `daemon.max_dead` allows {snapshot.settings.max_dead}. "
+        f"Check the OpenRouter account. To replace this key anyway, run `rotator rotate {snapshot.target.name}`."
+    )
     return Finding(Reason.TOO_MANY_DEAD, detail)

@@ -18,15 +18,17 @@ def check_key_used_elsewhere(snapshot: Snapshot, key: TrackedKey) -> Finding | N
     unmanaged = () if key.compromised else snapshot.unmanaged_refs.get(key.hash, ())
     advice = []
     if peers:
-        advice.append(f"Give {', '.join(peers)} another one: `rotator rotate {' '.join(peers)}`.")
+        advice.append(
+            f"To give {', '.join(peers)} a new key, run `rotator rotate {' '.join(peers)}`."
+        )
     for ref in unmanaged:
         field = f"{ref.secret}, which is not in this configuration,"
         if ref.read_error:
             advice.append(f"{field} held it, and cannot be read: {ref.read_error}.")
         else:
-            rotate_hint = "`rotator rotate NAME`, with a configuration that has its `[[target]]`"
+            rotate_hint = "run `rotator rotate NAME` with a configuration that has its `[[target]]`"
             advice.append(
-                f"{field} holds it: give it another key ({rotate_hint}), or remove the field."
+                f"{field} holds it: give that field a new key ({rotate_hint}), or remove the field."
             )
     return Finding(Reason.STILL_SERVED, " ".join(advice), key.hash) if advice else None
 

@@ -72,7 +72,7 @@ def test_access_that_had_ended_before_stays_ended_and_is_reported(
     stand.call("run", "--once")
     told = asked(stand, code=3, state="refused")
     assert "billing-api: The served key expired before" in told
-    assert "`rotator rotate billing-api` makes a new one" in told
+    assert "To create a new key, run `rotator rotate billing-api`" in told
     assert len(stand.issued()) == 1
     assert stand.call("rotate", "billing-api").exit_code == 0
     assert works(stand)

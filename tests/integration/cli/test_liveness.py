@@ -49,9 +49,11 @@ def test_status_and_check_say_that_nobody_has_run_since(stand: Stand) -> None:
         now - timedelta(days=3), "web-1", next_at=now - timedelta(days=3) + LIVENESS_INTERVAL
     )
     told, checked = line(stand, dead)
-    assert told.startswith("rotator last ran 3d ago on web-1, and not since: start the service")
+    assert told.startswith(
+        "rotator last ran 3d ago on web-1, and its next run is overdue: start the daemon"
+    )
     assert checked["warning"]
-    assert "start the service" in checked["hint"]
+    assert "start the daemon" in checked["hint"]
     assert not line(stand, LastRun(now - timedelta(hours=26), "web-1"))[1]["warning"]  # each night
     told, checked = line(
         stand, LastRun(now, "web-1", can_write_audit=False, next_at=now + LIVENESS_INTERVAL)
@@ -64,7 +66,7 @@ def test_who_only_rotates_by_hand_hears_that_nobody_disables_old_keys(stand: Sta
     assert "no run" not in stand.call("status").stdout
     stand.call("rotate", "--all")
     assert (
-        "no run of rotator is known, and only a run disables old keys: start"
+        "no run of rotator is recorded, and only a run disables old keys: start"
         in stand.call("status").stdout
     )
     assert stand.document("status")["last_run"] is None
@@ -81,7 +83,7 @@ def test_a_daemon_says_so_at_its_start_and_status_shows_it_as_json(stand: Stand)
         assert shown["records"]
         assert shown["next_at"] > shown["at"]
         assert len(stand.sandbox.vault.secrets[SIGN]) == 1
-        assert "rotator runs on" in stand.call("status").stdout
+        assert "rotator is running on" in stand.call("status").stdout
     assert "rotator last ran" in stand.call("status").stdout
 
 
@@ -91,12 +93,12 @@ def test_who_changed_the_file_hears_that_the_daemon_has_the_old_one(stand: Stand
         eventually(lambda: SIGN in stand.sandbox.vault.secrets, "it gave its sign of life")
         text = stand.path.read_text()
         stand.path.write_text(f"# a remark changes nothing\n{text}")
-        assert "than this file has" not in stand.call("plan").stdout
+        assert "differ from this file" not in stand.call("plan").stdout
         stand.path.write_text(text.replace('name = "billing-api"', 'name = "billing"'))
         for command in ("plan", "status", "check"):
             assert "reload it there (`systemctl reload rotator`" in stand.call(command).stdout
         daemon.reload()
-        eventually(lambda: "than this file has" not in stand.call("plan").stdout, "it has told")
+        eventually(lambda: "differ from this file" not in stand.call("plan").stdout, "it has told")
 
 
 def test_several_processes_write_no_more_often_than_one() -> None:

@@ -57,7 +57,7 @@ def test_a_list_that_cannot_be_written_holds_up_nobody(stand: Stand) -> None:
     stand.sandbox.faults.clear()
     stand.call("run", "--once")
     assert off(stand, "acme", "beta", "gamma") == [True, True, False]
-    assert "did it by hand" in stand.call("status", "customers/beta").stdout
+    assert "suspended it manually" in stand.call("status", "customers/beta").stdout
     assert "customers/beta is suspended" in stand.call("check", "customers/beta").output
     listed = {each["name"]: each["state"] for each in stand.document("member", "list")["members"]}
     assert listed == {"acme": "suspended", "beta": "suspended", "gamma": "active"}
@@ -168,7 +168,7 @@ def test_a_lock_holds_whatever_the_shop_writes(
     customers.call("run", "--once")
     assert off(customers, "acme", "beta") == [True, False]
     told = customers.call("status", "customers/acme").output
-    assert "locked it" in " ".join(told.split())
+    assert "suspended it with a lock" in " ".join(told.split())
     assert "1 active, 1 suspended" in customers.call("status").stdout
     monkeypatch.setattr("rotator.services.status_query.MAX_CUSTOMER_LOOKUPS", 1)
     assert "1 active, 1 suspended" in customers.call("status").stdout, "also of many"

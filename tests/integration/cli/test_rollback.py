@@ -133,7 +133,9 @@ def test_without_an_older_key_it_says_what_to_do(stand: Stand) -> None:
     result = stand.call("rollback", "billing-api")
     assert result.exit_code == 1
     assert result.stderr.count("\n") == 1
-    assert "no such older key. `rotator rotate billing-api` makes a new one." in result.stderr
+    assert (
+        "no such older key. To create a new key, run `rotator rotate billing-api`." in result.stderr
+    )
 
 
 def test_a_value_that_vault_no_longer_has_is_refused_before_anything_changes(stand: Stand) -> None:

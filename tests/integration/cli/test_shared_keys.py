@@ -26,12 +26,14 @@ def test_every_target_of_a_shared_key_says_so_from_the_first_look_on(stand: Stan
         assert {each["name"]: each["state"] for each in told} == dict.fromkeys(names, "attention")
     assert {each["next_due"] for each in told} == {None}
     typed = "rotate billing search support"
-    assert f"`rotator {typed}` gives each its own." in " ".join(stand.call("status").stdout.split())
+    assert f"To give each target its own key, run `rotator {typed}`." in " ".join(
+        stand.call("status").stdout.split()
+    )
     found = [each for each in stand.document("check")["checks"] if each["warning"]]
     assert [(each["detail"], each["hint"]) for each in found] == [
         (
             "billing, search, support: Several targets share this key, so it is not rotated on schedule.",
-            f"`rotator {typed}` gives each its own.",
+            f"To give each target its own key, run `rotator {typed}`.",
         )
     ]
     assert stand.call(*typed.split()).exit_code == 0

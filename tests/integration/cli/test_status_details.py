@@ -128,12 +128,12 @@ def test_an_old_key_that_waits_for_a_target_that_cannot_be_read_says_so(stand: S
     stand.call("rotate", "billing-api")
     damaged = Fault(kind=FaultKind.ERROR, api="vault", path="*/apps/search", count=None)
     stand.sandbox.faults.add(damaged)
-    waits = "billing-api: Another target may use the key, and rotator has not been able to check that yet. It waits for search."
+    waits = "billing-api: Another target may use the key, and rotator has not been able to check that yet. rotator is waiting for search."
     assert eventually(
         lambda: waits in stand.call("status").stdout.splitlines(), "the old key is quiet"
     )
-    assert "It waits for search." in stand.call("status", "billing-api").stdout
-    assert "It waits for search." in stand.call("plan").stdout
+    assert "rotator is waiting for search." in stand.call("status", "billing-api").stdout
+    assert "rotator is waiting for search." in stand.call("plan").stdout
     told = stand.call("status", "search")
     assert told.exit_code == 1
     assert "apps/search" in told.stderr

@@ -131,7 +131,7 @@ def test_an_expired_served_key_is_not_called_safe() -> None:
     lab.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "create" else None
     lab.live(timedelta(hours=21))
     assert "expired at" in shown(lab).consumer_impact
-    assert "refuses applications" in told(lab)["failing"]
+    assert "requests are rejected" in told(lab)["failing"]
 
 
 def test_an_outage_says_that_the_served_key_was_refused_too() -> None:
@@ -171,13 +171,13 @@ def test_a_foreign_value_that_fails_to_be_looked_at_is_said_to_stay() -> None:
     lab.vault.put(PATH, {"OTHER": "stays", "OPENROUTER_API_KEY": "by hand"})
     lab.excused.add(lab.served_hash() or "")
     lab.run()
-    assert shown(lab).consumer_impact == "The foreign value stays as it is."
+    assert shown(lab).consumer_impact == "The foreign value is unchanged."
 
 
 def test_before_the_first_pass_nothing_is_claimed_of_what_is_served() -> None:
     seen = shown(Lab())
     assert (seen.state, seen.claim) == (TargetState.NEW, None)
-    assert seen.consumer_impact == "The value in Vault stays as it is."
+    assert seen.consumer_impact == "The value in the secret is unchanged."
 
 
 def test_a_pause_that_openrouter_asked_for_is_the_first_line(

@@ -360,7 +360,7 @@ def test_many_are_summed_up(context: Context, receiver: Receiver) -> None:
 def test_a_limit_that_is_nearly_spent_is_told_once_in_each_period_and_for_each_limit() -> None:
     month = datetime(2026, 6, 1, tzinfo=UTC)
     warned = LimitWarning(90, 45.1, 50.0, "monthly", month)
-    told = "has spent 90 % of its limit: $45.10 of $50"
+    told = "has spent 90% of its limit: $45.10 of $50"
     assert dict(build_target_alerts((), None, warned, NOW, "")) == {
         "limit 90 of 50 2026-06-01": told
     }

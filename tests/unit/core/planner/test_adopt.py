@@ -108,7 +108,7 @@ def test_what_no_key_explains_waits_for_one_of_two_things_and_both_are_named() -
     chosen = of(adopting(book, secret=secret, lookups=key_lookups(gone=(B,))))
     (finding,) = chosen.findings
     assert (finding.reason, finding.attention) == (Reason.FOREIGN_VALUE, True)
-    assert "Put one into " in finding.sentence
+    assert "Write a key of this account to " in finding.sentence
     assert "`rotator rotate billing --overwrite-foreign`" in finding.sentence
     assert chosen.action is None
 

@@ -193,7 +193,7 @@ def test_status_and_plan_say_changed_not_read() -> None:
     chosen = plan(snapshot(secret=observed_secret(4), may_read_values=False))
     assert (chosen.reason, chosen.needs) == (Reason.CHANGED_NOT_READ, ())
     assert chosen.findings == (
-        Finding(Reason.CHANGED_NOT_READ, "Version 4: `rotator run --once` looks now."),
+        Finding(Reason.CHANGED_NOT_READ, "To read version 4 now, run `rotator run --once`."),
     )
 
 
@@ -360,7 +360,7 @@ def test_a_known_key_put_back_a_second_time_within_one_period_is_served_but_cont
     held = after(observed, plan(observed))
     assert held.served is not None
     assert held.served.hash == B
-    why = "known keys were put back twice within one period"
+    why = "old keys were put back twice within one rotation period"
     assert held.hold == Hold(Reason.CONTESTED, why, "rotator", NOW)
     later = NOW + 300 * DAY
     nexts = plan(snapshot(held, secret=observed_secret(4, B), vault_now=later), later)
@@ -639,7 +639,10 @@ def test_another_account_is_never_rotated_into_not_even_by_name(why: Reason) -> 
 def test_many_dead_at_once_stop_everything(why: Reason) -> None:
     chosen = plan(dead(why, invalid_peer_key_count=3))
     assert (chosen.reason, chosen.action) == (Reason.TOO_MANY_DEAD, None)
-    crowd = Finding(Reason.TOO_MANY_DEAD, "4 are dead, and `daemon.max_dead` allows 3.")
+    crowd = Finding(
+        Reason.TOO_MANY_DEAD,
+        "4 keys are invalid, and `daemon.max_dead` allows 3. Check the OpenRouter account. To replace this key anyway, run `rotator rotate billing`.",
+    )
     assert crowd in chosen.findings
     assert chosen.findings[0].attention
     assert plan(dead(why, invalid_peer_key_count=2)).action
@@ -648,7 +651,7 @@ def test_many_dead_at_once_stop_everything(why: Reason) -> None:
 def test_a_served_key_that_a_person_disabled_is_left_alone_by_default() -> None:
     chosen = plan(dead(Reason.DISABLED, target=target()), NOW + 300 * DAY)
     assert (chosen.reason, chosen.action) == (Reason.DISABLED_BY_HAND, None)
-    detail = "Replace it: `rotator rotate billing`. Or enable it at OpenRouter, if it did not leak."
+    detail = "To replace it, run `rotator rotate billing`. If it did not leak, you can enable it at OpenRouter instead."
     assert chosen.findings[0] == Finding(Reason.DISABLED_BY_HAND, detail, A)
 
 

@@ -112,7 +112,7 @@ def test_while_a_live_claim_stands_nothing_is_done_until_it_expires() -> None:
     assert plan(snapshot(observed_ledger=rollback)).findings == (
         Finding(
             Reason.CLAIMED,
-            "It is replica-2 (rollback). If it is dead, another one takes over at 12:04:00 UTC.",
+            "Process replica-2 holds the claim (rollback). If that process has crashed, the change is recovered after 12:04:00 UTC.",
             B,
         ),
     )
@@ -148,7 +148,7 @@ def test_a_workspace_that_the_account_lacks_is_told_of_at_the_targets_that_name_
     book = ledger(served=served(workspace="work-1"))
     observed = snapshot(book, unknown_workspaces=frozenset({"work-1", "work-2"}))
     (finding,) = plan(observed).findings
-    assert finding == Finding(Reason.WORKSPACE_UNKNOWN, "It is work-1.")
+    assert finding == Finding(Reason.WORKSPACE_UNKNOWN, "Workspace: work-1.")
     assert plan(replace(observed, request=OperatorRequest())).findings == ()
     assert plan(replace(observed, unknown_workspaces=frozenset({"work-2"}))).findings == ()
 
@@ -160,9 +160,13 @@ def test_a_rotation_is_settled_only_once_the_secret_was_read() -> None:
 def test_where_no_value_may_be_read_an_expired_claim_is_only_told_of() -> None:
     chosen = plan(snapshot(ROTATING, may_read_values=False))
     assert (chosen.reason, chosen.action, chosen.needs) == (Reason.CLAIM_EXPIRED, None, ())
-    assert chosen.findings == (Finding(Reason.CLAIM_EXPIRED, "It was replica-2 (rotate)."),)
+    assert chosen.findings == (
+        Finding(Reason.CLAIM_EXPIRED, "Process replica-2 held the claim (rotate)."),
+    )
     told = plan(claimed(ClaimKind.DISABLE, may_read_values=False)).findings
-    assert told == (Finding(Reason.CLAIM_EXPIRED, "It was replica-2 (disable).", B),)
+    assert told == (
+        Finding(Reason.CLAIM_EXPIRED, "Process replica-2 held the claim (disable).", B),
+    )
 
 
 # Nothing is served that the claim made.
@@ -405,7 +409,7 @@ def test_a_lost_attempt_is_remembered_as_one_more_failure(observed: Snapshot) ->
     failure = after(observed, plan(observed)).failure
     assert failure is not None
     assert (failure.reason, failure.count) == (Reason.CLAIM_EXPIRED, FAILURE.count + 1)
-    assert failure.detail == "It was replica-2 (rotate)."
+    assert failure.detail == "Process replica-2 held the claim (rotate)."
 
 
 # A key that was made and not served.
@@ -781,7 +785,7 @@ def test_a_key_left_behind_is_reported_and_never_removed() -> None:
     assert chosen.action is None
     (found,) = chosen.findings
     assert (found.reason, found.key, found.attention) == (Reason.LEFT_BEHIND, B, True)
-    assert f"remove it from {OTHER_PATH}, then `rotator retire" in found.detail
+    assert f"remove it from {OTHER_PATH}, then run `rotator retire" in found.detail
 
 
 def test_a_look_in_a_listing_is_enough_to_settle_a_removal() -> None:

@@ -81,13 +81,17 @@ POLICY = RetirementPolicy.from_policy(policy())
 SECOND = timedelta(seconds=1)
 SILENCE = 25 * HOUR
 """How long a key must be quiet that was used after its successor was published."""
-RETIRE = f"`rotator retire billing {B[:12]}` disables it."
+RETIRE = f"run `rotator retire billing {B[:12]}`"
 
 
 def still_used(used: datetime | None = None) -> Finding:
     last = f"It was last used on {used:%Y-%m-%d at %H:%M} UTC. " if used is not None else ""
-    advice = "Let the application read its key again: then rotator disables the old one."
-    return Finding(Reason.BLOCKED, f"{last}{advice} If you do not know that use, {RETIRE}", B)
+    advice = "Make the application read its key again, and rotator will disable the old key."
+    return Finding(
+        Reason.BLOCKED,
+        f"{last}{advice} If you do not recognize that use, {RETIRE} to disable the key now.",
+        B,
+    )
 
 
 def old(*entries: RetiringKey, **changes: Any) -> Snapshot:
@@ -511,14 +515,16 @@ def test_what_stops_a_removal_is_said_with_its_particulars() -> None:
     assert plan(twice).findings == (
         Finding(
             Reason.STILL_SERVED,
-            "Give crm, payroll another one: `rotator rotate crm payroll`.",
+            "To give crm, payroll a new key, run `rotator rotate crm payroll`.",
             B,
         ),
     )
     for minutes, difference in ((-6, "+360"), (6, "-360")):
         apart = old(retiring(since=NOW - 2 * DAY), vault_now=NOW + minutes * MINUTE)
         assert plan(apart).findings == (
-            Finding(Reason.CLOCKS_DISAGREE, f"Local minus Vault: {difference} s."),
+            Finding(
+                Reason.CLOCKS_DISAGREE, f"The local clock's offset from Vault's is {difference} s."
+            ),
         )
 
 
@@ -590,7 +596,7 @@ def test_a_key_that_a_person_enabled_again_in_quarantine_is_reported_not_deleted
     book = after(observed, chosen)
     again = plan(snapshot(book, lookups=key_lookups(issued(B))), NOW + 900 * DAY)
     assert again.action is None
-    assert Finding(Reason.ENABLED_BY_HAND, RETIRE, B) in again.findings
+    assert Finding(Reason.ENABLED_BY_HAND, f"To disable it again, {RETIRE}.", B) in again.findings
 
 
 def test_a_key_enabled_by_hand_can_be_retired_by_hand() -> None:

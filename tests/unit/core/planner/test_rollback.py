@@ -136,7 +136,7 @@ def test_nobody_means_a_key_that_was_never_served_or_is_compromised_or_left_behi
 def test_the_refusal_says_that_a_compromised_key_must_be_named() -> None:
     chosen = choose_rollback_key(snapshot(ledger(retiring=(retiring(why=Reason.COMPROMISED),))))
     assert isinstance(chosen, Finding)
-    assert "Name a compromised key by its hash" in chosen.sentence
+    assert "To roll back to a compromised key, name it by its hash" in chosen.sentence
 
 
 def test_a_key_of_another_path_is_not_chosen() -> None:
@@ -358,17 +358,17 @@ def test_a_ledger_that_cannot_be_used_is_left_alone() -> None:
     assert refused(plan(newer)).reason is Reason.LEDGER_NEWER
 
 
-ROTATE = "`rotator rotate billing` makes a new one."
+ROTATE = "To create a new key, run `rotator rotate billing`."
 
 
 @pytest.mark.parametrize(
     ("observed", "finding"),
     [
         (wanted(request=SETTLE, secret=DELETED, book={"served": None}),
-         Finding(Reason.NO_LIVE_VERSION, f"An old key cannot be served either. {ROTATE}")),
-        (wanted(retiring(C)), Finding(Reason.NO_OLDER_KEY, "It is no longer kept.", B)),
+         Finding(Reason.NO_LIVE_VERSION, f"A rollback is not possible either. {ROTATE}")),
+        (wanted(retiring(C)), Finding(Reason.NO_OLDER_KEY, "The ledger no longer tracks it.", B)),
         (wanted(retiring(secret=OTHER_PATH)),
-         Finding(Reason.NO_OLDER_KEY, f"This one was served at {OTHER_PATH}.", B)),
+         Finding(Reason.NO_OLDER_KEY, f"That key was served at {OTHER_PATH}.", B)),
         (wanted(served_by_peers={B: frozenset({"payroll", "crm"})}),
          Finding(Reason.SERVED_TWICE, "It is used by crm, payroll.", B)),
         (wanted(quarantined(delete_claimed=True)), Finding(Reason.DELETE_CLAIMED, ROTATE, B)),

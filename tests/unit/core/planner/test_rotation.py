@@ -288,7 +288,7 @@ def test_a_hold_stops_scheduled_rotation_and_max_age_too() -> None:
     chosen = plan(due(observed_ledger=ObservedLedger(7, NOW, held), target=aged))
     assert (chosen.reason, chosen.action) == (Reason.HELD, None)
     assert chosen.findings == (
-        Finding(Reason.HELD, "By ops: audit week (`rotator release billing` ends the hold)."),
+        Finding(Reason.HELD, "By ops: audit week (run `rotator release billing` to end the hold)."),
     )
 
 

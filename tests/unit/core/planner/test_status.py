@@ -174,15 +174,15 @@ def test_a_change_in_progress_is_shown_with_its_end() -> None:
 @pytest.mark.parametrize(
     ("seen", "says"),
     [
-        (without_ledger(), "The value in Vault stays as it is."),
-        (snapshot(ledger(foreign=FOREIGN, served=None)), "The foreign value stays as it is."),
+        (without_ledger(), "The value in the secret is unchanged."),
+        (snapshot(ledger(foreign=FOREIGN, served=None)), "The foreign value is unchanged."),
         (
             snapshot(ledger(served=None)),
             "Applications have no key yet.",
         ),
         (
             snapshot(ledger(served=served(compromised=True)), lookups=key_lookups(issued())),
-            "The served key is compromised and may still work: `rotator leaked` stops it now.",
+            "The served key is compromised and may still work: run `rotator leaked` to stop it now.",
         ),
         (
             snapshot(
@@ -192,28 +192,28 @@ def test_a_change_in_progress_is_shown_with_its_end() -> None:
         ),
         (
             snapshot(ledger(served=served(expires_at=NOW))),
-            f"The served key expired at {format_timestamp(NOW)}, so OpenRouter refuses applications.",
+            f"The served key expired at {format_timestamp(NOW)}, so applications' requests are rejected.",
         ),
         (
             snapshot(ledger(), lookups=key_lookups(gone=(A,))),
-            "The served key does not work, so OpenRouter refuses applications.",
+            "The served key does not work, so applications' requests are rejected.",
         ),
         (
             snapshot(ledger(), lookups=key_lookups(issued(disabled=True))),
-            "The served key does not work, so OpenRouter refuses applications.",
+            "The served key does not work, so applications' requests are rejected.",
         ),
         (snapshot(ledger(), lookups=key_lookups(issued())), "The served key keeps working."),
         (
             snapshot(ledger(failure=replace(FAILURE, reason=Reason.OUTAGE))),
-            "The served key stays, but OpenRouter did not accept it either.",
+            "The served key is unchanged, but OpenRouter did not accept it either.",
         ),
         (
             snapshot(ledger(paused=SUSPENDED), lookups=key_lookups(issued())),
-            "A key that must be off still works. rotator keeps trying to disable it.",
+            "A key that should be disabled still works. rotator keeps trying to disable it.",
         ),
         (
             snapshot(ledger(paused=SUSPENDED), lookups=key_lookups(issued(disabled=True))),
-            "All keys of the target are off, as they should be.",
+            "All of the target's keys are disabled, as intended.",
         ),
         (
             snapshot(ledger(served=served(expires_at=NOW + HOUR))),

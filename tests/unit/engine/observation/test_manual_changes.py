@@ -562,7 +562,7 @@ def test_nobody_is_told_to_enable_an_old_key_of_another_target_that_was_pasted()
     (told,) = lab.trail.events(TargetAttention.name)
     assert isinstance(told, TargetAttention)
     assert (told.target, told.reason) == ("other", Reason.DISABLED_BY_HAND)
-    assert "an old key of app, which may have leaked: replace it" in (told.detail or "")
+    assert "an old key of app and may have leaked: replace it" in (told.detail or "")
 
 
 def test_a_leaked_key_that_is_pasted_into_another_target_is_replaced_there() -> None:

@@ -292,5 +292,5 @@ def test_a_removal_that_others_hold_up_is_tried_again_after_a_short_while_and_sa
         report = reconcile(lab.context, lab.targets[0])
     assert report.failure is None
     assert report.wake_at == report.finished_at + timedelta(seconds=seconds)
-    assert caplog.messages[-1].endswith("It waits for two.")
+    assert caplog.messages[-1].endswith("rotator is waiting for two.")
     assert not _disabled(lab, old)
