@@ -1,4 +1,4 @@
-"""The two types that hold plaintext give it up to nobody who does not ask by name."""
+"""`Secret` and `SecretFields` reveal plaintext only on request, and replace keys within text."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ HOLDERS = [Secret(PLAIN), SecretFields({"KEY": PLAIN, "url": "x"})]
     "printed",
     [repr, str, "{}".format, "{!r:>40}".format, "%s".__mod__, lambda each: f"{each:>30}", ascii],
 )
-def test_it_prints_as_a_mask(holder: object, printed: Callable[[object], str]) -> None:
+def test_a_secret_prints_as_a_mask(holder: object, printed: Callable[[object], str]) -> None:
     assert "***" in printed(holder)
     assert "CANARY" not in printed(holder)
 
@@ -29,7 +29,7 @@ def test_it_prints_as_a_mask(holder: object, printed: Callable[[object], str]) -
 @pytest.mark.parametrize(
     "asked", [lambda each: each == "x", hash, pickle.dumps, copy.copy, copy.deepcopy]
 )
-def test_it_is_neither_compared_nor_hashed_nor_copied(
+def test_a_secret_cannot_be_compared_hashed_or_copied(
     holder: object, asked: Callable[[object], object]
 ) -> None:
     with pytest.raises(TypeError) as refusal:
@@ -52,7 +52,7 @@ def test_a_field_is_changed_in_a_copy_and_all_others_stay() -> None:
     assert before.reveal()["KEY"] == "old"
 
 
-def test_only_a_field_with_something_in_it_has_a_text() -> None:
+def test_an_empty_or_missing_field_has_no_secret() -> None:
     fields = SecretFields({"n": 0, "none": None, "placeholder": ""})
     number = fields.get_secret("n")
     assert number is not None
@@ -89,17 +89,17 @@ def test_the_key_in_a_text_is_found_and_replaced_and_nothing_else_changes(form: 
 
 
 @pytest.mark.parametrize("text", [f"{A}\n{B}", "changeme", "{}", "desk-or-chair-for-the-office"])
-def test_a_text_without_a_single_key_stands_for_itself(text: str) -> None:
+def test_a_text_without_exactly_one_key_is_treated_as_a_whole(text: str) -> None:
     assert Secret(text).extract_key().reveal() == text
     assert SecretFields({"KEY": text}).with_key("KEY", Secret(A)).reveal() == {"KEY": A}
 
 
-def test_a_key_of_a_form_that_nobody_knows_yet_is_one_key() -> None:
+def test_a_key_in_an_unknown_future_format_is_extracted_whole() -> None:
     text = Secret('KEY="sk-or-v2.abcDEF-123_456~7/8+9=="')
     assert text.extract_key().reveal() == "sk-or-v2.abcDEF-123_456~7/8+9=="
 
 
-def test_the_key_in_a_field_that_is_no_string_is_replaced_there() -> None:
+def test_a_key_inside_a_structured_field_is_replaced_in_place() -> None:
     fields = SecretFields({"llm": {"keys": [A], "n": 1.5, "é": None}, "n": 4711})
     assert fields.with_key("llm", Secret(B)).reveal()["llm"] == {"keys": [B], "n": 1.5, "é": None}
     assert fields.with_key("n", Secret(B)).reveal()["n"] == B
@@ -107,6 +107,6 @@ def test_the_key_in_a_field_that_is_no_string_is_replaced_there() -> None:
 
 @pytest.mark.timeout(20)  # a search that goes back and forth takes hours
 @pytest.mark.parametrize("part", ["sk-or-", "sk-or-v1-", f"{A}.", "s", f"sk-or-{'a' * 64}-"])
-def test_the_longest_text_that_vault_takes_is_searched_in_one_go(part: str) -> None:
+def test_searching_the_largest_value_that_vault_accepts_takes_linear_time(part: str) -> None:
     text = Secret(part * (2**20 // len(part)))
     assert len(text.with_key(Secret(B)).reveal()) <= 2**20

@@ -24,7 +24,7 @@ def test_the_monotonic_clock_counts_the_time_that_the_machine_slept() -> None:
     assert before <= clock.monotonic() <= time.clock_gettime(source)
 
 
-def test_sleeping_waits_on_that_clock_and_not_at_all_for_nothing() -> None:
+def test_sleep_advances_the_monotonic_clock_and_accepts_zero_or_negative_durations() -> None:
     clock = SystemClock()
     before = clock.monotonic()
     clock.sleep(0.01)

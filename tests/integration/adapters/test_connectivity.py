@@ -1,4 +1,4 @@
-"""How services are reached: silent addresses, proxies with a password, an authority of one's own."""
+"""Connecting to services: unresponsive addresses, authenticating proxies and private CAs."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Everything(BaseHTTPRequestHandler):
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
-def test_where_nothing_listens_on_this_machine_it_may_be_the_container(host: str) -> None:
+def test_a_refused_loopback_connection_hints_at_container_networking(host: str) -> None:
     with socket.create_server((AWAKE, 0)) as listener:
         port = listener.getsockname()[1]
     settings = VaultSettings(f"http://{host}:{port}", timeout=timedelta(seconds=9))
@@ -114,7 +114,7 @@ def message(port: int) -> None:
 
 
 @pytest.mark.parametrize("call", [openrouter, vault, hook, message])
-def test_a_silent_address_holds_up_the_next_one_for_a_moment_only(
+def test_an_unresponsive_address_delays_the_next_address_only_briefly(
     port: int, call: Callable[[int], None]
 ) -> None:
     call(port)  # imports, too
@@ -131,7 +131,7 @@ def test_a_silent_address_holds_up_the_next_one_for_a_moment_only(
         (AWAKE, AWAKE, ConnectionRefusedError),
     ],
 )
-def test_without_any_answer_the_wait_ends_with_the_time_out(
+def test_connecting_fails_within_the_timeout_if_no_address_accepts(
     monkeypatch: pytest.MonkeyPatch, first: str, second: str, kind: type[OSError]
 ) -> None:
     with socket.socket() as taken:
@@ -233,7 +233,7 @@ def safe() -> Iterator[HTTPServer]:
 
 
 @pytest.mark.parametrize("service", ["openrouter", "vault"])
-def test_a_new_password_of_a_proxy_is_used_at_once(safe: HTTPServer, service: str) -> None:
+def test_a_changed_proxy_password_is_used_immediately(safe: HTTPServer, service: str) -> None:
     url, login = f"https://{AWAKE}:{safe.server_port}", ["me:old"]
 
     def look_up() -> str:
@@ -321,7 +321,7 @@ def test_a_proxy_gets_its_password_and_a_missing_one_is_named(
 
 
 @pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
-def test_hooks_and_messages_trust_whom_the_other_services_trust(
+def test_hooks_and_notifications_use_the_system_trust_store(
     safe: HTTPServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = f"https://{AWAKE}:{safe.server_port}/"

@@ -1,4 +1,4 @@
-"""Hooks as they run: a program without a shell and without our secrets, and a signed request."""
+"""Hooks: commands that run without a shell or rotator's secrets, and signed webhooks."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def hook(*command: str, timeout: float = 30, targets: tuple[str, ...] = ("*",)) 
     return Hook(HookEvent.PUBLISHED, targets, timeout, command, clock=CLOCK)
 
 
-def test_a_command_gets_the_facts_and_none_of_our_variables(
+def test_a_command_receives_the_event_fields_but_not_rotators_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("MANAGEMENT_KEY", "sk-or-v1-secret")
@@ -66,7 +66,9 @@ def test_a_command_that_fails_says_why(command: tuple[str, ...], timeout: float,
     assert "sk-or-v1-a" not in str(caught.value)
 
 
-def test_a_request_is_signed_and_its_answer_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_webhook_request_is_signed_and_an_error_status_fails_the_hook(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")  # as everywhere, it has no effect
     seen: list[tuple[str | None, bytes]] = []
 
@@ -101,7 +103,9 @@ def test_a_request_is_signed_and_its_answer_counts(monkeypatch: pytest.MonkeyPat
         (b"HTTP/1.1 302 Found\r\nLocation: /login\r\nContent-Length: 0\r\n\r\n", "HTTP 302"),
     ],
 )
-def test_an_odd_answer_is_a_failure_and_its_address_stays_secret(answer: bytes, told: str) -> None:
+def test_an_unexpected_response_fails_the_hook_without_revealing_the_url_path(
+    answer: bytes, told: str
+) -> None:
     class Odd(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             self.wfile.write(answer)
@@ -146,7 +150,7 @@ def test_a_path_is_percent_encoded_only_where_http_requires_it(path: str, sent: 
     assert targets == [sent]
 
 
-def test_an_answer_that_comes_byte_by_byte_has_one_deadline() -> None:
+def test_a_slowly_sent_response_does_not_outlast_the_timeout() -> None:
     ended = threading.Event()
 
     class Slow(BaseHTTPRequestHandler):
@@ -167,7 +171,7 @@ def test_an_answer_that_comes_byte_by_byte_has_one_deadline() -> None:
         server.shutdown()
 
 
-def test_a_signature_without_its_key_is_a_failure() -> None:
+def test_a_webhook_fails_if_its_signing_secret_cannot_be_read() -> None:
     def lost() -> Secret:
         raise ConfigurationError(("hook.secret: the file is gone",))
 
@@ -175,7 +179,7 @@ def test_a_signature_without_its_key_is_a_failure() -> None:
         Hook(HookEvent.PUBLISHED, ("*",), 5, "http://127.0.0.1:9/", lost, clock=CLOCK).run(FACTS)
 
 
-def test_of_what_a_command_prints_only_the_end_is_kept() -> None:
+def test_only_the_end_of_a_commands_output_is_kept_in_memory() -> None:
     tracemalloc.start()
     with pytest.raises(TransientError, match="exit code 1: no such unit"):
         hook(
@@ -186,12 +190,12 @@ def test_of_what_a_command_prints_only_the_end_is_kept() -> None:
     assert peak < 1_000_000
 
 
-def test_a_command_that_never_stops_printing_is_ended() -> None:
+def test_a_command_that_never_stops_printing_is_killed_at_the_timeout() -> None:
     with pytest.raises(TransientError, match="timed out after"):
         hook("sh", "-c", "while :; do echo more >&2; done", timeout=0.5).run({})
 
 
-def test_a_service_that_a_command_starts_holds_up_nothing() -> None:
+def test_a_background_process_that_a_command_starts_does_not_block_the_hook() -> None:
     """To wait for the time-out, or for the service, takes longer than any test may."""
     with pytest.raises(TransientError, match=r"exit code 3: \d+") as caught:
         hook("sh", "-c", "sleep 3600 & echo $! >&2; exit 3", timeout=3600).run(FACTS)

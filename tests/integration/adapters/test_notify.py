@@ -1,4 +1,4 @@
-"""The notifier's hold on apprise and requests: it takes effect, and deliveries stay separate."""
+"""The notifier's patches to apprise and requests take effect, and keep deliveries separate."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ def _copy(stand: Stand) -> None:
     stand.path.write_text(stand.path.read_text().replace('"secret/apps/', '"secret/data/apps/'))
 
 
-def test_no_first_key_is_made_where_no_application_looks(stand: Stand) -> None:
+def test_no_first_key_is_created_at_an_api_style_path(stand: Stand) -> None:
     stand.sandbox.vault.write("apps/billing-api", {"PORT": "80"})
     _copy(stand)
     for words in (("check",), ("plan",), ("run", "--once"), ("rotate", "billing-api"), ("status",)):
@@ -34,7 +34,9 @@ def test_a_folder_that_is_really_called_data_gets_its_keys(stand: Stand) -> None
 
 
 @pytest.mark.parametrize("copied", ["secret/customers", "secret/keys/{member}"])
-def test_no_customer_gets_a_key_or_a_list_there(stand: Stand, copied: str) -> None:
+def test_no_customer_key_or_customer_list_is_created_at_an_api_style_path(
+    stand: Stand, copied: str
+) -> None:
     group = GROUP.replace(f'"{copied}"', f'"{copied.replace("secret/", "secret/data/")}"')
     assert group != GROUP
     stand.write([], more=group)

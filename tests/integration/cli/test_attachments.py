@@ -1,4 +1,4 @@
-"""What `status` and `check` say of the things that keys are attached to."""
+"""How commands report a key's attachments, such as guardrails and allowlists."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from rotator.sandbox.openrouter import ALLOWLIST_FIELDS
 from tests.support.stand import Stand
 
 
-def test_status_says_what_a_key_is_attached_to_and_check_which_list_is_full(stand: Stand) -> None:
+def test_status_shows_attachments_and_check_reports_a_full_allowlist(stand: Stand) -> None:
     account, owner = stand.sandbox.account, f"Bearer {stand.sandbox.management_key}"
     stand.write(["app"])
     assert stand.call("rotate", "app").exit_code == 0
@@ -36,7 +36,7 @@ def test_status_says_what_a_key_is_attached_to_and_check_which_list_is_full(stan
         assert "lacks a permission" in " ".join(stand.call(command).output.split())
 
 
-def test_plan_says_what_the_next_key_gets_and_what_it_cannot_see(stand: Stand) -> None:
+def test_plan_shows_the_next_keys_attachments_and_those_it_cannot_look_up(stand: Stand) -> None:
     account, owner = stand.sandbox.account, f"Bearer {stand.sandbox.management_key}"
     made = account.create_key(owner, {"name": "by hand"})
     stand.put(made["key"], "app")
@@ -66,7 +66,9 @@ def test_plan_says_what_the_next_key_gets_and_what_it_cannot_see(stand: Stand) -
     assert "Failed to look up" in document["attached_error"]
 
 
-def test_status_says_what_a_key_lacks_after_a_leak_until_it_has_that(stand: Stand) -> None:
+def test_status_reports_attachments_missing_after_a_leak_until_they_are_restored(
+    stand: Stand,
+) -> None:
     account, owner = stand.sandbox.account, f"Bearer {stand.sandbox.management_key}"
     stand.write(["app"])
     stand.call("rotate", "app")
@@ -84,7 +86,7 @@ def test_status_says_what_a_key_lacks_after_a_leak_until_it_has_that(stand: Stan
     assert "keeps trying" not in told
 
 
-def test_check_reads_each_list_once(stand: Stand) -> None:
+def test_check_reads_each_attachment_listing_once(stand: Stand) -> None:
     stand.write(["app"], timeout="60s", claim_timeout="4m")  # a call that times out is repeated
     assert stand.call("rotate", "app").exit_code == 0
     stand.sandbox.calls.reset()

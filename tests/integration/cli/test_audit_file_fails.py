@@ -1,4 +1,4 @@
-"""The audit file takes no more lines: an emergency goes on, and everything else waits."""
+"""If the audit file is unwritable, emergencies proceed and other commands change nothing."""
 
 from __future__ import annotations
 
@@ -44,7 +44,9 @@ def on_a_full_disk(stand: Stand, *words: str, given: str = "") -> subprocess.Com
 @pytest.mark.parametrize(
     "command", ["leaked --yes", "rotate billing-api --compromised", "member suspend acme"]
 )
-def test_an_emergency_leaves_lines_to_save(stand: Stand, tmp_path: Path, command: str) -> None:
+def test_an_emergency_proceeds_and_prints_its_audit_events_for_saving(
+    stand: Stand, tmp_path: Path, command: str
+) -> None:
     stand.write(more=GROUP)
     stand.call("member", "add", "acme")
     stand.call("run", "--once")
@@ -66,7 +68,7 @@ def test_an_emergency_leaves_lines_to_save(stand: Stand, tmp_path: Path, command
     assert '"event":"key.disable"' in ran.stderr
 
 
-def test_everything_else_waits(stand: Stand) -> None:
+def test_ordinary_commands_change_nothing_while_the_audit_file_is_unwritable(stand: Stand) -> None:
     stand.write(more=GROUP)
     stand.call("member", "add", "acme")
     stand.call("run", "--once")
@@ -78,7 +80,9 @@ def test_everything_else_waits(stand: Stand) -> None:
     assert stand.state() == before
 
 
-def test_a_trail_of_root_s_stops_no_emergency_and_is_named(stand: Stand) -> None:
+def test_an_audit_file_owned_by_root_is_reported_and_does_not_block_an_emergency(
+    stand: Stand,
+) -> None:
     stand.call("run", "--once")
     found = stand.value()
     process = stand.start("rotate", "billing-api", python=OF_ROOT)

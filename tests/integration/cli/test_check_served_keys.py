@@ -1,4 +1,4 @@
-"""`check` is red exactly if an application is refused for a reason that nobody declared."""
+"""`check` fails if, and only if, an application's key is rejected unintentionally."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def told(stand: Stand, *words: str, code: int) -> str:
     return " ".join(result.stdout.partition("served keys: ")[2].split())
 
 
-def test_all_is_well_if_every_application_has_a_key(served: Stand) -> None:
+def test_check_passes_if_every_application_has_a_working_key(served: Stand) -> None:
     assert told(served, code=0) == "2 targets with a working key"
 
 
@@ -41,7 +41,7 @@ def test_a_target_that_fails_is_named_although_its_key_works(served: Stand) -> N
     assert "billing: OpenRouter rejected the request to create a key." in told(served, code=0)
 
 
-def test_a_served_key_that_is_gone_counts_more_than_the_failure_to_replace_it(
+def test_a_deleted_served_key_takes_precedence_over_the_failure_to_replace_it(
     served: Stand,
 ) -> None:
     served.call("hold", "search", "--why", "lunch")
@@ -55,13 +55,13 @@ def test_a_served_key_that_is_gone_counts_more_than_the_failure_to_replace_it(
     assert [each["findings"][-1]["reason"] for each in found] == ["gone", "gone"]
 
 
-def test_a_deleted_secret_is_told_at_once(served: Stand) -> None:
+def test_a_deleted_secret_is_reported_immediately(served: Stand) -> None:
     served.sandbox.vault.delete("apps/billing")
     assert "billing: The secret is deleted, so applications get no key" in told(served, code=3)
     assert served.document("status", code=3)["targets"][0]["state"] == "refused"
 
 
-def test_an_application_without_a_key_is_refused_although_its_target_is_on_hold(
+def test_a_target_without_a_key_is_in_state_refused_although_it_is_on_hold(
     served: Stand,
 ) -> None:
     served.call("hold", "billing", "--why", "lunch")
@@ -72,7 +72,7 @@ def test_an_application_without_a_key_is_refused_although_its_target_is_on_hold(
     assert "`rotator rotate billing`" in told(served, code=3)
 
 
-def test_a_changed_secret_is_read_and_judged_by_what_it_holds(served: Stand) -> None:
+def test_check_reads_a_changed_secret_and_evaluates_its_value(served: Stand) -> None:
     old = served.value("billing")
     assert served.call("rotate", "--compromised", "billing").exit_code == 0
     served.put(old, "billing")
@@ -81,13 +81,13 @@ def test_a_changed_secret_is_read_and_judged_by_what_it_holds(served: Stand) -> 
     assert told(served, code=0) == "2 targets with a working key"
 
 
-def test_a_value_that_is_no_key_of_the_account_fails_as_in_status(served: Stand) -> None:
+def test_a_foreign_value_needs_attention_in_check_as_in_status(served: Stand) -> None:
     served.put("changeme", "billing")
     assert "billing: The field holds a value that is not a key" in told(served, code=3)
     assert served.call("run", "--once").exit_code == served.call("status").exit_code == 3
 
 
-def test_a_budget_that_no_listing_shows_is_found_by_asking_a_key(served: Stand) -> None:
+def test_an_exhausted_workspace_budget_is_found_by_probing_a_key(served: Stand) -> None:
     account = served.sandbox.account
     account.budgets = [Budget("workspace", str(account.default_workspace), 5.0)]
     assert told(served, code=0) == "2 targets with a working key"
@@ -95,7 +95,7 @@ def test_a_budget_that_no_listing_shows_is_found_by_asking_a_key(served: Stand) 
     assert "the budget of $5 (workspace) is spent" in told(served, code=3)
 
 
-def test_one_refusal_proves_little_and_two_are_no_accident(served: Stand) -> None:
+def test_one_rejected_probe_is_a_warning_and_two_need_attention(served: Stand) -> None:
     """The account demands that keys end. No listing shows whom that refuses."""
     served.sandbox.account.max_lifetime = timedelta(days=90)
     assert "OpenRouter rejects keys that the account lists as enabled" in told(served, code=0)
@@ -108,7 +108,7 @@ def test_a_key_that_vault_will_delete_by_itself_is_a_warning(served: Stand) -> N
     assert "Vault will automatically delete the key of billing" in told(served, code=0)
 
 
-def test_clocks_that_are_apart_are_told(served: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clock_skew_is_reported(served: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "clocks: this machine, Vault and OpenRouter agree" in served.call("check").stdout
     later = datetime.now(UTC) + timedelta(hours=2)
     monkeypatch.setattr("rotator.adapters.clock.SystemClock.now", lambda _: later)
@@ -119,7 +119,7 @@ def test_clocks_that_are_apart_are_told(served: Stand, monkeypatch: pytest.Monke
     assert told is not None
 
 
-def test_it_says_when_the_days_key_changes_run_out(served: Stand) -> None:
+def test_check_and_status_warn_when_the_daily_write_quota_is_nearly_used(served: Stand) -> None:
     assert "ok    key changes: " in served.call("check").stdout
     today = datetime.now(UTC).date().isoformat()
     served.sandbox.vault.write("rotator/writes", {"day": today, "count": 8_000})
@@ -127,7 +127,7 @@ def test_it_says_when_the_days_key_changes_run_out(served: Stand) -> None:
     assert "8,000 of the 10,000 key changes" in served.call("status").stdout
 
 
-def test_a_named_customer_is_answered_with_what_refuses_it(stand: Stand) -> None:
+def test_check_of_a_named_customer_explains_why_requests_are_rejected(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     assert stand.call("member", "add", "acme", "--plan", "free").exit_code == 0
     assert "customers/acme: its key is enabled, with $5 left" in told(

@@ -1,4 +1,4 @@
-"""Commands beside daemons: without one, beside one, beside two, and beside one that hangs."""
+"""Commands that run with no daemon, one daemon, two daemons, or a hung daemon."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def beside(request: pytest.FixtureRequest, stand: Stand) -> Iterator[Stand]:
         each.communicate()
 
 
-def test_commands_print_and_return_the_same_whatever_runs_beside_them(beside: Stand) -> None:
+def test_commands_behave_the_same_with_any_number_of_daemons_running(beside: Stand) -> None:
     told = []
     for words, _, _ in STORY:
         result = beside.run(*words)
@@ -77,7 +77,7 @@ def test_commands_print_and_return_the_same_whatever_runs_beside_them(beside: St
     assert told == list(STORY)
 
 
-def test_a_leaked_key_is_refused_though_the_daemon_hangs_with_the_target_in_hand(
+def test_a_leaked_key_is_disabled_although_a_hung_daemon_holds_the_claim(
     stand: Stand,
 ) -> None:
     stand.write(policy=CALM, timeout="60s", claim_timeout="10m")

@@ -1,4 +1,4 @@
-"""Advice about the configuration: people read it where they ask for it, and cron mails none."""
+"""Configuration warnings appear in `status`, `check` and the daemon's log, but not in cron mail."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from tests.support.stand import Stand
 GUIDE = ROOT / "docs" / "install-systemd.md"
 
 
-def test_the_line_for_cron_mails_nothing_while_all_is_well(stand: Stand) -> None:
+def test_the_documented_cron_command_prints_nothing_to_stderr_while_all_is_well(
+    stand: Stand,
+) -> None:
     stand.write(more=GROUP)  # has no max_limit
     patch(stand, acme={})
     (line,) = re.findall(r"config\.toml (.* run --once) > /dev/null", GUIDE.read_text("utf-8"))
@@ -20,7 +22,7 @@ def test_the_line_for_cron_mails_nothing_while_all_is_well(stand: Stand) -> None
         assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_status_check_and_the_daemon_tell_it(stand: Stand) -> None:
+def test_status_check_and_the_daemon_report_a_configuration_warning(stand: Stand) -> None:
     stand.write(more=GROUP)
     assert "1 configuration warning" in stand.call("status").stdout
     checked = stand.call("check", "--offline")

@@ -1,4 +1,4 @@
-"""A limit counts whoever set it, and spending that no limit bounds is reported."""
+"""Limits set in OpenRouter's console are honored, and spending outside a limit is reported."""
 
 from __future__ import annotations
 

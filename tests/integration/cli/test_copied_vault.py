@@ -1,4 +1,4 @@
-"""Somebody restores or copies production's Vault, and uses the same management key."""
+"""A restored or copied production Vault that is used with the same management key."""
 
 from __future__ import annotations
 
@@ -61,7 +61,9 @@ def places(stand: Stand, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ite
 
 
 @pytest.mark.slow
-def test_both_keep_their_keys_and_one_answer_on_the_copy_is_enough(places: Places) -> None:
+def test_original_and_copy_keep_their_keys_and_one_confirmation_on_the_copy_suffices(
+    places: Places,
+) -> None:
     production, staging = places.production, places.staging
     old = {name: production.served(name) for name in NAMES}
     assert production.call("rotate", "--all").exit_code == 0
@@ -94,7 +96,7 @@ def test_both_keep_their_keys_and_one_answer_on_the_copy_is_enough(places: Place
         assert stand.call("check").exit_code == 0
 
 
-def test_a_copy_with_a_name_of_its_own_changes_nothing_until_a_person_confirms_it(
+def test_a_copy_with_its_own_instance_name_changes_nothing_until_an_operator_confirms_it(
     places: Places,
 ) -> None:
     production, staging = places.production, places.staging
@@ -114,7 +116,7 @@ def test_a_copy_with_a_name_of_its_own_changes_nothing_until_a_person_confirms_i
 
 
 @pytest.mark.slow
-def test_a_copy_that_is_made_anew_every_night_needs_no_other_answer(places: Places) -> None:
+def test_a_copy_that_is_recreated_every_night_needs_no_further_confirmation(places: Places) -> None:
     production, staging = places.production, places.staging
     places.configure_staging("staging", copy_of="test")
     places.run()
@@ -151,7 +153,7 @@ def test_after_a_restore_one_command_takes_over_what_the_backup_does_not_know(
         assert places.works(production.served(name))
 
 
-def test_a_lost_state_is_no_new_installation(places: Places) -> None:
+def test_lost_state_is_not_treated_as_a_new_installation(places: Places) -> None:
     production = places.production
     secrets = production.sandbox.vault.secrets
     for path in [each for each in secrets if each.startswith("rotator/")]:

@@ -1,4 +1,4 @@
-"""A column that restricts spending or access is read or refused, and never ignored silently."""
+"""A CSV column that restricts spending or access is read or rejected, never silently ignored."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from tests.integration.cli.test_csv_reader import mistakes
         ("Tier", "pro", "=plan"),
     ],
 )  # fmt: skip
-def test_a_column_about_money_or_access_is_refused_unless_ignored(title, cell, advice):
+def test_a_column_about_money_or_access_is_rejected_unless_ignored(title, cell, advice):
     text = f"member,{title}\nacme,{cell}\n"
     (message,) = mistakes(text)
     assert message.startswith(f'1: column "{title}" seems to set')
@@ -51,7 +51,7 @@ def test_a_column_about_money_or_access_is_refused_unless_ignored(title, cell, a
 @pytest.mark.parametrize(
     ("title", "cell"), [("daily cap", "1"), ("Status", "cancelled"), ("currency", "EUR")]
 )
-def test_a_second_column_for_a_setting_is_refused_without_an_offer_to_map_it(title, cell):
+def test_a_second_column_for_a_setting_is_rejected_without_an_offer_to_map_it(title, cell):
     (message,) = mistakes(f"member,limit,state,{title}\nacme,5,active,{cell}\n")
     assert "--ignore-column" in message
     assert "--map-column" not in message

@@ -27,7 +27,7 @@ def resolve(rows, existing=(), *, match_ids=False, new=(), ignored=()):
         (",everybody,8", "everybody"),
     ],
 )
-def test_a_sum_row_is_refused_unless_ignored(row, label):
+def test_a_sum_row_is_rejected_unless_ignored(row, label):
     rows = f"math,1001,3\nmath,1002,5\n{row}\n"
     (mistake,) = resolve(rows).problems
     assert mistake.line == 4
@@ -56,7 +56,7 @@ def test_ordinary_rows_are_not_taken_for_a_sum(rows):
     ("name", "existing"),
     [("42", "0042"), ("0042", "42"), ("42.0", "0042"), ("0", "000"), ("AB", "ab")],
 )
-def test_a_reformatted_id_is_refused_matched_or_added(name, existing):
+def test_a_reformatted_id_is_rejected_matched_or_added(name, existing):
     rows = f",{name},5\n"
     (mistake,) = resolve(rows, [existing]).problems
     assert f"differs from {existing} " in mistake.message

@@ -1,4 +1,4 @@
-"""Lists of customers as people and spreadsheets save them: no row is misread."""
+"""Parsing customer CSV files in the formats that spreadsheets and editors produce."""
 
 from __future__ import annotations
 
@@ -40,7 +40,9 @@ def mistakes(text: str | bytes) -> list[str]:
 
 @pytest.mark.parametrize("separator", [",", ";", "\t"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252", "mac-roman"])
-def test_every_way_to_save_a_table_gives_the_same_customers(separator: str, encoding: str) -> None:
+def test_every_separator_encoding_and_line_ending_gives_the_same_customers(
+    separator: str, encoding: str
+) -> None:
     for end, dialect in product(("\n", "\r\n", "\r"), ("excel", "unix")):  # that quotes all cells
         text = StringIO(newline="")
         csv.writer(text, dialect, delimiter=separator, lineterminator=end).writerows(ROWS)
@@ -64,11 +66,11 @@ def test_every_way_to_save_a_table_gives_the_same_customers(separator: str, enco
         "member\u00a0,limit\nacme\u00a0,20\u00a0\n",
     ],
 )
-def test_what_people_leave_around_a_table_changes_nothing(text: str) -> None:
+def test_blank_lines_padding_and_empty_columns_are_ignored(text: str) -> None:
     assert settings(text) == {"acme": {"limit": 20.0}}
 
 
-def test_upper_case_matters_in_names_of_customers_only() -> None:
+def test_only_customer_ids_are_case_sensitive() -> None:
     text = (
         "Member,State,Limit Reset,LIMIT,policy\nAcme,Active,Monthly,Unlimited,Standard\nacme,,,,\n"
     )
@@ -85,7 +87,7 @@ def test_upper_case_matters_in_names_of_customers_only() -> None:
         ("1'250.00", 1250), ("$12,500.00", 12500), ("123.456.789", 123456789),
     ],
 )  # fmt: skip
-def test_an_amount_is_read_as_it_is_meant(cell: str, amount: float) -> None:
+def test_common_number_formats_are_parsed_as_amounts(cell: str, amount: float) -> None:
     assert settings(f"member;limit\nacme;{cell}\n") == {"acme": {"limit": amount}}
 
 
@@ -101,7 +103,7 @@ def test_an_amount_is_read_as_it_is_meant(cell: str, amount: float) -> None:
         )),
     ],
 )  # fmt: skip
-def test_an_amount_that_is_none_or_two_is_refused(cell: str, told: str) -> None:
+def test_an_invalid_or_ambiguous_amount_is_rejected(cell: str, told: str) -> None:
     (mistake,) = mistakes(f"member;limit\nacme;5\nbeta;{cell}\n")
     assert mistake.startswith(f'3: "{cell}" in column limit: {told}')
 
@@ -125,7 +127,7 @@ def test_an_amount_that_is_none_or_two_is_refused(cell: str, told: str) -> None:
         ("member,limit\nacme\0,20\n", ['2: "acme\\x00" in column member: the id must have']),
     ],
 )  # fmt: skip
-def test_what_is_wrong_is_refused_with_its_line(text: str, told: list[str]) -> None:
+def test_each_error_is_reported_with_its_line_number(text: str, told: list[str]) -> None:
     found = mistakes(text)
     assert len(found) == len(told)
     assert all(each.startswith(start) for each, start in zip(found, told, strict=True)), found
@@ -146,7 +148,7 @@ def test_what_is_wrong_is_refused_with_its_line(text: str, told: list[str]) -> N
         ("limt", "", None),
     ],
 )
-def test_a_column_with_a_misspelt_name_is_not_ignored(
+def test_a_column_with_a_misspelled_name_is_not_ignored(
     title: str, cell: str, meant: str | None
 ) -> None:
     text = f"member,{title}\nacme,{cell}\n"
@@ -159,12 +161,12 @@ def test_a_column_with_a_misspelt_name_is_not_ignored(
         )
 
 
-def test_what_is_in_the_list_makes_a_similar_name_an_ordinary_one() -> None:
+def test_a_similar_column_name_is_ignored_if_the_exact_column_exists() -> None:
     text = b"member,limit,old limit,limits\nacme,20,10,x\n"
     assert parse_customer_file(text).ignored_columns == ("old limit", "limits")
 
 
-def test_a_workbook_is_no_list() -> None:
+def test_an_excel_workbook_is_rejected_as_not_csv() -> None:
     assert mistakes(b"PK\x03\x04\x14\x00\x06\x00") == [
         "0: this is not a CSV file: open it in a spreadsheet program, and save it as CSV"
     ]

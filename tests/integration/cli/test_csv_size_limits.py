@@ -1,4 +1,4 @@
-"""Oversized input is refused before it is read whole."""
+"""Oversized CSV input is rejected before it is read completely."""
 
 from __future__ import annotations
 

@@ -89,7 +89,9 @@ def test_a_commands_events_are_in_the_log_of_its_daemon(stand: Stand) -> None:
         ("", None),
     ],
 )
-def test_only_the_command_line_of_a_daemon_is_taken_for_one(command: str, path: str | None) -> None:
+def test_only_a_daemon_command_line_is_recognized_as_a_daemon(
+    command: str, path: str | None
+) -> None:
     assert parse_daemon_config_path(command.split(), {}) == path
     variable = {"ROTATOR_CONFIG": "b.toml"}
     expected = "b.toml" if path == DEFAULT_CONFIG_PATH else path

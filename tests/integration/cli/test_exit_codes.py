@@ -1,4 +1,4 @@
-"""The contract of exit codes: 0 done, 1 failed, 2 usage, 3 attention."""
+"""The exit codes: 0 success, 1 failure, 2 usage error, 3 needs attention."""
 
 from __future__ import annotations
 
@@ -175,7 +175,7 @@ TABLE: list[tuple[Arrange, str, int]] = [
     TABLE,
     ids=[f"{arrange.__name__}: {words}" for arrange, words, _ in TABLE],
 )
-def test_a_command_ends_with_the_code_that_its_outcome_means(
+def test_each_outcome_has_its_documented_exit_code(
     stand: Stand, arrange: Arrange, words: str, code: int
 ) -> None:
     arrange(stand)
@@ -185,7 +185,7 @@ def test_a_command_ends_with_the_code_that_its_outcome_means(
     assert "Traceback" not in result.output
 
 
-def test_an_error_of_the_configuration_is_printed_as_its_lines(stand: Stand) -> None:
+def test_configuration_errors_are_printed_one_per_line(stand: Stand) -> None:
     stand.path.write_text('instance = 3\n[openrouter]\nbase_url = "ftp://x"\n')
     result = stand.run("status")
     lines = result.stderr.splitlines()
@@ -195,14 +195,14 @@ def test_an_error_of_the_configuration_is_printed_as_its_lines(stand: Stand) -> 
     assert any("rotator.toml:1" in line for line in lines)
 
 
-def test_a_target_that_becomes_due_needs_no_person(stand: Stand) -> None:
+def test_a_target_that_becomes_due_does_not_need_attention(stand: Stand) -> None:
     served(stand)
     stand.write(policy=DUE)
     assert eventually(lambda: " now " in stand.call("status").stdout, "the target is due")
     assert stand.call("status").exit_code == 0
 
 
-def test_an_address_that_is_taken_for_now_is_a_failure_that_systemd_tries_again(
+def test_a_listen_address_in_use_exits_with_code_1_so_that_systemd_retries(
     stand: Stand,
 ) -> None:
     with socket.socket() as busy:
@@ -214,7 +214,7 @@ def test_an_address_that_is_taken_for_now_is_a_failure_that_systemd_tries_again(
     assert "cannot listen on 127.0.0.1:" in done.stderr
 
 
-def test_the_check_says_how_to_make_the_engine_for_the_state(stand: Stand) -> None:
+def test_check_says_how_to_enable_the_kv_engine_for_the_state(stand: Stand) -> None:
     text = stand.write().read_text()
     stand.path.write_text(text.replace('"secret/rotator"', '"rotator/prod"'))
     checked = stand.call("check")
@@ -222,7 +222,7 @@ def test_the_check_says_how_to_make_the_engine_for_the_state(stand: Stand) -> No
     assert "`vault secrets enable -path=rotator -version=2 kv`" in checked.stdout
 
 
-def test_the_check_says_how_to_make_the_engine_for_a_secret(stand: Stand) -> None:
+def test_check_says_how_to_enable_the_kv_engine_for_a_secret(stand: Stand) -> None:
     text = stand.write().read_text()
     stand.path.write_text(text.replace('"secret/apps/', '"kv/apps/'))
     checked = stand.call("check")
@@ -230,7 +230,7 @@ def test_the_check_says_how_to_make_the_engine_for_a_secret(stand: Stand) -> Non
     assert "`vault secrets enable -path=kv -version=2 kv`" in checked.stdout
 
 
-def test_the_check_says_that_nobody_can_be_told(
+def test_check_fails_if_notifications_are_configured_but_apprise_is_missing(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stand.environment["RECEIVER"] = "json://127.0.0.1:1/"
@@ -241,7 +241,9 @@ def test_the_check_says_that_nobody_can_be_told(
     assert "pip install apprise" in checked.stdout
 
 
-def test_the_check_finds_a_receiver_that_cannot_be_reached_and_sends_nothing(stand: Stand) -> None:
+def test_check_finds_an_unreachable_destination_without_sending_a_notification(
+    stand: Stand,
+) -> None:
     receiver = Receiver()
     stand.environment["RECEIVER"] = receiver.url
     stand.write(more='[notify]\nto = [{ env = "RECEIVER" }]\n')
@@ -261,7 +263,7 @@ def test_the_check_finds_a_receiver_that_cannot_be_reached_and_sends_nothing(sta
         assert "secret-token" not in checked.output
 
 
-def test_the_check_names_a_value_that_is_no_key(stand: Stand) -> None:
+def test_check_says_how_to_overwrite_a_foreign_value(stand: Stand) -> None:
     stand.write(["billing-api", "foreign"])
     stand.put("not of this account", "foreign")
     stand.call("run", "--once")

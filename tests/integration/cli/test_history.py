@@ -1,4 +1,4 @@
-"""`history`: what happened to a target, from the trail or else from its ledger."""
+"""`rotator history`, from the audit trail or, without one, from the ledgers."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def rotated(stand: Stand) -> Stand:
     return stand
 
 
-def test_it_tells_what_was_done_by_whom_with_the_keys_that_vault_served(stand: Stand) -> None:
+def test_history_lists_actions_with_their_operators_and_served_keys(stand: Stand) -> None:
     stand.call("run", "--once")
     old = stand.served()[:12]
     stand.call("rotate", "billing-api")
@@ -62,7 +62,7 @@ def test_without_a_name_each_line_has_its_target(rotated: Stand) -> None:
     assert sorted(names) == [*["billing-api"] * 4, "search"]
 
 
-def test_what_a_killed_process_left_is_told_once_it_is_known(stand: Stand) -> None:
+def test_a_killed_rotation_appears_once_recovery_has_determined_its_outcome(stand: Stand) -> None:
     stand.call("run", "--once")
     old = stand.served()
     slow = Fault(
@@ -80,7 +80,7 @@ def test_what_a_killed_process_left_is_told_once_it_is_known(stand: Stand) -> No
     assert any(new in line for line in told(stand, "billing-api"))
 
 
-def test_it_changes_nothing_and_needs_no_openrouter(rotated: Stand) -> None:
+def test_history_changes_nothing_and_does_not_need_openrouter(rotated: Stand) -> None:
     trail, state = rotated.audit.read_bytes(), rotated.state()
     rotated.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, api="openrouter", status=503, count=None)
@@ -89,7 +89,7 @@ def test_it_changes_nothing_and_needs_no_openrouter(rotated: Stand) -> None:
     assert (rotated.audit.read_bytes(), rotated.state()) == (trail, state)
 
 
-def test_without_vault_the_trail_tells(rotated: Stand) -> None:
+def test_history_uses_the_audit_trail_alone_if_vault_is_unavailable(rotated: Stand) -> None:
     expected = told(rotated, "billing-api")
     rotated.sandbox.vault.sealed = True
     result = rotated.call("history", "billing-api")
@@ -98,7 +98,9 @@ def test_without_vault_the_trail_tells(rotated: Stand) -> None:
     assert len(result.stdout.splitlines()) == len(expected)
 
 
-def test_without_a_trail_the_ledgers_tell_and_one_line_says_so(rotated: Stand) -> None:
+def test_history_falls_back_to_the_ledgers_without_an_audit_trail_and_says_so(
+    rotated: Stand,
+) -> None:
     new = rotated.served()[:12]
     for trail, why in (("-", "on standard output"), (str(rotated.folder), "Is a directory")):
         rotated.write(["billing-api", "search"], audit=trail)
@@ -112,7 +114,7 @@ def test_without_a_trail_the_ledgers_tell_and_one_line_says_so(rotated: Stand) -
         assert f" -> {new}" in result.stdout
 
 
-def test_without_a_trail_and_vault_it_fails(rotated: Stand) -> None:
+def test_history_fails_without_both_the_audit_trail_and_vault(rotated: Stand) -> None:
     rotated.write(audit=str(rotated.folder / "none.jsonl"))
     rotated.sandbox.vault.sealed = True
     result = rotated.call("history", "billing-api")
@@ -120,7 +122,7 @@ def test_without_a_trail_and_vault_it_fails(rotated: Stand) -> None:
     assert "run this command on the machine where rotator runs" in result.stderr
 
 
-def test_a_trail_that_begins_later_is_said_so(rotated: Stand) -> None:
+def test_history_warns_if_the_audit_trail_starts_late(rotated: Stand) -> None:
     assert rotated.call("history").stderr == "", "this one is whole"
     lines = rotated.audit.read_bytes().splitlines(keepends=True)
     rotated.audit.write_bytes(b"".join(lines[-12:]))
@@ -129,7 +131,7 @@ def test_a_trail_that_begins_later_is_said_so(rotated: Stand) -> None:
     assert "rotator saw it for the first time" in result.stdout
 
 
-def test_customers_are_told_by_their_whole_name(stand: Stand) -> None:
+def test_history_accepts_a_customers_full_target_name(stand: Stand) -> None:
     stand.write(more=GROUP)
     assert stand.call("member", "add", "acme").exit_code == 0
     lines = told(stand, "customers/acme")
@@ -141,19 +143,19 @@ def test_customers_are_told_by_their_whole_name(stand: Stand) -> None:
     assert stand.call("history", "customers/acme").exit_code == 0
 
 
-def test_an_unknown_name_is_refused_with_the_closest_one(rotated: Stand) -> None:
+def test_an_unknown_name_is_rejected_with_the_closest_one(rotated: Stand) -> None:
     result = rotated.call("history", "biling-api")
     assert result.exit_code == 2
     assert 'did you mean "billing-api"?' in result.stderr
 
 
-def test_a_target_that_is_no_longer_configured_is_told(rotated: Stand) -> None:
+def test_history_includes_a_target_that_is_no_longer_configured(rotated: Stand) -> None:
     rotated.write(["search"])
     assert len(told(rotated, "billing-api")) == 4
 
 
 @pytest.mark.parametrize("since", ["yesterday", "7", "2999-01-01", "2026-13-01", ""])
-def test_a_time_that_is_none_is_refused(stand: Stand, since: str) -> None:
+def test_an_invalid_since_value_is_rejected(stand: Stand, since: str) -> None:
     assert stand.call("history", "--since", since).exit_code == 2
 
 
@@ -165,7 +167,7 @@ def test_since_takes_a_duration_or_a_date(rotated: Stand) -> None:
     assert nothing.startswith("No events found since ")
 
 
-def test_times_are_local_for_people_and_utc_in_json(rotated: Stand) -> None:
+def test_times_are_local_in_text_and_utc_in_json(rotated: Stand) -> None:
     (entry, *_) = rotated.document("history", "search")["entries"]
     at = datetime.fromisoformat(entry["at"])
     there = at + timedelta(hours=5, minutes=30)
@@ -173,13 +175,13 @@ def test_times_are_local_for_people_and_utc_in_json(rotated: Stand) -> None:
     assert result.stdout.startswith(f"{there.day:>2} {there:%b %H:%M}  first key: ")
 
 
-def test_text_from_outside_cannot_move_the_cursor(rotated: Stand) -> None:
+def test_control_characters_in_untrusted_text_are_escaped(rotated: Stand) -> None:
     lines = rotated.audit.read_text().replace("migration", "a\\u001b[2Jb")
     rotated.audit.write_text(lines)
     assert "put it on hold: a\\x1b[2Jb" in rotated.run("history").stdout
 
 
-def test_status_of_a_target_ends_with_the_last_five(rotated: Stand) -> None:
+def test_status_of_a_target_ends_with_its_last_five_events(rotated: Stand) -> None:
     rotated.call("hold", "billing-api", "--why", "lunch")
     rotated.call("release", "billing-api")
     lines = rotated.run("status", "billing-api").stdout.splitlines()
@@ -190,14 +192,14 @@ def test_status_of_a_target_ends_with_the_last_five(rotated: Stand) -> None:
 
 
 @pytest.mark.parametrize("trail", ["-", "missing/audit.jsonl", "."])
-def test_status_does_without_a_trail(rotated: Stand, trail: str) -> None:
+def test_status_works_without_an_audit_trail(rotated: Stand, trail: str) -> None:
     rotated.write(["billing-api"], audit=trail if trail == "-" else str(rotated.folder / trail))
     result = rotated.run("status", "billing-api")
     assert (result.returncode, result.stderr) == (0, "")
     assert "recent" not in result.stdout
 
 
-def test_the_document_has_every_field(rotated: Stand) -> None:
+def test_json_output_has_the_entries_their_keys_and_the_notes(rotated: Stand) -> None:
     document: dict[str, Any] = rotated.document("history", "billing-api")
     assert [each["what"] for each in document["entries"]] == [
         "served",

@@ -1,4 +1,4 @@
-"""``rotator init``: from the keys that are in Vault to a configuration that works."""
+"""``rotator init`` generates a working configuration from the keys that it finds in Vault."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ def test_each_key_in_vault_becomes_a_target_and_nothing_is_changed(newcomer: New
     assert [each.name for each in newcomer.folder.iterdir()] == ["config.toml"]
 
 
-def test_what_was_written_is_what_plan_and_run_use(newcomer: Newcomer) -> None:
+def test_the_generated_configuration_works_with_plan_and_run(newcomer: Newcomer) -> None:
     newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key()})
     assert newcomer.call().exit_code == 0
     for words in (("check", "--offline"), ("plan",), ("run", "--once"), ("status",), ("check",)):
@@ -166,7 +166,7 @@ def test_a_first_key_does_not_go_into_a_folder(newcomer: Newcomer) -> None:
 
 
 @pytest.mark.parametrize("there", ["apps/billing", "data/apps/billing"])
-def test_a_path_copied_from_vaults_own_pages_is_the_one_that_is_meant(
+def test_an_api_style_path_is_corrected_unless_a_folder_called_data_exists(
     newcomer: Newcomer, there: str
 ) -> None:
     """Those write `secret/data/apps`; somebody may also really have a folder `data`."""
@@ -176,7 +176,7 @@ def test_a_path_copied_from_vaults_own_pages_is_the_one_that_is_meant(
     assert target.secret.path == f"secret/{there.replace('billing', 'openrouter')}"
 
 
-def test_a_configuration_that_exists_is_left_as_it_is(newcomer: Newcomer) -> None:
+def test_an_existing_configuration_is_not_overwritten(newcomer: Newcomer) -> None:
     newcomer.file.write_text("mine")
     result = newcomer.call()
     assert result.exit_code == 2
@@ -203,7 +203,7 @@ def test_without_a_terminal_it_names_each_variable_that_is_missing(newcomer: New
 
 
 @pytest.mark.parametrize("address", ["http://[::1", "127.0.0.1:8200", "vault"])
-def test_an_address_that_is_none_is_refused_before_anything_is_sent(
+def test_an_invalid_address_is_rejected_before_anything_is_sent(
     newcomer: Newcomer, address: str
 ) -> None:
     for result in (newcomer.call(VAULT_ADDR=address), newcomer.call("--base-url", address)):
@@ -212,7 +212,7 @@ def test_an_address_that_is_none_is_refused_before_anything_is_sent(
     assert newcomer.sandbox.calls.last() == []
 
 
-def test_the_token_of_vault_login_will_do(newcomer: Newcomer) -> None:
+def test_the_token_file_of_vault_login_is_used(newcomer: Newcomer) -> None:
     login = newcomer.folder / ".vault-token"
     login.write_text(newcomer.sandbox.vault_token)
     newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key()})
@@ -221,7 +221,7 @@ def test_the_token_of_vault_login_will_do(newcomer: Newcomer) -> None:
     assert newcomer.rotator("plan", VAULT_TOKEN=None).exit_code == 0
 
 
-def test_quotes_around_variables_are_no_part_of_them(newcomer: Newcomer) -> None:
+def test_quotes_around_variable_values_are_stripped(newcomer: Newcomer) -> None:
     """`docker run --env-file` keeps them."""
     newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key()})
     names = ("VAULT_ADDR", "VAULT_TOKEN", MANAGEMENT_KEY_ENV_VAR)
@@ -244,7 +244,7 @@ def test_keys_of_another_rotator_get_no_target(newcomer: Newcomer) -> None:
     )
 
 
-def test_an_installation_that_is_there_goes_on(newcomer: Newcomer) -> None:
+def test_an_existing_installation_is_reused(newcomer: Newcomer) -> None:
     newcomer.sandbox.vault.write("apps/billing-api-2", {"KEY": newcomer.make_key()})
     assert newcomer.call().exit_code == 0
     text = (
@@ -265,7 +265,7 @@ def test_an_installation_that_is_there_goes_on(newcomer: Newcomer) -> None:
     assert "uses that state" in " ".join(result.stdout.split())
 
 
-def test_other_engines_and_folders_of_others_are_named_with_what_to_type(
+def test_inaccessible_engines_and_folders_are_reported_with_advice(
     newcomer: Newcomer,
 ) -> None:
     vault = newcomer.sandbox.vault
@@ -288,7 +288,7 @@ def test_other_engines_and_folders_of_others_are_named_with_what_to_type(
     assert "is not in an engine that your token may use; usable engines: secret/" in refused.output
 
 
-def test_rotators_own_data_is_never_where_a_target_is(newcomer: Newcomer) -> None:
+def test_the_state_path_never_overlaps_a_targets_secret(newcomer: Newcomer) -> None:
     newcomer.sandbox.vault.write("rotator", {"KEY": newcomer.make_key()})
     assert newcomer.call().exit_code == 0
     config = load(newcomer.file)
@@ -299,7 +299,7 @@ def test_rotators_own_data_is_never_where_a_target_is(newcomer: Newcomer) -> Non
     assert newcomer.rotator("run", "--once").exit_code == 0
 
 
-def test_a_key_in_two_places_gets_one_of_its_own_by_the_command_that_is_shown(
+def test_the_suggested_command_gives_each_user_of_a_shared_key_its_own(
     newcomer: Newcomer,
 ) -> None:
     key = newcomer.make_key(limit=5.0)
@@ -320,7 +320,7 @@ def elsewhere(newcomer: Newcomer) -> dict[str, str]:
 
 @pytest.mark.parametrize("how", ["vault is gone", "Ctrl-C"])
 @pytest.mark.slow
-def test_an_interrupted_search_keeps_what_it_found_and_can_go_on(
+def test_an_interrupted_search_keeps_its_results_and_can_be_resumed(
     newcomer: Newcomer, how: str
 ) -> None:
     vault = newcomer.sandbox.vault

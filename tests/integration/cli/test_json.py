@@ -50,7 +50,7 @@ def assert_same_shape(real: Any, shown: Any, place: str = "") -> None:
             assert_same_shape(value, shown[0], f"{place}[]")
 
 
-def test_every_command_that_takes_json_is_shown_and_no_other() -> None:
+def test_the_samples_cover_exactly_the_commands_that_accept_json() -> None:
     """What several commands of a group print in the same shape is shown once, under its name."""
     found = (name for name, options in api_snapshot.commands(cli, "rotator") if "--json" in options)
     names = [name.removeprefix("rotator ").replace("run", "run --once") for name in found]
@@ -58,13 +58,13 @@ def test_every_command_that_takes_json_is_shown_and_no_other() -> None:
     assert shown == set(SHOWN)
 
 
-def test_the_table_of_exit_codes_has_each() -> None:
+def test_the_documented_table_lists_every_exit_code() -> None:
     codes = {code for code in vars(exit_codes).values() if type(code) is int}
     rows = re.findall(r"^\| (\d+) \|", PAGE.read_text(), re.MULTILINE)
     assert {int(code) for code in rows} == codes
 
 
-def test_what_is_printed_has_the_shape_that_is_shown(stand: Stand) -> None:
+def test_json_output_has_the_shape_of_the_samples(stand: Stand) -> None:
     stand.write(["billing-api", "foreign"], more=GROUP)
     stand.put("not of this account", "foreign")
     assert_same_shape(stand.document("run", "--once", code=3), SHOWN["run --once"])
@@ -113,7 +113,7 @@ def test_a_target_that_is_unreachable_has_the_same_shape(stand: Stand) -> None:
     assert "injected fault" in plan["targets"][0]["error"]
 
 
-def test_where_vault_cannot_be_asked_at_all_there_is_no_document(stand: Stand) -> None:
+def test_no_json_is_printed_if_vault_is_unavailable(stand: Stand) -> None:
     stand.sandbox.vault.sealed = True
     result = stand.call("status", "--json")
     assert result.exit_code == 1
@@ -132,13 +132,13 @@ def test_a_due_target_shows_what_would_be_done(stand: Stand) -> None:
     assert eventually(change, "it is due") == SHOWN["plan"]["targets"][0]["change"]
 
 
-def test_each_word_of_the_first_release_exists_or_is_in_the_table_of_old_ones() -> None:
+def test_each_enum_value_of_release_1_exists_or_is_documented_as_replaced() -> None:
     old = {word for row in OLD_WORDS for word in re.findall(r"`(\w+)`", row[1])}
     for kind, released in FIRST_RELEASE["words"].items():
         assert set(released) - set(api_snapshot.enum_values(*api_snapshot.WORDS[kind])) <= old, kind
 
 
-def test_the_word_that_took_the_place_of_an_old_one_exists() -> None:
+def test_each_documented_replacement_for_an_enum_value_exists() -> None:
     words = {
         word for where in api_snapshot.WORDS.values() for word in api_snapshot.enum_values(*where)
     }

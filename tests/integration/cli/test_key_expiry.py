@@ -1,4 +1,4 @@
-"""An application's key has an end: days go by, and `run --once`, `status` and `check` are asked on each."""
+"""Keys that expire, observed with `run --once`, `status` and `check` over simulated days."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def asked(stand: Stand, *, code: int, state: str) -> str:
     return " ".join(found.stdout.partition("served keys: ")[2].split())
 
 
-def test_access_that_had_ended_before_stays_ended_and_is_reported(
+def test_a_key_that_expired_before_adoption_is_reported_and_not_replaced(
     stand: Stand, later: Later
 ) -> None:
     give(stand, DAY)
@@ -79,7 +79,9 @@ def test_access_that_had_ended_before_stays_ended_and_is_reported(
     assert asked(stand, code=0, state="ok") == "one target with a working key"
 
 
-def test_check_says_that_a_key_ends_and_nobody_has_replaced_it(stand: Stand, later: Later) -> None:
+def test_check_warns_of_an_expiring_key_that_has_not_been_replaced(
+    stand: Stand, later: Later
+) -> None:
     ends = give(stand, 4 * DAY)
     stand.call("run", "--once")
     assert "expires on" not in stand.call("check").stdout
@@ -99,9 +101,7 @@ def ending(stand: Stand, day: datetime | None) -> None:
 
 
 @pytest.mark.parametrize("again", ["at once", "after the quarantine"])
-def test_access_ends_on_the_day_that_a_person_wrote_down(
-    stand: Stand, later: Later, again: str
-) -> None:
+def test_access_ends_on_the_configured_day(stand: Stand, later: Later, again: str) -> None:
     today = stand.times().replace(hour=0, minute=0, second=0, microsecond=0)
     stand.call("run", "--once")
     without_end = stand.served()
@@ -133,7 +133,9 @@ def test_access_ends_on_the_day_that_a_person_wrote_down(
     assert asked(stand, code=0, state="ok") == "one target with a working key"
 
 
-def test_check_names_access_that_release_3_was_to_let_end(stand: Stand, later: Later) -> None:
+def test_check_reports_access_that_release_3_would_have_let_expire(
+    stand: Stand, later: Later
+) -> None:
     """Its ledger calls the key temporary. The next key has no such mark."""
     ends = give(stand, 20 * DAY)
     stand.call("run", "--once")

@@ -1,4 +1,4 @@
-"""``rotator keys``: right to the cent, with nothing but the management key."""
+"""``rotator keys``: listing, disabling and enabling keys. Listing needs only the management key."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_the_inventory_of_a_large_account_is_right_to_the_cent() -> None:
         assert key["workspace"] == ("Research" if book["workspace_id"] == second else "Default")
 
 
-def test_a_person_sees_the_biggest_spender_first_and_three_sentences() -> None:
+def test_the_table_starts_with_the_biggest_spender_and_ends_with_a_summary() -> None:
     times = ShiftedClock()
     times.shift = -timedelta(days=100)
     with Sandbox(now=times) as sandbox:
@@ -92,7 +92,7 @@ def test_a_person_sees_the_biggest_spender_first_and_three_sentences() -> None:
     assert "big" not in idle.stdout
 
 
-def test_no_name_is_a_formula_in_the_table_for_a_spreadsheet() -> None:
+def test_csv_output_escapes_names_that_look_like_formulas() -> None:
     with Sandbox() as sandbox:
         make(sandbox, '=HYPERLINK("http://evil")')
         result = call(sandbox, "--csv")
@@ -101,7 +101,7 @@ def test_no_name_is_a_formula_in_the_table_for_a_spreadsheet() -> None:
     assert row["can_spend"] == ""
 
 
-def test_no_name_is_a_formula_if_the_table_is_read_with_semicolons() -> None:
+def test_csv_output_has_no_formulas_if_it_is_parsed_with_semicolons() -> None:
     names = ["a;=1+1;", "a,b;@SUM(1)", 'a;"-1', "a; +1", " =1", "a;;=1;=2", "a;\uff1d1", "a;b-c"]
     with Sandbox() as sandbox:
         for name in names:
@@ -134,13 +134,13 @@ def test_the_management_key_may_be_in_a_file(tmp_path: Path) -> None:
         (("--idle", "90"), "a duration is"),
     ],
 )
-def test_a_mistake_says_what_to_type(words: tuple[str, ...], told: str) -> None:
+def test_a_usage_error_says_how_to_fix_it(words: tuple[str, ...], told: str) -> None:
     result = CliRunner().invoke(cli, ["keys", *words], env={"ROTATOR_CONFIG": None})
     assert result.exit_code == 2
     assert told in " ".join(result.output.split())
 
 
-def test_with_a_configuration_it_says_whose_key_it_is(stand: Stand) -> None:
+def test_with_a_configuration_each_key_shows_its_target_and_role(stand: Stand) -> None:
     stand.call("run", "--once")
     old = stand.served()
     stand.call("rotate", "billing-api")
@@ -157,7 +157,7 @@ def test_with_a_configuration_it_says_whose_key_it_is(stand: Stand) -> None:
     assert (found[old]["target"], found[old]["role"]) == ("billing-api", "left_behind")
 
 
-def test_a_key_that_nobody_needs_is_switched_off_and_on_again(stand: Stand) -> None:
+def test_an_unmanaged_key_can_be_disabled_and_enabled(stand: Stand) -> None:
     stand.call("run", "--once")
     unknown = make(stand.sandbox, "by hand")
     assert stand.call("keys", "disable", unknown[:12]).exit_code == 0
@@ -177,7 +177,7 @@ def test_a_key_that_nobody_needs_is_switched_off_and_on_again(stand: Stand) -> N
     assert told.count(("operator.command", "outcome")) == 2
 
 
-def test_a_key_of_another_installation_is_left_as_it_is(stand: Stand) -> None:
+def test_a_key_of_another_installation_is_not_disabled(stand: Stand) -> None:
     stand.call("run", "--once")
     other = make(stand.sandbox, str(KeyMarker("prod", "f" * 16, "billing-api", "1" * 16)))
     refused = stand.call("keys", "disable", other[:12])
@@ -186,7 +186,7 @@ def test_a_key_of_another_installation_is_left_as_it_is(stand: Stand) -> None:
     assert stand.sandbox.account.works(other)
 
 
-def test_a_key_that_a_target_uses_is_left_as_it_is(stand: Stand) -> None:
+def test_a_key_that_a_target_uses_is_not_disabled(stand: Stand) -> None:
     stand.call("run", "--once")
     old = stand.served()
     stand.call("rotate", "billing-api")
@@ -197,7 +197,7 @@ def test_a_key_that_a_target_uses_is_left_as_it_is(stand: Stand) -> None:
         assert stand.sandbox.account.works(key)
 
 
-def test_while_a_target_cannot_be_read_no_key_is_switched_off(stand: Stand) -> None:
+def test_no_key_is_disabled_while_a_target_cannot_be_read(stand: Stand) -> None:
     stand.call("run", "--once")
     unknown = make(stand.sandbox, "by hand")
     stand.sandbox.faults.add(
@@ -209,7 +209,7 @@ def test_while_a_target_cannot_be_read_no_key_is_switched_off(stand: Stand) -> N
     assert stand.sandbox.account.works(unknown)
 
 
-def test_an_ordinary_key_is_refused_with_what_to_do(tmp_path: Path) -> None:
+def test_an_ordinary_key_as_the_management_key_is_rejected_with_advice(tmp_path: Path) -> None:
     with Sandbox() as sandbox:
         bearer = f"Bearer {sandbox.management_key}"
         file = tmp_path / "key"
@@ -222,7 +222,7 @@ def test_an_ordinary_key_is_refused_with_what_to_do(tmp_path: Path) -> None:
             assert key not in result.output
 
 
-def test_a_key_that_may_not_ask_for_workspaces_lists_the_default_one() -> None:
+def test_a_key_that_cannot_list_workspaces_lists_the_default_workspace() -> None:
     with Sandbox() as sandbox:
         make(sandbox, "notebook")
         fault = Fault(
@@ -235,7 +235,7 @@ def test_a_key_that_may_not_ask_for_workspaces_lists_the_default_one() -> None:
     assert "The account has 1 key" in result.stdout
 
 
-def test_a_key_that_a_damaged_ledger_may_remember_is_left_as_it_is(stand: Stand) -> None:
+def test_a_key_that_a_damaged_ledger_may_track_is_not_disabled(stand: Stand) -> None:
     stand.call("run", "--once")
     old = stand.served()
     stand.call("rotate", "billing-api")

@@ -1,4 +1,4 @@
-"""``rotator leaked``: the key is refused in the end, and every application has a working one."""
+"""``rotator leaked`` stops the leaked key, and leaves every application with a working key."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_a_served_key_is_replaced_and_the_other_old_keys_keep_their_grace(stand:
     assert works(stand, older)
 
 
-def test_a_leaked_key_that_is_put_back_is_not_switched_on_again(stand: Stand) -> None:
+def test_a_leaked_key_that_is_put_back_is_not_enabled_again(stand: Stand) -> None:
     stand.call("run", "--once")
     found = stand.value()
     stand.call("rotate", "billing-api")
@@ -89,7 +89,7 @@ def test_a_leaked_key_that_is_put_back_is_not_switched_on_again(stand: Stand) ->
     assert works(stand, stand.value())
 
 
-def test_of_an_old_key_only_that_one_is_disabled(stand: Stand) -> None:
+def test_a_leaked_old_key_is_disabled_and_no_other_key_changes(stand: Stand) -> None:
     stand.call("run", "--once")
     values = [stand.value()]
     for _ in range(2):
@@ -137,7 +137,7 @@ def test_a_customers_key_is_replaced_and_the_customer_named(stand: Stand) -> Non
     assert works(stand, value_of_acme(stand))
 
 
-def test_the_key_of_a_suspended_customer_stays_off_and_nobody_has_to_act(stand: Stand) -> None:
+def test_a_suspended_customers_leaked_key_stays_disabled_after_resuming(stand: Stand) -> None:
     stand.write(more=GROUP)
     stand.call("member", "add", "acme")
     found = value_of_acme(stand)
@@ -149,7 +149,7 @@ def test_the_key_of_a_suspended_customer_stays_off_and_nobody_has_to_act(stand: 
     assert works(stand, value_of_acme(stand))
 
 
-def test_an_old_key_of_a_suspended_customer_costs_them_no_other(stand: Stand) -> None:
+def test_a_suspended_customers_leaked_old_key_does_not_affect_the_served_key(stand: Stand) -> None:
     stand.write(more=GROUP)
     stand.call("member", "add", "acme")
     found = value_of_acme(stand)
@@ -164,7 +164,7 @@ def test_an_old_key_of_a_suspended_customer_costs_them_no_other(stand: Stand) ->
     assert not works(stand, found)
 
 
-def test_a_hold_does_not_count(stand: Stand) -> None:
+def test_a_hold_does_not_block_the_leak_response(stand: Stand) -> None:
     stand.call("run", "--once")
     found = stand.value()
     stand.call("hold", "billing-api", "--why", "lunch")
@@ -218,7 +218,7 @@ def test_on_a_terminal_it_asks_before_a_whole_text_is_replaced(stand: Stand) -> 
     assert works(stand, stand.value())
 
 
-def test_who_types_the_targets_name_disables_another_installations_key(stand: Stand) -> None:
+def test_typing_the_targets_name_confirms_disabling_another_installations_key(stand: Stand) -> None:
     stand.call("run", "--once")
     found = stand.make_key(str(KeyMarker("prod", "f" * 16, "search", "1" * 16)))
     assert on_a_terminal(stand, f"{found}\n", "y\n")[0] == 3
@@ -263,7 +263,7 @@ def test_a_target_of_another_configuration_with_the_same_state_gets_a_new_key(st
 
 
 @pytest.mark.parametrize("made_by", ["rotator", "a person"])
-def test_without_the_right_to_see_other_ledgers_it_says_what_to_type_there(
+def test_without_permission_to_read_other_ledgers_the_other_configuration_gets_advice(
     stand: Stand, made_by: str
 ) -> None:
     stand.write(("search",))
@@ -291,7 +291,7 @@ def test_without_the_right_to_see_other_ledgers_it_says_what_to_type_there(
     assert works(stand, stand.value("search"))
 
 
-def test_a_target_that_could_not_be_read_at_first_gets_a_new_key_in_the_end(stand: Stand) -> None:
+def test_a_target_that_could_not_be_read_at_first_gets_a_new_key_eventually(stand: Stand) -> None:
     found = stand.make_key()
     stand.put(found)
     stand.call("run", "--once")
@@ -304,7 +304,7 @@ def test_a_target_that_could_not_be_read_at_first_gets_a_new_key_in_the_end(stan
     assert works(stand, stand.value())
 
 
-def test_while_vault_is_away_the_key_is_disabled_all_the_same(stand: Stand) -> None:
+def test_the_key_is_disabled_even_while_vault_is_unavailable(stand: Stand) -> None:
     stand.call("run", "--once")
     found = stand.value()
     stand.write(vault=f"http://127.0.0.1:{closed_port()}")
@@ -320,7 +320,7 @@ def test_while_vault_is_away_the_key_is_disabled_all_the_same(stand: Stand) -> N
     assert not works(stand, found)
 
 
-def test_a_target_that_cannot_get_a_new_key_loses_the_leaked_one_all_the_same(
+def test_the_key_is_disabled_even_if_no_replacement_can_be_created(
     stand: Stand,
 ) -> None:
     stand.call("run", "--once")
@@ -333,7 +333,7 @@ def test_a_target_that_cannot_get_a_new_key_loses_the_leaked_one_all_the_same(
     assert not works(stand, found)
 
 
-def test_if_one_target_cannot_be_written_the_others_get_a_new_key_all_the_same(
+def test_other_targets_get_a_new_key_even_if_one_secret_cannot_be_written(
     stand: Stand,
 ) -> None:
     names = ("billing-api", "chat", "search")
@@ -356,7 +356,7 @@ def test_if_one_target_cannot_be_written_the_others_get_a_new_key_all_the_same(
     assert told["without_key"] == ["billing-api"]
 
 
-def test_a_key_at_a_path_that_a_target_had_before_is_disabled_and_somebody_has_to_act(
+def test_a_key_at_a_targets_former_path_is_disabled_and_needs_attention(
     stand: Stand,
 ) -> None:
     stand.call("run", "--once")
@@ -371,7 +371,9 @@ def test_a_key_at_a_path_that_a_target_had_before_is_disabled_and_somebody_has_t
     assert ran.returncode == 3
 
 
-def test_a_key_of_another_installation_stays_and_it_says_what_to_type_there(stand: Stand) -> None:
+def test_another_installations_key_stays_enabled_and_the_output_says_where_to_stop_it(
+    stand: Stand,
+) -> None:
     stand.call("run", "--once")
     found = stand.make_key(str(KeyMarker("prod", "f" * 16, "billing-api", "1" * 16)))
     ran = leaked(stand, found, "--yes")
@@ -381,14 +383,14 @@ def test_a_key_of_another_installation_stays_and_it_says_what_to_type_there(stan
     assert works(stand, found)
 
 
-def test_rotators_own_management_key_is_for_the_console(stand: Stand) -> None:
+def test_rotators_own_management_key_must_be_replaced_in_the_console(stand: Stand) -> None:
     ran = leaked(stand, stand.sandbox.management_key, "--yes")
     assert ran.returncode == 3
     assert "It is rotator's own management key, from env STAND_MANAGEMENT_KEY." in ran.stdout
     assert "Create a new management key at https://openrouter.ai" in ran.stderr
 
 
-def test_a_key_of_another_account_is_for_that_account(stand: Stand) -> None:
+def test_a_key_of_another_account_is_reported_as_out_of_reach(stand: Stand) -> None:
     with Sandbox(seed=8) as other:
         bearer = f"Bearer {other.management_key}"
         found = other.account.create_key(bearer, {"name": "x"})["key"]
@@ -409,7 +411,7 @@ def test_a_key_of_another_account_is_for_that_account(stand: Stand) -> None:
 
 
 @pytest.mark.parametrize("arranged", ["429", "500"])
-def test_while_openrouter_does_not_answer_it_says_where_to_click(
+def test_if_openrouter_is_unavailable_the_output_links_to_the_console(
     stand: Stand, arranged: str
 ) -> None:
     stand.call("run", "--once")
@@ -478,7 +480,7 @@ def test_without_a_configuration_a_management_key_is_enough(tmp_path: Path) -> N
         (f"sk-or-v1-{'a' * 60}", "it seems to be truncated"),
     ],
 )
-def test_a_text_without_one_whole_key_is_refused(stand: Stand, text: str, told: str) -> None:
+def test_a_text_without_one_whole_key_is_rejected(stand: Stand, text: str, told: str) -> None:
     ran = leaked(stand, text, "--yes")
     assert ran.returncode == 2
     assert told in " ".join(ran.stderr.split())
@@ -488,7 +490,7 @@ def test_a_text_without_one_whole_key_is_refused(stand: Stand, text: str, told: 
     "shown",
     ["{0:.12}...{1}", "{0:.14} ... {1}", "{0:.12}\\u2026{1}", "{0:.12}********{1}", "{hash}"],
 )
-def test_a_part_of_the_key_or_its_hash_will_do(stand: Stand, shown: str) -> None:
+def test_a_masked_key_or_a_hash_identifies_the_key(stand: Stand, shown: str) -> None:
     stand.call("run", "--once")
     stand.make_key("notebook")
     found = stand.value()
@@ -500,7 +502,7 @@ def test_a_part_of_the_key_or_its_hash_will_do(stand: Stand, shown: str) -> None
     assert works(stand, stand.value())
 
 
-def test_if_two_keys_look_alike_a_person_chooses(stand: Stand) -> None:
+def test_a_masked_key_that_matches_two_keys_is_rejected_as_ambiguous(stand: Stand) -> None:
     stand.call("run", "--once")
     keys = vars(stand.sandbox.account)["_keys"]
     one, other = stand.make_key("notebook"), stand.make_key("laptop")
@@ -533,7 +535,7 @@ def test_a_report_with_several_keys_stops_each(stand: Stand) -> None:
 
 
 @pytest.mark.parametrize("known_to", ["the ledger", "the trail"])
-def test_of_each_alert_it_says_whose_the_key_was_and_when_it_was_deleted(
+def test_each_key_in_an_alert_is_reported_with_its_owner_and_deletion_date(
     stand: Stand, known_to: str
 ) -> None:
     stand.write(("billing-api", "search"), policy=QUICK)
@@ -563,7 +565,7 @@ def test_of_each_alert_it_says_whose_the_key_was_and_when_it_was_deleted(
     assert was in leaked(stand, hashed(old)).stdout
 
 
-def test_a_mistake_in_the_configuration_leaves_a_way_without_one(stand: Stand) -> None:
+def test_an_invalid_configuration_suggests_the_command_that_needs_none(stand: Stand) -> None:
     stand.path.write_text("[vault")
     ran = leaked(stand, stand.make_key(), "--yes")
     assert ran.returncode == 2
@@ -571,13 +573,13 @@ def test_a_mistake_in_the_configuration_leaves_a_way_without_one(stand: Stand) -
     assert "`rotator leaked --key-file FILE` needs no configuration" in ran.stderr
 
 
-def test_a_key_that_is_typed_as_an_argument_is_refused(stand: Stand) -> None:
+def test_a_key_passed_as_an_argument_is_rejected(stand: Stand) -> None:
     ran = leaked(stand, "", f"sk-or-v1-{'a' * 64}")
     assert ran.returncode == 2
     assert "do not pass the key as an argument" in ran.stderr
 
 
-def test_a_deleted_key_needs_nothing(stand: Stand) -> None:
+def test_a_deleted_key_needs_no_action(stand: Stand) -> None:
     ran = leaked(stand, f"sk-or-v1-{'a' * 64}", "--yes")
     assert ran.returncode == 0, ran.stderr
     assert "There is nothing left to revoke." in ran.stdout

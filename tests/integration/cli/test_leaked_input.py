@@ -18,7 +18,7 @@ def two_served_keys(stand: Stand) -> tuple[str, str]:
     return stand.value(), stand.value("search")
 
 
-def test_a_whole_paste_is_read_and_a_hash_in_it_gets_its_own_question(stand: Stand) -> None:
+def test_a_whole_paste_is_read_and_a_hash_in_it_is_confirmed_separately(stand: Stand) -> None:
     first, healthy = two_served_keys(stand)
     second = stand.make_key("notebook")
     paste = f"A={first}\n\nused {hashed(healthy)}\n{'.' * 5000} B={second}\n"
@@ -29,7 +29,7 @@ def test_a_whole_paste_is_read_and_a_hash_in_it_gets_its_own_question(stand: Sta
     assert not any(key[12:-4] in shown for key in (first, second))
 
 
-def test_a_hash_beside_a_key_is_listed_and_only_the_flag_stops_it(stand: Stand) -> None:
+def test_a_hash_next_to_a_key_is_listed_and_stopped_only_with_include_hashes(stand: Stand) -> None:
     key, healthy = two_served_keys(stand)
     checksum = hashed("a file")
     text = f"key: {base64.b64encode(key.encode()).decode()}\n{hashed(healthy)} {checksum}"
@@ -83,7 +83,7 @@ def test_the_hash_of_the_management_key_is_not_called_rejected(stand: Stand) -> 
     assert (ran.returncode, json.loads(ran.stdout)["refused"]) == (3, False)
 
 
-def test_oversized_input_is_refused_before_any_change(stand: Stand) -> None:
+def test_oversized_input_is_rejected_before_any_change(stand: Stand) -> None:
     key = stand.make_key()
     ran = leaked(stand, f"{key}\n".ljust(MAX_INPUT_BYTES + 1), "--yes")
     assert ran.returncode == 2
@@ -106,14 +106,14 @@ def test_the_command_that_a_failed_emergency_rotation_names_stops_the_key(stand:
     assert not works(stand, key)
 
 
-def test_a_hash_beside_a_key_without_its_prefix_is_not_stopped_by_yes_alone(stand):
+def test_a_hash_next_to_a_key_without_its_prefix_is_not_stopped_by_yes_alone(stand):
     key, healthy = two_served_keys(stand)
     ran = leaked(stand, f"token={key[-64:]}\nrequest by {hashed(healthy)} ok\n", "--yes")
     assert (ran.returncode, "--include-hashes" in ran.stderr) == (3, True)
     assert [works(stand, key), works(stand, healthy)] == [False, True]
 
 
-def test_a_key_beside_another_in_the_field_still_counts_as_served(stand):
+def test_a_key_next_to_another_in_the_field_still_counts_as_served(stand):
     stand.call("run", "--once")
     key = stand.value()
     stand.put(f"{key},{stand.make_key()}")
@@ -122,7 +122,7 @@ def test_a_key_beside_another_in_the_field_still_counts_as_served(stand):
     assert (ran.returncode, report["role"], report["without_key"]) == (3, "served", ["billing-api"])
 
 
-def test_a_key_that_is_pasted_as_an_answer_is_not_an_all_clear(stand):
+def test_a_key_pasted_at_the_confirmation_prompt_is_reported_as_not_searched(stand):
     first, second = two_served_keys(stand)
     code, shown = on_a_terminal(stand, f"{first}\n", f"{second}\n", "y\n", words=("leaked",))
     assert (code, "was not searched for keys" in " ".join(shown.split())) == (3, True), shown

@@ -1,4 +1,4 @@
-"""Who says that rotator is dead: the sign of life, and what `status` and `check` make of it."""
+"""The liveness record, and how `status` and `check` report that rotator is not running."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def line(stand: Stand, sign: LastRun) -> tuple[str, dict[str, Any]]:
     return status.stdout.splitlines()[-1].partition(": ")[2], found[0]
 
 
-def test_status_and_check_say_that_nobody_has_run_since(stand: Stand) -> None:
+def test_status_and_check_warn_if_rotator_has_not_run_recently(stand: Stand) -> None:
     assert "last ran" not in stand.call("status").stdout
     stand.call("run", "--once")
     told = stand.call("status").stdout.splitlines()[-1]
@@ -62,7 +62,9 @@ def test_status_and_check_say_that_nobody_has_run_since(stand: Stand) -> None:
     assert checked["warning"]
 
 
-def test_who_only_rotates_by_hand_hears_that_nobody_disables_old_keys(stand: Stand) -> None:
+def test_status_warns_that_old_keys_stay_enabled_if_only_manual_rotations_have_run(
+    stand: Stand,
+) -> None:
     assert "no run" not in stand.call("status").stdout
     stand.call("rotate", "--all")
     assert (
@@ -76,7 +78,7 @@ def test_who_only_rotates_by_hand_hears_that_nobody_disables_old_keys(stand: Sta
     assert "no run" not in stand.call("status").stdout
 
 
-def test_a_daemon_says_so_at_its_start_and_status_shows_it_as_json(stand: Stand) -> None:
+def test_a_daemon_writes_its_liveness_record_at_startup_and_status_shows_it(stand: Stand) -> None:
     with running(stand):
         eventually(lambda: SIGN in stand.sandbox.vault.secrets, "it gave its sign of life")
         shown = stand.document("status")["last_run"]
@@ -87,7 +89,7 @@ def test_a_daemon_says_so_at_its_start_and_status_shows_it_as_json(stand: Stand)
     assert "rotator last ran" in stand.call("status").stdout
 
 
-def test_who_changed_the_file_hears_that_the_daemon_has_the_old_one(stand: Stand) -> None:
+def test_commands_warn_if_the_daemon_has_not_reloaded_a_changed_configuration(stand: Stand) -> None:
     """It must be told to read its file again, and not everybody knows that."""
     with running(stand) as daemon:
         eventually(lambda: SIGN in stand.sandbox.vault.secrets, "it gave its sign of life")
@@ -122,7 +124,7 @@ def test_several_processes_write_no_more_often_than_one() -> None:
     assert written() == 3
 
 
-def test_a_trail_that_cannot_be_written_is_said_at_once() -> None:
+def test_an_unwritable_audit_trail_is_recorded_in_the_liveness_record_immediately() -> None:
     lab = lab_without_intents()
     write_liveness(lab.context, rules_digest="", is_daemon=True)
     lab.faults.choose = lambda service, _name, _acts: Kind.ERROR if service == "audit" else None
@@ -151,7 +153,7 @@ def test_a_full_disk_and_a_lock_are_found_without_writing(
     assert stand.audit.read_bytes() == before
 
 
-def test_a_damaged_sign_of_life_is_none(stand: Stand) -> None:
+def test_a_damaged_liveness_record_counts_as_missing(stand: Stand) -> None:
     for document in ({}, {"at": 3}, {"at": "soon", "host": "x", "next_at": None}):
         stand.sandbox.vault.write(SIGN, document)
         assert stand.document("status")["last_run"] is None

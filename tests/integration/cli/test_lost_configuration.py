@@ -1,4 +1,4 @@
-"""The server is dead, and config.toml was only there. Vault and OpenRouter have all else."""
+"""Recovering from a lost configuration file, using the state in Vault and at OpenRouter."""
 
 from __future__ import annotations
 
@@ -71,7 +71,9 @@ def test_a_new_configuration_continues_with_all_customers_as_they_are(newcomer: 
     assert limits(newcomer) == {**LIMITS, "new": 5.0}
 
 
-def test_customers_whose_table_is_missing_are_named(newcomer: Newcomer) -> None:
+def test_customers_whose_group_is_missing_from_the_configuration_are_reported(
+    newcomer: Newcomer,
+) -> None:
     for word in ("status", "plan", "check"):
         assert "no [[group]] for" not in newcomer.rotator(word).output
     newcomer.file.write_text(newcomer.file.read_text().replace(CUSTOMERS, ""))

@@ -1,4 +1,4 @@
-"""Customers by hand: `rotator member`, without a daemon."""
+"""Managing customers with `rotator member`, without a daemon."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def _group(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP)
 
 
-def test_the_life_of_a_customer(stand: Stand) -> None:
+def test_a_customer_can_be_added_changed_suspended_resumed_and_ended(stand: Stand) -> None:
     made = stand.document("member", "add", "acme", "--limit", "50/day")
     key = key_of(stand, "acme")
     assert key is not None
@@ -46,7 +46,7 @@ def test_every_setting_of_a_customer_has_an_option(stand: Stand) -> None:
     assert {*customers["acme"], *customers["beta"]} == {"state", *SETTING_PARSERS}
 
 
-def test_the_help_of_an_import_names_every_column(stand: Stand) -> None:
+def test_the_import_help_names_every_column(stand: Stand) -> None:
     told = stand.call("member", "import", "--help").stdout
     assert {"member", "state", *SETTING_PARSERS} <= set(re.findall(r"\w+", told))
 
@@ -64,7 +64,9 @@ def test_the_help_of_an_import_names_every_column(stand: Stand) -> None:
         (["list", "--group", "unknown"], "configured groups: customers"),
     ],
 )
-def test_a_mistake_says_what_to_type(stand: Stand, words: list[str], told: str) -> None:
+def test_a_usage_error_says_how_to_fix_it_and_changes_nothing(
+    stand: Stand, words: list[str], told: str
+) -> None:
     patch(stand, acme={})
     result = stand.call("member", *words)
     assert result.exit_code == 2
@@ -87,7 +89,7 @@ def test_a_mistake_says_what_to_type(stand: Stand, words: list[str], told: str) 
         (["add", "new", "--limit", "+10"], "new: the limit is $20/month now: write 30"),
     ],
 )
-def test_a_limit_with_a_sign_is_answered_by_the_sum(
+def test_a_relative_limit_is_rejected_with_the_absolute_amount_to_use(
     stand: Stand, words: list[str], told: str
 ) -> None:
     patch(stand, shop={"limit": 20, "limit_reset": "never"}, free={"limit": "unlimited"})
@@ -98,7 +100,7 @@ def test_a_limit_with_a_sign_is_answered_by_the_sum(
     assert stand.sandbox.vault.read("customers")["data"] == before
 
 
-def test_a_mistake_that_others_made_is_named_before_anything_is_changed(stand: Stand) -> None:
+def test_invalid_settings_in_the_customer_list_are_reported_before_any_change(stand: Stand) -> None:
     patch(stand, acme={})
     assert stand.call("run", "--once").exit_code == 0
     patch(stand, acme={"limit": "much"})
@@ -122,7 +124,7 @@ def spend(stand: Stand, member: str, amount: float) -> None:
     stand.sandbox.account.spend(key["hash"], amount)
 
 
-def test_a_limit_below_what_is_spent_says_until_when_calls_are_refused(stand: Stand) -> None:
+def test_a_limit_below_the_amount_spent_says_how_long_requests_are_rejected(stand: Stand) -> None:
     stand.call("member", "add", "acme")
     spend(stand, "acme", 15.0)
     for period, until in (("month", "until [0-9]+ [A-Z][a-z]+"), ("never", "until you raise")):
@@ -135,7 +137,9 @@ def test_a_limit_below_what_is_spent_says_until_when_calls_are_refused(stand: St
     assert " $1 " in stand.call("member", "list").stdout
 
 
-def test_a_customer_who_is_off_over_the_limit_is_on_again_with_a_higher_one(stand: Stand) -> None:
+def test_a_key_disabled_for_exceeding_its_limit_is_enabled_when_the_limit_is_raised(
+    stand: Stand,
+) -> None:
     off = GROUP.replace('"monthly"', '"monthly", over_limit = "disable"')
     stand.write([], policy=CALM, more=off)
     stand.call("member", "add", "acme")
@@ -149,7 +153,7 @@ def test_a_customer_who_is_off_over_the_limit_is_on_again_with_a_higher_one(stan
     assert (key["disabled"], key["limit"]) == (False, 30)
 
 
-def test_the_list_says_what_each_key_has_and_does_without_it_if_openrouter_is_away(
+def test_list_shows_remaining_budgets_and_works_without_them_if_openrouter_is_unavailable(
     stand: Stand,
 ) -> None:
     limits = {"acme": "20/never", "monthly": "20/month", "free": "unlimited", "gone": "5/never"}
@@ -188,7 +192,7 @@ def test_the_list_says_what_each_key_has_and_does_without_it_if_openrouter_is_aw
     assert re.search(r"acme +active .*\$20 lifetime +- +\? ", away.stdout)
 
 
-def test_a_list_of_hundreds_asks_openrouter_nothing(stand: Stand) -> None:
+def test_listing_hundreds_of_customers_makes_no_openrouter_calls(stand: Stand) -> None:
     patch(stand, **{f"c{each}": {} for each in range(201)})
     stand.sandbox.calls.reset()
     listed = stand.call("member", "list").stdout
@@ -196,7 +200,7 @@ def test_a_list_of_hundreds_asks_openrouter_nothing(stand: Stand) -> None:
     assert stand.sandbox.calls.count("openrouter") == 0
 
 
-def test_who_has_left_comes_back_with_what_is_left_of_the_limit(stand: Stand) -> None:
+def test_an_ended_customer_resumes_with_the_remaining_limit(stand: Stand) -> None:
     stand.call("member", "add", "acme", "--limit", "20/never")
     spend(stand, "acme", 18.0)
     assert stand.call("member", "end", "acme").exit_code == 0
@@ -207,7 +211,7 @@ def test_who_has_left_comes_back_with_what_is_left_of_the_limit(stand: Stand) ->
     assert stand.document("member", "list")["members"][0]["can_spend"] == 2.0
 
 
-def test_whom_an_import_leaves_waiting_is_named(stand: Stand) -> None:
+def test_an_import_names_the_customers_whose_stop_awaits_release(stand: Stand) -> None:
     patch(stand, **{f"c{each}": {} for each in range(8)})
     assert stand.call("run", "--once").exit_code == 0
     file = stand.folder / "customers.csv"
@@ -218,14 +222,14 @@ def test_whom_an_import_leaves_waiting_is_named(stand: Stand) -> None:
     assert "`rotator release customers`" in result.output
 
 
-def test_a_customer_on_hold_is_switched_off_all_the_same(stand: Stand) -> None:
+def test_a_customer_on_hold_can_be_suspended(stand: Stand) -> None:
     stand.call("member", "add", "acme")
     assert stand.call("hold", "customers/acme", "--why", "a test").exit_code == 0
     suspended = stand.call("member", "suspend", "acme")
     assert (suspended.exit_code, (key_of(stand, "acme") or {})["disabled"]) == (0, True)
 
 
-def test_a_limit_that_openrouter_refuses_is_not_said_to_be_set(stand: Stand) -> None:
+def test_the_command_fails_if_openrouter_rejects_the_new_limit(stand: Stand) -> None:
     stand.call("member", "add", "acme")
     stand.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, api="openrouter", status=400, count=None, method="PATCH")
@@ -244,7 +248,7 @@ def test_the_customers_of_two_groups_are_kept_apart(stand: Stand) -> None:
         assert listed["name"] == name
 
 
-def test_many_are_imported_at_once_or_not_at_all(stand: Stand) -> None:
+def test_an_import_applies_all_rows_or_none(stand: Stand) -> None:
     patch(stand, acme={"limit": 5})
     file = stand.folder / "customers.csv"
     file.write_text("member,limit,state\nacme,20,\nbeta,unlimited,suspended\n")
@@ -267,7 +271,7 @@ def test_many_are_imported_at_once_or_not_at_all(stand: Stand) -> None:
 
 
 @pytest.mark.slow
-def test_more_than_vault_takes_are_refused_before_anything_is_written(stand: Stand) -> None:
+def test_an_import_too_large_for_vault_is_rejected_before_anything_is_written(stand: Stand) -> None:
     file = stand.folder / "customers.csv"
     file.write_text("member\n" + "".join(f"c{each}\n" for each in range(20_000)))
     result = stand.call("member", "import", str(file))
@@ -277,7 +281,7 @@ def test_more_than_vault_takes_are_refused_before_anything_is_written(stand: Sta
     assert "customers/c1" not in stand.audit.read_text()
 
 
-def test_status_sums_customers_up_and_says_what_keeps_them_from_changing(stand: Stand) -> None:
+def test_status_summarizes_customers_and_reports_problems_in_their_list(stand: Stand) -> None:
     patch(stand, **{f"c{each}": {} for each in range(10)})
     assert stand.call("run", "--once").exit_code == 0
     shown = stand.call("status")
@@ -290,7 +294,7 @@ def test_status_sums_customers_up_and_says_what_keeps_them_from_changing(stand: 
     assert "c2: limit must be" in shown.stdout
 
 
-def test_many_endings_at_once_wait_until_somebody_releases_them(stand: Stand) -> None:
+def test_a_mass_ending_waits_until_an_operator_releases_it(stand: Stand) -> None:
     names = [f"c{each}" for each in range(10)]
     patch(stand, **{each: {} for each in names})
     stand.call("run", "--once")
@@ -304,7 +308,7 @@ def test_many_endings_at_once_wait_until_somebody_releases_them(stand: Stand) ->
     assert all(each["disabled"] for each in stand.issued().values())
 
 
-def test_the_horizon_shows_what_does_not_fit_into_a_day(stand: Stand) -> None:
+def test_the_horizon_shows_days_that_exceed_the_write_quota(stand: Stand) -> None:
     stand.write(["a"], policy='every = "1d"', more=GROUP)
     patch(stand, **{f"c{each}": {} for each in range(60)})
     stand.call("run", "--once")
@@ -319,14 +323,16 @@ def test_the_horizon_shows_what_does_not_fit_into_a_day(stand: Stand) -> None:
     assert "days over the quota" in shown
 
 
-def test_who_forgets_the_group_is_told_the_whole_name(stand: Stand) -> None:
+def test_a_customer_id_without_its_group_suggests_the_full_name(stand: Stand) -> None:
     assert "customers/acme" in stand.call("status", "acme").output
     assert "it is a group" in stand.call("rotate", "customers").output
     added = stand.call("member", "add", "acme", "--limit", "60/month").stdout
     assert "state active, limit $60, limit reset monthly" in " ".join(added.split())
 
 
-def test_a_customer_who_is_named_is_off_at_once_whoever_else_waits(stand: Stand) -> None:
+def test_a_named_customer_is_stopped_immediately_while_other_stops_await_release(
+    stand: Stand,
+) -> None:
     patch(stand, **{f"c{each}": {} for each in range(8)})
     assert stand.call("run", "--once").exit_code == 0
     patch(stand, **{f"c{each}": {"state": "ended"} for each in range(5)})
@@ -341,7 +347,7 @@ def test_a_customer_who_is_named_is_off_at_once_whoever_else_waits(stand: Stand)
     assert (key_of(stand, "c1") or {})["disabled"] is False
 
 
-def test_a_release_says_what_it_did_and_to_whom(stand: Stand) -> None:
+def test_release_reports_which_customers_it_affected(stand: Stand) -> None:
     patch(stand, **{f"c{each}": {} for each in range(8)})
     assert stand.call("run", "--once").exit_code == 0
     patch(stand, **{f"c{each}": {"state": "suspended"} for each in range(5)}, c5={"limit": 0})
@@ -359,7 +365,7 @@ def test_a_release_says_what_it_did_and_to_whom(stand: Stand) -> None:
     assert "no customer of customers was waiting" in stand.call("release", "customers").stdout
 
 
-def test_a_mistake_in_the_path_of_the_customers_is_found(stand: Stand) -> None:
+def test_check_reports_a_wrong_path_for_the_customer_list(stand: Stand) -> None:
     patch(stand, acme={})
     assert "customers: 1 found" in " ".join(stand.call("check").stdout.split())
     stand.write([], policy=CALM, more=GROUP.replace('"secret/customers"', '"nowhere/customers"'))
@@ -384,7 +390,9 @@ def test_a_mistake_in_the_path_of_the_customers_is_found(stand: Stand) -> None:
         (["--limit", "900/never"], "the unspent part of the limit must not be more"),
     ],
 )
-def test_nobody_is_given_more_than_max_limit(stand: Stand, words: list[str], told: str) -> None:
+def test_no_customer_can_be_given_more_than_max_limit(
+    stand: Stand, words: list[str], told: str
+) -> None:
     stand.write([], policy=CALM, more=f"{GROUP}max_limit = 500")
     stand.call("member", "add", "acme")
     for verb, name in (("set", "acme"), ("add", "new")):
@@ -392,7 +400,7 @@ def test_nobody_is_given_more_than_max_limit(stand: Stand, words: list[str], tol
         assert (result.exit_code, told in " ".join(result.output.split())) == (2, True)
 
 
-def test_who_buys_credit_again_and_again_can_spend_more_than_max_limit_in_all(stand: Stand) -> None:
+def test_repeated_top_ups_can_exceed_max_limit_in_total(stand: Stand) -> None:
     stand.write([], policy=CALM, more=f"{GROUP}max_limit = 50")
     assert stand.call("member", "add", "shop", "--limit", "40/never").exit_code == 0
     spend(stand, "shop", 35.0)
@@ -402,7 +410,7 @@ def test_who_buys_credit_again_and_again_can_spend_more_than_max_limit_in_all(st
     assert "member list" not in stand.call("status").stdout
 
 
-def test_a_sign_up_that_names_no_limit_gets_the_highest(stand: Stand) -> None:
+def test_a_sign_up_without_a_limit_gets_max_limit(stand: Stand) -> None:
     free = GROUP.replace("key = {", "# key = {")
     stand.write([], policy=CALM, more=free)
     patch(stand, old={})
@@ -428,7 +436,7 @@ def test_a_sign_up_that_names_no_limit_gets_the_highest(stand: Stand) -> None:
     assert "customers/old" not in stand.call("check").stdout
 
 
-def test_once_a_policy_is_mended_one_command_serves_all_who_failed_and_nobody_else(
+def test_releasing_a_group_retries_failed_customers_and_changes_no_others(
     stand: Stand,
 ) -> None:
     patch(stand, fine={}, held={})

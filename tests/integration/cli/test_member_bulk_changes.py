@@ -1,4 +1,4 @@
-"""`rotator member` with several names, and with the reason."""
+"""`rotator member` with several customers in one command, and with a recorded reason."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_several_customers_are_changed_in_one_write_and_each_has_a_line(stand: S
         assert off(stand) == ({"a", "b", "c"} if "disabled" in told else set())
 
 
-def test_with_one_mistake_nothing_is_changed_and_the_message_has_all_names(stand: Stand) -> None:
+def test_one_error_changes_nothing_and_the_message_lists_all_affected_names(stand: Stand) -> None:
     stand.call("member", "add", "here", "gone", "left")
     stand.call("member", "end", "gone", "left")
     before, trail = written(stand), stand.audit.read_text().count('"command":"member"')
@@ -81,7 +81,7 @@ def test_with_one_mistake_nothing_is_changed_and_the_message_has_all_names(stand
     assert stand.audit.read_text().count('"command":"member"') == trail
 
 
-def test_a_name_that_is_nearly_one_is_answered_with_that_one(stand: Stand) -> None:
+def test_a_misspelled_id_suggests_the_closest_customer(stand: Stand) -> None:
     stand.call("member", "add", "acme")
     for typed in ("ACME", "acmee"):
         result = stand.call("member", "suspend", typed)
@@ -94,7 +94,7 @@ def test_a_name_that_is_nearly_one_is_answered_with_that_one(stand: Stand) -> No
     assert "customers/acme and customers/Acme are different customers" in result.stderr
 
 
-def test_the_whole_name_of_a_customer_says_the_group(stand: Stand) -> None:
+def test_a_customers_full_name_selects_the_group(stand: Stand) -> None:
     team = GROUP.replace("customers", "team").replace("secret/keys", "secret/team-keys")
     stand.write([], policy=CALM, more=GROUP + team)
     assert "choose one with --group" in stand.call("member", "add", "ann").stderr
@@ -106,7 +106,9 @@ def test_the_whole_name_of_a_customer_says_the_group(stand: Stand) -> None:
     assert stand.call("member", "resume", "team/ann").exit_code == 0
 
 
-def test_who_has_no_key_because_of_a_mistake_is_answered_with_that(stand: Stand) -> None:
+def test_a_customer_without_a_key_gets_its_validation_error_instead_of_a_name_suggestion(
+    stand: Stand,
+) -> None:
     """Not with another customer whose name is like theirs."""
     stand.call("member", "add", "acme1")
     patch(stand, acme2={"limit": "much"})
@@ -126,7 +128,7 @@ def test_who_has_no_key_because_of_a_mistake_is_answered_with_that(stand: Stand)
     assert stand.call("member", "add", "acme2", "--limit", "5").exit_code == 0
 
 
-def test_what_is_advised_to_who_has_no_key_works_and_keeps_what_the_shop_wrote(
+def test_the_advice_for_invalid_settings_works_and_keeps_custom_fields(
     stand: Stand,
 ) -> None:
     facts: dict[str, object] = {"email": "beta@example.com", "stripe_id": "cus_1"}
@@ -153,7 +155,7 @@ def test_what_is_advised_to_who_has_no_key_works_and_keeps_what_the_shop_wrote(
         assert stand.sandbox.vault.read("customers")["data"][name].items() >= facts.items()
 
 
-def test_the_reason_is_in_the_history_as_text(stand: Stand) -> None:
+def test_the_reason_appears_in_the_history_with_control_characters_escaped(stand: Stand) -> None:
     stand.call("member", "add", "acme", "beta")
     words = ("member", "suspend", "acme", "beta", "--why", "has not paid\x1b[2J")
     assert stand.call(*words).exit_code == 0
@@ -166,7 +168,7 @@ def test_the_reason_is_in_the_history_as_text(stand: Stand) -> None:
 
 
 @pytest.mark.parametrize("words", [("suspend",), ("end",), ("set", "--limit", "0.5")])
-def test_more_than_max_ended_are_stopped_after_a_question(
+def test_stopping_more_than_max_ended_customers_requires_confirmation(
     stand: Stand, words: tuple[str, ...]
 ) -> None:
     names = have(stand, 5)
@@ -182,7 +184,7 @@ def test_more_than_max_ended_are_stopped_after_a_question(
     assert stand.call("member", *words, *names).exit_code == 0, "only one of them still works"
 
 
-def test_on_a_terminal_a_person_answers(stand: Stand) -> None:
+def test_on_a_terminal_a_mass_stop_prompts_for_confirmation(stand: Stand) -> None:
     names = have(stand, 4)
     code, _, shown = on_a_terminal(stand, "n\n", "member", "suspend", *names)
     assert code == 1
@@ -196,7 +198,9 @@ def test_on_a_terminal_a_person_answers(stand: Stand) -> None:
     assert off(stand) == set(names)
 
 
-def test_whom_others_stopped_today_does_not_count_for_the_question(stand: Stand) -> None:
+def test_earlier_stops_by_other_writers_do_not_count_toward_the_confirmation_threshold(
+    stand: Stand,
+) -> None:
     names = have(stand, 8)
     patch(stand, **{each: {"state": "ended"} for each in names[:3]})
     assert stand.call("run", "--once").exit_code == 0
@@ -204,7 +208,7 @@ def test_whom_others_stopped_today_does_not_count_for_the_question(stand: Stand)
     assert off(stand) == set(names[:6])
 
 
-def test_the_exit_code_is_the_worst_and_the_document_says_whose_it_is(stand: Stand) -> None:
+def test_the_exit_code_is_the_worst_result_and_json_has_each_customers_result(stand: Stand) -> None:
     have(stand, 2)
     key = (key_of(stand, "c1") or {})["hash"]
     stand.sandbox.faults.add(

@@ -1,4 +1,4 @@
-"""`rotator member import`: what it says, and what it changes."""
+"""`rotator member import`: its preview, its errors and its changes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def save(stand: Stand, text: str) -> str:
     return str(file)
 
 
-def test_what_the_group_does_not_allow_is_refused_with_its_line(stand: Stand) -> None:
+def test_a_setting_that_the_group_forbids_is_rejected_with_its_line_number(stand: Stand) -> None:
     patch(stand, delta={"limit": "much"})
     for text, told in (
         ("member,limit\nacme,20\nbeta,2001\n", "3: limit 2001.0: limit must not be more"),
@@ -40,7 +40,9 @@ def test_what_the_group_does_not_allow_is_refused_with_its_line(stand: Stand) ->
 
 
 @pytest.mark.parametrize("cell", ["+10", "+ 10", "+$10", "+10,00"])
-def test_an_amount_with_a_sign_is_answered_by_the_sum(stand: Stand, cell: str) -> None:
+def test_a_relative_limit_is_rejected_with_the_absolute_amount_to_use(
+    stand: Stand, cell: str
+) -> None:
     patch(stand, acme={"limit": 20})
     result = stand.call("member", "import", save(stand, f"member;limit\nacme;{cell}\n"))
     assert result.exit_code == 2
@@ -48,7 +50,7 @@ def test_an_amount_with_a_sign_is_answered_by_the_sum(stand: Stand, cell: str) -
     assert "the limit is $20/month now: write 30 for 10 more" in result.output
 
 
-def test_a_list_from_stripe_says_all_that_must_be_changed_at_once(stand: Stand) -> None:
+def test_a_stripe_export_reports_all_required_changes_in_one_run(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     titles = "id,Email,Name,Created (UTC),Delinquent,Plan,Status,Total Spend,Payment Count\n"
     states = (*["active"] * 60, *["past_due"] * 15, *["canceled"] * 5)
@@ -84,14 +86,16 @@ def test_a_list_from_stripe_says_all_that_must_be_changed_at_once(stand: Stand) 
     assert "cus_75: new, state ended" in shown
 
 
-def test_of_many_mistakes_the_first_are_shown(stand: Stand) -> None:
+def test_only_the_first_20_errors_are_shown(stand: Stand) -> None:
     text = "member,limit\n" + "".join(f"c{each},much{each}\n" for each in range(25))
     shown = stand.call("member", "import", save(stand, text), "--dry-run").output
     assert shown.count("customers.csv:") == 20
     assert "and 5 more errors" in shown
 
 
-def test_the_preview_says_who_is_cut_off_and_who_is_not_in_the_list(stand: Stand) -> None:
+def test_the_preview_names_customers_who_would_be_stopped_or_are_missing_from_the_file(
+    stand: Stand,
+) -> None:
     patch(stand, **{f"c{each}": {} for each in range(12)})
     assert stand.call("run", "--once").exit_code == 0
     stand.sandbox.account.spend((key_of(stand, "c1") or {})["hash"], 15.0)
@@ -124,7 +128,7 @@ def test_the_preview_says_who_is_cut_off_and_who_is_not_in_the_list(stand: Stand
     assert (key_of(stand, "c1") or {})["limit"] == 10
 
 
-def test_the_preview_says_who_will_wait_for_a_person(stand: Stand) -> None:
+def test_the_preview_names_customers_whose_stop_will_await_release(stand: Stand) -> None:
     patch(stand, **{f"c{each}": {} for each in range(8)})
     assert stand.call("run", "--once").exit_code == 0
     patch(stand, c0={"state": "ended"})
@@ -145,7 +149,7 @@ def test_an_import_shows_the_first_changes_and_the_preview_all(stand: Stand) -> 
     assert "and 5 more" in shown
 
 
-def test_what_a_list_repeats_is_not_asked_for_again(stand: Stand) -> None:
+def test_unchanged_rows_are_not_audited_again(stand: Stand) -> None:
     for row, asked in (("beta,20", 2), ("beta,20", 0), ("beta,10", 1)):
         before = len(stand.events())
         result = stand.call("member", "import", save(stand, f"member,limit\nacme,5\n{row}\n"))
@@ -176,7 +180,7 @@ def test_a_reformatted_id_stops_the_import_until_a_flag_says_who_is_meant(stand:
     assert stored(stand) == {"acme": {}, **limits}
 
 
-def test_the_flags_that_a_refusal_offers_import_the_sheet_as_it_is_meant(stand: Stand) -> None:
+def test_the_flags_that_an_error_suggests_import_the_file_as_intended(stand: Stand) -> None:
     patch(stand, old={})
     sheet = "Course,member,Max Budget,target_disabled,expires\n"
     sheet += "math,1001,3,false,2031-01-01\nmath,1002,5,TRUE,\n,Total,8,,\n"
@@ -210,7 +214,7 @@ def test_the_flags_that_a_refusal_offers_import_the_sheet_as_it_is_meant(stand: 
         ("--map-column bugdet=limit", 'no column is called "bugdet"'),
     ],
 )
-def test_a_mapping_that_cannot_apply_is_refused(stand: Stand, flags: str, told: str) -> None:
+def test_a_mapping_that_cannot_apply_is_rejected(stand: Stand, flags: str, told: str) -> None:
     result = stand.call("member", "import", save(stand, "member,budget\na,5\n"), *flags.split())
     assert result.exit_code == 2
     assert told in result.output
@@ -249,7 +253,7 @@ def test_a_file_that_is_much_too_large_is_not_read(stand: Stand) -> None:
     assert "wrong.log: the file is larger than 64 MiB" in result.output
 
 
-def test_a_new_name_in_a_list_of_those_to_stop_may_be_misspelt(stand: Stand) -> None:
+def test_a_new_id_in_a_suspended_row_suggests_a_similar_customer(stand: Stand) -> None:
     patch(stand, mueller={}, schmidt={}, acme1={})
     listed = save(stand, "member,state\nmueler,suspended\nschmidt,suspended\nacme2,active\n")
     shown = stand.call("member", "import", listed, "--dry-run").stdout
@@ -259,7 +263,7 @@ def test_a_new_name_in_a_list_of_those_to_stop_may_be_misspelt(stand: Stand) -> 
 
 
 @pytest.mark.parametrize("plans", [False, True])
-def test_a_saved_list_changes_nothing_and_takes_a_later_import_back(
+def test_importing_an_export_changes_nothing_and_reverts_a_later_import(
     stand: Stand, *, plans: bool
 ) -> None:
     later = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%d}"
@@ -281,7 +285,7 @@ def test_a_saved_list_changes_nothing_and_takes_a_later_import_back(
     assert stand.document("member", "list")["members"] == before
 
 
-def test_a_saved_list_takes_back_no_stop_that_waits_and_no_credit_for_later(stand: Stand) -> None:
+def test_importing_an_export_keeps_pending_stops_and_scheduled_credit(stand: Stand) -> None:
     later = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%d}"
     stand.write([], policy=CALM, more=f"{GROUP}{PLANS}[group.plan.credit]\nprepaid = true\n")
     debtors = [f"c{each}" for each in range(5)]

@@ -1,4 +1,4 @@
-"""`rotator member` with plans, a raise for a while, and two groups that follow one list."""
+"""`rotator member` with plans, temporary limit increases, schedules and shared customer lists."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def limits(stand: Stand) -> dict[str, float]:
     return {each["name"].split("/")[-2]: each["limit"] for each in stand.issued().values()}
 
 
-def test_a_customer_buys_a_plan_and_another_one(stand: Stand) -> None:
+def test_a_customers_plan_can_be_set_and_changed(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     for words, limit in (
         (["add", "acme", "--plan", "free"], 5),
@@ -36,7 +36,7 @@ def test_a_customer_buys_a_plan_and_another_one(stand: Stand) -> None:
     assert "PLAN" in stand.call("member", "list").stdout
 
 
-def test_the_list_says_whose_key_does_not_have_a_changed_price_yet(stand: Stand) -> None:
+def test_list_names_customers_whose_key_does_not_have_the_plans_new_limit_yet(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("member", "add", "acme", "--plan", "pro")
     assert "Limit not applied yet" not in stand.call("member", "list").stdout
@@ -48,7 +48,7 @@ def test_the_list_says_whose_key_does_not_have_a_changed_price_yet(stand: Stand)
     assert "Limit not applied yet" not in stand.call("member", "list").stdout
 
 
-def test_who_is_suspended_can_buy_a_plan_and_is_told_both(stand: Stand) -> None:
+def test_changing_a_suspended_customers_plan_reports_both_state_and_plan(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("member", "add", "acme")
     assert "customers/acme is suspended: all" in stand.call("member", "suspend", "acme").stdout
@@ -59,7 +59,7 @@ def test_who_is_suspended_can_buy_a_plan_and_is_told_both(stand: Stand) -> None:
     )
 
 
-def test_a_raise_says_what_follows(stand: Stand) -> None:
+def test_a_temporary_limit_increase_reports_the_limit_that_follows_it(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("member", "add", "acme", "--plan", "pro")
     result = stand.call("member", "set", "acme", "--limit", "100", "--until", "friday")
@@ -97,7 +97,9 @@ def test_a_raise_says_what_follows(stand: Stand) -> None:
         (["--limit", "70", "--until", "2020-01-01"], "must be a day in the future"),
     ],
 )
-def test_what_cannot_be_granted_changes_nothing(stand: Stand, words: list[str], told: str) -> None:
+def test_an_invalid_plan_or_limit_change_changes_nothing(
+    stand: Stand, words: list[str], told: str
+) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     patch(stand, acme={"plan": "pro"})
     result = stand.call("member", "set", "acme", *words)
@@ -106,7 +108,9 @@ def test_what_cannot_be_granted_changes_nothing(stand: Stand, words: list[str], 
     assert stand.sandbox.vault.read("customers")["data"] == {"acme": {"plan": "pro"}}
 
 
-def test_more_than_max_ended_are_cut_off_by_a_smaller_plan_after_a_question(stand: Stand) -> None:
+def test_a_downgrade_that_stops_more_than_max_ended_customers_requires_confirmation(
+    stand: Stand,
+) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     names = [f"c{each}" for each in range(6)]
     patch(stand, **{each: {"plan": "pro"} for each in names})
@@ -182,7 +186,7 @@ def test_a_plan_can_begin_or_end_on_a_day(stand: Stand) -> None:
     }
 
 
-def test_a_suspension_moves_no_end_and_each_answer_names_the_day(stand: Stand) -> None:
+def test_a_suspension_keeps_the_scheduled_end_and_each_command_prints_it(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("member", "add", "acme", "--until", "2099-01-15")
     assert (
@@ -199,7 +203,7 @@ def test_a_suspension_moves_no_end_and_each_answer_names_the_day(stand: Stand) -
     assert (acme["state"], acme["next"]) == ("active", [])
 
 
-def test_a_suspension_on_a_day_is_off_once_the_customer_has_paid(stand: Stand) -> None:
+def test_resume_cancels_a_scheduled_suspension(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("member", "add", "acme", "--until", "2099-03-01")
     told = stand.call("member", "suspend", "acme", "--from", "2099-01-07", "--why", "card expired")
@@ -211,7 +215,7 @@ def test_a_suspension_on_a_day_is_off_once_the_customer_has_paid(stand: Stand) -
     assert "use --from or --lock, not both" in refused.output
 
 
-def test_a_plan_for_a_while_changes_nothing_that_comes_after_it(stand: Stand) -> None:
+def test_a_temporary_plan_keeps_later_scheduled_changes(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("member", "add", "acme", "--plan", "pro")
     stand.call("member", "set", "acme", "--plan", "free", "--from", "2099-03-01")
@@ -223,7 +227,7 @@ def test_a_plan_for_a_while_changes_nothing_that_comes_after_it(stand: Stand) ->
     assert "--from DAY" in result.stderr
 
 
-def test_an_import_says_what_comes_later(stand: Stand) -> None:
+def test_an_import_previews_scheduled_changes(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("member", "add", "acme", "--plan", "pro")
     listed = stand.folder / "customers.csv"
@@ -241,7 +245,7 @@ def in_the_list(stand: Stand, name: str = "acme") -> dict[str, object]:
     return dict(stand.sandbox.vault.read("customers")["data"][name])
 
 
-def test_a_plan_for_a_while_leaves_the_credit_that_was_paid_for(stand: Stand) -> None:
+def test_a_temporary_plan_keeps_prepaid_credit(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS + CREDIT)
     stand.call("member", "add", "acme", "--plan", "credit", "--limit", "40")
     stand.call("member", "set", "acme", "--plan", "pro", "--until", "2099-01-12")
@@ -277,7 +281,7 @@ def test_credit_can_begin_on_a_day(stand: Stand) -> None:
         ),
     ],
 )
-def test_a_change_from_a_day_leaves_what_comes_before_it(
+def test_a_scheduled_change_keeps_the_schedule_before_it(
     stand: Stand, has: str, typed: str, then: str | None
 ) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
@@ -288,7 +292,7 @@ def test_a_change_from_a_day_leaves_what_comes_before_it(
     assert in_the_list(stand)[setting] == (then or has)
 
 
-def test_an_import_refuses_a_day_that_has_passed_unless_the_customer_has_it(stand: Stand) -> None:
+def test_an_import_rejects_a_day_that_has_passed_unless_the_customer_has_it(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     patch(stand, acme={"plan": "pro until 2020-01-08 then free"}, beta={"plan": "pro"})
     listed = stand.folder / "customers.csv"
@@ -299,7 +303,7 @@ def test_an_import_refuses_a_day_that_has_passed_unless_the_customer_has_it(stan
     assert "customers.csv:2: 2020-01-08 is in the past" in result.stderr
 
 
-def test_the_list_names_settings_that_do_not_count_and_does_not_save_them(stand: Stand) -> None:
+def test_list_reports_invalid_settings_and_omits_them_from_the_export(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("member", "add", "acme", "--plan", "pro")
     patch(stand, acme={"plan": "pro until 2099-01-01 then fre"})
@@ -307,7 +311,7 @@ def test_the_list_names_settings_that_do_not_count_and_does_not_save_them(stand:
     assert stand.call("member", "list", "--csv").stdout.splitlines()[1] == "acme"
 
 
-def test_a_list_that_cannot_know_who_is_near_a_limit_does_not_say_nobody(
+def test_list_over_fails_if_there_are_too_many_customers_to_look_up(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rotator.services.customer_listing.MAX_CUSTOMER_LOOKUPS", 1)
@@ -318,7 +322,7 @@ def test_a_list_that_cannot_know_who_is_near_a_limit_does_not_say_nobody(
     assert "rotator spend customers --over 80" in " ".join(result.stderr.split())
 
 
-def test_a_customer_gets_a_new_name_and_is_served_all_the_time(stand: Stand) -> None:
+def test_a_customer_can_move_to_a_new_id_without_losing_access(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("member", "add", "acme", "--plan", "pro")
     assert stand.call("member", "add", "apex", "--plan", "pro").exit_code == 0

@@ -1,4 +1,4 @@
-"""A customer is suspended whatever else is broken, and each on its own."""
+"""`rotator member suspend` disables each customer's keys even if other things are broken."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def customers(stand: Stand) -> Stand:
     return stand
 
 
-def test_a_list_that_cannot_be_written_holds_up_nobody(stand: Stand) -> None:
+def test_an_unwritable_customer_list_does_not_block_any_suspension(stand: Stand) -> None:
     stand.write([], policy=CALM, more=TWO)
     stand.sandbox.vault.write("one", {"acme": {}, "gamma": {}})
     stand.sandbox.vault.write("two", {"beta": {"state": "active"}})
@@ -66,7 +66,7 @@ def test_a_list_that_cannot_be_written_holds_up_nobody(stand: Stand) -> None:
     assert off(stand, "beta") == [False]
 
 
-def test_a_full_list_is_no_reason_to_let_a_customer_spend(customers: Stand) -> None:
+def test_a_full_customer_list_does_not_prevent_disabling_the_keys(customers: Stand) -> None:
     full = {"acme": {}, "beta": {}, "x": {"note": ""}}
     customers.sandbox.vault.write("customers", full)
     fault = broken("/v1/secret/data/customers", status=413, body='{"errors": ["too large"]}')
@@ -111,7 +111,7 @@ def test_without_vault_the_key_is_found_by_its_name(customers: Stand, away: str)
     assert off(customers, "acme", "beta") == [True, False]
 
 
-def test_who_was_suspended_while_vault_was_sealed_can_be_resumed(customers: Stand) -> None:
+def test_a_customer_suspended_while_vault_was_sealed_can_be_resumed(customers: Stand) -> None:
     customers.sandbox.vault.sealed = True
     customers.call("member", "suspend", "acme", "--timeout", "1s")
     customers.sandbox.vault.sealed = False
@@ -122,7 +122,7 @@ def test_who_was_suspended_while_vault_was_sealed_can_be_resumed(customers: Stan
     assert off(customers, "acme", "beta") == [False, False]
 
 
-def test_a_process_that_hangs_in_a_change_keeps_no_key_on(customers: Stand) -> None:
+def test_a_live_claim_of_another_process_does_not_keep_a_key_enabled(customers: Stand) -> None:
     path, vault = "rotator/targets/customers/acme", customers.sandbox.vault
     claim = {
         "kind": "fence", "op": "0" * 16, "holder": "other", "started_at": "2026-01-01T00:00:00Z",
@@ -136,7 +136,7 @@ def test_a_process_that_hangs_in_a_change_keeps_no_key_on(customers: Stand) -> N
     assert vault.read("customers")["data"]["acme"] == {"state": "suspended"}
 
 
-def test_a_name_that_no_list_and_no_key_has_is_refused(customers: Stand) -> None:
+def test_a_name_that_is_in_no_list_and_on_no_key_is_rejected(customers: Stand) -> None:
     assert "did you mean acme?" in customers.call("member", "suspend", "acmee").output
     customers.sandbox.vault.sealed = True
     result = customers.call("member", "suspend", "acmee", "--timeout", "1s")
@@ -144,7 +144,7 @@ def test_a_name_that_no_list_and_no_key_has_is_refused(customers: Stand) -> None
     assert "no key with this name was found" in result.output
 
 
-def test_nobody_is_said_to_be_changed_who_was_not(customers: Stand) -> None:
+def test_a_failed_change_is_not_audited_as_an_operator_command(customers: Stand) -> None:
     customers.sandbox.faults.add(broken("/v1/secret/data/customers"))
     result = customers.call("member", "end", "acme", "--timeout", "1s")
     assert result.exit_code == 1, result.output
@@ -152,7 +152,9 @@ def test_nobody_is_said_to_be_changed_who_was_not(customers: Stand) -> None:
     assert not [each for each in customers.events() if each["event"] == "operator.command"]
 
 
-def test_who_pays_before_any_rotator_looks_again_gets_access_back(customers: Stand) -> None:
+def test_a_customer_reactivated_before_the_next_reconcile_gets_access_back(
+    customers: Stand,
+) -> None:
     assert customers.call("member", "suspend", "acme").exit_code == 0
     assert "1 suspended" in customers.call("status").stdout
     patch(customers, acme={"state": "active"})
@@ -160,7 +162,7 @@ def test_who_pays_before_any_rotator_looks_again_gets_access_back(customers: Sta
     assert off(customers, "acme") == [False]
 
 
-def test_a_lock_holds_whatever_the_shop_writes(
+def test_a_locked_suspension_overrides_the_customer_list(
     customers: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert customers.call("member", "suspend", "acme", "--lock").exit_code == 0

@@ -1,4 +1,4 @@
-"""A customer moves from one group to another that serves keys in the same place."""
+"""Moving a customer between two groups that have the same secret template."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ ACTIVE, SUSPENDED, ENDED = ({"acme": {"state": each}} for each in ("active", "su
 
 
 @pytest.mark.parametrize("left", [ENDED, SUSPENDED, {}])
-def test_who_is_added_first_and_then_leaves_keeps_the_key(
+def test_a_customer_added_to_the_new_group_before_leaving_the_old_one_keeps_the_key(
     stand: Stand, left: dict[str, Any]
 ) -> None:
     lists(stand, eu=ACTIVE)
@@ -59,7 +59,7 @@ def test_who_is_added_first_and_then_leaves_keeps_the_key(
 
 @pytest.mark.parametrize("left", [ENDED, SUSPENDED])
 @pytest.mark.parametrize(("old", "new", "limit"), [("eu", "us", 50), ("us", "eu", 20)])
-def test_who_leaves_first_works_again_once_added(
+def test_a_customer_who_leaves_first_regains_access_when_added_to_the_new_group(
     stand: Stand, left: dict[str, Any], old: str, new: str, limit: float
 ) -> None:
     lists(stand, **{old: ACTIVE})
@@ -90,7 +90,7 @@ def test_commands_say_where_a_customer_is_served(stand: Stand) -> None:
 
 @pytest.mark.parametrize("group", ["eu", "us"])
 @pytest.mark.parametrize("lock", [[], ["--lock"]])
-def test_who_is_in_two_groups_is_suspended_and_resumed_in_both(
+def test_a_customer_in_two_groups_is_suspended_and_resumed_in_both(
     stand: Stand, group: str, lock: list[str]
 ) -> None:
     lists(stand, eu=ACTIVE, us=ACTIVE)
@@ -109,7 +109,9 @@ def test_who_is_in_two_groups_is_suspended_and_resumed_in_both(
     assert (freed.exit_code, now(stand)) == (0, (True, 20)), freed.output
 
 
-def test_the_list_counts_again_after_a_suspension_whichever_group_is_first(stand: Stand) -> None:
+def test_the_customer_list_applies_again_after_a_suspension_whichever_group_is_first(
+    stand: Stand,
+) -> None:
     lists(stand, eu=SUSPENDED, us=ACTIVE)
     assert now(stand) == (True, 50)
     assert stand.call("member", "suspend", "acme", "--group", "us").exit_code == 0
@@ -118,7 +120,7 @@ def test_the_list_counts_again_after_a_suspension_whichever_group_is_first(stand
     assert now(stand) == (True, 50)
 
 
-def test_who_moved_can_be_suspended_without_vault(stand: Stand) -> None:
+def test_a_customer_who_moved_can_be_suspended_without_vault(stand: Stand) -> None:
     lists(stand, eu=ACTIVE)
     lists(stand, us=ACTIVE)
     lists(stand, eu=ENDED)
@@ -128,7 +130,7 @@ def test_who_moved_can_be_suspended_without_vault(stand: Stand) -> None:
     assert not now(stand)[0]
 
 
-def test_who_bought_credit_takes_what_is_left_along(stand: Stand) -> None:
+def test_a_customer_who_moves_can_top_up_prepaid_credit_in_the_new_group(stand: Stand) -> None:
     assert (
         stand.call("member", "add", "acme", "--group", "eu", "--limit", "400/never").exit_code == 0
     )

@@ -1,4 +1,4 @@
-"""A target whose ledger a newer rotator wrote: every command says so, and an emergency works."""
+"""A target whose ledger a newer release wrote: every command reports it, and emergencies work."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_status_and_plan_say_what_to_do(upgraded: Stand, command: tuple[str, ...
     assert TOLD in result.stdout
 
 
-def test_an_ordinary_rotation_leaves_it_alone(upgraded: Stand) -> None:
+def test_an_ordinary_rotation_does_not_touch_the_target(upgraded: Stand) -> None:
     before = upgraded.state()
     result = upgraded.call("rotate", "billing-api", "--yes")
     assert result.exit_code == 3
@@ -61,7 +61,7 @@ def test_an_ordinary_rotation_leaves_it_alone(upgraded: Stand) -> None:
     assert upgraded.state() == before
 
 
-def test_without_a_terminal_an_emergency_says_what_to_type(upgraded: Stand) -> None:
+def test_without_a_terminal_an_emergency_asks_for_the_yes_flag(upgraded: Stand) -> None:
     before = upgraded.state()
     result = upgraded.call("rotate", "billing-api", "--compromised")
     assert result.exit_code == 3
@@ -70,7 +70,7 @@ def test_without_a_terminal_an_emergency_says_what_to_type(upgraded: Stand) -> N
     assert upgraded.state() == before
 
 
-def test_an_emergency_works_and_what_the_newer_one_wrote_stays(upgraded: Stand) -> None:
+def test_an_emergency_works_and_preserves_the_newer_releases_fields(upgraded: Stand) -> None:
     leaked = upgraded.served()
     result = upgraded.call("rotate", "billing-api", "--compromised", "--yes")
     assert result.exit_code == 0, result.output
@@ -80,7 +80,7 @@ def test_an_emergency_works_and_what_the_newer_one_wrote_stays(upgraded: Stand) 
     assert upgraded.call("status").exit_code == 3, "it is the newer one's as before"
 
 
-def test_on_a_terminal_it_asks_once_everything_else_is_done(upgraded: Stand) -> None:
+def test_on_a_terminal_the_confirmation_comes_after_all_other_targets(upgraded: Stand) -> None:
     leaked = [upgraded.served("billing-api"), upgraded.served("search")]
     words = ("rotate", "billing-api", "search", "--compromised")
     code, out, err = on_a_terminal(upgraded, "y\n", *words)
@@ -91,14 +91,16 @@ def test_on_a_terminal_it_asks_once_everything_else_is_done(upgraded: Stand) -> 
     assert all(upgraded.issued()[each]["disabled"] for each in leaked)
 
 
-def test_whoever_says_no_is_told_that_it_is_not_done(upgraded: Stand) -> None:
+def test_declining_the_confirmation_leaves_the_key_enabled_and_exits_with_code_3(
+    upgraded: Stand,
+) -> None:
     leaked = upgraded.served()
     code, _, err = on_a_terminal(upgraded, "n\n", "rotate", "billing-api", "--compromised")
     assert code == 3, err
     assert not upgraded.issued()[leaked]["disabled"]
 
 
-def test_what_failed_elsewhere_is_not_forgotten_over_it(upgraded: Stand) -> None:
+def test_another_targets_problem_is_still_reported_after_the_confirmation(upgraded: Stand) -> None:
     upgraded.put("somebody else's value", "search")
     words = ("rotate", "billing-api", "search", "--compromised", "--json")
     code, out, err = on_a_terminal(upgraded, "y\n", *words)
@@ -107,7 +109,7 @@ def test_what_failed_elsewhere_is_not_forgotten_over_it(upgraded: Stand) -> None
     assert '"name":"search","result":"attention"' in out
 
 
-def test_whoever_leaves_at_the_question_is_told_what_was_done(upgraded: Stand) -> None:
+def test_end_of_input_at_the_confirmation_still_reports_completed_targets(upgraded: Stand) -> None:
     words = ("rotate", "billing-api", "search", "--compromised", "--json")
     code, out, _ = on_a_terminal(upgraded, "\x04", *words)
     assert code == 3
@@ -115,7 +117,9 @@ def test_whoever_leaves_at_the_question_is_told_what_was_done(upgraded: Stand) -
     assert '"name":"search","result":"rotated"' in out
 
 
-def test_a_leaked_key_that_such_a_target_uses_too_is_replaced_once_in_each(upgraded: Stand) -> None:
+def test_a_leaked_key_shared_with_a_newer_ledger_is_replaced_once_in_each_target(
+    upgraded: Stand,
+) -> None:
     upgraded.put(upgraded.value("billing-api"), "search")
     leaked = upgraded.served()
     code, out, err = on_a_terminal(upgraded, "y\n", "rotate", "search", "--compromised")

@@ -1,4 +1,4 @@
-"""No output of any command holds a plaintext, at the most talkative level."""
+"""No command prints a plaintext secret, even at debug level."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`hold`, `release`, `retire`, `audit verify`, `check`: what a person does by hand."""
+"""`hold`, `release`, `retire` and `audit verify`, and what read-only commands need and cost."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_a_held_target_is_not_rotated_until_it_is_released(stand: Stand) -> None
     assert eventually(rotated, "the released target is rotated")
 
 
-def test_a_hold_ends_on_the_day_that_it_names(stand: Stand) -> None:
+def test_a_hold_expires_on_the_given_day(stand: Stand) -> None:
     stand.call("run", "--once")
     words = ("hold", "billing-api", "--why", "code freeze", "--until")
     held = stand.call(*words, "friday")
@@ -86,7 +86,7 @@ def test_retire_does_not_disable_a_key_that_another_target_uses(stand: Stand, kn
     assert not stand.issued()[old]["disabled"]
 
 
-def test_audit_verify_finds_a_changed_line_and_a_cut_end(stand: Stand) -> None:
+def test_audit_verify_checks_the_head_and_detects_a_removed_line(stand: Stand) -> None:
     stand.call("run", "--once")
     good = stand.call("audit", "verify", str(stand.audit))
     assert good.exit_code == 0, good.output
@@ -99,7 +99,7 @@ def test_audit_verify_finds_a_changed_line_and_a_cut_end(stand: Stand) -> None:
     assert json.loads(cut.stdout)["ok"] is False
 
 
-def test_a_forged_trail_does_not_hold_what_vault_remembers(stand: Stand) -> None:
+def test_a_forged_trail_lacks_the_heads_that_the_ledgers_record(stand: Stand) -> None:
     stand.call("run", "--once")
     stand.call("rotate", "billing-api")
     files = ("audit", "verify", str(stand.audit))
@@ -136,7 +136,7 @@ def test_commands_that_change_nothing_need_no_audit_file_and_write_nothing(stand
     assert stand.state() == before
 
 
-def test_status_and_plan_need_no_right_to_read_any_value(stand: Stand) -> None:
+def test_status_and_plan_need_no_permission_to_read_values(stand: Stand) -> None:
     stand.call("run", "--once")
     stand.sandbox.vault.add_policy(
         "viewer",
@@ -169,7 +169,7 @@ def test_status_costs_one_listing_and_two_reads_of_vault_for_each_target(stand: 
     assert calls <= 2 * len(names) + 6 + month
 
 
-def test_plan_gets_only_the_keys_that_are_due(stand: Stand) -> None:
+def test_plan_looks_up_only_the_keys_that_are_due(stand: Stand) -> None:
     stand.write(["calm", "due"], policy=CALM)
     stand.call("run", "--once")
     stand.write(["calm", "due"], policy=DUE)
@@ -204,7 +204,7 @@ KEY = "sk-or-v1-0123456789abcdef0123456789abcdef"
         ("caf\udcc3\udca9", "encoding"),
     ],
 )
-def test_a_reason_that_may_not_stand_in_vault_is_refused_and_not_shown(
+def test_a_hold_reason_that_is_unsafe_to_store_is_rejected_and_not_echoed(
     stand: Stand, why: str, said: str
 ) -> None:
     stand.call("run", "--once")
@@ -217,7 +217,7 @@ def test_a_reason_that_may_not_stand_in_vault_is_refused_and_not_shown(
     assert KEY not in stand.audit.read_text()
 
 
-def test_the_environment_does_not_say_who_gave_a_command(stand: Stand) -> None:
+def test_environment_variables_cannot_change_the_audited_operator(stand: Stand) -> None:
     stand.call("run", "--once")
     names = dict.fromkeys(("LOGNAME", "USER", "LNAME", "USERNAME"), "somebody-else")
     assert stand.call("hold", "billing-api", "--why", "incident", **names).exit_code == 0
@@ -226,7 +226,7 @@ def test_the_environment_does_not_say_who_gave_a_command(stand: Stand) -> None:
 
 
 @pytest.mark.parametrize("change", ["cut", "changed", "not packed"])
-def test_a_packed_trail_that_cannot_be_unpacked_is_told_of(stand: Stand, change: str) -> None:
+def test_a_corrupt_compressed_audit_file_is_reported(stand: Stand, change: str) -> None:
     stand.call("run", "--once")
     packed = bytearray(gzip.compress(stand.audit.read_bytes()))
     if change == "cut":

@@ -1,4 +1,4 @@
-"""A service that is away, sealed, forbidding or replaced by a proxy's page: told in one line."""
+"""A service that is down, sealed, denying access or behind a failing proxy is reported briefly."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def told(stderr: str) -> list[str]:
 @pytest.mark.parametrize(
     ("arrange", "cause"), VAULT_AWAY, ids=[arrange.__name__ for arrange, _ in VAULT_AWAY]
 )
-def test_a_vault_that_is_away_is_told_in_one_line_and_nothing_changes(
+def test_an_unavailable_vault_is_reported_in_one_line_and_nothing_changes(
     stand: Stand, arrange: Arrange, cause: str, words: str
 ) -> None:
     before = stand.state()
@@ -109,7 +109,7 @@ def test_without_vault_an_emergency_names_the_command_that_needs_none(stand: Sta
 
 @pytest.mark.parametrize("arrange", OPENROUTER_AWAY, ids=lambda each: each.__name__)
 @pytest.mark.usefixtures("instant_sleep")
-def test_an_openrouter_that_is_away_leaves_the_served_key_as_it_is(
+def test_an_unavailable_openrouter_leaves_the_served_key_unchanged(
     stand: Stand, arrange: Arrange
 ) -> None:
     assert stand.call("run", "--once").exit_code == 0
@@ -129,7 +129,7 @@ def test_an_openrouter_that_is_away_leaves_the_served_key_as_it_is(
     assert stand.issued() == keys
 
 
-def test_a_page_of_a_proxy_is_not_repeated_on_the_terminal(stand: Stand) -> None:
+def test_control_characters_in_a_proxys_error_page_are_not_printed(stand: Stand) -> None:
     page = "<html>\x1b[2J\x1b]0;owned\x07 [red]markup[/red]</html>"
     stand.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, api="vault", status=502, count=None, body=page)
@@ -147,7 +147,7 @@ def test_a_page_of_a_proxy_is_not_repeated_on_the_terminal(stand: Stand) -> None
         (500, '{"errors": ["internal error"]}', "see Vault's own log"),
     ],
 )
-def test_a_mail_from_cron_names_the_cause_and_says_that_applications_go_on(
+def test_a_failed_run_names_the_cause_and_says_that_applications_keep_their_keys(
     stand: Stand, status: int, body: str, told: str
 ) -> None:
     fault = Fault(kind=FaultKind.ERROR, api="vault", status=status, body=body, count=None)

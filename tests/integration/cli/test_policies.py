@@ -101,7 +101,7 @@ def test_a_default_budget_does_not_stop_a_management_key_without_guardrail_permi
     output(stand, "rotate", "app")
 
 
-def test_a_refused_creator_names_the_setting_that_drops_it(stand: Stand) -> None:
+def test_a_rejected_creator_names_the_setting_that_drops_it(stand: Stand) -> None:
     adopt(stand, creator_user_id="user_left")
     stand.sandbox.account.deviations.creator_refused = True
     assert "`key.inherit_creator = false`" in output(stand, "rotate", "app", code=1)

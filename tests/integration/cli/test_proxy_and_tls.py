@@ -1,4 +1,4 @@
-"""The network as companies have it: a leaked key is stopped all the same, and the first line names what is wrong."""
+"""Leak response in corporate networks: unresponsive addresses, private CAs and proxies."""
 
 from __future__ import annotations
 
@@ -80,7 +80,9 @@ def behind_tls(stand: Stand, found: str) -> Iterator[tuple[Tls, Tls]]:
         yield openrouter, vault
 
 
-def test_the_first_address_of_both_services_is_silent(stand: Stand, found: str) -> None:
+def test_a_leaked_key_is_stopped_if_the_first_address_of_both_services_is_unresponsive(
+    stand: Stand, found: str
+) -> None:
     box = stand.sandbox
     ports = [urlsplit(url).port or 0 for url in (box.openrouter_url, box.vault_url)]
     stand.write(
@@ -94,7 +96,7 @@ def test_the_first_address_of_both_services_is_silent(stand: Stand, found: str) 
     assert works(stand, stand.value())
 
 
-def test_both_services_have_an_authority_of_the_company(
+def test_a_leaked_key_is_stopped_once_the_private_ca_is_configured(
     stand: Stand, found: str, behind_tls: tuple[Tls, Tls]
 ) -> None:
     refused = stop(stand, found)
@@ -107,7 +109,9 @@ def test_both_services_have_an_authority_of_the_company(
     assert not works(stand, found)
 
 
-def test_a_proxy_wants_a_password(stand: Stand, found: str, behind_tls: tuple[Tls, Tls]) -> None:
+def test_a_leaked_key_is_stopped_once_the_proxy_password_is_correct(
+    stand: Stand, found: str, behind_tls: tuple[Tls, Tls]
+) -> None:
     openrouter, vault = (each.host_and_port.rpartition(":") for each in behind_tls)
     with (
         Proxy(("127.0.0.1", int(openrouter[2]))) as one,

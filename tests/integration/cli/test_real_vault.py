@@ -1,4 +1,4 @@
-"""The commands against a real Vault, with no more rights than `check` asks for."""
+"""Commands against a real Vault, with only the capabilities that `check` requires."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ path "secret/data/PREFIX/state/spend/+" { capabilities = ["create", "read", "upd
 """
 
 
-def test_check_names_each_missing_right_as_a_line_of_a_policy(
+def test_check_prints_each_missing_capability_as_a_policy_line(
     stand: Stand, real_vault: VaultServer
 ) -> None:
     hands, prefix = prepared(stand, real_vault)
@@ -56,7 +56,7 @@ def test_check_names_each_missing_right_as_a_line_of_a_policy(
     hands.adapter.close()
 
 
-def test_the_rights_that_check_asks_for_are_enough_for_a_whole_life(
+def test_the_capabilities_that_check_requires_suffice_for_a_full_key_lifecycle(
     stand: Stand, real_vault: VaultServer
 ) -> None:
     hands, prefix = prepared(stand, real_vault, ENOUGH)
@@ -82,7 +82,7 @@ def test_the_rights_that_check_asks_for_are_enough_for_a_whole_life(
     hands.adapter.close()
 
 
-def test_a_rollback_takes_the_value_from_an_older_version_and_refuses_a_destroyed_one(
+def test_a_rollback_takes_the_value_from_an_older_version_and_rejects_a_destroyed_one(
     stand: Stand, real_vault: VaultServer
 ) -> None:
     hands, prefix = prepared(stand, real_vault, ENOUGH)
@@ -106,7 +106,7 @@ def test_a_rollback_takes_the_value_from_an_older_version_and_refuses_a_destroye
     hands.adapter.close()
 
 
-def test_a_secret_that_exists_needs_no_right_to_be_created(
+def test_an_existing_secret_needs_no_create_capability(
     stand: Stand, real_vault: VaultServer
 ) -> None:
     less = ENOUGH.replace(
@@ -119,7 +119,9 @@ def test_a_secret_that_exists_needs_no_right_to_be_created(
     hands.adapter.close()
 
 
-def test_of_a_text_only_the_key_in_it_is_replaced(stand: Stand, real_vault: VaultServer) -> None:
+def test_only_the_key_is_replaced_in_a_field_that_contains_other_text(
+    stand: Stand, real_vault: VaultServer
+) -> None:
     hands, prefix = prepared(stand, real_vault, ENOUGH)
     secrets, path = hands.secrets.kv.v2, f"{prefix}/apps/billing-api"
     form = '{{"llm": {{"openrouter_key": "{}"}}, "greeting": "<é&>"}}\r\n'

@@ -1,4 +1,4 @@
-"""Scripts that were written for the first release find the names that they know."""
+"""JSON fields, options and commands that scripts written for release 1 rely on."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.stand import DUE, Stand, eventually
 
 
-def test_status_and_run_have_the_fields_of_the_daemon_that_did_what_commands_asked_for(
+def test_status_and_run_keep_the_obsolete_leader_and_request_fields(
     stand: Stand,
 ) -> None:
     stand.write(["billing-api", "denied"])
@@ -40,7 +40,7 @@ def test_retire_has_the_disabled_keys_as_retired(stand: Stand) -> None:
     assert stand.document("retire", "billing-api")["retired"] == [old]
 
 
-def test_audit_verify_tells_places_chains_and_tears_as_the_first_release_did(
+def test_audit_verify_keeps_the_json_fields_of_release_1(
     stand: Stand,
 ) -> None:
     stand.call("run", "--once")
@@ -73,7 +73,7 @@ def test_audit_verify_tells_places_chains_and_tears_as_the_first_release_did(
     assert found["chains"][0]["start"] == "broken"
 
 
-def test_an_empty_head_from_a_field_that_ledgers_no_longer_have_counts_as_none(
+def test_an_empty_head_option_is_ignored_with_a_warning(
     stand: Stand,
 ) -> None:
     stand.call("run", "--once")
@@ -92,7 +92,7 @@ def test_an_empty_head_from_a_field_that_ledgers_no_longer_have_counts_as_none(
         (["sandbox", "--help"], "`python -m sandbox`"),
     ],
 )
-def test_a_command_that_has_moved_says_what_to_type_instead(words: list[str], instead: str) -> None:
+def test_a_removed_command_names_its_replacement(words: list[str], instead: str) -> None:
     result = CliRunner().invoke(cli, words)
     assert result.exit_code == 2
     assert instead in result.stderr

@@ -37,7 +37,7 @@ def retiring(stand: Stand) -> dict[str, dict[str, Any]]:
     return {each["hash"]: each for each in found}
 
 
-def test_it_prints_both_hashes_and_vault_serves_the_older_one_again(stand: Stand) -> None:
+def test_rollback_prints_both_hashes_and_serves_the_older_key_again(stand: Stand) -> None:
     old, new = rotated(stand)
     result = stand.run("rollback", "billing-api")
     assert result.returncode == 0, result.stderr
@@ -97,7 +97,7 @@ def test_other_fields_of_the_secret_stay_as_they_are_now(stand: Stand) -> None:
     assert stand.sandbox.vault.read("apps/billing-api")["data"]["url"] == "x"
 
 
-def test_a_hold_does_not_stop_it(stand: Stand) -> None:
+def test_a_hold_does_not_block_a_rollback(stand: Stand) -> None:
     old, _ = rotated(stand)
     stand.call("hold", "billing-api", "--why", "incident")
     assert stand.call("rollback", "billing-api").exit_code == 0
@@ -105,14 +105,14 @@ def test_a_hold_does_not_stop_it(stand: Stand) -> None:
     assert stand.document("status")["targets"][0]["hold"]["why"] == "incident"
 
 
-def test_the_beginning_of_a_hash_chooses_among_older_keys(stand: Stand) -> None:
+def test_a_hash_prefix_selects_the_older_key(stand: Stand) -> None:
     first, _ = rotated(stand)
     assert stand.call("rotate", "billing-api").exit_code == 0
     assert stand.call("rollback", "billing-api", first[:12]).exit_code == 0
     assert stand.served() == first
 
 
-def test_a_key_that_is_served_already_is_told_and_nothing_is_changed(stand: Stand) -> None:
+def test_rolling_back_to_the_served_key_changes_nothing_and_says_so(stand: Stand) -> None:
     stand.call("run", "--once")
     before = stand.state()
     told = stand.document("rollback", "billing-api", stand.served()[:12])
@@ -121,7 +121,7 @@ def test_a_key_that_is_served_already_is_told_and_nothing_is_changed(stand: Stan
     assert stand.state() == before
 
 
-def test_a_hash_of_no_key_of_the_target_is_wrong_usage(stand: Stand) -> None:
+def test_an_unknown_hash_is_a_usage_error(stand: Stand) -> None:
     rotated(stand)
     result = stand.call("rollback", "billing-api", "nothing")
     assert result.exit_code == 2
@@ -138,7 +138,7 @@ def test_without_an_older_key_it_says_what_to_do(stand: Stand) -> None:
     )
 
 
-def test_a_value_that_vault_no_longer_has_is_refused_before_anything_changes(stand: Stand) -> None:
+def test_a_value_that_vault_no_longer_has_is_rejected_before_any_change(stand: Stand) -> None:
     _, new = quarantined(stand)
     stand.sandbox.vault.secrets["apps/billing-api"].pop(1)
     before = stand.state()
@@ -149,7 +149,7 @@ def test_a_value_that_vault_no_longer_has_is_refused_before_anything_changes(sta
     assert stand.served() == new
 
 
-def test_a_key_that_was_deleted_in_the_console_is_refused(stand: Stand) -> None:
+def test_a_key_that_was_deleted_in_the_console_is_rejected(stand: Stand) -> None:
     old, new = rotated(stand)
     stand.sandbox.account.delete_key(f"Bearer {stand.sandbox.management_key}", old)
     told = stand.document("rollback", "billing-api", code=1)
@@ -157,7 +157,7 @@ def test_a_key_that_was_deleted_in_the_console_is_refused(stand: Stand) -> None:
     assert stand.served() == new
 
 
-def test_a_key_whose_delete_failed_once_is_refused(stand: Stand) -> None:
+def test_a_key_whose_delete_failed_once_is_rejected(stand: Stand) -> None:
     stand.write(policy=QUICK)
     stand.call("run", "--once")
     old = stand.served()
@@ -207,7 +207,7 @@ def test_a_value_pasted_back_just_before_is_not_rolled_forward_again(stand: Stan
     assert stand.served() == old
 
 
-def test_a_refused_management_key_needs_attention(stand: Stand) -> None:
+def test_a_rejected_management_key_needs_attention(stand: Stand) -> None:
     _, new = rotated(stand)
     result = stand.call("rollback", "billing-api", STAND_MANAGEMENT_KEY="sk-or-mgmt-wrong")
     assert result.exit_code == 3, result.output
@@ -215,7 +215,9 @@ def test_a_refused_management_key_needs_attention(stand: Stand) -> None:
 
 
 @pytest.mark.parametrize("fault", [FaultKind.HTML, FaultKind.ERROR])
-def test_it_tries_again_until_the_time_is_up(stand: Stand, fault: FaultKind) -> None:
+def test_rollback_fails_at_the_timeout_if_vault_stays_unavailable(
+    stand: Stand, fault: FaultKind
+) -> None:
     _, new = rotated(stand)
     stand.sandbox.faults.add(Fault(kind=fault, api="vault", status=502, count=None))
     result = stand.call("rollback", "billing-api", "--timeout", "1s")
@@ -225,7 +227,7 @@ def test_it_tries_again_until_the_time_is_up(stand: Stand, fault: FaultKind) -> 
 
 
 @pytest.mark.usefixtures("instant_sleep")
-def test_it_waits_for_the_claim_of_a_process_that_died_and_then_rolls_back(stand: Stand) -> None:
+def test_rollback_waits_for_the_claim_of_a_crashed_process_to_expire(stand: Stand) -> None:
     """The other one is killed right after its own rollback's publish: that is promoted."""
     stand.write(policy=BLOCKING, timeout="1s", claim_timeout="25s")
     old, new = rotated(stand)

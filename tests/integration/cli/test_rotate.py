@@ -26,7 +26,7 @@ MINTED = Fault(
 )
 
 
-def test_it_prints_the_old_and_the_new_hash_and_vault_serves_the_new_one(stand: Stand) -> None:
+def test_rotate_prints_both_hashes_and_serves_the_new_key(stand: Stand) -> None:
     stand.call("run", "--once")
     old = stand.served()
     result = stand.run("rotate", "billing-api")
@@ -39,7 +39,7 @@ def test_it_prints_the_old_and_the_new_hash_and_vault_serves_the_new_one(stand: 
     assert found.group(2) == stand.served()[:12] != old[:12]
 
 
-def test_it_makes_seven_calls_to_vault(stand: Stand) -> None:
+def test_rotate_makes_exactly_the_expected_vault_calls(stand: Stand) -> None:
     stand.call("rotate", "billing-api")
     stand.sandbox.calls.reset()
     stand.call("rotate", "billing-api")
@@ -58,7 +58,7 @@ def test_it_makes_seven_calls_to_vault(stand: Stand) -> None:
     ]
 
 
-def test_several_targets_and_all_of_them_are_told_one_by_one(stand: Stand) -> None:
+def test_rotate_all_reports_each_target_separately(stand: Stand) -> None:
     stand.write(["a", "b", "c"])
     stand.call("run", "--once")
     before = {name: stand.served(name) for name in "abc"}
@@ -117,7 +117,7 @@ def test_a_leaked_key_does_not_wait_for_the_end_of_a_rate_limit(stand: Stand) ->
     assert stand.issued()[leaked]["disabled"]
 
 
-def test_status_shows_what_it_can_of_a_file_with_a_mistake_and_says_that_it_has_one(
+def test_status_and_plan_show_what_they_can_of_an_invalid_configuration_and_report_it(
     stand: Stand,
 ) -> None:
     stand.write(["billing-api"], policy=CALM)
@@ -130,7 +130,7 @@ def test_status_shows_what_it_can_of_a_file_with_a_mistake_and_says_that_it_has_
         assert "no targets" in result.stdout
 
 
-def test_a_mistake_in_the_file_does_not_hold_up_an_emergency(stand: Stand) -> None:
+def test_an_invalid_configuration_does_not_block_an_emergency(stand: Stand) -> None:
     stand.write(["billing-api", "search"], policy=CALM)
     stand.call("run", "--once")
     leaked = stand.served()
@@ -146,7 +146,7 @@ def test_a_mistake_in_the_file_does_not_hold_up_an_emergency(stand: Stand) -> No
     assert stand.call("run", "--once").exit_code == 2
 
 
-def test_what_was_done_is_told_though_the_end_cannot_be_recorded(
+def test_the_result_is_reported_even_if_the_final_audit_event_cannot_be_written(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
@@ -159,7 +159,7 @@ def test_what_was_done_is_told_though_the_end_cannot_be_recorded(
     assert "the end of this command is not" in result.stderr
 
 
-def test_compromised_waits_until_the_disable_got_through(stand: Stand) -> None:
+def test_compromised_retries_until_the_disable_succeeds(stand: Stand) -> None:
     stand.call("run", "--once")
     old = stand.served()
     fault = Fault(kind=FaultKind.ERROR, api="openrouter", method="PATCH", status=503, count=4)
@@ -169,7 +169,7 @@ def test_compromised_waits_until_the_disable_got_through(stand: Stand) -> None:
     assert stand.issued()[old]["disabled"]
 
 
-def test_a_refused_create_is_told_at_once_and_the_old_key_stays(stand: Stand) -> None:
+def test_a_rejected_create_fails_immediately_and_the_old_key_stays_served(stand: Stand) -> None:
     stand.call("run", "--once")
     old = stand.served()
     stand.sandbox.faults.add(
@@ -181,7 +181,7 @@ def test_a_refused_create_is_told_at_once_and_the_old_key_stays(stand: Stand) ->
     assert stand.served() == old
 
 
-def test_it_tries_again_until_the_time_is_up(stand: Stand) -> None:
+def test_rotate_fails_at_the_timeout_if_vault_stays_unavailable(stand: Stand) -> None:
     stand.call("run", "--once")
     old = stand.served()
     stand.sandbox.faults.add(Fault(kind=FaultKind.HTML, api="vault", status=502, count=None))
@@ -192,7 +192,7 @@ def test_it_tries_again_until_the_time_is_up(stand: Stand) -> None:
 
 
 @pytest.mark.usefixtures("instant_sleep")
-def test_it_waits_for_the_claim_of_a_process_that_died_and_then_rotates(stand: Stand) -> None:
+def test_rotate_waits_for_the_claim_of_a_crashed_process_to_expire(stand: Stand) -> None:
     """The other one is killed with a key in hand: its claim must run out. The next run finds the key."""
     stand.write(policy=BLOCKING, timeout="1s", claim_timeout="4s")
     stand.call("run", "--once")
@@ -215,7 +215,7 @@ def test_it_waits_for_the_claim_of_a_process_that_died_and_then_rotates(stand: S
     assert [stand.issued()[key]["deleted"] for key in lost] == [True]
 
 
-def test_an_interrupt_finishes_the_step_in_hand(stand: Stand) -> None:
+def test_an_interrupt_finishes_the_current_step(stand: Stand) -> None:
     stand.call("run", "--once")
     old = stand.served()
     fault = stand.sandbox.faults.add(MINTED)
@@ -231,7 +231,7 @@ def test_an_interrupt_finishes_the_step_in_hand(stand: Stand) -> None:
     assert len(stand.issued()) == 2
 
 
-def test_a_second_interrupt_leaves_at_once(stand: Stand) -> None:
+def test_a_second_interrupt_exits_immediately(stand: Stand) -> None:
     stand.call("run", "--once")
     fault = stand.sandbox.faults.add(MINTED)
     process = stand.start("rotate", "billing-api")
@@ -265,7 +265,9 @@ def test_before_a_whole_text_is_replaced_the_version_that_keeps_it_is_named(stan
     assert stand.sandbox.vault.read("apps/billing-api", 1)["data"][FIELD] == text
 
 
-def test_of_a_text_with_a_key_of_another_account_only_that_key_is_replaced(stand: Stand) -> None:
+def test_only_the_key_is_replaced_in_a_text_that_contains_another_accounts_key(
+    stand: Stand,
+) -> None:
     stand.put(f'{{"key": "sk-or-v1-{"a" * 64}"}}')
     assert stand.call("rotate", "billing-api").exit_code == 3
     done = stand.call("rotate", "billing-api", "--overwrite-foreign")
@@ -275,7 +277,7 @@ def test_of_a_text_with_a_key_of_another_account_only_that_key_is_replaced(stand
     )
 
 
-def test_two_rotations_at_once_make_two_keys_and_serve_the_last(stand: Stand) -> None:
+def test_two_concurrent_rotations_serve_a_key_that_one_of_them_reported(stand: Stand) -> None:
     stand.call("run", "--once")
     first = stand.start("rotate", "billing-api", "--json")
     second = stand.start("rotate", "billing-api", "--json")
@@ -287,7 +289,7 @@ def test_two_rotations_at_once_make_two_keys_and_serve_the_last(stand: Stand) ->
     assert len(alive) <= 3
 
 
-def test_a_rotation_by_hand_names_who_asked_for_it(stand: Stand) -> None:
+def test_a_manual_rotation_is_audited_with_its_operator(stand: Stand) -> None:
     stand.write()
     assert stand.run("rotate", "billing-api").returncode == 0
     lines = [json.loads(line) for line in stand.audit.read_text().splitlines()]
@@ -299,7 +301,7 @@ def test_a_rotation_by_hand_names_who_asked_for_it(stand: Stand) -> None:
     )
 
 
-def test_all_targets_beside_a_daemon_are_rotated_but_for_the_one_that_vault_does_not_tell_of(
+def test_rotate_all_next_to_a_daemon_continues_after_a_target_with_an_unreadable_ledger(
     stand: Stand,
 ) -> None:
     stand.write(["bad", "good", "well"], policy=CALM)
@@ -319,7 +321,7 @@ def test_all_targets_beside_a_daemon_are_rotated_but_for_the_one_that_vault_does
     }
 
 
-def test_a_person_says_yes_before_all_keys_are_replaced(stand: Stand) -> None:
+def test_rotate_all_asks_for_confirmation_on_a_terminal(stand: Stand) -> None:
     """The shell may still have the configuration of another installation."""
     stand.write(["billing", "search"])
     assert stand.call("run", "--once").exit_code == 0
@@ -333,7 +335,7 @@ def test_a_person_says_yes_before_all_keys_are_replaced(stand: Stand) -> None:
     assert stand.state() != before
 
 
-def test_the_log_of_the_daemon_has_keys_that_a_command_replaced(
+def test_the_daemon_logs_a_key_that_a_command_published(
     stand: Stand, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Somebody reads it to see what happened last night."""

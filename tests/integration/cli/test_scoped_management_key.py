@@ -1,4 +1,4 @@
-"""A management key with few rights: it sees one workspace, or may only read."""
+"""A management key that is limited to one workspace, or is read-only."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def elsewhere(stand: Stand) -> str:
     return found
 
 
-def test_it_stops_each_leaked_key_that_it_sees_and_says_who_stops_the_others(
+def test_leaked_stops_visible_keys_and_says_how_to_stop_the_others(
     stand: Stand, elsewhere: str
 ) -> None:
     assert stand.call("run", "--once").exit_code == 0
@@ -37,7 +37,9 @@ def test_it_stops_each_leaked_key_that_it_sees_and_says_who_stops_the_others(
     assert not works(stand, elsewhere)
 
 
-def test_a_target_in_another_workspace_holds_up_no_other(stand: Stand, elsewhere: str) -> None:
+def test_a_target_in_an_invisible_workspace_does_not_block_other_targets(
+    stand: Stand, elsewhere: str
+) -> None:
     account = stand.sandbox.account
     there = account.all_keys()[-1]["workspace_id"]
     key = f'key = {{ workspace_id = "{there}" }}'
@@ -52,7 +54,7 @@ def test_a_target_in_another_workspace_holds_up_no_other(stand: Stand, elsewhere
     assert works(stand, stand.value("research"))
 
 
-def test_keys_lists_what_it_may_see(stand: Stand, elsewhere: str) -> None:
+def test_keys_lists_only_the_visible_workspace(stand: Stand, elsewhere: str) -> None:
     stand.call("run", "--once")
     result = stand.call("keys")
     assert result.exit_code == 0, result.output
@@ -61,7 +63,7 @@ def test_keys_lists_what_it_may_see(stand: Stand, elsewhere: str) -> None:
     assert hashed(elsewhere)[:12] not in result.stdout
 
 
-def test_check_names_a_key_that_may_only_read(stand: Stand) -> None:
+def test_check_reports_a_read_only_management_key(stand: Stand) -> None:
     stand.call("run", "--once")
     stand.sandbox.account.read_only = True
     result = stand.call("check")

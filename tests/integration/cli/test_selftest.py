@@ -381,7 +381,9 @@ class NoFiles:
 
 
 @pytest.mark.parametrize(("terminal", "given", "code"), [(True, "y\n", 0), (True, "\n", 1), (False, "y\n", 2)])  # fmt: skip
-def test_it_says_what_it_will_do_and_asks_first(stand: Stand, monkeypatch, terminal, given, code):
+def test_selftest_describes_its_actions_and_asks_for_confirmation(
+    stand: Stand, monkeypatch, terminal, given, code
+):
     monkeypatch.setattr(os, "isatty", lambda number: terminal)
     result = without_configuration(stand, given=given)
     assert result.exit_code == code, result.output
@@ -399,7 +401,7 @@ def test_it_says_what_it_will_do_and_asks_first(stand: Stand, monkeypatch, termi
         ("--base-url", "http://127.0.0.1:1/api/v1"),
     ],
 )
-def test_bad_input_is_refused_before_any_call(stand: Stand, words) -> None:
+def test_bad_input_is_rejected_before_any_call(stand: Stand, words) -> None:
     result = stand.call("selftest", "--yes", *words)
     assert result.exit_code == 2
     assert words[0] in result.stderr
@@ -451,7 +453,7 @@ def test_a_management_key_in_vault_is_read_only_at_the_start(stand: Stand, monke
 # --- the documentation ---------------------------------------------------------------------------
 
 
-def test_the_page_lists_every_check() -> None:
+def test_the_docs_list_every_check() -> None:
     assert first_column(part("docs/selftest.md", "| id | passes if |")) == set(SelftestCheck)
 
 

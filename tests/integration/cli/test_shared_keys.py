@@ -1,4 +1,4 @@
-"""One key in the secrets of several applications, as before the first day with rotator."""
+"""One key in the secrets of several applications, as is common before rotator is introduced."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def shared(stand: Stand, *names: str) -> str:
     return stand.served(names[0])
 
 
-def test_every_target_of_a_shared_key_says_so_from_the_first_look_on(stand: Stand) -> None:
+def test_every_target_that_shares_a_key_reports_it_from_the_first_plan_on(stand: Stand) -> None:
     names = ("billing", "search", "support")
     shared(stand, *names)
     for words in (("plan",), ("status",)):
@@ -80,7 +80,7 @@ def test_check_asks_for_the_ledgers_of_another_file_with_the_same_state(stand: S
     assert "other ledgers" not in checked(sees_others=True)
 
 
-def test_a_key_that_only_the_file_of_another_rotator_names_is_found_by_the_ledgers(
+def test_a_key_shared_with_another_configuration_is_found_through_the_ledgers(
     stand: Stand,
 ) -> None:
     old = shared(stand, "billing", "search")
@@ -102,7 +102,7 @@ def in_two_files(stand: Stand, policy: str) -> str:
 
 
 @pytest.mark.parametrize("sees_others", [True, False])
-def test_an_emergency_says_what_to_type_for_an_application_of_another_file(
+def test_an_emergency_names_the_command_to_run_for_a_target_of_another_configuration(
     stand: Stand, *, sees_others: bool
 ) -> None:
     old = in_two_files(stand, CALM)

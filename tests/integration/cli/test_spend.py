@@ -1,4 +1,4 @@
-"""``rotator spend``: what targets spent, whatever became of their keys."""
+"""``rotator spend``: spending per target, including the spending of deleted keys."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def november(stand: Stand) -> Stand:
     return stand
 
 
-def test_what_deleted_keys_spent_counts(stand: Stand) -> None:
+def test_spending_of_deleted_keys_is_included(stand: Stand) -> None:
     stand.write(["billing-api", "idle"], policy=QUICK)
     stand.call("run", "--once")
     first = stand.served()
@@ -73,7 +73,7 @@ def test_what_deleted_keys_spent_counts(stand: Stand) -> None:
     assert text.splitlines()[-1].endswith("1 target spent $3.25 so far.")
 
 
-def test_a_month_that_is_over_is_read_as_it_was_written_down(november: Stand) -> None:
+def test_a_past_month_is_read_from_its_stored_report(november: Stand) -> None:
     lines = november.call("spend", "--month", "2025-11").stdout.splitlines()
     assert [line.split()[0] for line in lines[:4]] == [
         "TARGET",
@@ -85,7 +85,7 @@ def test_a_month_that_is_over_is_read_as_it_was_written_down(november: Stand) ->
     assert november.sandbox.calls.count("openrouter") == 0
 
 
-def test_who_saves_a_month_for_a_spreadsheet_reads_what_the_table_lacks(november: Stand) -> None:
+def test_csv_output_reports_omissions_only_on_a_terminal(november: Stand) -> None:
     """The table itself stays as it is, since programs read it."""
     month = ("spend", "--month", "2025-11", "--csv")
     table = november.call(*month).stdout.splitlines()
@@ -102,7 +102,7 @@ def test_who_saves_a_month_for_a_spreadsheet_reads_what_the_table_lacks(november
     assert "billing-api may have spent more: a key was deleted before" in told
 
 
-def test_members_are_added_up_by_group(november: Stand) -> None:
+def test_customers_are_summed_by_group(november: Stand) -> None:
     table = november.call("spend", "customers", "--month", "2025-11", "--by", "group", "--csv")
     (row,) = csv.DictReader(io.StringIO(table.stdout))
     assert (row["period"], row["name"], row["spent"], row["byok"]) == (
@@ -146,7 +146,7 @@ def test_a_customer_with_two_keys_has_one_sum(november: Stand) -> None:
     assert "3 customers spent $10." in november.call("spend", "customers", *month).stdout
 
 
-def test_who_has_spent_most_of_a_limit_is_listed_with_limit_and_share(stand: Stand) -> None:
+def test_the_over_option_lists_customers_with_their_limit_and_share(stand: Stand) -> None:
     stand.write(more=GROUP + BACKGROUND)
     for name, limit in (("acme", "10"), ("bolt", "10"), ("none", "0")):
         assert stand.call("member", "add", name, "--limit", limit).exit_code == 0
@@ -180,7 +180,7 @@ def test_who_has_spent_most_of_a_limit_is_listed_with_limit_and_share(stand: Sta
         (("billing-api",), 0, "spent nothing, or does not exist: billing-api"),
     ],
 )
-def test_what_cannot_be_told_is_said(
+def test_an_invalid_or_unavailable_report_request_is_an_error(
     stand: Stand, words: tuple[str, ...], code: int, told: str
 ) -> None:
     result = stand.call("spend", *words)
@@ -188,7 +188,7 @@ def test_what_cannot_be_told_is_said(
     assert told in " ".join(result.stderr.split())
 
 
-def test_a_customer_can_be_shown_what_is_spent_of_the_limit(stand: Stand) -> None:
+def test_a_single_customers_report_shows_spending_against_the_limit(stand: Stand) -> None:
     stand.write(more=GROUP)
     for name in ("acme", "bolt"):
         assert stand.call("member", "add", name, "--limit", "20/month").exit_code == 0
@@ -214,7 +214,7 @@ def test_a_customer_can_be_shown_what_is_spent_of_the_limit(stand: Stand) -> Non
     ]
 
 
-def test_the_shape_of_the_document_for_web_applications_stays() -> None:
+def test_the_stored_allowances_document_keeps_its_shape() -> None:
     """It is on the page on spending, and programs of others read it."""
     shown = SO_FAR_SHOWN
     assert shown["allowances"]["customers/acme"].keys() == {"spent", "limit", "until"}
@@ -269,7 +269,7 @@ def three(stand: Stand) -> Stand:
     return stand
 
 
-def test_a_sum_that_lacks_targets_names_them_and_is_not_done(three: Stand) -> None:
+def test_an_incomplete_total_names_the_missing_targets_and_fails(three: Stand) -> None:
     result = three.call("spend")
     assert result.exit_code == 1
     assert "1 target spent $2.25 so far." in result.stdout
@@ -284,7 +284,7 @@ def test_a_sum_that_lacks_targets_names_them_and_is_not_done(three: Stand) -> No
     ]
 
 
-def test_what_is_missing_concerns_only_who_asks_for_it(three: Stand) -> None:
+def test_a_missing_target_matters_only_if_it_is_requested(three: Stand) -> None:
     assert three.document("spend", "billing-api")["missing"] == []
     assert three.call("spend", "newer").exit_code == 3
     result = three.call("spend", "refused", "billing-api", "--csv")
@@ -292,7 +292,7 @@ def test_what_is_missing_concerns_only_who_asks_for_it(three: Stand) -> None:
     assert "spent nothing" not in result.stderr
 
 
-def test_of_many_that_are_missing_a_few_are_named(stand: Stand) -> None:
+def test_only_a_few_of_many_missing_targets_are_named(stand: Stand) -> None:
     names = [f"t{number}" for number in range(7)]
     stand.write(names)
     for name in names:
@@ -313,9 +313,7 @@ def test_a_damaged_report_says_what_to_do(stand: Stand) -> None:
 
 
 @pytest.mark.slow
-def test_the_commands_of_the_page_on_spending_run_as_they_stand(
-    november: Stand, tmp_path: Path
-) -> None:
+def test_the_documented_spending_commands_run(november: Stand, tmp_path: Path) -> None:
     """With other keys and months than it names."""
     november.call("run", "--once")
     last_week = format_period_name("weekly", datetime.now(UTC) - timedelta(days=7))

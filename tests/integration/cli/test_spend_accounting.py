@@ -1,4 +1,4 @@
-"""Money is counted once, and what was seen is not forgotten, whatever people do to keys."""
+"""Spending is counted exactly once, even if keys are shared, adopted or deleted out of band."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def acme_spends(stand: Stand, limit: str, spent: float) -> None:
     stand.call("run", "--once")
 
 
-def test_what_a_deleted_key_had_spent_counts_against_the_limit_and_in_the_report(
+def test_a_deleted_keys_spending_counts_against_the_limit_and_in_the_report(
     stand: Stand,
 ) -> None:
     acme_spends(stand, "20/month", 18.0)
@@ -56,7 +56,7 @@ def test_what_a_deleted_key_had_spent_counts_against_the_limit_and_in_the_report
 
 
 @pytest.mark.parametrize("deleted", ["while the daemon runs", "after it has stopped"])
-def test_what_only_the_daemon_had_seen_stays_in_the_report_if_somebody_deletes_the_key(
+def test_spending_that_only_the_daemon_observed_stays_in_the_report_after_a_key_is_deleted(
     stand: Stand, deleted: str
 ) -> None:
     """The next resync is an hour away, and the key was made after the last one."""
@@ -82,7 +82,7 @@ def test_what_only_the_daemon_had_seen_stays_in_the_report_if_somebody_deletes_t
     assert "1 target spent at least $7 so far." in told()
 
 
-def test_the_report_says_at_least_if_a_key_was_deleted_before_anybody_saw_what_it_spent(
+def test_the_report_says_at_least_if_a_key_was_deleted_before_its_usage_was_read(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(usage, "_CLOCK_TOLERANCE", timedelta())
@@ -97,7 +97,7 @@ def test_the_report_says_at_least_if_a_key_was_deleted_before_anybody_saw_what_i
     assert key[:16] not in kept, "to a limit, what it spent is unknown, and not nothing"
 
 
-def test_a_limit_for_life_does_not_begin_anew_with_a_deleted_key(stand: Stand) -> None:
+def test_a_lifetime_limit_does_not_reset_when_a_key_is_deleted(stand: Stand) -> None:
     acme_spends(stand, "20/never", 18.0)
     new = key_of(stand, "acme")
     assert new is not None
@@ -124,7 +124,9 @@ def shared(stand: Stand) -> str:
     return key
 
 
-def test_a_shared_key_counts_once_also_after_some_have_left_it(stand: Stand, shared: str) -> None:
+def test_a_shared_key_counts_once_even_after_some_targets_have_left_it(
+    stand: Stand, shared: str
+) -> None:
     told = stand.call("spend").stdout
     assert "3 targets spent $71 so far." in told
     assert "payroll and search use the key of billing-api" in told
@@ -141,7 +143,9 @@ def test_a_shared_key_counts_once_also_after_some_have_left_it(stand: Stand, sha
     assert rows == {"billing-api": 80.0, "payroll": 0.0, "search": 2.0}
 
 
-def test_who_left_a_shared_key_is_not_refused_for_what_others_spend_on_it(stand: Stand) -> None:
+def test_a_target_that_left_a_shared_key_is_not_charged_for_its_later_spending(
+    stand: Stand,
+) -> None:
     names = ("billing-api", "search")
     limit = 'key = { limit = 20.0, limit_reset = "monthly" }\n'
     path = stand.write(names)
@@ -161,7 +165,7 @@ def test_who_left_a_shared_key_is_not_refused_for_what_others_spend_on_it(stand:
     assert search["allowance"]["spent"] == 5.0
 
 
-def test_what_a_key_spent_before_it_was_pasted_is_of_other_keys(stand: Stand) -> None:
+def test_spending_from_before_a_key_was_adopted_counts_under_other_keys(stand: Stand) -> None:
     stand.write()
     value = stand.make_key("old demo")
     old = next(h for h, key in stand.issued().items() if key["name"] == "old demo")

@@ -1,4 +1,4 @@
-"""Somebody writes an earlier customers' list: from an old form, a file, Terraform or `vault kv rollback`."""
+"""An outdated customer list is written again, by a form, Terraform or `vault kv rollback`."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def form(stand: Stand) -> dict[str, Any]:
     return read
 
 
-def test_a_form_from_before_changes_one_customer_and_nobody_else(
+def test_a_stale_form_changes_only_the_customer_that_it_edits(
     stand: Stand, form: dict[str, Any]
 ) -> None:
     before = customers(stand)
@@ -81,7 +81,9 @@ def test_customers_who_pay_between_two_runs_are_active_again(stand: Stand) -> No
     assert "outdated copy" not in result.output
 
 
-def test_the_same_old_list_counts_the_second_time(stand: Stand, form: dict[str, Any]) -> None:
+def test_the_same_stale_list_is_accepted_the_second_time(
+    stand: Stand, form: dict[str, Any]
+) -> None:
     stand.sandbox.vault.write("customers", form)
     stand.call("run", "--once")
     assert off(stand) == {"acme", "beta"}
@@ -91,7 +93,7 @@ def test_the_same_old_list_counts_the_second_time(stand: Stand, form: dict[str, 
     assert "outdated copy" not in stand.call("status").output
 
 
-def test_the_command_that_is_told_brings_the_old_list_back(
+def test_the_suggested_command_restores_the_stale_list(
     stand: Stand, real_vault: VaultServer, tmp_path: Path
 ) -> None:
     place, group = f"secret/{tmp_path.name}", GROUP.replace("secret/", f"secret/{tmp_path.name}/")

@@ -1,4 +1,4 @@
-"""`status NAME`: one target in full, and what a failure means for it."""
+"""`status NAME`: the details of one target, including failures and their impact."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_a_named_target_is_shown_with_whole_hashes_and_what_each_old_key_waits_f
     assert "search" not in result.stdout
 
 
-def test_an_application_that_still_has_the_old_key_is_seen_within_the_grace_period(
+def test_use_of_an_old_key_is_reported_during_the_grace_period(
     stand: Stand,
 ) -> None:
     stand.call("run", "--once")
@@ -48,7 +48,7 @@ def test_an_application_that_still_has_the_old_key_is_seen_within_the_grace_peri
     assert "an application still uses it" in stand.call("status", "billing-api").stdout
 
 
-def test_a_failure_says_what_failed_since_when_and_when_it_is_tried_again(stand: Stand) -> None:
+def test_a_failure_shows_its_cause_start_time_and_next_retry(stand: Stand) -> None:
     stand.write(["billing-api"])
     stand.call("run", "--once")
     served = stand.served("billing-api")
@@ -63,7 +63,7 @@ def test_a_failure_says_what_failed_since_when_and_when_it_is_tried_again(stand:
     assert stand.served("billing-api") == served
 
 
-def test_a_name_that_is_no_target_is_wrong_usage(stand: Stand) -> None:
+def test_an_unknown_target_name_is_a_usage_error(stand: Stand) -> None:
     stand.write(["billing-api"])
     result = stand.run("status", "biling-api")
     assert result.returncode == 2
@@ -77,7 +77,7 @@ def test_a_management_key_that_cannot_be_read_is_not_blamed_on_openrouter(stand:
     assert "env NOT_THERE: is not set" in told
 
 
-def test_a_key_of_the_first_release_is_said_to_keep_its_limit() -> None:
+def test_a_key_from_release_1_is_shown_as_keeping_its_limit() -> None:
     for kept in (True, False):
         seen = snapshot(ledger(served=served(limit_kept=kept)))
         assert (
@@ -110,7 +110,7 @@ def test_the_limit_is_shown_with_its_period() -> None:
     assert "period inherited from the key" in shown(KeySettings(limit=20.0), terms=monthly)["limit"]
 
 
-def test_what_applies_only_to_the_next_key_is_said_so() -> None:
+def test_settings_that_apply_only_to_the_next_key_are_shown_as_upcoming() -> None:
     assert "keys expire after 60d" in shown(KeySettings(expires_in=60 * DAY))["upcoming"]
     assert (
         "do not expire"

@@ -1,4 +1,4 @@
-"""A rotation that stops half-way is visible, wherever it stopped: the lab's lives, as `status` shows them."""
+"""`status` shows a rotation that failed or was interrupted, at whichever step it stopped."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ FAILING = {
 
 
 @pytest.mark.parametrize("name", FAILING)
-def test_a_step_that_fails_is_told_with_cause_time_safety_and_the_next_try(name: str) -> None:
+def test_a_failed_step_is_shown_with_its_cause_time_impact_and_next_retry(name: str) -> None:
     call, kind, reason = FAILING[name]
     lab = due(Lab())
     lab.faults.choose = nth(call, 1, kind)
@@ -92,7 +92,7 @@ def test_wherever_a_rotation_stops_status_says_so(kind: Kind, number: int) -> No
     assert lab.account.accepts(lab.served_hash() or "")
 
 
-def test_a_claim_that_ran_out_is_told_as_interrupted() -> None:
+def test_an_expired_claim_is_shown_as_interrupted() -> None:
     lab = due(Lab())
     lab.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
     lab.run()
@@ -134,7 +134,7 @@ def test_an_expired_served_key_is_not_called_safe() -> None:
     assert "requests are rejected" in told(lab)["failing"]
 
 
-def test_an_outage_says_that_the_served_key_was_refused_too() -> None:
+def test_an_outage_says_that_the_served_key_was_rejected_too() -> None:
     lab = due(Lab())
     for_a_while(nobody_let_in)(lab, len(lab.faults.calls) + 1)
     lab.run()
@@ -144,7 +144,7 @@ def test_an_outage_says_that_the_served_key_was_refused_too() -> None:
     assert "did not accept it either" in seen.consumer_impact
 
 
-def test_a_new_key_that_is_refused_leaves_the_old_one_working() -> None:
+def test_a_new_key_that_is_rejected_leaves_the_old_one_working() -> None:
     lab = due(Lab())
     for_a_while(new_keys_refused(timedelta(hours=1)))(lab, len(lab.faults.calls) + 1)
     lab.run()
@@ -155,7 +155,7 @@ def test_a_new_key_that_is_refused_leaves_the_old_one_working() -> None:
 
 
 @pytest.mark.parametrize("alter", [forbidden, sealed])
-def test_while_vault_takes_no_note_the_report_still_says_what_failed(alter: object) -> None:
+def test_the_report_has_the_failure_even_if_vault_cannot_store_it(alter: object) -> None:
     """The daemon keeps what the ledger cannot; a `status` that reads Vault is told so itself."""
     lab = due(Lab())
     for_a_while(alter)(lab, len(lab.faults.calls) + 1)  # type: ignore[arg-type]
@@ -165,7 +165,7 @@ def test_while_vault_takes_no_note_the_report_still_says_what_failed(alter: obje
     assert report.failure.next_try > lab.clock.now()
 
 
-def test_a_foreign_value_that_fails_to_be_looked_at_is_said_to_stay() -> None:
+def test_a_foreign_value_is_reported_as_staying_unchanged() -> None:
     lab = Lab()
     lab.run()
     lab.vault.put(PATH, {"OTHER": "stays", "OPENROUTER_API_KEY": "by hand"})
@@ -174,13 +174,13 @@ def test_a_foreign_value_that_fails_to_be_looked_at_is_said_to_stay() -> None:
     assert shown(lab).consumer_impact == "The foreign value is unchanged."
 
 
-def test_before_the_first_pass_nothing_is_claimed_of_what_is_served() -> None:
+def test_before_the_first_reconcile_status_makes_no_statement_about_a_served_key() -> None:
     seen = shown(Lab())
     assert (seen.state, seen.claim) == (TargetState.NEW, None)
     assert seen.consumer_impact == "The value in the secret is unchanged."
 
 
-def test_a_pause_that_openrouter_asked_for_is_the_first_line(
+def test_a_rate_limit_pause_is_shown_on_the_first_line(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     lab = due(Lab())

@@ -1,4 +1,4 @@
-"""What is printed on a terminal: it fits, the gravest comes first, and nothing escapes."""
+"""Terminal output: width, ordering, escaping, help, shell completion and closed streams."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def on_a_terminal(stand: Stand, *words: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_a_table_fits_eighty_columns_and_the_gravest_come_first(stand: Stand) -> None:
+def test_a_table_fits_80_columns_and_lists_the_most_severe_states_first(stand: Stand) -> None:
     names = [
         f"team-{number:03}-with-a-name-that-is-as-long-as-a-name-may-b" for number in range(60)
     ]
@@ -86,7 +86,7 @@ def test_a_long_line_breaks_between_words_and_never_within_a_command() -> None:
     assert wrap_line("a-word-longer-than-the-line", 9, 2) == "a-word-longer-than-the-line"
 
 
-def test_what_a_target_needs_fits_eighty_columns(stand: Stand) -> None:
+def test_advice_for_a_target_fits_80_columns(stand: Stand) -> None:
     stand.write(["zz-foreign", "new"])
     stand.put("not of this account", "zz-foreign")
     told = on_a_terminal(stand, "plan")
@@ -96,7 +96,7 @@ def test_what_a_target_needs_fits_eighty_columns(stand: Stand) -> None:
     assert any("`rotator plan`" in line for line in on_a_terminal(stand, "status"))
 
 
-def test_elsewhere_than_on_a_terminal_no_row_is_left_out_and_no_name_is_cut(stand: Stand) -> None:
+def test_without_a_terminal_no_row_is_omitted_and_no_name_is_truncated(stand: Stand) -> None:
     names = [
         f"team-{number:03}-with-a-name-that-is-as-long-as-a-name-may-b" for number in range(60)
     ]
@@ -118,11 +118,11 @@ def test_elsewhere_than_on_a_terminal_no_row_is_left_out_and_no_name_is_cut(stan
         ("Grüße", "Grüße"),
     ],
 )
-def test_nothing_from_outside_moves_the_cursor(given: str, shown: str) -> None:
+def test_control_characters_are_escaped(given: str, shown: str) -> None:
     assert escape_controls(given) == shown
 
 
-def test_words_of_a_person_cannot_move_the_cursor_either(stand: Stand) -> None:
+def test_control_characters_in_a_hold_reason_are_escaped(stand: Stand) -> None:
     stand.call("run", "--once")
     stand.call("hold", "billing-api", "--why", "a\x1b[2J[bold]b")
     lines = on_a_terminal(stand, "status")
@@ -133,11 +133,11 @@ def test_words_of_a_person_cannot_move_the_cursor_either(stand: Stand) -> None:
     ("seconds", "shown"),
     [(0, "0s"), (59, "59s"), (119, "119s"), (120, "2m"), (7200, "2h"), (86400, "1d"), (-5, "0s")],
 )
-def test_a_length_of_time_is_told_in_one_unit(seconds: float, shown: str) -> None:
+def test_a_duration_is_shown_in_one_unit(seconds: float, shown: str) -> None:
     assert format_age(seconds) == shown
 
 
-def test_no_time_is_a_dash(stand: Stand) -> None:
+def test_a_missing_time_is_shown_as_a_dash(stand: Stand) -> None:
     assert format_time_until(None, stand.times()) == "-"
 
 
@@ -166,7 +166,7 @@ def test_every_command_has_help_with_an_example_that_fits_80_columns() -> None:
         assert all(len(line) <= 80 for line in result.output.splitlines()), words
 
 
-def test_the_shell_is_offered_commands_and_the_targets_of_the_configuration(stand: Stand) -> None:
+def test_completion_offers_commands_and_configured_targets(stand: Stand) -> None:
     stand.write(["billing-api", "billing-web", "search"])
 
     def offered(words: str) -> str:
@@ -213,7 +213,7 @@ def test_help_and_completion_load_no_client_and_no_model(words: str, completed: 
     assert not loaded & {"apscheduler", "httpx", "hvac", "pydantic", "structlog"}
 
 
-def test_a_reader_that_goes_away_ends_the_command_quietly(stand: Stand) -> None:
+def test_a_closed_output_pipe_ends_the_command_quietly(stand: Stand) -> None:
     process = stand.start("status", "--json")
     assert process.stdout is not None
     process.stdout.close()
@@ -237,7 +237,9 @@ def redirected(stand: Stand, how: str, *words: str) -> subprocess.CompletedProce
 
 
 @pytest.mark.parametrize("words", [["status"], ["status", "--json"], ["--help"]])
-def test_an_output_that_is_full_is_one_line_and_exit_code_1(stand: Stand, words: list[str]) -> None:
+def test_a_full_output_device_prints_one_error_line_and_exits_with_code_1(
+    stand: Stand, words: list[str]
+) -> None:
     full = redirected(stand, ">/dev/full", *words)
     assert full.stderr == "rotator: cannot write the output: No space left on device\n"
     assert full.returncode == 1
@@ -258,7 +260,7 @@ def test_closed_standard_input_is_read_as_empty(stand: Stand) -> None:
     assert result.returncode == 0
 
 
-def test_the_root_s_help_shows_each_command_once_and_no_text_is_cut() -> None:
+def test_the_main_help_lists_each_command_once_without_truncating_its_summary() -> None:
     shown = CliRunner().invoke(cli, ["--help"], terminal_width=80).stdout
     listed = shown.partition("Set up and run:")[2]
     names = re.findall(r"^  (\S+) +\S.*\.$", listed, re.MULTILINE)
@@ -266,7 +268,7 @@ def test_the_root_s_help_shows_each_command_once_and_no_text_is_cut() -> None:
     assert "..." not in listed
 
 
-def test_a_large_trail_shows_how_far_it_was_read(stand: Stand, tmp_path: Path) -> None:
+def test_verifying_a_large_audit_trail_shows_progress(stand: Stand, tmp_path: Path) -> None:
     large = tmp_path / "audit.jsonl"
     large.write_bytes((b"\0" * 65_000 + b"\n") * 1700)
     shown = "\n".join(on_a_terminal(stand, "audit", "verify", str(large)))
@@ -274,7 +276,7 @@ def test_a_large_trail_shows_how_far_it_was_read(stand: Stand, tmp_path: Path) -
     assert "%" in shown
 
 
-def test_an_answer_says_what_is_true_now_and_what_takes_it_back(stand: Stand) -> None:
+def test_terminal_output_states_the_result_and_how_to_undo_it(stand: Stand) -> None:
     """Only to a person: scripts read the lines before."""
     stand.write(more=GROUP)
     stand.call("member", "add", "acme", "--limit", "60/month")

@@ -1,4 +1,4 @@
-"""A name that does not exist is answered with the closest that does."""
+"""Usage errors: suggestions for misspelled names, option placement and empty arguments."""
 
 from __future__ import annotations
 
@@ -12,26 +12,26 @@ from rotator.cli.app import cli
 from tests.support.stand import Stand
 
 
-def test_a_command_that_is_nearly_one_is_answered_with_that_one(stand: Stand) -> None:
+def test_a_misspelled_command_suggests_the_closest_command(stand: Stand) -> None:
     result = stand.call("statsu")
     assert result.exit_code == 2
     assert """there is no command 'statsu'; did you mean "status"?""" in result.stderr
     assert stand.call("xyzzy").stderr.splitlines()[0] == "Error: there is no command 'xyzzy'"
 
 
-def test_what_is_done_to_customers_is_answered_with_the_whole_command(stand: Stand) -> None:
+def test_a_member_subcommand_without_its_group_suggests_the_full_command(stand: Stand) -> None:
     result = stand.call("suspend", "acme")
     assert result.exit_code == 2
     assert "did you mean `rotator member suspend`?" in result.stderr
 
 
-def test_a_target_that_is_nearly_one_is_answered_with_that_one(stand: Stand) -> None:
+def test_a_misspelled_target_suggests_the_closest_target(stand: Stand) -> None:
     result = stand.call("rotate", "biling-api")
     assert result.exit_code == 2
     assert """has no target 'biling-api'; did you mean "billing-api"?""" in result.stderr
 
 
-def test_a_file_that_is_not_there_is_told_with_how_to_name_one(tmp_path: Path) -> None:
+def test_a_missing_configuration_file_suggests_the_config_option(tmp_path: Path) -> None:
     missing = tmp_path / "none.toml"
     result = CliRunner().invoke(cli, ["--config", str(missing), "status"])
     assert result.exit_code == 2
@@ -39,14 +39,14 @@ def test_a_file_that_is_not_there_is_told_with_how_to_name_one(tmp_path: Path) -
     assert "--config FILE" in result.stderr
 
 
-def test_a_file_that_has_a_mistake_is_told_without_how_to_name_another(stand: Stand) -> None:
+def test_an_invalid_configuration_file_does_not_suggest_the_config_option(stand: Stand) -> None:
     stand.path.write_text("instance = 5")
     result = stand.call("status")
     assert result.exit_code == 2
     assert "--config" not in result.stderr
 
 
-def test_a_target_that_nothing_is_like_is_answered_with_those_that_there_are(stand: Stand) -> None:
+def test_an_unknown_target_without_a_close_match_lists_all_targets(stand: Stand) -> None:
     result = stand.call("rotate", "xyzzy")
     assert result.exit_code == 2
     assert "has no target 'xyzzy'; its targets are billing-api" in result.stderr
@@ -59,7 +59,7 @@ def test_a_target_that_nothing_is_like_is_answered_with_those_that_there_are(sta
         (["--all", "app"], "name targets or use --all, not both"),
     ],
 )
-def test_a_rotation_is_of_named_targets_or_of_all(
+def test_rotate_requires_either_target_names_or_the_all_flag(
     stand: Stand, words: list[str], told: str
 ) -> None:
     result = stand.call("rotate", *words)
@@ -75,14 +75,16 @@ def test_a_rotation_is_of_named_targets_or_of_all(
         ["status", "billing-api", "-ojson", "--log-level", "error", "--config", "{path}"],
     ],
 )
-def test_habits_from_other_programs_work(stand: Stand, words: list[str]) -> None:
+def test_global_options_work_in_any_position_and_output_json_is_accepted(
+    stand: Stand, words: list[str]
+) -> None:
     words = [word.format(path=stand.path) for word in words]
     result = CliRunner().invoke(cli, words, env=stand.environment, prog_name="rotator")
     assert result.exit_code == 0, result.output
     assert json.loads(result.stdout)["targets"][0]["name"] == "billing-api"
 
 
-def test_what_follows_two_dashes_is_not_an_option(stand: Stand) -> None:
+def test_arguments_after_two_dashes_are_not_options(stand: Stand) -> None:
     result = stand.call("status", "--", "--config")
     assert "has no target '--config'" in result.stderr
 
@@ -93,12 +95,12 @@ def test_a_missing_file_name_is_noticed_also_after_the_command(stand: Stand) -> 
     assert "'--config' requires an argument" in result.stderr
 
 
-def test_a_hold_takes_a_reason_too(stand: Stand) -> None:
+def test_hold_accepts_reason_as_an_alias_of_why(stand: Stand) -> None:
     assert stand.call("run", "--once").exit_code == 0
     assert "lunch" in stand.call("hold", "billing-api", "--reason", "lunch").stdout
 
 
-def test_a_vault_that_is_not_there_is_told_with_where_it_was_looked_for(stand: Stand) -> None:
+def test_an_unreachable_vault_is_reported_with_its_address(stand: Stand) -> None:
     stand.write(vault="http://127.0.0.1:1")
     result = stand.call("status")
     assert result.exit_code == 1
@@ -109,13 +111,13 @@ def test_a_vault_that_is_not_there_is_told_with_where_it_was_looked_for(stand: S
     "words",
     [("retire", "billing-api", ""), ("keys", "disable", ""), ("rotate", ""), ("status", "")],
 )
-def test_an_empty_word_of_a_script_is_refused(stand: Stand, words: tuple[str, ...]) -> None:
+def test_an_empty_argument_is_rejected(stand: Stand, words: tuple[str, ...]) -> None:
     result = stand.call(*words)
     assert result.exit_code == 2
     assert "is empty: check for an unset variable in your script" in result.stderr
 
 
-def test_an_empty_name_of_the_configuration_is_not_the_usual_one(
+def test_an_empty_rotator_config_variable_does_not_fall_back_to_the_default_path(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("ROTATOR_CONFIG", "")
@@ -124,7 +126,7 @@ def test_an_empty_name_of_the_configuration_is_not_the_usual_one(
     assert "ROTATOR_CONFIG is empty" in result.stderr
 
 
-def test_what_somebody_typed_is_repeated_without_secrets_and_control_characters(
+def test_echoed_arguments_are_redacted_and_escaped(
     stand: Stand,
 ) -> None:
     for words in (("status", "sk-or-v1-0123456789\x1b[2J"), ("--sk-or-v1-0123456789\x1b[2J",)):
@@ -134,7 +136,7 @@ def test_what_somebody_typed_is_repeated_without_secrets_and_control_characters(
         assert "0123456789" not in result.stderr
 
 
-def test_what_changes_much_says_first_where(stand: Stand) -> None:
+def test_high_impact_commands_first_print_the_instance_that_they_act_on(stand: Stand) -> None:
     for words in (("--all",), ("billing-api", "--compromised")):
         first = stand.call("rotate", *words).stderr.splitlines()[0]
         assert first.startswith(

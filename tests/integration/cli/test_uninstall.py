@@ -1,4 +1,4 @@
-"""`rotator uninstall`: its own data goes, and applications notice nothing."""
+"""`rotator uninstall` removes rotator's state without affecting applications."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def left(stand: Stand) -> list[str]:
     return [path for path in stand.sandbox.vault.secrets if path.startswith(STATE)]
 
 
-def test_it_lists_asks_and_leaves_what_applications_use(stand: Stand) -> None:
+def test_uninstall_lists_confirms_and_removes_state_but_keeps_keys_in_use(stand: Stand) -> None:
     stand.write(("billing", "search"))
     stand.call("run", "--once")
     stand.call("rotate", "search")
@@ -91,7 +91,7 @@ def test_a_daemon_of_an_earlier_release_may_run_unseen(stand: Stand) -> None:
 
 @pytest.mark.parametrize("where", ["spend/last-run", "targets/billing", "installation"])
 @pytest.mark.parametrize("effect", [True, False])
-def test_if_it_is_interrupted_it_can_be_typed_again(
+def test_an_interrupted_uninstall_can_be_run_again(
     stand: Stand, where: str, *, effect: bool
 ) -> None:
     stand.write(("billing", "search"), QUICK)
@@ -106,7 +106,7 @@ def test_if_it_is_interrupted_it_can_be_typed_again(
     assert all(map(stand.sandbox.account.works, served))
 
 
-def test_old_keys_go_by_the_same_rules_as_always(
+def test_old_keys_are_retired_by_the_usual_rules(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
@@ -137,7 +137,7 @@ def test_old_keys_go_by_the_same_rules_as_always(
     }
 
 
-def test_it_says_what_nobody_does_any_more(stand: Stand) -> None:
+def test_uninstall_lists_what_will_no_longer_be_managed(stand: Stand) -> None:
     group = """
 [[group]]
 name = "customers"
@@ -160,7 +160,7 @@ key = { limit = 20.0, limit_reset = "monthly" }
     }
 
 
-def test_with_the_policy_of_the_page_it_removes_all_of_a_real_vault(
+def test_the_uninstall_policy_suffices_to_remove_all_state_from_a_real_vault(
     stand: Stand, real_vault: VaultServer
 ) -> None:
     hands, prefix = prepared(stand, real_vault)

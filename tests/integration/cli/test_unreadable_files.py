@@ -1,4 +1,4 @@
-"""Files that rotator's user may not read, as after mounting one's own directory into a container."""
+"""Files that rotator's user cannot read, for example in a volume mounted into a container."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.stand import Stand
 
 
 @pytest.mark.parametrize("name", ["rotator.toml", "management-key"])
-def test_who_may_not_read_a_file_learns_whose_it_is_and_what_to_type(
+def test_an_unreadable_file_is_reported_with_its_owner_and_a_chown_command(
     stand: Stand, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     key, closed, really = stand.folder / "management-key", stand.folder / name, os.open

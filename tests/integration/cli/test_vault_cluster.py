@@ -48,7 +48,7 @@ def test_a_rotation_completes_on_a_lagging_standby(
     assert works(stand, old) == (not options)
 
 
-def test_check_warns_of_a_sealed_node_beside_working_ones(stand: Stand, proxy: Proxy) -> None:
+def test_check_warns_of_a_sealed_node_next_to_working_ones(stand: Stand, proxy: Proxy) -> None:
     proxy.meddle = LoadBalancer([SEALED, None, None])
     result = stand.call("check")
     assert result.exit_code == 0, result.output
@@ -99,7 +99,7 @@ def test_each_leaked_key_has_its_own_time_for_stale_reads(stand, instant_sleep, 
     assert result.exit_code == 0, result.output
 
 
-def test_the_advice_after_a_failed_record_spares_the_published_replacement(
+def test_the_advice_after_a_failed_ledger_write_spares_the_published_replacement(
     stand, proxy, instant_sleep
 ):
     leaked = stand.served()

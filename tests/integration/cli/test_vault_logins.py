@@ -1,4 +1,4 @@
-"""The command line with each login that the real Vault can be asked for without further servers."""
+"""Commands against a real Vault, with the auth methods that need no additional server."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def role(stand: Stand, real_vault: VaultServer, prefix: str) -> Iterator[Role]:
     hands.adapter.close()
 
 
-def test_check_names_the_login_and_what_to_look_at_where_it_is_refused(
+def test_check_names_the_login_method_and_gives_advice_if_the_login_is_rejected(
     role: Role, real_vault: VaultServer, prefix: str
 ) -> None:
     role.configure(real_vault, prefix)
@@ -110,7 +110,7 @@ def test_check_names_the_login_and_what_to_look_at_where_it_is_refused(
     assert "correct vault.auth.mount" in role.stand.call("status").output
 
 
-def test_no_login_stays_open_however_often_rotator_is_started(
+def test_no_command_leaves_a_vault_token_behind(
     role: Role, real_vault: VaultServer, prefix: str
 ) -> None:
     role.configure(real_vault, prefix)
@@ -122,7 +122,7 @@ def test_no_login_stays_open_however_often_rotator_is_started(
         role.hands.adapter.list(f"/v1/sys/leases/lookup/auth/{role.mount}/login")
 
 
-def test_on_another_machine_the_role_must_allow_the_new_address(
+def test_a_cidr_restriction_error_names_the_role_setting_to_change(
     role: Role, real_vault: VaultServer, prefix: str
 ) -> None:
     role.configure(real_vault, prefix)
@@ -219,7 +219,7 @@ def test_check_warns_of_a_token_and_a_secret_id_that_will_not_last(
     assert f"`vault write -f auth/{role.mount}/role/rotator/secret-id`" in told
 
 
-def test_with_ten_uses_for_each_token_every_command_gets_to_its_end(
+def test_commands_complete_with_tokens_that_are_limited_to_ten_uses(
     role: Role, real_vault: VaultServer, prefix: str
 ) -> None:
     names = [f"t{number}" for number in range(5)]
@@ -256,7 +256,7 @@ def test_a_role_that_vault_has_locked_is_named(
 
 
 @pytest.mark.parametrize("orphan", [False, True])
-def test_a_token_that_ends_with_its_maker_s_login_is_named_before_and_after(
+def test_a_non_orphan_token_is_reported_before_and_after_its_parent_is_revoked(
     stand: Stand, real_vault: VaultServer, prefix: str, *, orphan: bool
 ) -> None:
     text = stand.write(vault=real_vault.address).read_text()

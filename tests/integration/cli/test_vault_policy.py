@@ -1,4 +1,4 @@
-"""``vault-policy``, at the real Vault: what it prints is enough for everything, and is the least."""
+"""``vault-policy`` prints a policy that is sufficient and minimal, checked with a real Vault."""
 
 from __future__ import annotations
 
@@ -155,7 +155,7 @@ def works(home: Home, place: str, token: str) -> bool:
     return facts.get("last_renewal_time") is not None
 
 
-def test_each_right_in_the_printed_policy_is_needed(home: Home) -> None:
+def test_each_capability_in_the_printed_policy_is_needed(home: Home) -> None:
     place = home.begin("whole")
     whole = rights(home.printed())
     assert works(home, place, home.allow(as_text(whole)))
@@ -204,7 +204,7 @@ FOREIGN: dict[str, Callable[[hvac.Client, str], object]] = {
 }
 
 
-def test_what_is_not_needed_is_refused(home: Home) -> None:
+def test_the_printed_policy_denies_operations_that_rotator_does_not_need(home: Home) -> None:
     place = home.begin("refused")
     token = home.allow(home.printed())
     assert home.stand.call("run", "--once").exit_code == 0
@@ -221,7 +221,7 @@ def test_what_is_not_needed_is_refused(home: Home) -> None:
     assert allowed == []
 
 
-def test_a_token_that_only_looks_reads_no_value_and_each_of_its_rights_is_needed(
+def test_the_read_only_policy_is_minimal_and_cannot_read_values(
     home: Home,
 ) -> None:
     place = home.begin("looking", QUICK)
@@ -265,7 +265,7 @@ def ready(hands: hvac.Client, mount: str) -> bool:
     return True
 
 
-def test_the_json_form_is_a_policy_as_well_and_a_mount_with_a_slash_is_named(home: Home) -> None:
+def test_the_json_policy_works_with_a_mount_that_contains_a_slash(home: Home) -> None:
     deep = Home(home.stand, home.address, home.hands, home.prefix, f"team/{home.prefix}")
     home.hands.sys.enable_secrets_engine("kv", path=deep.mount, options={"version": "2"})
     eventually(lambda: ready(home.hands, deep.mount), "the new engine is upgraded to version 2")
@@ -307,7 +307,7 @@ def test_nothing_is_sent_and_no_secret_is_read(stand: Stand) -> None:
         (["--mount", "../sys"], "--mount: must be"),
     ],
 )
-def test_a_mount_that_is_of_no_use_is_wrong_usage(
+def test_an_invalid_or_unused_mount_is_a_usage_error(
     stand: Stand, words: list[str], told: str
 ) -> None:
     result = stand.call("vault-policy", *words)
@@ -315,7 +315,7 @@ def test_a_mount_that_is_of_no_use_is_wrong_usage(
     assert told in result.stderr
 
 
-def test_a_path_that_vault_would_take_for_a_template_is_refused(stand: Stand) -> None:
+def test_a_path_that_vault_would_take_for_a_template_is_rejected(stand: Stand) -> None:
     text = stand.write(["a"]).read_text()
     stand.path.write_text(text.replace("secret/apps/a", "secret/{{identity.entity.id}}/a"))
     result = stand.call("vault-policy")
@@ -323,7 +323,7 @@ def test_a_path_that_vault_would_take_for_a_template_is_refused(stand: Stand) ->
     assert "template" in result.stderr
 
 
-def test_a_quotation_mark_in_a_path_ends_no_line(stand: Stand) -> None:
+def test_a_quotation_mark_in_a_path_is_escaped(stand: Stand) -> None:
     text = stand.write(["a"]).read_text()
     stand.path.write_text(text.replace('"secret/apps/a"', "'secret/apps/a\" {'"))
     assert 'path "secret/data/apps/a\\" {" {' in stand.call("vault-policy").stdout

@@ -1,4 +1,4 @@
-"""People hear in time that the account's credit ends, once, and that it has ended."""
+"""Alerts for low or exhausted account credits, and for spend anomalies."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def spent_last_week(dollars: float) -> PeriodUsage:
     )
 
 
-def test_one_busy_day_is_no_pace() -> None:
+def test_one_busy_day_does_not_inflate_the_daily_spend_rate() -> None:
     """$2 a day, $20 on one Monday: $68 last for two weeks at least, on each of the next days."""
     for day in range(1, 8):
         pace = compute_daily_spend(
@@ -71,7 +71,7 @@ def test_one_busy_day_is_no_pace() -> None:
         (22, 25.0, 50.0, 50.0, None, False),  # a target that began yesterday
     ],
 )
-def test_a_program_that_runs_away_is_told_from_a_busy_one(
+def test_a_spend_anomaly_is_distinguished_from_high_regular_spending(
     day: int, today: float, week: float, month: float, last_month: float | None, runs_away: bool
 ) -> None:
     at, spent = datetime(2026, 12, day, 4, tzinfo=UTC), SpendCounters(5000.0, today, week, month)
@@ -82,7 +82,7 @@ def test_a_program_that_runs_away_is_told_from_a_busy_one(
         assert find_spend_anomalies(books, before or None) == (told if runs_away else {})
 
 
-def test_people_hear_of_a_runaway_program_only_if_no_limit_stops_it() -> None:
+def test_a_spend_anomaly_is_reported_only_for_a_target_without_a_limit() -> None:
     for limit, troubles in ((None, {"runaway"}), (inf, {"runaway"}), (90.0, set[str]())):
         lab, seen = Lab((target("billing", key=KeySettings(limit=limit)),)), snapshot()
         lab.clock.advance(timedelta(days=10))
@@ -109,7 +109,7 @@ def test_people_hear_of_a_runaway_program_only_if_no_limit_stops_it() -> None:
         (None, False, 5.0, False),
     ],
 )
-def test_byok_spending_that_a_limit_does_not_count_can_run_away(
+def test_byok_spending_that_a_limit_excludes_can_be_a_spend_anomaly(
     configured, on_key, byok, is_reported
 ):
     lab = Lab((target(key=KeySettings(limit=90.0, include_byok_in_limit=on_key)),))
@@ -125,7 +125,7 @@ def test_byok_spending_that_a_limit_does_not_count_can_run_away(
     assert all("`include_byok_in_limit = true`" in text for text in found.values())
 
 
-def test_status_names_a_runaway_program_without_a_message(
+def test_status_reports_a_spend_anomaly_without_notifications_configured(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
@@ -146,7 +146,7 @@ def test_status_names_a_runaway_program_without_a_message(
     assert told.partition(" ")[2] in stand.call("history", "billing-api").output
 
 
-def test_the_end_is_told_once_and_again_when_it_has_come() -> None:
+def test_low_credits_are_audited_once_and_exhausted_credits_again() -> None:
     lab = Lab()
     lab.context.fleet.usage.store(books(lab.clock.now(), 140.0))
     told = []
@@ -167,7 +167,7 @@ def test_the_end_is_told_once_and_again_when_it_has_come() -> None:
     assert poll_credit(lab.context) is None
 
 
-def test_each_command_says_that_the_credit_has_ended(stand: Stand) -> None:
+def test_each_command_reports_exhausted_credits(stand: Stand) -> None:
     assert stand.call("run", "--once").exit_code == 0
     assert stand.document("status")["credit"] == 1000.0
     stand.sandbox.account.total_credits = 5.0

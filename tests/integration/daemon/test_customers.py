@@ -1,4 +1,4 @@
-"""Customers come, change and go in a Vault secret, and the daemon follows them."""
+"""The daemon applies changes to the customer list in Vault."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_a_suspension_does_not_wait_for_new_limits(stand: Stand) -> None:
         assert changed() < len(others)
 
 
-def test_a_group_that_cannot_be_read_holds_up_nobody_else(stand: Stand) -> None:
+def test_an_unreadable_group_does_not_block_other_targets(stand: Stand) -> None:
     stand.sandbox.vault.write("rotator/groups/customers/secret/customers", {"schema": 99})
     stand.write(["billing-api"], policy=QUICK, more=GROUP)
     with running(stand) as daemon:

@@ -1,4 +1,4 @@
-"""``rotator run`` with ``[http]``: served before Vault answers, and true to what the daemon does."""
+"""``rotator run`` with ``[http]``: probes, metrics and the status page of a running daemon."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def ended(process: Process) -> tuple[int, str]:
     return process.returncode, err
 
 
-def test_it_lives_before_vault_answers_and_is_ready_after(stand: Stand) -> None:
+def test_the_daemon_is_live_before_vault_responds_and_ready_afterwards(stand: Stand) -> None:
     stand.sandbox.faults.add(VAULT_AWAY)
     stand.write(more=table())
     process, port = running(stand)
@@ -90,7 +90,7 @@ def test_page_and_metrics_follow_what_the_daemon_does(stand: Stand) -> None:
     assert ended(process)[0] == 0
 
 
-def test_a_refused_management_key_shows_and_does_not_end_the_process(stand: Stand) -> None:
+def test_a_rejected_management_key_shows_and_does_not_end_the_process(stand: Stand) -> None:
     stand.write(policy=CALM, more=table())
     stand.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, api="openrouter", path="*", status=401, count=None)
@@ -104,7 +104,7 @@ def test_a_refused_management_key_shows_and_does_not_end_the_process(stand: Stan
     assert ended(process)[0] == 0
 
 
-def test_the_end_of_the_management_key_is_asked_for_after_a_full_comparison(stand: Stand) -> None:
+def test_the_management_keys_expiry_is_looked_up_after_a_resync(stand: Stand) -> None:
     stand.write(policy=CALM, more=table())
     process, port = running(stand)
     name = "rotator_management_key_expiry_timestamp_seconds"
@@ -113,7 +113,7 @@ def test_the_end_of_the_management_key_is_asked_for_after_a_full_comparison(stan
     assert ended(process)[0] == 0
 
 
-def test_a_port_that_is_taken_is_told_at_the_start(stand: Stand) -> None:
+def test_a_port_in_use_is_reported_at_startup(stand: Stand) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -125,7 +125,7 @@ def test_a_port_that_is_taken_is_told_at_the_start(stand: Stand) -> None:
     assert stand.issued() == {}
 
 
-def test_one_pass_serves_nothing(stand: Stand) -> None:
+def test_run_once_does_not_open_the_http_port(stand: Stand) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -133,7 +133,7 @@ def test_one_pass_serves_nothing(stand: Stand) -> None:
         assert stand.run("run", "--once").returncode == 0
 
 
-def test_elsewhere_than_on_loopback_the_page_has_to_be_asked_for(stand: Stand) -> None:
+def test_the_page_must_be_enabled_explicitly_on_a_non_loopback_address(stand: Stand) -> None:
     for more, status in (("", 404), ("page = true", 200)):
         stand.write(more=table(0, more, "0.0.0.0"))  # noqa: S104
         process, port = running(stand)
@@ -142,7 +142,7 @@ def test_elsewhere_than_on_loopback_the_page_has_to_be_asked_for(stand: Stand) -
         assert ended(process)[0] == 0
 
 
-def test_what_is_spent_is_on_the_page_and_in_the_metrics_and_is_warned_of(stand: Stand) -> None:
+def test_spending_appears_on_the_page_in_the_metrics_and_as_a_warning(stand: Stand) -> None:
     often = 'resync = "1h"\nwatch = "1s"'
     text = stand.write(more=table(), daemon=often).read_text()
     stand.path.write_text(f'{text}key = {{ limit = 20.0, limit_reset = "monthly" }}\n')
@@ -158,7 +158,7 @@ def test_what_is_spent_is_on_the_page_and_in_the_metrics_and_is_warned_of(stand:
     assert ended(process)[0] == 0
 
 
-def test_a_token_that_was_replaced_in_its_file_is_refused(stand: Stand) -> None:
+def test_a_token_that_was_replaced_in_its_file_is_rejected(stand: Stand) -> None:
     file = stand.folder / "token"
     file.write_text("leaked")
     stand.write(more=table(more=f'allowances = {{ file = "{file}" }}'))

@@ -1,4 +1,4 @@
-"""Who is doing what and since when, and threads that do one thing whenever they are asked."""
+"""The watchdog's activity tracking, background jobs, and timers."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_a_job_may_wait_for_hours_but_not_in_one_call() -> None:
     assert port.late == [True]
 
 
-def test_a_call_of_a_thread_that_nobody_waits_for_is_not_noted() -> None:
+def test_a_call_from_an_untracked_thread_is_not_recorded() -> None:
     clock = Hands()
     progress = ActivityTracker(clock)
     port = Port(clock, progress)
@@ -97,7 +97,7 @@ def test_a_call_of_a_thread_that_nobody_waits_for_is_not_noted() -> None:
     assert port.late == []
 
 
-def test_a_job_that_is_asked_while_it_works_works_once_more_and_no_oftener() -> None:
+def test_a_job_that_is_triggered_while_running_runs_exactly_once_more() -> None:
     runs = threading.Semaphore(0)
     begun, go_on = threading.Event(), threading.Event()
     count: list[int] = []
@@ -120,7 +120,7 @@ def test_a_job_that_is_asked_while_it_works_works_once_more_and_no_oftener() -> 
     assert count == [0, 1]
 
 
-def test_a_job_survives_an_error_of_its_work(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_job_survives_an_exception(caplog: pytest.LogCaptureFixture) -> None:
     done = threading.Event()
     errors = [ValueError("a defect")]
 

@@ -1,4 +1,4 @@
-"""A spending limit on the whole way: from the listing of the daemon to the key and back."""
+"""Spending limits end to end: the daemon disables a key over its limit and enables it again."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ LIMITED = GROUP.replace('limit_reset = "monthly"', 'over_limit = "disable"')
 OFTEN = 'resync = "1h"\nwatch = "1s"'
 
 
-def test_a_key_is_off_while_its_customer_is_over_the_limit(stand: Stand) -> None:
+def test_a_key_is_disabled_while_its_customer_is_over_the_limit(stand: Stand) -> None:
     stand.write([], policy=CALM, daemon=OFTEN, more=LIMITED)
     with running(stand) as daemon:
         wait_until_resynced(daemon)

@@ -1,4 +1,4 @@
-"""The daemon over a sandbox, in this process: when it looks, and what it asks for."""
+"""The daemon's main loop, in process against the sandbox: when it reconciles and what it calls."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def silent(stand: Stand, daemon: Daemon) -> bool:
     return stand.sandbox.calls.last() == []
 
 
-def test_it_makes_first_keys_rotates_them_and_removes_the_old_ones(stand: Stand) -> None:
+def test_the_daemon_creates_first_keys_rotates_them_and_deletes_old_keys(stand: Stand) -> None:
     stand.write(["a", "b"], policy=EVERY_SECOND)
     with running(stand):
         eventually(
@@ -71,7 +71,7 @@ def test_it_makes_first_keys_rotates_them_and_removes_the_old_ones(stand: Stand)
     assert stand.call("audit", "verify", str(stand.audit)).exit_code == 0
 
 
-def test_between_resyncs_an_idle_daemon_asks_nobody(stand: Stand) -> None:
+def test_an_idle_daemon_makes_no_calls_between_resyncs(stand: Stand) -> None:
     stand.write([f"t{number}" for number in range(10)], policy=CALM)
     with running(stand) as daemon:
         wait_until_reconciled(daemon, *(f"t{number}" for number in range(10)))
@@ -79,7 +79,7 @@ def test_between_resyncs_an_idle_daemon_asks_nobody(stand: Stand) -> None:
         eventually(lambda: silent(stand, daemon), "the work of the start is done")
 
 
-def test_a_key_that_somebody_deleted_by_hand_is_noticed_by_the_listing(stand: Stand) -> None:
+def test_a_manually_deleted_key_is_detected_by_the_listing(stand: Stand) -> None:
     stand.write(["a", "b"], policy=CALM, daemon=WATCHFUL)
     with running(stand) as daemon:
         wait_until_resynced(daemon)
@@ -89,7 +89,7 @@ def test_a_key_that_somebody_deleted_by_hand_is_noticed_by_the_listing(stand: St
         assert stand.served("b") == other
 
 
-def test_a_secret_that_somebody_deleted_gets_a_key_without_waiting_for_a_resync(
+def test_a_deleted_secret_gets_a_key_without_waiting_for_a_resync(
     stand: Stand,
 ) -> None:
     stand.write(["a", "b"], policy=CALM, daemon=WATCHFUL)
@@ -105,7 +105,7 @@ def test_a_secret_that_somebody_deleted_gets_a_key_without_waiting_for_a_resync(
         assert stand.served("b") == other
 
 
-def test_a_key_that_somebody_disabled_is_not_taken_for_a_living_one_at_the_next_look(
+def test_a_manually_disabled_key_is_still_reported_at_the_next_reconcile(
     stand: Stand,
 ) -> None:
     stand.write(policy=CALM, daemon=WATCHFUL)
@@ -174,7 +174,7 @@ def test_the_vault_token_of_an_idle_daemon_is_renewed_with_a_heartbeat(
         eventually(lambda: "renew-self" in asked(), "the token is renewed")
 
 
-def test_a_token_that_is_not_to_be_had_is_told_of_once_and_looked_for_again(
+def test_a_missing_token_is_logged_once_and_read_again_later(
     stand: Stand, caplog: pytest.LogCaptureFixture
 ) -> None:
     stand.write(policy=CALM)
@@ -198,7 +198,7 @@ def test_a_token_that_is_not_to_be_had_is_told_of_once_and_looked_for_again(
     assert caplog.text.count("failed to renew the Vault token") == 1
 
 
-def test_one_targets_failure_holds_up_no_other(stand: Stand) -> None:
+def test_one_targets_failure_does_not_block_other_targets(stand: Stand) -> None:
     stand.write(["bad", "good"], policy=CALM)
     stand.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, api="vault", path="*/rotator/targets/bad", count=None)
@@ -214,7 +214,7 @@ def test_one_targets_failure_holds_up_no_other(stand: Stand) -> None:
         stand.sandbox.faults.clear()
 
 
-def test_a_failed_target_is_tried_again_when_its_wait_is_over(stand: Stand) -> None:
+def test_a_failed_target_is_retried_after_its_backoff(stand: Stand) -> None:
     fault = Fault(kind=FaultKind.RATE_LIMIT, api="vault", path="*/apps/*", count=2, retry_after=0)
     stand.sandbox.faults.add(fault)
     clock = Settable()
@@ -231,7 +231,7 @@ def test_a_failed_target_is_tried_again_when_its_wait_is_over(stand: Stand) -> N
         assert stand.served() in stand.issued()
 
 
-def test_a_clock_that_was_set_makes_it_look_at_every_target_again(
+def test_a_clock_step_triggers_a_reconcile_of_every_target(
     stand: Stand, caplog: pytest.LogCaptureFixture
 ) -> None:
     stand.write(["a", "b"], policy=CALM)
@@ -268,7 +268,7 @@ class Hand:
             patch.setattr(module, "datetime", Set)
 
 
-def test_the_heart_goes_on_beating_when_the_machines_clock_is_set_back(
+def test_the_heartbeat_continues_when_the_system_clock_is_set_back(
     stand: Stand, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     hand = Hand(monkeypatch)
@@ -280,7 +280,7 @@ def test_the_heart_goes_on_beating_when_the_machines_clock_is_set_back(
     assert "system clock stepped by -3600 s" in caplog.text
 
 
-def test_a_clock_that_is_set_forward_by_years_brings_one_run_and_not_all_that_were_missed(
+def test_a_clock_jump_of_years_does_not_replay_all_missed_timer_runs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     hand, ran, schedule = Hand(monkeypatch), threading.Semaphore(0), TimerScheduler()
@@ -295,7 +295,7 @@ def test_a_clock_that_is_set_forward_by_years_brings_one_run_and_not_all_that_we
         schedule.stop()
 
 
-def test_with_vault_away_at_the_start_it_waits_and_says_so_once(
+def test_the_daemon_waits_for_an_unavailable_vault_at_startup_and_logs_it_once(
     stand: Stand, caplog: pytest.LogCaptureFixture
 ) -> None:
     stand.sandbox.vault.sealed = True
@@ -309,7 +309,9 @@ def test_with_vault_away_at_the_start_it_waits_and_says_so_once(
     assert "sealed" in lines[0].getMessage()
 
 
-def test_with_openrouter_away_at_the_start_it_waits_and_then_makes_the_key(stand: Stand) -> None:
+def test_the_daemon_waits_for_an_unavailable_openrouter_at_startup_and_then_creates_the_key(
+    stand: Stand,
+) -> None:
     stand.install()
     stand.sandbox.faults.add(Fault(kind=FaultKind.RATE_LIMIT, api="openrouter", count=None))
     clock = Settable()
@@ -321,7 +323,7 @@ def test_with_openrouter_away_at_the_start_it_waits_and_then_makes_the_key(stand
         eventually(stand.issued, "the first key is made", 60)
 
 
-def test_a_new_installation_waits_for_openrouter_and_for_a_person_before_it_makes_a_key(
+def test_a_new_installation_waits_for_openrouter_and_an_operator_before_creating_a_key(
     stand: Stand, caplog: pytest.LogCaptureFixture
 ) -> None:
     marker = f"rotator/test/{'a' * 16}/billing-api/{'b' * 16}"
@@ -339,7 +341,7 @@ def test_a_new_installation_waits_for_openrouter_and_for_a_person_before_it_make
     assert len({key["name"].split("/")[2] for key in stand.issued().values()}) == 1
 
 
-def test_a_daemon_hears_the_answer_after_vault_was_restored(stand: Stand) -> None:
+def test_a_daemon_picks_up_an_adoption_after_vault_was_restored(stand: Stand) -> None:
     stand.write(daemon=WATCHFUL)
     account, secrets = stand.sandbox.account, stand.sandbox.vault.secrets
     assert stand.call("run", "--once").exit_code == 0
@@ -361,7 +363,7 @@ def test_a_daemon_hears_the_answer_after_vault_was_restored(stand: Stand) -> Non
         eventually(lambda: "unexplained" not in book(), "all is explained")
 
 
-def test_a_refused_management_key_stops_changes_until_it_is_accepted_again(
+def test_a_rejected_management_key_stops_changes_until_it_is_accepted_again(
     stand: Stand, caplog: pytest.LogCaptureFixture
 ) -> None:
     stand.install()
@@ -384,7 +386,7 @@ def test_a_refused_management_key_stops_changes_until_it_is_accepted_again(
         eventually(stand.issued, "the first key is made", 60)
 
 
-def test_a_management_key_in_vault_is_read_once_and_again_when_it_is_refused(
+def test_a_management_key_in_vault_is_read_once_and_again_when_it_is_rejected(
     stand: Stand, caplog: pytest.LogCaptureFixture
 ) -> None:
     vault = stand.sandbox.vault
@@ -408,7 +410,7 @@ def test_a_management_key_in_vault_is_read_once_and_again_when_it_is_refused(
         assert reads() >= 2
 
 
-def test_a_stop_lets_a_rotation_in_hand_come_to_its_end(stand: Stand) -> None:
+def test_shutdown_lets_a_rotation_in_progress_finish(stand: Stand) -> None:
     fault = stand.sandbox.faults.add(
         Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=60, effect=True)
     )
@@ -421,7 +423,7 @@ def test_a_stop_lets_a_rotation_in_hand_come_to_its_end(stand: Stand) -> None:
     assert stand.events()[-1]["event"] == "process.stop"
 
 
-def test_a_target_added_to_a_resync_is_kept_by_its_own_wake_ups(stand: Stand) -> None:
+def test_an_old_key_is_retired_by_timers_without_waiting_for_a_resync(stand: Stand) -> None:
     """A resync an hour away: grace, look and quarantine are met by wake-ups alone."""
     stand.write(policy=QUICK)
     with running(stand) as daemon:

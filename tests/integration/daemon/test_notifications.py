@@ -1,4 +1,4 @@
-"""People are told what needs them: once, together, without a secret, and later if that fails."""
+"""Notifications are batched, sent once, free of secrets, and retried after a failure."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ def messages(*receivers: Secret) -> AlertDispatcher:
     return AlertDispatcher(Notifier(lambda: receivers), "test")
 
 
-def test_what_needs_a_person_comes_as_one_message_and_once(
+def test_new_alerts_are_sent_once_in_a_single_notification(
     context: Context, receiver: Receiver, caplog: pytest.LogCaptureFixture
 ) -> None:
     told = messages(Secret(receiver.url))
@@ -130,7 +130,7 @@ def test_what_needs_a_person_comes_as_one_message_and_once(
     assert "secret-token" not in caplog.text
 
 
-def test_an_id_in_a_message_mentions_nobody_and_is_no_link(
+def test_an_id_in_a_notification_cannot_become_a_mention_or_a_link(
     context: Context, receiver: Receiver
 ) -> None:
     names = ("customers/evil.example", "customers/x@everyone")
@@ -153,7 +153,7 @@ def test_an_id_in_a_message_mentions_nobody_and_is_no_link(
     assert len(text) < 300
 
 
-def test_what_one_process_told_no_other_repeats_until_it_begins_again(
+def test_no_process_repeats_an_alert_until_it_has_resolved_and_recurred(
     context: Context, receiver: Receiver
 ) -> None:
     for step, count in (
@@ -168,7 +168,7 @@ def test_what_one_process_told_no_other_repeats_until_it_begins_again(
         assert len(receiver.messages) == count
 
 
-def test_what_lasts_is_not_told_again_after_a_change_by_another_process(
+def test_an_ongoing_alert_is_not_resent_after_a_change_by_another_process(
     context: Context, receiver: Receiver
 ) -> None:
     contested = ledger(hold=replace(HELD, reason=Reason.CONTESTED))
@@ -188,7 +188,7 @@ def test_what_lasts_is_not_told_again_after_a_change_by_another_process(
     assert message["message"].startswith("billing: Another writer keeps putting old keys back")
 
 
-def test_a_refused_management_key_is_one_trouble_however_many_targets_fail_of_it() -> None:
+def test_a_rejected_management_key_suppresses_per_target_failure_alerts() -> None:
     failure = replace(FAILURE, reason=Reason.UNAUTHORISED, since=NOW - DAY)
     reports = {"billing": ReconcileReport(target(), NOW, None, None, failure=failure)}
     assert [dict(each.alerts) for _, each in collect_target_alerts(reports, "401", {})] == [{}]
@@ -197,7 +197,7 @@ def test_a_refused_management_key_is_one_trouble_however_many_targets_fail_of_it
     ]
 
 
-def test_while_vault_is_away_nothing_is_told_twice(receiver: Receiver) -> None:
+def test_no_alert_is_sent_twice_while_vault_is_unavailable(receiver: Receiver) -> None:
     lab = Lab()
     told = messages(Secret(receiver.url))
     told.send_new_alerts(lab.context, found("billing"))
@@ -214,7 +214,7 @@ def test_while_vault_is_away_nothing_is_told_twice(receiver: Receiver) -> None:
     assert len(receiver.messages) == 2
 
 
-def test_a_trail_that_cannot_be_written_reaches_people_at_once(receiver: Receiver) -> None:
+def test_an_unwritable_audit_trail_is_notified_immediately(receiver: Receiver) -> None:
     lab = Lab()
     told = messages(Secret(receiver.url))
     lab.faults.choose = lambda service, name, acts: Kind.ERROR if service == "audit" else None
@@ -230,7 +230,7 @@ def test_a_trail_that_cannot_be_written_reaches_people_at_once(receiver: Receive
     assert "can write its audit trail again" in over
 
 
-def test_who_cannot_read_yet_what_people_know_tells_them_a_little_later(
+def test_a_process_that_cannot_read_the_sent_alerts_yet_delays_its_notification(
     receiver: Receiver,
 ) -> None:
     lab = Lab()
@@ -244,7 +244,7 @@ def test_who_cannot_read_yet_what_people_know_tells_them_a_little_later(
     assert receiver.messages[1]["message"] == f"search: {BLOCKED}"
 
 
-def test_of_two_daemons_one_says_that_vault_is_back(receiver: Receiver) -> None:
+def test_only_one_of_two_daemons_notifies_that_vault_has_recovered(receiver: Receiver) -> None:
     lab = Lab()
     daemons = [messages(Secret(receiver.url)) for _ in range(2)]
     lab.faults.choose = lambda service, name, acts: Kind.ERROR
@@ -260,7 +260,7 @@ def test_of_two_daemons_one_says_that_vault_is_back(receiver: Receiver) -> None:
     assert [each["message"] for each in receiver.messages[2:]] == ["It is back"]
 
 
-def test_a_message_that_its_receiver_refuses_does_not_hold_up_the_next(
+def test_a_notification_that_its_destination_rejects_does_not_block_the_next(
     context: Context, receiver: Receiver
 ) -> None:
     receiver.longest = 400
@@ -274,7 +274,7 @@ def test_a_message_that_its_receiver_refuses_does_not_hold_up_the_next(
     assert after["message"] == f"search: {BLOCKED}"
 
 
-def test_a_message_that_is_too_long_for_its_service_comes_in_parts(
+def test_a_notification_that_is_too_long_for_its_destination_is_split(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("apprise.plugins.custom_json.NotifyJSON.body_maxlen", 100)
@@ -294,7 +294,7 @@ def test_a_message_that_is_too_long_for_its_service_comes_in_parts(
         ("secret-token", "destination 1 is not an apprise URL"),
     ],
 )
-def test_a_receiver_that_is_dead_does_not_make_the_others_hear_all_again(
+def test_a_failing_destination_does_not_cause_resends_to_the_others(
     context: Context, receiver: Receiver, caplog: pytest.LogCaptureFixture, url: str, told: str
 ) -> None:
     for _ in range(2):
@@ -324,11 +324,11 @@ def test_the_reason_that_apprise_gives_is_passed_on_without_the_url(
     assert "secret" not in str(caught.value) + caplog.text + capfd.readouterr().err
 
 
-def test_without_receivers_there_is_nobody_to_fail() -> None:
+def test_sending_without_destinations_succeeds() -> None:
     assert Notifier(list).send("title", "text") == ""
 
 
-def test_a_receiver_that_cannot_be_read_for_a_while_loses_no_message(
+def test_a_temporarily_unreadable_destination_loses_no_notification(
     context: Context, receiver: Receiver, caplog: pytest.LogCaptureFixture
 ) -> None:
     receivers: list[Secret] = []
@@ -346,7 +346,7 @@ def test_a_receiver_that_cannot_be_read_for_a_while_loses_no_message(
     assert "failed to send notification, will retry: notify: " in caplog.text
 
 
-def test_many_are_summed_up(context: Context, receiver: Receiver) -> None:
+def test_many_alerts_are_summarized(context: Context, receiver: Receiver) -> None:
     told, names = messages(Secret(receiver.url)), [f"customers/c{number}" for number in range(500)]
     told.send_new_alerts(
         context, {each: AlertSet(NOW, {"failing": f"{each} fails"}) for each in names}
@@ -357,7 +357,7 @@ def test_many_are_summed_up(context: Context, receiver: Receiver) -> None:
     assert receiver.messages[1]["message"].endswith(f"c10 and 497 more: {BLOCKED}")
 
 
-def test_a_limit_that_is_nearly_spent_is_told_once_in_each_period_and_for_each_limit() -> None:
+def test_a_limit_warning_is_keyed_by_its_period_and_its_limit() -> None:
     month = datetime(2026, 6, 1, tzinfo=UTC)
     warned = LimitWarning(90, 45.1, 50.0, "monthly", month)
     told = "has spent 90% of its limit: $45.10 of $50"
@@ -371,7 +371,7 @@ def test_a_limit_that_is_nearly_spent_is_told_once_in_each_period_and_for_each_l
     assert get_current_warning(replace(seen, now=later, vault_now=later)) is None
 
 
-def test_a_failure_needs_a_person_once_it_has_lasted_for_an_hour() -> None:
+def test_a_failure_becomes_an_alert_after_an_hour() -> None:
     failure = replace(FAILURE, since=NOW - HOUR)
     assert not dict(build_target_alerts((), failure, None, NOW, ""))
     safe = "The served key keeps working."
@@ -387,9 +387,7 @@ def unasked() -> Context:
     raise AssertionError
 
 
-def test_a_question_that_only_people_can_answer_reaches_them_once(
-    stand: Stand, receiver: Receiver
-) -> None:
+def test_a_required_operator_decision_is_notified_once(stand: Stand, receiver: Receiver) -> None:
     stand.make_key(f"rotator/test/{'a' * 16}/billing-api/{'b' * 16}")
     stand.environment["RECEIVER"] = receiver.url
     stand.write(more='[notify]\nto = [{ env = "RECEIVER" }]\n')
@@ -403,7 +401,7 @@ def test_a_question_that_only_people_can_answer_reaches_them_once(
     assert "`rotator adopt --all`" in message["message"]
 
 
-def test_cron_and_a_daemon_beside_it_tell_people_once(stand: Stand, receiver: Receiver) -> None:
+def test_cron_and_a_daemon_together_notify_only_once(stand: Stand, receiver: Receiver) -> None:
     stand.environment["RECEIVER"] = receiver.url
     stand.write(["billing"], more='[notify]\nto = [{ env = "RECEIVER" }]\n')
     stand.call("run", "--once")
@@ -419,7 +417,7 @@ def test_cron_and_a_daemon_beside_it_tell_people_once(stand: Stand, receiver: Re
     assert message["message"].startswith("billing: The served key was disabled at OpenRouter")
 
 
-def test_a_message_that_fails_changes_no_exit_code(stand: Stand) -> None:
+def test_a_failed_notification_does_not_change_the_exit_code(stand: Stand) -> None:
     stand.write(["billing"], more='[notify]\nto = [{ env = "RECEIVER" }]\n')
     stand.environment["RECEIVER"] = "json://127.0.0.1:1/secret-token"
     stand.call("run", "--once")
@@ -429,7 +427,9 @@ def test_a_message_that_fails_changes_no_exit_code(stand: Stand) -> None:
     assert "failed to send notification" in result.output
 
 
-def test_a_test_message_is_sent_by_hand(stand: Stand, receiver: Receiver) -> None:
+def test_notify_test_sends_a_test_notification_and_reports_failures(
+    stand: Stand, receiver: Receiver
+) -> None:
     assert "[notify]" in stand.call("notify", "test").output
     stand.environment["RECEIVER"] = receiver.url
     stand.write(more='[notify]\nto = [{ env = "RECEIVER" }]\n')
@@ -450,14 +450,14 @@ def test_a_test_message_is_sent_by_hand(stand: Stand, receiver: Receiver) -> Non
     assert "secret-token" not in refused.output
 
 
-def test_a_receiver_that_cannot_be_read_is_found_by_the_check(stand: Stand) -> None:
+def test_check_reports_a_destination_that_cannot_be_read(stand: Stand) -> None:
     stand.write(more='[notify]\nto = [{ env = "RECEIVER" }, { file = "/no/such/file" }]\n')
     checked = stand.call("check")
     assert checked.exit_code == 1
     assert checked.stdout.count("notify.to") == 2
 
 
-def test_a_mistake_in_the_list_of_customers_is_told_everywhere(
+def test_an_error_in_the_customer_list_appears_in_output_page_notification_and_log(
     stand: Stand, receiver: Receiver, caplog: pytest.LogCaptureFixture
 ) -> None:
     patch(stand, acme={}, beta={"state": "suspnded"})
@@ -477,7 +477,7 @@ def test_a_mistake_in_the_list_of_customers_is_told_everywhere(
     assert mistake in caplog.text
 
 
-def test_people_hear_of_a_new_key_if_a_hook_says_so(
+def test_a_hook_can_send_a_notification_about_a_new_key(
     receiver: Receiver, stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Somebody restarts the old accounting program by hand."""

@@ -1,4 +1,4 @@
-"""`run --once`: everything that is due, repeated until nothing can be done at once."""
+"""`run --once` executes everything that is due, until all remaining work has to wait."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.stand import QUICK, Stand, eventually
 
 
-def test_one_pass_takes_every_target_as_far_as_it_goes(stand: Stand) -> None:
+def test_one_run_takes_every_target_as_far_as_possible(stand: Stand) -> None:
     names = [f"t{number}" for number in range(25)]
     stand.write(names)
     told = stand.document("run", "--once")
@@ -21,7 +21,7 @@ def test_one_pass_takes_every_target_as_far_as_it_goes(stand: Stand) -> None:
     assert all(each["changed"] == [] for each in again["targets"])
 
 
-def test_an_old_key_goes_over_several_passes(stand: Stand) -> None:
+def test_an_old_key_is_retired_over_several_runs(stand: Stand) -> None:
     stand.write(policy=QUICK)
     stand.call("run", "--once")
     old = stand.served()
@@ -51,7 +51,7 @@ def test_a_claim_of_another_process_is_no_failure(stand: Stand) -> None:
     assert "changing" in stand.call("status").stdout
 
 
-def test_without_a_listing_it_says_so_and_fails(stand: Stand) -> None:
+def test_the_run_fails_and_says_so_if_the_key_listing_fails(stand: Stand) -> None:
     stand.call("run", "--once")
     fault = Fault(kind=FaultKind.HTML, api="openrouter", path="*/keys", status=502, count=None)
     stand.sandbox.faults.add(fault)
@@ -60,7 +60,7 @@ def test_without_a_listing_it_says_so_and_fails(stand: Stand) -> None:
     assert "failed to list the account's keys" in result.stderr
 
 
-def test_what_a_dead_process_left_open_in_the_audit_trail_is_settled(stand: Stand) -> None:
+def test_audit_intents_left_open_by_a_crashed_process_are_resolved(stand: Stand) -> None:
     stand.write(timeout="1s", claim_timeout="4s")
     fault = stand.sandbox.faults.add(
         Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=60, effect=True)
@@ -80,7 +80,7 @@ def test_what_a_dead_process_left_open_in_the_audit_trail_is_settled(stand: Stan
     assert stand.call("audit", "verify", str(stand.audit)).exit_code == 0
 
 
-def test_a_stop_finishes_the_targets_in_hand_and_leaves_the_others(stand: Stand) -> None:
+def test_shutdown_finishes_targets_in_progress_and_skips_the_others(stand: Stand) -> None:
     names = [f"t{number}" for number in range(12)]
     stand.write(names, daemon='resync = "1h"\nworkers = 1')
     fault = stand.sandbox.faults.add(
@@ -100,7 +100,7 @@ def test_a_stop_finishes_the_targets_in_hand_and_leaves_the_others(stand: Stand)
     assert [stand.served(each["name"]) for each in rotated] == list(stand.issued())
 
 
-def test_a_target_taken_out_of_the_configuration_is_finished_and_told(stand: Stand) -> None:
+def test_a_removed_targets_old_keys_are_retired_and_reported(stand: Stand) -> None:
     stand.write(["stays", "goes"], policy=QUICK)
     stand.call("run", "--once")
     old = stand.served("goes")
@@ -120,7 +120,7 @@ def test_a_target_taken_out_of_the_configuration_is_finished_and_told(stand: Sta
 
 
 @pytest.mark.parametrize("may_look", [True, False])
-def test_a_run_says_nothing_of_what_needs_the_people_of_another_file(
+def test_a_run_does_not_report_problems_of_another_configurations_targets(
     stand: Stand, *, may_look: bool
 ) -> None:
     stand.write(["broken", "theirs"])

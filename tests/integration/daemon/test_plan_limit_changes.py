@@ -1,4 +1,4 @@
-"""A plan's new price reaches its customers with the reload, however far off the next listing is."""
+"""A plan's new limit reaches its customers on reload, without waiting for the next key listing."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.stand import CALM, Stand, eventually
 RARELY = 'resync = "1h"\nwatch = "1h"'
 
 
-def test_a_new_price_holds_at_once(stand: Stand) -> None:
+def test_a_plans_new_limit_is_applied_on_reload(stand: Stand) -> None:
     stand.write([], policy=CALM, daemon=RARELY, more=GROUP + PLANS)
     with running(stand) as daemon:
         wait_until_resynced(daemon)

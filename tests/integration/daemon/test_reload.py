@@ -1,4 +1,4 @@
-"""Another configuration for a running daemon: as a whole or not at all."""
+"""Reloading the configuration atomically, and requests to rotate all targets."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_an_added_target_gets_its_first_key_and_a_changed_policy_is_followed(sta
     assert reloads(stand)[0]["config_sha256"] == stand.config().sha256
 
 
-def test_a_removed_target_keeps_its_key_and_its_old_ones_are_finished(stand: Stand) -> None:
+def test_a_removed_target_keeps_its_key_and_its_old_keys_are_retired(stand: Stand) -> None:
     stand.write(["a", "b"], policy=SLOW)
     with running(stand) as daemon:
         wait_until_resynced(daemon)
@@ -108,7 +108,7 @@ def test_a_target_at_another_path_starts_there_and_leaves_the_old_one_alone(stan
         assert stand.served("a") == served
 
 
-def test_a_bad_file_keeps_the_old_configuration_and_says_why_until_it_is_mended(
+def test_an_invalid_file_keeps_the_old_configuration_and_reports_the_error_until_fixed(
     stand: Stand, caplog: pytest.LogCaptureFixture
 ) -> None:
     stand.write(["a"], policy=CALM)
@@ -131,7 +131,7 @@ def test_a_bad_file_keeps_the_old_configuration_and_says_why_until_it_is_mended(
     assert "secret" in str(told[0]["error"])
 
 
-def test_a_defect_in_reading_the_file_is_a_refused_reload_and_no_silence(
+def test_an_internal_error_during_reload_is_reported_as_a_failed_reload(
     stand: Stand, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     stand.write(["a"], policy=CALM)
@@ -166,7 +166,7 @@ def test_a_defect_in_reading_the_file_is_a_refused_reload_and_no_silence(
         (lambda text: text + '\n[http]\nlisten = "127.0.0.1:9464"\n', "http"),
     ],
 )
-def test_what_cannot_change_while_running_is_refused_as_a_whole(
+def test_a_change_that_needs_a_restart_rejects_the_whole_reload(
     stand: Stand, change: Callable[[str], str], named: str
 ) -> None:
     stand.write(["a"], policy=CALM)
@@ -185,7 +185,7 @@ def test_what_cannot_change_while_running_is_refused_as_a_whole(
         assert len(stand.issued()) == 1
 
 
-def test_a_renamed_audit_file_is_noticed_and_the_chain_goes_on(stand: Stand) -> None:
+def test_a_renamed_audit_file_is_detected_and_the_chain_continues(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
     with running(stand) as daemon:
         wait_until_resynced(daemon)
@@ -196,7 +196,7 @@ def test_a_renamed_audit_file_is_noticed_and_the_chain_goes_on(stand: Stand) -> 
     assert stand.call("audit", "verify", str(old), str(stand.audit)).exit_code == 0
 
 
-def test_a_reload_while_vault_is_away_is_in_force_when_it_is_back(stand: Stand) -> None:
+def test_a_reload_while_vault_is_unavailable_takes_effect_when_it_recovers(stand: Stand) -> None:
     stand.sandbox.vault.sealed = True
     stand.write(["a"], policy=CALM)
     with running(stand) as daemon:
@@ -215,7 +215,7 @@ def all_looked_at(context: Context) -> bool:
     return not context.fleet.index.targets_not_observed_since(0.0)
 
 
-def test_nothing_is_disabled_after_a_reload_before_every_target_was_looked_at(
+def test_nothing_is_disabled_after_a_reload_until_every_target_was_observed(
     stand: Stand,
 ) -> None:
     """A key that an added target serves may be another one's old key."""
@@ -236,7 +236,7 @@ def test_nothing_is_disabled_after_a_reload_before_every_target_was_looked_at(
         eventually(lambda: all_looked_at(context), "all were looked at")
 
 
-def test_a_target_that_is_renamed_in_the_middle_of_a_pass_is_not_held_for_its_former_name(
+def test_a_target_renamed_during_a_reconcile_is_not_blocked_by_its_former_name(
     stand: Stand,
 ) -> None:
     stand.write(["a"], policy=CALM)
@@ -280,7 +280,7 @@ def test_a_request_to_rotate_everything_rotates_each_target_once(stand: Stand) -
         assert 10 <= made <= 15, "what came while one waited merged into it"
 
 
-def test_a_clock_that_is_set_back_after_a_request_for_all_makes_no_storm(stand: Stand) -> None:
+def test_setting_the_clock_back_after_rotate_all_causes_no_repeated_rotations(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
     clock = Settable()
     clock.step = timedelta(minutes=4)
@@ -297,7 +297,7 @@ def test_a_clock_that_is_set_back_after_a_request_for_all_makes_no_storm(stand: 
         assert len(stand.issued()) == 2
 
 
-def test_a_request_for_all_in_the_middle_of_a_pass_is_carried_out_after_it(stand: Stand) -> None:
+def test_rotate_all_during_a_reconcile_is_executed_after_it(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
     clock = Settable()
     with running(stand, clock) as daemon:
@@ -316,7 +316,7 @@ def test_a_request_for_all_in_the_middle_of_a_pass_is_carried_out_after_it(stand
         assert len(stand.issued()) == 2
 
 
-def test_a_request_for_all_while_vault_is_away_is_carried_out_when_it_is_back(
+def test_rotate_all_while_vault_is_unavailable_is_executed_when_it_recovers(
     stand: Stand,
 ) -> None:
     stand.write(["a"], policy=CALM)
@@ -332,7 +332,7 @@ def test_a_request_for_all_while_vault_is_away_is_carried_out_when_it_is_back(
         assert len(stand.issued()) == 2
 
 
-def test_a_held_target_is_left_alone_by_a_request_for_all(stand: Stand) -> None:
+def test_rotate_all_skips_a_held_target(stand: Stand) -> None:
     stand.write(["a", "b"], policy=CALM)
     with running(stand) as daemon:
         wait_until_resynced(daemon)
@@ -380,7 +380,7 @@ def test_a_management_key_file_that_changes_is_used_without_a_restart(stand: Sta
         assert daemon.state.management_key_error() is None
 
 
-def test_the_state_says_how_the_process_is_doing(stand: Stand) -> None:
+def test_the_daemon_state_reports_a_healthy_process(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
     with running(stand) as daemon:
         wait_until_resynced(daemon)
@@ -390,7 +390,7 @@ def test_the_state_says_how_the_process_is_doing(stand: Stand) -> None:
         assert state.summary() == "one target"
 
 
-def test_what_a_worker_is_in_is_told_while_it_is_in_it(stand: Stand) -> None:
+def test_the_watchdog_shows_a_workers_current_call(stand: Stand) -> None:
     fault = Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=600)
     hit = stand.sandbox.faults.add(fault)
 

@@ -43,7 +43,7 @@ def paced(count: int, a_second: float) -> Iterator[int]:
         pause.wait(1 / a_second)
 
 
-def test_a_storm_of_signals_crashes_nothing_and_mints_no_more_than_was_asked_for(
+def test_a_signal_storm_causes_no_crash_and_no_more_rotations_than_requested(
     stand: Stand,
 ) -> None:
     stand.write(TARGETS, policy=QUICK)

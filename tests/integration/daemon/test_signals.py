@@ -35,7 +35,7 @@ def ended(process: Process) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_stop_signal_ends_an_idle_daemon_in_good_order(
+def test_a_stop_signal_shuts_down_an_idle_daemon_gracefully(
     stand: Stand, number: signal.Signals
 ) -> None:
     process = started(stand)
@@ -55,7 +55,7 @@ def logged(process: Process, text: str) -> str:
     raise AssertionError(f"it ended without a word of {text!r}")
 
 
-def test_sighup_takes_another_configuration_and_sigusr1_rotates(stand: Stand) -> None:
+def test_sighup_reloads_the_configuration_and_sigusr1_rotates(stand: Stand) -> None:
     process = started(stand)
     stand.write(["billing-api", "another"])
     process.send_signal(signal.SIGHUP)
@@ -90,7 +90,9 @@ main()
 """The command line, with signals while the configuration is read and while the process ends."""
 
 
-def test_sighup_and_sigusr1_end_neither_a_start_nor_an_end(stand: Stand) -> None:
+def test_sighup_and_sigusr1_do_not_kill_the_process_during_startup_or_shutdown(
+    stand: Stand,
+) -> None:
     process = stand.start("run", python=SIGNALLED)
     logged(process, "nothing has changed in")
     eventually(
@@ -119,7 +121,7 @@ def test_sigterm_in_the_middle_of_a_rotation_finishes_it(stand: Stand) -> None:
     assert stand.events()[-1]["event"] == "process.stop"
 
 
-def test_a_stop_that_takes_too_long_leaves_the_process_loudly(stand: Stand) -> None:
+def test_a_shutdown_that_times_out_exits_with_an_error(stand: Stand) -> None:
     stand.write(policy=CALM, shutdown_grace="300ms", timeout="30s", claim_timeout="2m")
     fault = stand.sandbox.faults.add(MINTING)
     process = stand.start("run")
@@ -134,7 +136,7 @@ PATIENT = {"shutdown_grace": "4s", "timeout": "60s", "claim_timeout": "4m"}
 """A service may be silent for far longer than a stop may take."""
 
 
-def test_a_stop_does_not_wait_for_a_listing(stand: Stand) -> None:
+def test_shutdown_does_not_wait_for_a_listing(stand: Stand) -> None:
     stand.write(policy=CALM, daemon='resync = "1s"', **PATIENT)
     process = started(stand)
     fault = stand.sandbox.faults.add(
@@ -153,7 +155,7 @@ def test_a_stop_does_not_wait_for_a_listing(stand: Stand) -> None:
     assert stand.events()[-1]["event"] == "process.stop"
 
 
-def test_a_stop_is_in_good_order_while_vault_is_silent(stand: Stand) -> None:
+def test_shutdown_is_graceful_while_vault_is_unresponsive(stand: Stand) -> None:
     stand.write(policy=CALM, daemon='resync = "1s"', **PATIENT)
     process = started(stand)
     fault = stand.sandbox.faults.add(
@@ -171,7 +173,7 @@ def queued(pipe: IO[str]) -> int:
     return int.from_bytes(fcntl.ioctl(pipe, termios.FIONREAD, bytes(4)), sys.byteorder)
 
 
-def test_a_reader_of_the_log_who_stops_reading_holds_up_neither_work_nor_a_stop(
+def test_a_stalled_log_reader_blocks_neither_work_nor_shutdown(
     stand: Stand,
 ) -> None:
     stand.write(policy=CALM, daemon='resync = "100ms"')
@@ -191,7 +193,7 @@ def test_a_reader_of_the_log_who_stops_reading_holds_up_neither_work_nor_a_stop(
     assert stand.events()[-1]["event"] == "process.stop"
 
 
-def test_a_second_signal_stops_at_once(stand: Stand) -> None:
+def test_a_second_stop_signal_exits_immediately(stand: Stand) -> None:
     stand.write(policy=CALM, timeout="30s", claim_timeout="2m")
     fault = stand.sandbox.faults.add(MINTING)
     process = stand.start("run")
@@ -205,7 +207,7 @@ def test_a_second_signal_stops_at_once(stand: Stand) -> None:
     assert "a second stop signal" in err
 
 
-def test_what_a_second_signal_cut_short_is_settled_by_the_next_start(stand: Stand) -> None:
+def test_a_rotation_aborted_by_a_second_signal_is_recovered_at_the_next_start(stand: Stand) -> None:
     process = started(stand)
     before = stand.served()
     fault = stand.sandbox.faults.add(
@@ -233,7 +235,7 @@ def test_what_a_second_signal_cut_short_is_settled_by_the_next_start(stand: Stan
     assert stand.call("audit", "verify", str(stand.audit)).exit_code == 0
 
 
-def test_a_stop_while_vault_is_away_at_the_start_is_no_failure(stand: Stand) -> None:
+def test_shutdown_while_waiting_for_vault_at_startup_exits_with_code_0(stand: Stand) -> None:
     stand.sandbox.vault.sealed = True
     process = stand.start("run")
     assert process.stderr is not None
@@ -245,7 +247,7 @@ def test_a_stop_while_vault_is_away_at_the_start_is_no_failure(stand: Stand) -> 
     assert code == 0
 
 
-def test_a_daemon_needs_no_file_that_comes_later(stand: Stand) -> None:
+def test_the_daemon_waits_for_a_token_file_that_appears_after_startup(stand: Stand) -> None:
     """An agent may write the token a moment after the start."""
     token = stand.folder / "token"
     text = stand.write().read_text()
@@ -261,7 +263,7 @@ def test_a_daemon_needs_no_file_that_comes_later(stand: Stand) -> None:
     assert ended(process)[0] == 0
 
 
-def test_nothing_secret_is_logged_at_the_most_talkative_level(stand: Stand) -> None:
+def test_no_secret_is_logged_at_debug_level(stand: Stand) -> None:
     process = stand.start("--log-level", "debug", "run")
     eventually(lambda: any(e["event"] == "resync" for e in stand.events()), "the first resync")
     process.terminate()

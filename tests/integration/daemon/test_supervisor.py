@@ -1,4 +1,4 @@
-"""The main thread ends a process that hangs, and tells systemd only of a living one."""
+"""The supervisor aborts a hung process, and pings systemd's watchdog only after a heartbeat."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def supervised(loop: Loop, environment: dict[str, str] | None = None) -> None:
         supervise(cast("Daemon", loop), signals)
 
 
-def test_a_daemon_that_hangs_for_long_ends_the_process_loudly(
+def test_a_daemon_that_stays_hung_aborts_the_process(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     with pytest.raises(Left, match="1"):
@@ -96,7 +96,7 @@ def test_a_daemon_that_was_paused_gets_time_for_its_next_heartbeat() -> None:
     assert loop.closed
 
 
-def test_a_log_that_hangs_does_not_keep_the_process() -> None:
+def test_a_hung_log_handler_does_not_prevent_the_abort() -> None:
     hangs = threading.Event()
 
     class Hanging(logging.Handler):

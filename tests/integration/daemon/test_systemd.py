@@ -1,4 +1,4 @@
-"""What the service manager is told, over a real datagram socket."""
+"""Notifications to systemd (sd_notify), over a real datagram socket."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def manager(tmp_path: Path) -> Iterator[Manager]:
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-def test_each_word_is_one_datagram_also_to_an_abstract_socket(
+def test_notifications_reach_a_path_socket_and_an_abstract_socket(
     tmp_path: Path, abstract: bool
 ) -> None:
     name = f"rotator-test-{os.getpid()}" if abstract else str(tmp_path / "socket")
@@ -67,7 +67,7 @@ def test_each_word_is_one_datagram_also_to_an_abstract_socket(
     manager.close()
 
 
-def test_a_status_that_is_no_text_or_long_is_told_all_the_same(
+def test_a_long_or_unencodable_status_is_truncated_and_escaped(
     manager: Manager, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     systemd = SystemdNotifier({"NOTIFY_SOCKET": str(tmp_path / "notify")}, SystemClock())
@@ -80,7 +80,7 @@ def test_a_status_that_is_no_text_or_long_is_told_all_the_same(
     assert caplog.text == ""
 
 
-def test_without_a_service_manager_nothing_is_told_and_nothing_fails(
+def test_without_a_service_manager_nothing_is_sent_and_nothing_fails(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     for environment in ({}, {"NOTIFY_SOCKET": ""}, {"NOTIFY_SOCKET": "vsock:2:1234"}):
@@ -90,7 +90,7 @@ def test_without_a_service_manager_nothing_is_told_and_nothing_fails(
     assert caplog.text == ""
 
 
-def test_a_service_manager_that_does_not_listen_is_told_of_once(
+def test_a_service_manager_that_does_not_listen_is_logged_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     systemd = SystemdNotifier({"NOTIFY_SOCKET": str(tmp_path / "nobody")}, SystemClock())
@@ -99,7 +99,7 @@ def test_a_service_manager_that_does_not_listen_is_told_of_once(
     assert caplog.text.count("failed to notify systemd") == 1
 
 
-def test_what_the_service_manager_did_not_take_is_said_again(tmp_path: Path) -> None:
+def test_a_notification_that_failed_is_sent_again(tmp_path: Path) -> None:
     systemd = SystemdNotifier({"NOTIFY_SOCKET": str(tmp_path / "late")}, SystemClock())
     assert not systemd.notify_ready()
     systemd.set_status("one target")
@@ -111,7 +111,7 @@ def test_what_the_service_manager_did_not_take_is_said_again(tmp_path: Path) -> 
     manager.close()
 
 
-def test_a_daemon_whose_manager_listens_late_is_ready_all_the_same(
+def test_readiness_reaches_a_service_manager_that_starts_listening_late(
     stand: Stand, tmp_path: Path
 ) -> None:
     process = stand.start("run", NOTIFY_SOCKET=str(tmp_path / "late"))
@@ -141,7 +141,7 @@ def test_the_watchdog_counts_only_where_it_is_meant_for_this_process(
     assert systemd.watchdog_seconds == seconds
 
 
-def test_the_daemon_is_ready_while_vault_is_away_reloads_and_stops_in_words(
+def test_the_daemon_notifies_readiness_reload_and_stop_while_vault_is_unavailable(
     stand: Stand, manager: Manager
 ) -> None:
     stand.sandbox.vault.sealed = True

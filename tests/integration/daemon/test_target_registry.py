@@ -1,4 +1,4 @@
-"""What the loop remembers of a target, as its passes come and go."""
+"""How the target registry tracks pending rotation requests across reconciles."""
 
 from __future__ import annotations
 
@@ -51,13 +51,13 @@ def resting(observed: Snapshot) -> ReconcileReport:
     return ReconcileReport(target(), NOW, chosen, observed, failure=failure, wake_at=NOW + HOUR)
 
 
-def test_a_request_that_a_pass_did_not_know_of_waits_for_the_next_one_which_comes_soon() -> None:
+def test_a_request_made_during_a_reconcile_stays_pending_and_is_scheduled_soon() -> None:
     table, demand = waiting()
     assert table.record_report(target(), resting(snapshot()), SOON) == NOW + SOON
     assert table.pending_requests() == {NAME: demand}
 
 
-def test_a_pass_that_was_asked_for_something_else_does_not_end_a_request() -> None:
+def test_a_reconcile_for_another_request_does_not_complete_the_pending_one() -> None:
     table, demand = waiting()
     other = snapshot(
         ledger(hold=HELD), request=OperatorRequest(names_target=False, baseline=RequestBaseline(A))
@@ -66,14 +66,14 @@ def test_a_pass_that_was_asked_for_something_else_does_not_end_a_request() -> No
     assert table.pending_requests() == {NAME: demand}
 
 
-def test_a_request_that_a_pass_knew_of_and_could_do_nothing_for_is_over() -> None:
+def test_a_request_that_a_reconcile_received_but_could_not_act_on_is_dropped() -> None:
     table, demand = waiting()
     held = snapshot(ledger(hold=HELD), request=demand)
     assert table.record_report(target(), resting(held), SOON, demand) == NOW + HOUR
     assert table.pending_requests() == {}
 
 
-def test_a_request_is_over_once_another_key_is_served_whatever_the_pass_was_for() -> None:
+def test_a_request_is_complete_once_another_key_is_served() -> None:
     table, demand = waiting()
     anchored(table, demand)
     rotated = snapshot(ledger(served=served(B)))
@@ -81,7 +81,7 @@ def test_a_request_is_over_once_another_key_is_served_whatever_the_pass_was_for(
     assert table.pending_requests() == {}
 
 
-def test_a_request_waits_out_a_failure_even_of_a_pass_that_did_not_know_of_it() -> None:
+def test_a_request_stays_pending_through_a_failed_reconcile() -> None:
     """One that gave its key up forgets the request, so that the next key is not made at once."""
     table, demand = waiting()
     assert (
@@ -91,14 +91,14 @@ def test_a_request_waits_out_a_failure_even_of_a_pass_that_did_not_know_of_it() 
     assert table.pending_requests() == {NAME: demand}
 
 
-def test_a_target_that_is_away_keeps_its_request() -> None:
+def test_an_unreachable_target_keeps_its_request() -> None:
     table, demand = waiting()
     unseen = ReconcileReport(target(), NOW, None, None, failure=FAILURE, wake_at=FAILURE.next_try)
     assert table.record_report(target(), unseen, SOON, demand) == FAILURE.next_try
     assert table.pending_requests() == {NAME: demand}
 
 
-def test_a_second_request_is_the_first_one_while_that_waits() -> None:
+def test_a_second_request_merges_into_the_pending_one() -> None:
     table, demand = waiting()
     assert table.request_rotation_of_all() == []
     assert table.pending_requests() == {NAME: demand}

@@ -1,4 +1,4 @@
-"""Vault is sealed: one trouble, told once and once when it is over, in messages and in the log."""
+"""A Vault outage is one alert, which is notified once when it starts and once when it ends."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def messages(daemon: Daemon, stand: Stand, receiver: Receiver) -> Iterator[Notif
 
 
 @pytest.mark.parametrize("trouble", ["sealed", "refuses the token"])
-def test_people_hear_once_that_vault_is_away_and_once_that_it_is_over(
+def test_a_vault_outage_and_its_recovery_are_each_notified_once(
     stand: Stand, receiver: Receiver, caplog: pytest.LogCaptureFixture, trouble: str
 ) -> None:
     vault, token = stand.sandbox.vault, stand.folder / "token"
@@ -81,7 +81,7 @@ def test_people_hear_once_that_vault_is_away_and_once_that_it_is_over(
     assert over == "Vault is available again, and rotator has resumed work"
 
 
-def test_a_vault_that_comes_and_goes_is_over_once_it_stays(
+def test_recovery_of_a_flapping_vault_is_notified_once_it_is_stable(
     stand: Stand, receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stand.write(daemon='resync = "1s"\nwatch = "1s"')
@@ -104,7 +104,9 @@ def test_a_vault_that_comes_and_goes_is_over_once_it_stays(
     ] * 2
 
 
-def test_a_daemon_that_starts_meanwhile_says_so_too(stand: Stand, receiver: Receiver) -> None:
+def test_a_daemon_that_starts_during_an_outage_notifies_too(
+    stand: Stand, receiver: Receiver
+) -> None:
     stand.sandbox.vault.sealed = True
     with running(stand) as daemon, messages(daemon, stand, receiver) as told:
         eventually(lambda: daemon.state.startup_error, "it waits")
@@ -126,7 +128,7 @@ def test_one_secret_that_fails_stops_no_other_target(stand: Stand) -> None:
         assert daemon.state.outage is None
 
 
-def test_a_trouble_is_known_by_its_kind_whatever_its_text_says() -> None:
+def test_an_alert_is_identified_by_its_kind_and_not_by_its_text() -> None:
     """Also if the third release told it, which knew it by its text."""
     one, two = "a, b and 11 more", "a, b and 12 more"
     looks = [{"*customers": AlertSet(NOW, {"idle": each}, {"idle": each})} for each in (one, two)]

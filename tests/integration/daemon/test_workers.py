@@ -1,4 +1,4 @@
-"""Worker threads: never one target twice at once, urgent ones first, failures kept apart."""
+"""The worker pool serializes work per target, runs urgent work first and isolates failures."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def occupied(workers: WorkerPool, name: str) -> threading.Event:
     return let_go
 
 
-def test_a_target_never_runs_twice_at_once_however_many_threads_there_are(four: WorkerPool) -> None:
+def test_a_target_never_runs_concurrently_with_itself(four: WorkerPool) -> None:
     at_once, most, guard = 0, 0, threading.Lock()
     done = threading.Semaphore(0)
 
@@ -65,7 +65,7 @@ def test_a_target_never_runs_twice_at_once_however_many_threads_there_are(four: 
     assert most == 1
 
 
-def test_a_second_run_of_a_busy_target_keeps_no_thread_from_others(one: WorkerPool) -> None:
+def test_a_queued_run_of_a_busy_target_does_not_occupy_a_thread(one: WorkerPool) -> None:
     workers = WorkerPool(2, ActivityTracker(SystemClock()))
     let_go = occupied(workers, "a")
     again, other = threading.Event(), threading.Event()
@@ -94,7 +94,7 @@ def test_urgent_targets_go_first_and_then_those_that_are_due_longest(one: Worker
     assert order == ["dead", "sooner", "later"]
 
 
-def test_a_failure_of_one_task_leaves_its_thread_to_the_others(one: WorkerPool) -> None:
+def test_a_failed_task_does_not_kill_its_worker_thread(one: WorkerPool) -> None:
     reached = threading.Event()
 
     def fails() -> None:
@@ -118,7 +118,7 @@ def test_a_stop_finishes_what_has_begun_and_drops_the_rest(one: WorkerPool) -> N
     assert not ran.is_set()
 
 
-def test_a_map_returns_every_result_but_those_of_failures(
+def test_map_returns_all_results_except_those_of_failed_tasks(
     four: WorkerPool, caplog: pytest.LogCaptureFixture
 ) -> None:
     def work(each: Target) -> str:

@@ -79,7 +79,7 @@ def test_a_cancelled_confirmation_leaves_all_later_keys_unchecked(stand):
 
 
 @pytest.mark.parametrize("hash_confirmed", [False, True])
-def test_a_hash_beside_a_whole_key_needs_its_own_confirmation(stand, hash_confirmed):
+def test_a_hash_next_to_a_whole_key_needs_its_own_confirmation(stand, hash_confirmed):
     leaked, logged = map(stand.value, NAMES)
     operator = Operator(stand, ConfirmStop, *[ConfirmHashLeaked] * hash_confirmed)
     whole, hashed = operator.report(f"key_hash={stand.served('search')} key={leaked}")

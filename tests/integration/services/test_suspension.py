@@ -55,7 +55,7 @@ def reconcile_customer(stand, customer):
     update_customers(config, request, CALLER, unexpected_confirmation)
 
 
-def test_keys_are_disabled_and_the_list_decides_from_then_on(stand):
+def test_keys_are_disabled_and_the_customer_list_decides_from_then_on(stand):
     (outcome,) = suspend(stand, "acme")
     assert (outcome.name, outcome.verdict) == ("customers/acme", ResultCode.DONE)
     assert disabled_customers(stand) == ["acme"]

@@ -63,7 +63,7 @@ def asked(server: Address, request: bytes) -> bytes:
         return said(connection)
 
 
-def test_a_request_is_answered_and_the_connection_closed() -> None:
+def test_a_request_gets_a_response_and_the_connection_is_closed() -> None:
     with serving() as server:
         answer = asked(server, b"GET /a%20b?c=d HTTP/1.1\r\nHost: x:1\r\n\r\n")
     head, _, body = answer.partition(b"\r\n\r\n")
@@ -73,14 +73,14 @@ def test_a_request_is_answered_and_the_connection_closed() -> None:
     assert body == b"GET /a b c=d x:1\n"
 
 
-def test_head_is_answered_without_a_body() -> None:
+def test_a_head_request_gets_a_response_without_a_body() -> None:
     with serving() as server:
         answer = asked(server, b"HEAD / HTTP/1.1\r\nHost: x\r\n\r\n")
     assert answer.endswith(b"\r\n\r\n")
     assert b"content-length: " in answer
 
 
-def test_two_host_headers_are_no_host() -> None:
+def test_duplicate_host_headers_are_treated_as_no_host() -> None:
     with serving() as server:
         answer = asked(server, b"GET / HTTP/1.1\r\nHost: localhost\r\nHost: evil\r\n\r\n")
     assert b"localhost" not in answer
@@ -91,7 +91,7 @@ def test_two_host_headers_are_no_host() -> None:
     [b"\x16\x03\x01\x02\x00\x01\x00", b"GET / HTTP/1.1\r\n" + b"a: b\r\n" * 20000, b"nonsense\r\n\r\n"],
     ids=["tls", "headers without an end", "nonsense"],
 )  # fmt: skip
-def test_what_is_no_request_is_refused_and_others_are_served(request_bytes: bytes) -> None:
+def test_a_malformed_request_is_rejected_and_other_clients_are_served(request_bytes: bytes) -> None:
     with serving(longest=4.0) as server:
         with connected(server) as connection:
             with suppress(OSError):
@@ -100,12 +100,12 @@ def test_what_is_no_request_is_refused_and_others_are_served(request_bytes: byte
         assert b"200 OK" in asked(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
 
 
-def test_a_client_that_says_nothing_is_left_after_its_time() -> None:
+def test_a_silent_client_is_disconnected_at_the_timeout() -> None:
     with serving(longest=0.2) as server, connected(server) as silent:
         assert said(silent) == b""
 
 
-def test_a_client_that_does_not_read_is_left_after_its_time() -> None:
+def test_a_client_that_does_not_read_is_disconnected_at_the_timeout() -> None:
     with serving(longest=1.0) as server, connected(server) as slow:
         slow.sendall(b"GET /big HTTP/1.1\r\nHost: x\r\n\r\n")
         assert b"200 OK" in asked(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -115,7 +115,7 @@ def test_a_client_that_does_not_read_is_left_after_its_time() -> None:
         assert len(said(slow)) < MANY * len("GET /big  x\n")
 
 
-def test_idle_connections_keep_nobody_out() -> None:
+def test_idle_connections_do_not_lock_out_new_clients() -> None:
     with serving(longest=60.0, most=4) as server:
         idle = [connected(server) for _ in range(12)]
         assert b"200 OK" in asked(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -134,7 +134,7 @@ def test_a_stop_closes_what_is_open_and_the_port_can_be_taken_again() -> None:
         assert again == server
 
 
-def test_an_address_in_use_is_a_mistake_in_the_configuration_that_names_it() -> None:
+def test_an_address_in_use_raises_an_error_that_names_the_setting() -> None:
     with serving() as server:
         host, port = server
         with pytest.raises(AddressUnavailableError, match=rf"http\.listen.*{host}:{port}.*in use"):
@@ -142,6 +142,6 @@ def test_an_address_in_use_is_a_mistake_in_the_configuration_that_names_it() -> 
 
 
 @pytest.mark.parametrize("host", ["203.0.113.7", "no-such-host.invalid"])
-def test_an_address_that_is_not_ours_is_one_too(host: str) -> None:
+def test_an_address_that_is_not_local_cannot_be_listened_on(host: str) -> None:
     with pytest.raises(AddressUnavailableError, match="cannot listen on"):
         open_listener(host, 0)

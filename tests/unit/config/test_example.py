@@ -1,4 +1,4 @@
-"""The example names every key, each with its true default."""
+"""The example configuration lists every setting with its actual default."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def value_at(document: Any, key: str) -> Any:
     return document
 
 
-def test_the_example_is_a_configuration_as_it_stands() -> None:
+def test_the_example_loads_without_warnings() -> None:
     config = load(EXAMPLE)
     assert config.warnings == ()
     assert [target.policy for target in config.targets] == [RotationPolicy()]
@@ -89,7 +89,7 @@ def test_the_small_configuration_in_the_documentation_is_accepted(tmp_path: Path
         assert load(file).targets
 
 
-def test_every_setting_of_a_policy_and_of_a_key_is_in_the_file() -> None:
+def test_the_schema_has_every_policy_and_key_setting() -> None:
     by_itself = {"spread", "left_behind"}  # groups have them, and targets do not
     for table, settings in ((PolicyTable, RotationPolicy), (TargetKeyTable, KeySettings)):
         assert set(table.model_fields) == {each.name for each in fields(settings)} - by_itself

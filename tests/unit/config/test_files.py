@@ -1,4 +1,4 @@
-"""Files that would hold the program up, or fill its memory: each is refused at once."""
+"""Files that would block the process or exhaust its memory are rejected immediately."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def refused(path: Path) -> str:
     return problem
 
 
-def test_a_pipe_without_a_writer_is_refused_and_not_waited_for(tmp_path: Path) -> None:
+def test_a_pipe_without_a_writer_is_rejected_without_blocking(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     assert refused(pipe).endswith("is a pipe or a device: use a regular file")
@@ -27,15 +27,15 @@ def test_a_pipe_without_a_writer_is_refused_and_not_waited_for(tmp_path: Path) -
         SecretResolver({}).read(SecretSource(file=pipe), "vault.auth.token")
 
 
-def test_a_device_without_an_end_is_refused() -> None:
+def test_an_endless_device_file_is_rejected() -> None:
     assert refused(Path("/dev/zero")).endswith("is a pipe or a device: use a regular file")
 
 
-def test_a_folder_is_refused(tmp_path: Path) -> None:
+def test_a_folder_is_rejected(tmp_path: Path) -> None:
     assert refused(tmp_path).endswith("cannot be read: Is a directory")
 
 
-def test_a_file_that_is_too_long_is_refused_before_it_is_read(tmp_path: Path) -> None:
+def test_a_file_that_is_too_long_is_rejected_before_it_is_read(tmp_path: Path) -> None:
     file = tmp_path / "config.toml"
     file.write_text(GOOD)
     os.truncate(file, 50_000_000)
@@ -50,7 +50,7 @@ def test_a_link_to_a_regular_file_is_followed(tmp_path: Path) -> None:
     assert len(load(tmp_path / "config.toml").targets) == 2
 
 
-def test_dots_count_only_between_the_parts_of_a_key() -> None:
+def test_dots_in_strings_and_comments_do_not_count_as_key_nesting() -> None:
     names = ", ".join(f'"{number}.{".".join("a" * 25)}.example.com"' for number in range(100))
     hook = f'[[hook]]\non = "published"\ncall = ["true", {names}]  # {"a." * 30}\n'
     policy = f'[policy."{".".join("a" * 30)}"]\n'
@@ -76,7 +76,7 @@ def test_dots_count_only_between_the_parts_of_a_key() -> None:
         "100000 arrays",
     ],
 )
-def test_a_deep_nest_is_one_problem_and_no_traceback(written: str) -> None:
+def test_deep_nesting_is_reported_without_a_traceback(written: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse((GOOD + written).encode(), Path("config.toml"))
     assert all(problem.startswith("config.toml") for problem in caught.value.problems)

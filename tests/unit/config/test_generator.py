@@ -1,4 +1,4 @@
-"""Every first configuration that is written can be read again, whatever things are called."""
+"""Every generated configuration can be loaded, whatever the secrets and fields are called."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ PLACES = st.lists(
 
 
 @given(PLACES, TEXT)
-def test_a_first_configuration_loads_without_a_mistake_whatever_its_secrets_are_called(
+def test_a_generated_configuration_loads_whatever_its_secrets_are_called(
     places: list[KeyLocation], note: str
 ) -> None:
     keys = {name: IssuedKey(name, name, disabled=False) for name in "123"}
@@ -68,7 +68,7 @@ SUCCESSOR = replace(CONSOLE_KEY, name=str(KeyMarker("main", "f" * 16, "billing",
         (SUCCESSOR, 'limit = TOTAL, limit_reset = "never"'),
     ],
 )
-def test_a_limit_that_is_found_is_only_a_comment_and_never_a_remainder(
+def test_a_discovered_limit_is_only_suggested_in_a_comment_and_is_never_a_remainder(
     key: IssuedKey, suggestion: str, members: tuple[str, ...]
 ) -> None:
     places, ours = [KeyLocation("secret/billing", "KEY", "1")], Installation("f" * 16, "main")

@@ -1,4 +1,4 @@
-"""Broken configurations: each is refused with its place and a remedy, and no secret is shown."""
+"""Invalid configurations are rejected with a location and a remedy, without showing secrets."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def problems(text: str) -> tuple[str, ...]:
     return caught.value.problems
 
 
-def test_the_file_that_the_broken_ones_are_made_from_is_good() -> None:
+def test_the_base_file_for_the_invalid_cases_is_valid() -> None:
     assert [target.name for target in load(GOOD).targets] == ["billing-api", "search"]
 
 
@@ -430,7 +430,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
 
 
 @pytest.mark.parametrize("name", BROKEN)
-def test_a_broken_configuration_is_refused_with_its_place_and_a_remedy(name: str) -> None:
+def test_an_invalid_configuration_is_rejected_with_its_location_and_a_remedy(name: str) -> None:
     text, line, where, said = BROKEN[name]
     found = problems(text)
     place = f"{FILE}:{line}: {where}: " if line else f"{FILE}: {where}: "
@@ -441,7 +441,9 @@ def test_a_broken_configuration_is_refused_with_its_place_and_a_remedy(name: str
 
 
 @pytest.mark.parametrize("name", BROKEN)
-def test_an_emergency_goes_on_if_a_mistake_is_not_in_what_every_command_needs(name: str) -> None:
+def test_lenient_parsing_skips_errors_outside_the_settings_that_every_command_needs(
+    name: str,
+) -> None:
     text = BROKEN[name][0]
     told = problems(text)
     needed = re.compile(r"[^ ]+ (instance|openrouter|vault|audit)\b")
@@ -461,7 +463,7 @@ def test_an_emergency_goes_on_if_a_mistake_is_not_in_what_every_command_needs(na
     assert {each.name for each in config.targets} <= {each.name for each in good.targets}
 
 
-def test_customers_whose_first_group_is_left_out_are_not_given_what_they_have_there() -> None:
+def test_a_secondary_group_is_not_promoted_if_lenient_parsing_skips_the_primary() -> None:
     groups = "".join(
         f'[[group]]\nname = "{name}"\nmembers = "secret/shop"\nsecret = "secret/{name}/{{member}}"\n'
         for name in ("product", "background")
@@ -479,7 +481,7 @@ def test_there_are_enough_broken_configurations() -> None:
     assert len(BROKEN) >= 45
 
 
-def test_every_problem_is_told_at_once_in_the_order_of_the_file() -> None:
+def test_all_problems_are_reported_together_in_file_order() -> None:
     text = (
         GOOD.replace('"prod"', '"PROD"', 1)
         .replace("[daemon]", "[daemon]\nworkers = 0")
@@ -514,7 +516,7 @@ def test_every_problem_is_told_at_once_in_the_order_of_the_file() -> None:
         ),
     ],
 )
-def test_a_plan_that_cannot_be_sold_is_refused_with_its_place(plan: str, problem: str) -> None:
+def test_an_invalid_plan_is_rejected_with_its_location(plan: str, problem: str) -> None:
     group = (
         '[[group]]\nname = "shop"\nmembers = "secret/shop"\nsecret = "secret/shop-keys/{member}"\n'
         'policy = "fast"\nmax_limit = 100\nkey.expires_in = "60d"\n'
@@ -543,7 +545,7 @@ def test_a_plan_that_cannot_be_sold_is_refused_with_its_place(plan: str, problem
         (b"a = " + b"9" * 5_000, "config.toml: invalid TOML"),
     ],
 )
-def test_a_file_that_is_not_toml_is_refused_with_its_line(content: bytes, said: str) -> None:
+def test_a_file_that_is_not_toml_is_rejected_with_its_line(content: bytes, said: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse(content, FILE)
     assert caught.value.problems[0].startswith(said)
@@ -559,13 +561,13 @@ def test_a_file_that_is_not_toml_is_refused_with_its_line(content: bytes, said: 
         ("name = \u201cbilling\u201d", "the character there is a LEFT DOUBLE QUOTATION MARK"),
     ],
 )
-def test_what_was_copied_or_typed_otherwise_is_told_with_its_cause(line: str, cause: str) -> None:
+def test_a_common_toml_syntax_error_is_reported_with_its_cause(line: str, cause: str) -> None:
     (problem,) = problems(f"# a comment\r\n{line}\r\n")
     assert problem.startswith("config.toml:2: invalid TOML: ")
     assert problem.endswith(f"; {cause}")
 
 
-def test_the_mark_that_editors_on_windows_put_before_the_text_is_skipped() -> None:
+def test_a_utf_8_byte_order_mark_is_skipped() -> None:
     config = parse(GOOD.encode("utf-8-sig"), FILE)
     assert config.targets == load(GOOD).targets
     assert any("config.toml:1: instance: " in each for each in problems("\ufeffinstance = 5\n"))

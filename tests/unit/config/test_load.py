@@ -1,4 +1,4 @@
-"""Good configurations: what they become, what they warn of, and that whatever is accepted plans."""
+"""Loading valid configurations: the resulting values, defaults and warnings."""
 
 from __future__ import annotations
 
@@ -184,7 +184,7 @@ def test_every_setting_reaches_its_value() -> None:
     assert (config.log.level, config.log.format) == ("debug", "json")
 
 
-def test_a_target_has_its_policy_and_what_its_keys_are_made_with() -> None:
+def test_a_target_has_its_policy_and_key_settings() -> None:
     (target,) = read(FULL).targets
     assert target == Target(
         name="billing-api",
@@ -221,7 +221,7 @@ def test_a_target_has_its_policy_and_what_its_keys_are_made_with() -> None:
     )
 
 
-def test_a_role_id_may_stand_in_the_file_for_it_is_a_name() -> None:
+def test_a_role_id_may_be_written_inline() -> None:
     auth = '{ method = "approle", role_id = "7d1c", secret_id = { env = "SECRET_ID" } }'
     config = read(MINIMAL.replace('{ method = "token", token = { env = "TOKEN" } }', auth))
     assert isinstance(config.vault.auth, AppRoleAuth)
@@ -229,7 +229,7 @@ def test_a_role_id_may_stand_in_the_file_for_it_is_a_name() -> None:
     assert isinstance(read(MINIMAL).vault.auth, TokenAuth)
 
 
-def test_each_method_of_login_has_what_vault_wants_of_it() -> None:
+def test_each_login_method_has_its_settings_and_defaults() -> None:
     def auth(table: str) -> object:
         old = '{ method = "token", token = { env = "TOKEN" } }'
         text = MINIMAL.replace(old, f"{{ {table} }}")
@@ -262,7 +262,7 @@ def test_the_standard_policy_can_be_changed_and_is_what_a_target_has_by_default(
     assert config.targets[0].policy.every == timedelta(days=7)
 
 
-def test_the_seconds_of_a_test_are_legal_everywhere() -> None:
+def test_durations_of_a_few_seconds_are_accepted() -> None:
     config = read(
         MINIMAL
         + """
@@ -286,7 +286,7 @@ def test_the_seconds_of_a_test_are_legal_everywhere() -> None:
         ("0 1 * * sun", "2h", "sun 02:00-04:00"),
     ],
 )
-def test_cron_and_windows_that_meet_now_and_then_are_accepted(
+def test_cron_and_windows_that_overlap_only_occasionally_are_accepted(
     cron: str, jitter: str, window: str
 ) -> None:
     lines = f'cron = "{cron}"\njitter = "{jitter}"\nmin_age = "0s"\nwindows = ["{window}"]\n'
@@ -305,7 +305,7 @@ def test_cron_and_windows_that_meet_now_and_then_are_accepted(
         (SafetyThreshold(count=5), 1000, 5),
     ],
 )
-def test_a_share_of_dead_targets_is_never_fewer_than_three(
+def test_a_percentage_threshold_always_allows_at_least_three_targets(
     limit: SafetyThreshold, targets: int, believed: int
 ) -> None:
     assert limit.get_max_affected(targets) == believed
@@ -348,20 +348,18 @@ def test_a_file_that_is_not_there_is_one_problem(tmp_path: Path) -> None:
         ),
     ],
 )  # fmt: skip
-def test_what_is_legal_but_may_be_a_mistake_is_a_warning(
-    change: tuple[str, str], warning: str
-) -> None:
+def test_a_valid_but_suspicious_setting_is_a_warning(change: tuple[str, str], warning: str) -> None:
     assert read(MINIMAL.replace(*change)).warnings == (warning,)
 
 
-def test_a_setting_of_the_first_release_without_effect_is_accepted_with_a_warning() -> None:
+def test_an_obsolete_setting_of_release_1_is_accepted_with_a_warning() -> None:
     config = read(MINIMAL + '[daemon]\nworkers = 2\nlease = "60s"')
     (warning,) = config.warnings
     assert warning == "config.toml:13: daemon.lease: is obsolete and has no effect: remove it"
     assert config.daemon == DaemonConfig(workers=2)
 
 
-def test_a_limit_that_openrouter_does_not_take_stops_no_start_and_is_a_warning() -> None:
+def test_a_limit_above_openrouters_maximum_is_only_a_warning() -> None:
     group = '[[group]]\nname = "g"\nmembers = "secret/g"\nsecret = "secret/g/{member}"'
     text = f"{MINIMAL}key.limit = 1_000_000\nkey.limit_reset = 'never'\n{group}\nkey.limit = 5e6\nmax_limit = 9e6"
     told = (
@@ -373,14 +371,14 @@ def test_a_limit_that_openrouter_does_not_take_stops_no_start_and_is_a_warning()
     )
 
 
-def test_a_group_without_a_highest_limit_is_a_warning() -> None:
+def test_a_group_without_max_limit_is_a_warning() -> None:
     group = '[[group]]\nname = "g"\nmembers = "secret/g"\nsecret = "secret/g-keys/{member}"\n'
     (warning,) = read(f"{MINIMAL}\n{group}").warnings
     assert "group[0].max_limit: is not set, so anyone who can write to secret/g can" in warning
     assert read(f"{MINIMAL}\n{group}max_limit = 500").warnings == ()
 
 
-def test_a_group_with_plans_but_no_limit_for_others_is_a_warning() -> None:
+def test_a_group_with_plans_but_no_default_limit_is_a_warning() -> None:
     group = (
         '[[group]]\nname = "g"\nmembers = "secret/g"\nsecret = "secret/g-keys/{member}"\n'
         "max_limit = 500\n"
@@ -470,7 +468,9 @@ POLICIES = st.fixed_dictionaries(
 
 
 @given(POLICIES)
-def test_an_accepted_policy_plans_and_a_refused_one_says_where(policy: dict[str, object]) -> None:
+def test_a_policy_either_yields_a_schedule_or_is_rejected_with_its_location(
+    policy: dict[str, object],
+) -> None:
     lines = [f"{key} = {value!r}" for key, value in policy.items()]
     text = MINIMAL + "\n".join(["[policy.standard]", *lines, ""])
     try:
@@ -498,7 +498,7 @@ def test_a_duration_that_was_printed_is_read_from_a_file_as_it_was(duration: tim
 
 
 @given(WINDOWS)
-def test_a_window_is_read_or_refused_with_its_place(window: str) -> None:
+def test_a_window_is_parsed_or_rejected_with_its_location(window: str) -> None:
     text = MINIMAL + f'[policy.standard]\nwindows = ["{window}"]\n'
     try:
         (found,) = read(text).targets[0].policy.windows
@@ -512,7 +512,7 @@ def test_a_window_is_read_or_refused_with_its_place(window: str) -> None:
     assert f"{found.end // 60:02}:{found.end % 60:02}" == end
 
 
-def test_two_groups_may_serve_keys_in_the_same_place_and_people_are_told_what_that_means() -> None:
+def test_two_groups_with_the_same_secret_template_are_accepted_with_a_warning() -> None:
     group = '[[group]]\nname = "{0}"\nmembers = "secret/{0}"\nsecret = "secret/keys/{{member}}"\nmax_limit = 5\n'
     (warning,) = read(MINIMAL + group.format("one") + group.format("two")).warnings
     assert (
@@ -521,7 +521,7 @@ def test_two_groups_may_serve_keys_in_the_same_place_and_people_are_told_what_th
     )
 
 
-def test_people_are_told_if_a_customer_s_name_leads_to_something_else() -> None:
+def test_a_secret_template_that_can_match_another_configured_secret_is_a_warning() -> None:
     """Released configurations may have that, so it is no mistake."""
     group = '[[group]]\nname = "{0}"\nmembers = "{1}"\nsecret = "{2}/{{member}}"\nmax_limit = 5\n'
     groups = group.format("one", "secret/lists/partners", "secret/one")

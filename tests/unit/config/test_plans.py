@@ -1,4 +1,4 @@
-"""Plans, and groups that follow one list, in the configuration."""
+"""Customer plans, and groups that share a customer list, in the configuration."""
 
 from __future__ import annotations
 
@@ -45,14 +45,14 @@ def test_a_group_has_plans() -> None:
         ("[group.plan]\nlimit = 5", "plan: a plan needs a name: write [group.plan.pro]"),
     ],
 )
-def test_a_mistake_in_a_plan_says_where_and_what(plan: str, told: str) -> None:
+def test_an_invalid_plan_is_reported_with_its_location_and_cause(plan: str, told: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         read(SHOP + plan)
     (problem,) = caught.value.problems
     assert f"group[0].{told}" in problem
 
 
-def test_two_groups_may_follow_one_list_and_the_first_leads() -> None:
+def test_two_groups_can_share_a_customer_list_and_the_first_is_primary() -> None:
     first, second = read(SHOP + GROUP.format("background", '"secret/customers"')).groups
     assert (first.is_primary, second.is_primary) == (True, False)
     for more, told in (

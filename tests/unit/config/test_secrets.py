@@ -1,4 +1,4 @@
-"""References to secrets: where they lead, and that no content shows when they lead nowhere."""
+"""Resolving secret references, and errors that never show a secret's content."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def source(**reference: str) -> SecretSource:
 
 
 @pytest.mark.parametrize("ending", ["", "\n", "\r\n"])
-def test_one_final_newline_of_a_file_is_no_part_of_the_secret(tmp_path: Path, ending: str) -> None:
+def test_one_trailing_newline_in_a_secret_file_is_stripped(tmp_path: Path, ending: str) -> None:
     file = tmp_path / "key"
     file.write_bytes(f"{VALUE}{ending}".encode())
     assert found(source(file=str(file))) == VALUE
@@ -52,7 +52,7 @@ KEY = f"sk-or-mgmt-{'5e' * 32}"
     "form",
     ['"{}"', "OPENROUTER_MANAGEMENT_KEY={}", "export KEY='{}'\r\n", "\ufeff{}\n", " {} \n\n"],
 )
-def test_what_people_paste_around_a_management_key_is_no_part_of_it(
+def test_quotes_whitespace_and_variable_names_around_a_management_key_are_stripped(
     tmp_path: Path, form: str
 ) -> None:
     text = form.format(KEY)
@@ -63,12 +63,12 @@ def test_what_people_paste_around_a_management_key_is_no_part_of_it(
 
 
 @pytest.mark.parametrize("quote", ["'", '"'])
-def test_quotes_around_any_secret_are_no_part_of_it(quote: str) -> None:
+def test_quotes_around_any_secret_are_stripped(quote: str) -> None:
     """`docker run --env-file` keeps them."""
     assert found(source(env="TOKEN"), env={"TOKEN": f"{quote}hvs.a'b{quote}"}) == "hvs.a'b"
 
 
-def test_a_file_is_read_afresh_each_time(tmp_path: Path) -> None:
+def test_a_file_is_read_again_each_time(tmp_path: Path) -> None:
     file = tmp_path / "key"
     file.write_text("first")
     reference = source(file=str(file))
@@ -77,7 +77,7 @@ def test_a_file_is_read_afresh_each_time(tmp_path: Path) -> None:
     assert found(reference) == "second"
 
 
-def test_a_variable_a_credential_and_a_field_in_vault_are_followed(tmp_path: Path) -> None:
+def test_environment_credential_and_vault_references_are_resolved(tmp_path: Path) -> None:
     (tmp_path / "management-key").write_text(VALUE)
     asked: list[SecretRef] = []
 
@@ -92,7 +92,7 @@ def test_a_variable_a_credential_and_a_field_in_vault_are_followed(tmp_path: Pat
     assert asked == [SecretRef("secret/root", "key")]
 
 
-def test_a_reference_that_leads_nowhere_is_named(tmp_path: Path) -> None:
+def test_a_reference_that_cannot_be_resolved_is_named_in_the_error(tmp_path: Path) -> None:
     missing = tmp_path / "key"
     assert refused(source(file=str(missing))) == (
         f"openrouter.management_key: file {missing}: cannot be read: No such file or directory"
@@ -117,7 +117,7 @@ def test_a_reference_that_leads_nowhere_is_named(tmp_path: Path) -> None:
         (VALUE.encode() * 10_000, "is larger than"),
     ],
 )
-def test_what_could_not_be_sent_is_refused_and_not_shown(
+def test_an_unusable_secret_is_rejected_without_being_shown(
     tmp_path: Path, content: bytes, said: str
 ) -> None:
     file = tmp_path / "key"

@@ -1,4 +1,4 @@
-"""The locator: every key and element of a document is found on its line."""
+"""Finding the line of every key and array element in a TOML document."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ dates = [1979-05-27T07:32:00Z, 1979-05-27]
 '''
 
 
-def test_every_kind_of_place_is_found() -> None:
+def test_every_kind_of_key_is_found_on_its_line() -> None:
     tomllib.loads(DOCUMENT)  # or the test would prove nothing
     expected: dict[KeyPath, int] = {
         ("instance",): 2,
@@ -84,7 +84,7 @@ def test_every_kind_of_place_is_found() -> None:
     assert index_key_lines(DOCUMENT.replace("\n", "\r\n")) == expected
 
 
-def test_what_is_missing_is_told_by_what_stands_around_it() -> None:
+def test_a_missing_key_gets_the_line_of_its_closest_parent() -> None:
     lines = index_key_lines(DOCUMENT)
     assert find_line(lines, ("target", 1, "key", "expires_in")) == 30
     assert find_line(lines, ("vault", "address")) is None
@@ -137,7 +137,9 @@ def places(value: object, path: KeyPath) -> Iterator[KeyPath]:
 
 
 @given(DOCUMENTS, st.booleans())
-def test_any_document_is_followed_to_its_end(document: dict[str, object], tables: bool) -> None:
+def test_any_generated_document_is_indexed_completely(
+    document: dict[str, object], tables: bool
+) -> None:
     lines: list[str] = []
     expected: dict[KeyPath, int] = {}
 
@@ -165,5 +167,5 @@ def test_any_document_is_followed_to_its_end(document: dict[str, object], tables
 
 
 @given(st.text(alphabet="ab[]{}=\"'\\#.,\n ", max_size=40))
-def test_a_document_that_is_no_toml_is_never_an_error_of_the_locator(text: str) -> None:
+def test_invalid_toml_does_not_crash_the_index(text: str) -> None:
     assert all(1 <= line <= text.count("\n") + 1 for line in index_key_lines(text).values())

@@ -1,3 +1,5 @@
+"""Detecting the encoding of a text file."""
+
 import codecs
 
 import pytest

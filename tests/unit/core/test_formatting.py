@@ -1,4 +1,4 @@
-"""How instants and lengths of time are written for people and programs."""
+"""Formatting timestamps, durations, money and limits."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from rotator.core.target import KeySettings
 from tests.unit.core.builders import NOW
 
 
-def test_an_instant_has_milliseconds_and_a_closing_z() -> None:
+def test_a_timestamp_has_milliseconds_and_ends_in_z() -> None:
     at = datetime(2026, 3, 8, 7, 2, 24, 755156, tzinfo=timezone(timedelta()))
     assert format_timestamp(at) == "2026-03-08T07:02:24.755Z"
     assert format_timestamp(None) is None
@@ -41,11 +41,11 @@ def test_an_instant_has_milliseconds_and_a_closing_z() -> None:
         (30 * 86400, "30d"),
     ],
 )
-def test_a_length_of_time_is_in_the_one_unit_that_says_most(seconds: float, words: str) -> None:
+def test_an_age_is_shown_in_a_single_unit(seconds: float, words: str) -> None:
     assert format_age(seconds) == words
 
 
-def test_a_future_instant_is_told_by_what_is_left() -> None:
+def test_a_future_time_is_shown_as_the_time_remaining() -> None:
     assert format_time_until(NOW + timedelta(days=5), NOW) == "in 5d"
     assert format_time_until(NOW + timedelta(seconds=2), NOW) == "in 2s"
     assert format_time_until(NOW + timedelta(seconds=1), NOW) == "now"
@@ -53,13 +53,13 @@ def test_a_future_instant_is_told_by_what_is_left() -> None:
     assert format_time_until(None, NOW) == "-"
 
 
-def test_a_past_instant_is_told_by_how_long_ago_it_was() -> None:
+def test_a_past_time_is_shown_as_the_time_elapsed() -> None:
     assert format_time_ago(NOW - timedelta(minutes=5), NOW) == "5m ago"
     assert format_time_ago(NOW, NOW) == "0s ago"
     assert format_time_ago(None, NOW) == "not yet"
 
 
-def test_one_target_is_not_several() -> None:
+def test_target_counts_are_pluralized() -> None:
     assert [format_target_count(each) for each in (0, 1, 2, 1000)] == [
         "0 targets", "one target", "2 targets", "1,000 targets",
     ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""Markers, reasons, and the wait after a failure."""
+"""Key name markers, reason codes, and the backoff after a failure."""
 
 from __future__ import annotations
 
@@ -102,14 +102,14 @@ def test_codes_are_lower_case_words() -> None:
     assert all(reason.name.lower() == reason.value for reason in Reason)
 
 
-def test_a_finding_is_a_sentence_with_its_particulars() -> None:
+def test_a_finding_is_its_reasons_meaning_followed_by_the_detail() -> None:
     assert Finding(Reason.HELD, "By ops: audit.").sentence == (
         "The target is on hold. By ops: audit."
     )
     assert Finding(Reason.HELD).sentence == "The target is on hold."
 
 
-def test_a_place_is_told_as_path_and_field() -> None:
+def test_a_secret_reference_is_formatted_as_path_and_field() -> None:
     assert str(SecretRef("secret/apps/billing", "KEY")) == "secret/apps/billing#KEY"
 
 
@@ -130,7 +130,7 @@ def failed(
     return build_next_failure("billing", before, cause, NOW, expires_at)
 
 
-def test_failures_in_a_row_wait_longer_and_longer_up_to_a_cap() -> None:
+def test_consecutive_failures_back_off_up_to_a_cap() -> None:
     waits = []
     before = None
     for count in range(1, 15):
@@ -142,12 +142,12 @@ def test_failures_in_a_row_wait_longer_and_longer_up_to_a_cap() -> None:
     assert waits[-1] > BACKOFF_CAP / 2
 
 
-def test_the_run_of_failures_keeps_its_beginning_and_tells_the_last_cause() -> None:
+def test_consecutive_failures_keep_the_first_time_and_increase_the_count() -> None:
     after = failed(FAILURE)
     assert (after.since, after.count) == (FAILURE.since, FAILURE.count + 1)
 
 
-def test_a_service_that_says_how_long_is_obeyed_even_past_the_cap() -> None:
+def test_retry_after_is_obeyed_even_beyond_the_cap() -> None:
     assert failed(retry_after=5 * HOUR).next_try == NOW + 5 * HOUR
     assert failed(retry_after=5 * HOUR, left=-MINUTE).next_try == NOW + 5 * HOUR
     assert failed(retry_after=timedelta(seconds=1)).next_try > NOW + timedelta(seconds=1)
@@ -174,7 +174,7 @@ def test_once_the_served_key_has_expired_a_retry_comes_soon_however_often_it_fai
         assert NOW + BACKOFF_BASE / 2 <= failed(often, left=left).next_try <= NOW + BACKOFF_BASE
 
 
-def test_the_failure_after_an_observation_counts_on_from_its_ledger() -> None:
+def test_a_new_failure_continues_the_count_in_the_ledger() -> None:
     expiring = served(expires_at=NOW + MINUTE)
     observed = snapshot(ledger(served=expiring, failure=FAILURE))
     after = build_target_failure(observed, NO_ANSWER)
@@ -184,7 +184,7 @@ def test_the_failure_after_an_observation_counts_on_from_its_ledger() -> None:
     assert build_target_failure(without_ledger(), NO_ANSWER).count == 1
 
 
-def test_a_first_expired_claim_is_followed_up_at_once_and_a_second_one_waits() -> None:
+def test_a_first_expired_claim_is_retried_immediately_and_a_second_one_backs_off() -> None:
     expired = FailureCause(Reason.CLAIM_EXPIRED, "a process died")
     first = build_next_failure("billing", None, expired, NOW)
     assert first.next_try == NOW
@@ -200,11 +200,11 @@ def test_a_first_expired_claim_is_followed_up_at_once_and_a_second_one_waits() -
         (datetime(2500, 1, 1, tzinfo=UTC), False),
     ],
 )
-def test_an_instant_is_believed_from_1970_to_2499(at: datetime, believed: bool) -> None:
+def test_a_timestamp_is_plausible_from_1970_to_2499(at: datetime, believed: bool) -> None:
     assert is_plausible_timestamp(at) is believed
 
 
-def test_a_failure_waits_by_the_name_of_its_target() -> None:
+def test_the_backoff_is_jittered_by_target_name() -> None:
     waits = {
         build_target_failure(snapshot(target=target(name=name)), NO_ANSWER).next_try
         for name in ("billing", "payroll", "crm")

@@ -78,7 +78,7 @@ ENCODINGS: dict[str, Callable[[str], str | bytes]] = {
 
 
 @pytest.mark.parametrize("name", ENCODINGS)
-def test_an_encoded_key_is_found_alone_and_beside_a_plain_key(name: str) -> None:
+def test_an_encoded_key_is_found_alone_and_next_to_a_plain_key(name: str) -> None:
     encoded = ENCODINGS[name](KEY)
     data = encoded.encode() if isinstance(encoded, str) else encoded
     assert reported(data) == [sha256(KEY)]
@@ -114,7 +114,7 @@ def test_a_damaged_key_is_a_candidate_that_an_unknown_key_response_does_not_clea
     assert "seems to be truncated" in second.error_if_unknown
 
 
-def test_hashes_are_incidental_only_beside_a_key() -> None:
+def test_hashes_are_incidental_only_next_to_a_key() -> None:
     digest = sha256(KEY)
     (alone,) = find_candidates(digest.upper().encode()).reported
     assert isinstance(alone, HexDigits)
@@ -124,18 +124,18 @@ def test_hashes_are_incidental_only_beside_a_key() -> None:
         assert digest not in repr(candidates), "64 hex digits may be a secret"
 
 
-def test_compressed_input_is_refused() -> None:
+def test_compressed_input_is_rejected() -> None:
     with pytest.raises(InvalidRequestError, match="compressed file of type gzip"):
         find_candidates(gzip.compress(KEY.encode()))
 
 
 @pytest.mark.parametrize("prefix", ["", "sk-or-v1-"])
-def test_too_many_keys_are_refused(monkeypatch: pytest.MonkeyPatch, prefix: str) -> None:
+def test_too_many_keys_are_rejected(monkeypatch: pytest.MonkeyPatch, prefix: str) -> None:
     monkeypatch.setattr(candidates, "MAX_KEYS", 2)
     text = "\n".join(prefix + sha256(seed) for seed in "abc")
     with pytest.raises(InvalidRequestError, match="names 3 keys, and the limit is 2"):
         find_candidates(text.encode())
 
 
-def test_typing_can_be_corrected() -> None:
+def test_terminal_line_editing_is_applied_to_the_input() -> None:
     assert apply_line_editing(b"wrong\x15abx\x7fc\n\x7f\x1b[200~d\x1b[201~\x04") == b"abc\nd"

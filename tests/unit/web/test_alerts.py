@@ -1,4 +1,4 @@
-"""Alert rules, runbook and dashboard agree with the metrics that there are."""
+"""The alert rules, the runbook and the dashboard match the exported metrics."""
 
 from __future__ import annotations
 
@@ -39,7 +39,9 @@ def test_an_entry_says_what_to_do() -> None:
 
 
 @pytest.mark.parametrize("rule", load_alert_rules(), ids=lambda rule: rule["alert"])
-def test_an_alert_uses_metrics_that_there_are_and_leads_to_its_entry(rule: dict[str, Any]) -> None:
+def test_an_alert_uses_existing_metrics_and_links_to_its_runbook_entry(
+    rule: dict[str, Any],
+) -> None:
     used = set(METRIC.findall(rule["expr"]))
     assert used
     assert used <= THERE
@@ -60,7 +62,7 @@ def test_there_is_a_dashboard() -> None:
 
 
 @pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.name)
-def test_a_dashboard_shows_metrics_that_there_are(path: Path) -> None:
+def test_a_dashboard_uses_only_existing_metrics(path: Path) -> None:
     board = json.loads(path.read_text(encoding="utf-8"))
     expressions = [
         target["expr"] for panel in board["panels"] for target in panel.get("targets", [])

@@ -1,4 +1,4 @@
-"""Which request gets which response: probes, the metrics, and who may see the page."""
+"""Routing and access control for the probes, the metrics and the status page."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_readiness_follows_the_first_login_to_vault(clock: FakeClock) -> None:
 
 
 @pytest.mark.parametrize("path", ["/healthz", "/readyz", "/metrics"])
-def test_probes_and_scrapers_may_come_under_any_name(path: str, clock: FakeClock) -> None:
+def test_probes_and_metrics_accept_any_host_header(path: str, clock: FakeClock) -> None:
     for page in (True, False):
         whole = app(fleet(1), clock, page=page)
         for host in ("10.1.2.3:9464", "rotator.prod.svc", "evil.example", ""):
@@ -57,9 +57,7 @@ def test_the_page_is_served_under_an_address_or_the_configured_name(
     ["", "evil.example", "evil.example:9464", "localhost.evil.example", "127.0.0.1.evil.example",
      "127.0.0.1@evil.example", "localhost:80:80", "evil.example:"],
 )  # fmt: skip
-def test_the_page_is_not_served_under_a_name_that_a_stranger_can_choose(
-    host: str, clock: FakeClock
-) -> None:
+def test_the_page_rejects_other_host_names(host: str, clock: FakeClock) -> None:
     whole = app(fleet(1), clock)
     refused = get(whole, "/", host)
     assert refused.status == 421
@@ -79,13 +77,13 @@ def test_another_path_is_not_found(path: str, clock: FakeClock) -> None:
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "OPTIONS", "TRACE"])
-def test_nothing_can_be_sent(method: str, clock: FakeClock) -> None:
+def test_methods_other_than_get_and_head_are_rejected(method: str, clock: FakeClock) -> None:
     refused = app(fleet(1), clock).respond(WebRequest(method, "/", "", "localhost"))
     assert refused.status == 405
     assert refused.headers == {"Allow": "GET, HEAD"}
 
 
-def test_the_page_forbids_all_that_it_does_not_need(clock: FakeClock) -> None:
+def test_the_page_has_restrictive_security_headers(clock: FakeClock) -> None:
     headers = get(app(fleet(1), clock), "/").all_headers()
     policy = headers["Content-Security-Policy"]
     assert policy.startswith("default-src 'none'; style-src 'self'; img-src 'self';")
@@ -98,7 +96,7 @@ def test_the_page_forbids_all_that_it_does_not_need(clock: FakeClock) -> None:
     assert headers["Content-Type"] == "text/html; charset=utf-8"
 
 
-def test_a_defect_in_one_response_is_told_without_its_cause_and_the_next_is_sent(
+def test_an_internal_error_returns_a_generic_500_and_later_requests_work(
     clock: FakeClock,
 ) -> None:
     whole = app(fleet(1), clock, registry=None)
@@ -107,7 +105,9 @@ def test_a_defect_in_one_response_is_told_without_its_cause_and_the_next_is_sent
     assert get(whole, "/healthz").status == 200
 
 
-def test_a_web_application_asks_what_a_customer_has_spent(clock: FakeClock) -> None:
+def test_the_allowances_route_returns_a_customers_spending_only_with_the_token(
+    clock: FakeClock,
+) -> None:
     uses = {
         "customers/acme": BudgetUsage(9.5, 9.0, 20.0, "monthly", 11.0, clock.now()),
         "b": BudgetUsage(3.5),

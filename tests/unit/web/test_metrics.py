@@ -1,4 +1,4 @@
-"""The metrics: what is measured, that it is there from the first scrape, and how much there is."""
+"""The Prometheus metrics: their values, their presence from the start, and their cardinality."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def value(found: list[Line], name: str, **labels: str) -> float:
     return one
 
 
-def test_every_metric_of_ours_is_there_from_the_first_scrape(clock: FakeClock) -> None:
+def test_every_metric_is_present_from_the_first_scrape(clock: FakeClock) -> None:
     sample = fleet(2)
     sample.told.clear()
     found = scrape(sample, clock, AuditRecorder(Sink(), clock))
@@ -85,14 +85,14 @@ def test_every_metric_of_ours_is_there_from_the_first_scrape(clock: FakeClock) -
     assert value(found, "rotator_audit_failures_total") == 0
 
 
-def test_a_pause_that_openrouter_asked_for_is_there_with_its_end(clock: FakeClock) -> None:
+def test_a_rate_limit_pause_is_exported_with_its_end_time(clock: FakeClock) -> None:
     name, sample = "rotator_paused_until_timestamp_seconds", fleet(1)
     assert value(scrape(sample, clock), name) == 0
     ends = clock.now().timestamp() + 240
     assert value(scrape(sample, clock, paused=240.0), name) == ends
 
 
-def test_no_metric_of_ours_is_undescribed_and_labels_are_as_described(clock: FakeClock) -> None:
+def test_every_metric_is_defined_and_has_the_defined_labels(clock: FakeClock) -> None:
     sample = fleet(40, bad=14, busy=True)
     described = {each.name: set(each.labels) for each in (*METRIC_DEFINITIONS, *DEPRECATED_METRICS)}
     for line in scrape(sample, clock):
@@ -133,7 +133,9 @@ def test_times_are_absolute(clock: FakeClock) -> None:
     assert value(again, "rotator_target_next_due_timestamp_seconds", target=name) == due
 
 
-def test_what_needs_a_person_is_named_with_its_reason_and_counted(clock: FakeClock) -> None:
+def test_targets_that_need_attention_are_exported_with_their_reason_and_counted(
+    clock: FakeClock,
+) -> None:
     sample = fleet(14, bad=14)
     found = scrape(sample, clock)
     for number, reason in ((0, "foreign_value"), (2, "blocked"), (5, "wrong_account")):
@@ -158,7 +160,7 @@ def test_more_targets_than_the_cap_are_counted_and_the_worst_keep_their_series(
     assert sum(line.value for line in found if line.name == "rotator_targets") == 1200
 
 
-def test_there_are_no_more_series_than_the_page_says(clock: FakeClock) -> None:
+def test_there_are_no_more_series_than_documented(clock: FakeClock) -> None:
     text = (ROOT / "docs" / "metrics.md").read_text()
     fixed, by_target = re.findall(r"(\d+) series for (?:the process|each target)", text)
     found = scrape(fleet(10), clock, AuditRecorder(Sink(), clock))
@@ -191,7 +193,7 @@ def test_the_state_of_the_process_is_measured(clock: FakeClock) -> None:
     assert value(found, "rotator_build_info", version=__version__) == 1
 
 
-def test_rules_of_the_first_release_see_that_a_daemon_works(clock: FakeClock) -> None:
+def test_the_deprecated_leader_metric_shows_that_the_daemon_works(clock: FakeClock) -> None:
     assert value(scrape(fleet(1), clock), "rotator_leader") == 1
     assert value(scrape(fleet(1), clock, context=None), "rotator_leader") == 0
 
@@ -245,5 +247,5 @@ def test_each_old_name_in_the_changelog_has_a_successor_that_is_measured(clock: 
         ), successor
 
 
-def test_the_answer_is_of_the_type_that_prometheus_expects() -> None:
+def test_the_content_type_is_the_one_that_prometheus_expects() -> None:
     assert CONTENT_TYPE.startswith("text/plain; version=0.0.4")

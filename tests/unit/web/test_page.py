@@ -1,4 +1,4 @@
-"""The status page as HTML: what it says, what it leaves out, and that nothing in it can act."""
+"""The status page's HTML: content, pagination, escaping, and the absence of scripts."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def names(page: Page) -> list[str]:
     return [each.text for each in page.all("span", "name") if each.text in NAMES]
 
 
-def test_what_is_no_text_does_not_take_the_page_away(clock: FakeClock) -> None:
+def test_unencodable_text_does_not_break_the_page(clock: FakeClock) -> None:
     page = shown(fleet(3), clock, reload_error="\udc80 <b>")
     assert "\\udc80 <b>" in page.one("section", "notice").text
 
@@ -63,7 +63,7 @@ NAMES = {name_of(number) for number in range(1000)}
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_one_sentence_says_how_everything_is(
+def test_the_headline_summarizes_the_fleet(
     sample: Sample, headline: str, tone: str, clock: FakeClock
 ) -> None:
     page = shown(sample, clock)
@@ -72,7 +72,7 @@ def test_one_sentence_says_how_everything_is(
     assert page.all("title")[0].text.startswith(headline)
 
 
-def test_targets_that_were_not_looked_at_yet_are_no_problem_and_not_in_order(
+def test_unobserved_targets_are_shown_as_neither_healthy_nor_failing(
     clock: FakeClock,
 ) -> None:
     sample = fleet(3)
@@ -82,14 +82,14 @@ def test_targets_that_were_not_looked_at_yet_are_no_problem_and_not_in_order(
     assert page.all("article") == []
 
 
-def test_before_vault_answered_the_page_says_that_it_waits_for_it(clock: FakeClock) -> None:
+def test_the_page_shows_that_it_is_waiting_for_vault(clock: FakeClock) -> None:
     sample = fleet(3)
     sample.told.clear()
     page = shown(sample, clock, ready=False)
     assert page.one("h1").text == "Waiting for Vault"
 
 
-def test_what_needs_a_person_comes_before_all_else_with_its_reason(clock: FakeClock) -> None:
+def test_targets_that_need_attention_come_first_with_their_reason(clock: FakeClock) -> None:
     page = shown(fleet(30, bad=3), clock)
     cards = page.all("article")
     assert {name_of(0), name_of(1), name_of(2)} == set(names(page)[:3])
@@ -102,7 +102,7 @@ def test_what_needs_a_person_comes_before_all_else_with_its_reason(clock: FakeCl
     assert all("fine" in line.classes for line in lines)
 
 
-def test_a_key_past_its_greatest_age_is_overdue_as_soon_as_the_clock_says_so(
+def test_a_key_is_shown_as_overdue_as_soon_as_it_passes_max_age(
     clock: FakeClock,
 ) -> None:
     sample = Sample()
@@ -125,7 +125,7 @@ def test_a_rotation_that_did_not_come_is_shown_as_late(clock: FakeClock) -> None
     assert len(page.all("rect", "late")) == 1
 
 
-def test_the_life_of_keys_is_a_line_of_time(clock: FakeClock) -> None:
+def test_a_keys_lifecycle_is_drawn_as_a_timeline(clock: FakeClock) -> None:
     sample = Sample()
     sample.add(healthy_snapshot(0, age=4 * HOUR))
     page = shown(sample, clock)
@@ -145,7 +145,7 @@ def test_the_life_of_keys_is_a_line_of_time(clock: FakeClock) -> None:
         assert x + width <= 100.5
 
 
-def test_only_a_page_of_a_thousand_targets_is_shown_and_the_rest_is_linked(
+def test_a_thousand_targets_are_paginated(
     clock: FakeClock,
 ) -> None:
     sample = fleet(1000)
@@ -162,7 +162,7 @@ def test_only_a_page_of_a_thousand_targets_is_shown_and_the_rest_is_linked(
     assert names(shown(sample, clock, "page=99999")) == seen[-TARGETS_PER_PAGE:]
 
 
-def test_every_target_that_needs_a_person_can_be_reached_and_causes_are_counted(
+def test_every_target_that_needs_attention_is_reachable_and_causes_are_counted(
     clock: FakeClock,
 ) -> None:
     sample = fleet(1000, bad=1000)
@@ -186,7 +186,7 @@ def test_every_target_that_needs_a_person_can_be_reached_and_causes_are_counted(
         ("q=nothing+like+this", []),
     ],
 )
-def test_a_query_chooses_targets(query: str, expected: list[str], clock: FakeClock) -> None:
+def test_a_query_filters_targets(query: str, expected: list[str], clock: FakeClock) -> None:
     page = shown(fleet(30, bad=3), clock, query)
     assert names(page) == expected
     assert page.one("h1").text == "3 of 30 targets need attention"
@@ -196,17 +196,17 @@ def test_a_query_chooses_targets(query: str, expected: list[str], clock: FakeClo
     "query",
     ["state=nonsense", "why=nonsense", "page=-1", "page=1e9", "page=٣", "bad=" + "9" * 40, "%ff=%00"],
 )  # fmt: skip
-def test_what_makes_no_sense_in_a_query_is_left_out(query: str, clock: FakeClock) -> None:
+def test_invalid_query_parameters_are_ignored(query: str, clock: FakeClock) -> None:
     assert names(shown(fleet(30, bad=3), clock, query)) == names(shown(fleet(30, bad=3), clock))
 
 
-def test_a_query_with_too_many_parameters_is_refused(clock: FakeClock) -> None:
+def test_a_query_with_too_many_parameters_is_rejected(clock: FakeClock) -> None:
     query = "&".join(f"a{number}=1" for number in range(11))
     answer = app(fleet(1), clock).respond(WebRequest("GET", "/", query, "localhost"))
     assert answer.status == 400
 
 
-def test_what_stops_the_whole_process_is_said_first(clock: FakeClock) -> None:
+def test_process_wide_problems_are_shown_first(clock: FakeClock) -> None:
     recorder = sample_recorder(clock)
     recorder.failing = "no space left"
     state = fleet(3).state(
@@ -229,7 +229,7 @@ def test_what_stops_the_whole_process_is_said_first(clock: FakeClock) -> None:
     ]
 
 
-def test_where_nothing_can_be_changed_the_page_is_not_green(clock: FakeClock) -> None:
+def test_the_page_is_not_green_while_the_management_key_is_rejected(clock: FakeClock) -> None:
     page = shown(fleet(3), clock, key_refused="openrouter: 401")
     assert page.one("h1").text == "OpenRouter rejects the management key"
     assert "bad" in page.one("section", "verdict").classes
@@ -249,7 +249,7 @@ def test_the_next_rotation_has_the_zone_of_its_schedule(clock: FakeClock) -> Non
     assert re.search(r'title="[-\d]+ \d\d:\d\d Asia/Kolkata"', shown(sample, clock).source)
 
 
-def test_whatever_stands_in_names_and_messages_is_text(clock: FakeClock) -> None:
+def test_names_and_messages_are_html_escaped(clock: FakeClock) -> None:
     evil = '"><script>alert(1)</script><img src=x onerror=y>'
     sample = Sample()
     snapshot = healthy_snapshot(1)
@@ -298,7 +298,7 @@ def test_hashes_are_shortened_and_no_plaintext_is_there(clock: FakeClock) -> Non
     assert "sk-or-" not in page.source
 
 
-def test_the_page_asks_for_itself_again_with_what_was_chosen(clock: FakeClock) -> None:
+def test_the_page_refreshes_itself_with_the_same_query(clock: FakeClock) -> None:
     page = shown(fleet(3), clock, "state=ok")
     refresh = [m for m in page.all("meta") if m.attributes.get("http-equiv") == "refresh"]
     assert [each.attributes["content"] for each in refresh] == ["30"]
@@ -347,7 +347,7 @@ def contrast(one: str, other: str) -> float:
 
 
 @pytest.mark.parametrize("scheme", [0, 1], ids=["light", "dark"])
-def test_all_text_stands_out_from_what_is_behind_it(scheme: int) -> None:
+def test_all_text_has_sufficient_contrast(scheme: int) -> None:
     roots = re.findall(r":root \{(.*?)\}", read_stylesheet().decode(), re.DOTALL)
     colours = dict(re.findall(r"--([\w-]+): (#[0-9a-f]{3,6})", roots[scheme]))
     pairs = [(text, back) for text in ("text", "mute") for back in ("back", "card")]
@@ -371,7 +371,7 @@ def test_the_page_follows_a_new_report(clock: FakeClock) -> None:
     assert asked(whole, "").one("h1").text == "1 of 2 targets needs attention"
 
 
-def test_a_pause_that_openrouter_asked_for_is_shown_with_its_end(clock: FakeClock) -> None:
+def test_a_rate_limit_pause_is_shown_with_its_end_time(clock: FakeClock) -> None:
     ends = clock.now() + timedelta(minutes=4)
     text = shown(fleet(3), clock, paused=240.0).source
     assert "OpenRouter is rate limiting rotator" in text

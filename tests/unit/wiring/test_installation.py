@@ -1,4 +1,4 @@
-"""The installation: agreed on, never overwritten, and recognised when its Vault was copied or lost."""
+"""The installation document: creating it once, and detecting a copied or lost Vault."""
 
 from __future__ import annotations
 
@@ -42,7 +42,9 @@ def stored(stand: Stand) -> dict[str, Any]:
     return data
 
 
-def test_it_is_made_once_and_read_from_then_on(stand: Stand, context: Context) -> None:
+def test_the_installation_is_created_once_and_read_afterwards(
+    stand: Stand, context: Context
+) -> None:
     assert read_installation(context.ledgers) is None
     assert open_installation(context, PROD) == Installation(ID, "prod")
     assert open_installation(replace(context, new_id=lambda: OTHER), PROD).id == ID
@@ -69,7 +71,7 @@ class Overtaken:
         return self._inner.names(folder)
 
 
-def test_two_processes_that_start_at_once_agree(context: Context) -> None:
+def test_two_processes_that_start_concurrently_agree_on_the_id(context: Context) -> None:
     overtaken = Overtaken(
         context.ledgers, lambda: None if read_installation(context.ledgers) else other()
     )
@@ -81,7 +83,7 @@ def test_two_processes_that_start_at_once_agree(context: Context) -> None:
     assert open_installation(ours, PROD).id == ID
 
 
-def test_a_write_whose_answer_is_lost_is_settled_by_reading_again(context: Context) -> None:
+def test_a_write_whose_response_is_lost_is_resolved_by_reading_again(context: Context) -> None:
     def lost() -> None:
         context.ledgers.write("installation", {"id": ID, "schema": 1, "instance": "prod"}, 0)
         raise OutcomeUnknownError("vault", "write", "the answer was lost")
@@ -101,7 +103,7 @@ def test_a_write_whose_answer_is_lost_is_settled_by_reading_again(context: Conte
         ({}, "the document is invalid"),
     ],
 )
-def test_what_cannot_be_used_is_refused_and_left_as_it_is(
+def test_an_unusable_document_is_rejected_and_left_unchanged(
     stand: Stand, context: Context, document: dict[str, Any], why: str
 ) -> None:
     stand.sandbox.vault.write("rotator/installation", document)
@@ -111,7 +113,7 @@ def test_what_cannot_be_used_is_refused_and_left_as_it_is(
     assert stored(stand) == document
 
 
-def test_one_of_an_earlier_release_gets_its_name_without_a_question(
+def test_an_earlier_releases_installation_gets_its_instance_name_automatically(
     stand: Stand, context: Context
 ) -> None:
     stand.sandbox.vault.write("rotator/installation", {"id": ID, "schema": 1})
@@ -120,7 +122,7 @@ def test_one_of_an_earlier_release_gets_its_name_without_a_question(
     assert stored(stand)["instance"] == "prod"
 
 
-def test_where_the_policy_of_an_earlier_release_forbids_that_it_goes_on_without_a_name(
+def test_the_instance_name_is_omitted_if_an_earlier_releases_policy_forbids_the_write(
     stand: Stand, context: Context
 ) -> None:
     stand.sandbox.vault.write("rotator/installation", {"id": ID, "schema": 1})
@@ -134,7 +136,7 @@ def test_where_the_policy_of_an_earlier_release_forbids_that_it_goes_on_without_
         open_installation(ours, COPY)
 
 
-def test_a_deleted_one_is_made_again_only_by_a_person_and_from_the_keys(
+def test_a_deleted_installation_is_rebuilt_from_the_keys_only_by_adoption(
     stand: Stand, context: Context
 ) -> None:
     open_installation(context, PROD)
@@ -158,11 +160,11 @@ def aged(stand: Stand, context: Context) -> Context:
     return replace(context, new_id=lambda: OTHER)
 
 
-def test_one_that_vault_deleted_for_its_age_is_made_again_from_the_keys(aged: Context) -> None:
+def test_an_installation_that_vault_auto_deleted_is_rebuilt_from_the_keys(aged: Context) -> None:
     assert open_installation(aged, TEST) == Installation(ID, "test")
 
 
-def test_in_a_copy_of_vault_that_needs_a_person_who_makes_it_a_copy_again(aged: Context) -> None:
+def test_a_copy_whose_installation_was_auto_deleted_needs_adoption(aged: Context) -> None:
     of_this = replace(COPY, copy_of="test")
     for wanted in (STAGING, of_this):
         with pytest.raises(RejectedError, match="`rotator adopt --all`"):
@@ -171,7 +173,7 @@ def test_in_a_copy_of_vault_that_needs_a_person_who_makes_it_a_copy_again(aged: 
     assert (copy.id, copy.copied_from) == (derive_copy_id(ID, "staging"), ID)
 
 
-def test_another_name_in_the_configuration_needs_a_person(context: Context) -> None:
+def test_a_changed_instance_name_requires_adoption(context: Context) -> None:
     open_installation(context, PROD)
     with pytest.raises(
         OperatorActionRequiredError, match=r'"prod".*"staging".*copy_of = "prod".*adopt --all'
@@ -194,7 +196,7 @@ def test_a_copy_gets_an_id_of_its_own_by_which_the_original_knows_it(context: Co
     assert open_installation(context, STAGING) == copy
 
 
-def test_without_a_document_working_keys_of_that_name_need_a_person(
+def test_working_keys_of_this_instance_without_a_document_require_adoption(
     stand: Stand, context: Context
 ) -> None:
     stand.make_key(str(KeyMarker("prod", OTHER, "billing-api", "a" * 16)))
@@ -205,23 +207,21 @@ def test_without_a_document_working_keys_of_that_name_need_a_person(
     assert open_installation(context, STAGING).id == ID, "another name is another installation"
 
 
-def test_keys_that_no_longer_work_ask_nothing(stand: Stand, context: Context) -> None:
+def test_keys_that_no_longer_work_do_not_require_adoption(stand: Stand, context: Context) -> None:
     stand.make_key(str(KeyMarker("prod", OTHER, "billing-api", "a" * 16)))
     (key,) = stand.issued()
     stand.sandbox.account.set_disabled(key, disabled=True)
     assert open_installation(context, PROD).id == ID
 
 
-def test_nobody_can_tell_which_of_two_lost_installations_it_was(
-    stand: Stand, context: Context
-) -> None:
+def test_adoption_fails_if_two_lost_installations_have_keys(stand: Stand, context: Context) -> None:
     for installation in (ID, OTHER):
         stand.make_key(str(KeyMarker("prod", installation, "billing-api", "a" * 16)))
     with pytest.raises(OperatorActionRequiredError, match="2 installations have keys"):
         adopt_all_keys(context, PROD)
 
 
-def test_what_is_adopted_are_all_keys_until_now_by_openrouter_s_clock(
+def test_adoption_covers_all_keys_up_to_now_by_openrouters_clock(
     stand: Stand, context: Context
 ) -> None:
     open_installation(context, PROD)

@@ -1,4 +1,4 @@
-"""From ``vault.auth`` to a login, and credentials that change while the program runs."""
+"""Building a Vault login from ``vault.auth``, and detecting credentials that change at runtime."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_each_method_becomes_its_login(folder: Path) -> None:
     assert login(config('method = "cert", role = "web"'), references) == CertLogin("web", "cert")
 
 
-def test_every_reference_of_a_login_is_a_secret_of_our_own() -> None:
+def test_every_login_reference_is_listed_among_rotators_own_secrets() -> None:
     both = 'role_id = { env = "R" }, secret_id = { credential = "s" }'
     assert secrets_of('method = "token", token = { env = "T" }') == ["vault.auth.token: env T"]
     assert secrets_of(f'method = "approle", {both}') == [
@@ -97,7 +97,7 @@ def test_every_reference_of_a_login_is_a_secret_of_our_own() -> None:
     assert secrets_of('method = "cert"') == []
 
 
-def test_a_file_that_takes_the_place_of_another_is_seen_and_one_that_is_read_is_not(
+def test_a_replaced_token_file_changes_the_stamp_and_a_read_does_not(
     folder: Path,
 ) -> None:
     auth = config(f'method = "token", token = {{ file = "{folder}/token" }}')
@@ -117,7 +117,9 @@ def test_a_file_that_takes_the_place_of_another_is_seen_and_one_that_is_read_is_
     assert token.stamp() == (None,)
 
 
-def test_a_credential_of_systemd_is_a_file_and_a_variable_never_changes(folder: Path) -> None:
+def test_a_systemd_credential_is_watched_like_a_file_and_a_variable_never_changes(
+    folder: Path,
+) -> None:
     references = SecretResolver({"CREDENTIALS_DIRECTORY": str(folder), "T": "x"})
     passed_on = login(config('method = "token", token = { credential = "token" }'), references)
     assert isinstance(passed_on, TokenLogin)
@@ -129,7 +131,7 @@ def test_a_credential_of_systemd_is_a_file_and_a_variable_never_changes(folder: 
     assert variable.stamp() == (None,)
 
 
-def test_what_kubernetes_writes_for_everyone_in_the_pod_is_no_warning(folder: Path) -> None:
+def test_a_world_readable_kubernetes_token_causes_no_warning(folder: Path) -> None:
     (folder / "jwt").chmod(0o644)
     where = f'role = "r", jwt = {{ file = "{folder}/jwt" }}'
     assert config(f'method = "kubernetes", {where}').warnings == ()

@@ -1,4 +1,4 @@
-"""The composition root: what each command gets, and where our own secrets come from."""
+"""The composition root: the runtime that each command gets, and how its credentials are read."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def opened(stand: Stand, mode: str) -> tuple[Context, Runtime]:
     return services.context(), services
 
 
-def test_a_process_has_a_name_of_its_own_at_each_start(stand: Stand) -> None:
+def test_each_process_start_gets_a_unique_holder_name(stand: Stand) -> None:
     holders = set()
     for _ in range(2):
         context, services = opened(stand, "rotate")
@@ -79,7 +79,7 @@ def test_an_audit_file_that_cannot_be_opened_stops_a_command_that_acts(stand: St
         create_runtime(stand.config(), mode="rotate")
 
 
-def test_every_missing_reference_is_told_at_once(
+def test_all_missing_references_are_reported_together(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in stand.environment:
@@ -91,7 +91,7 @@ def test_every_missing_reference_is_told_at_once(
         create_runtime(stand.config(), mode="run")
 
 
-def test_a_management_key_that_cannot_be_read_is_no_key_that_was_refused_by_chance(
+def test_a_missing_management_key_is_unauthorized_and_a_sealed_vault_is_transient(
     stand: Stand,
 ) -> None:
     stand.install()
@@ -105,7 +105,7 @@ def test_a_management_key_that_cannot_be_read_is_no_key_that_was_refused_by_chan
     services.close()
 
 
-def test_a_key_in_vault_is_remembered_and_read_again_once_it_was_refused(stand: Stand) -> None:
+def test_a_key_in_vault_is_remembered_and_read_again_once_it_was_rejected(stand: Stand) -> None:
     stand.sandbox.vault.write("root", {"key": stand.sandbox.management_key})
     stand.write(management_key='{ vault = "secret/root#key" }')
     context, services = opened(stand, "rotate")
@@ -122,7 +122,7 @@ def test_a_key_in_vault_is_remembered_and_read_again_once_it_was_refused(stand: 
     services.close()
 
 
-def test_a_management_key_in_a_file_is_the_one_that_stands_there_now(stand: Stand) -> None:
+def test_a_management_key_file_is_read_again_for_each_call(stand: Stand) -> None:
     file = stand.folder / "management-key"
     file.write_text("sk-or-v1-" + "0" * 64)
     stand.install()

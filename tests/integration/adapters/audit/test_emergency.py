@@ -1,4 +1,4 @@
-"""In an emergency, a file that fails for 3 seconds is left for a chain of its own."""
+"""In an emergency, an audit file that fails for 3 seconds is replaced by a fallback chain."""
 
 from __future__ import annotations
 
@@ -46,7 +46,9 @@ class Emergency:
         )
 
 
-def test_it_switches_once_and_both_chains_verify(path: Path, clock: TickingClock) -> None:
+def test_the_sink_switches_to_the_fallback_once_and_both_chains_verify(
+    path: Path, clock: TickingClock
+) -> None:
     it = Emergency(path, clock)
     it.trail.append(attention_event())
     head = it.trail.append(intent())
@@ -70,7 +72,7 @@ def test_it_switches_once_and_both_chains_verify(path: Path, clock: TickingClock
     assert (file.problems, file.lines) == ((), 2)
 
 
-def test_a_file_that_works_again_within_3_seconds_keeps_all(
+def test_a_file_that_recovers_within_3_seconds_receives_all_events(
     path: Path, clock: TickingClock
 ) -> None:
     path.mkdir()
@@ -88,7 +90,9 @@ def test_a_file_that_works_again_within_3_seconds_keeps_all(
     assert verify_contents(path.read_bytes()).lines == 1
 
 
-def test_a_file_that_cannot_be_opened_leaves_whole_lines(path: Path, clock: TickingClock) -> None:
+def test_the_fallback_chain_is_complete_if_the_file_cannot_be_opened(
+    path: Path, clock: TickingClock
+) -> None:
     path.mkdir()
     it = Emergency(path, clock)
     for event in (intent(), outcome()):
@@ -97,7 +101,7 @@ def test_a_file_that_cannot_be_opened_leaves_whole_lines(path: Path, clock: Tick
     assert verify_contents(it.lines.getvalue(), recording=True).findings == ()
 
 
-def test_without_anybody_to_take_the_lines_nothing_may_change(
+def test_append_fails_if_the_fallback_stream_is_unavailable_too(
     path: Path, clock: TickingClock
 ) -> None:
     path.mkdir()

@@ -1,4 +1,4 @@
-"""The trail in a file: durable, shared, renamed, torn, full."""
+"""The audit file sink: durability, concurrent writers, log rotation, torn lines and full disks."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ from tests.integration.adapters.audit.samples import (
 from tests.support.stand import eventually
 
 
-def test_it_is_an_audit_sink(trail: FileAuditTrail) -> None:
+def test_the_file_sink_implements_the_audit_sink_protocol(trail: FileAuditTrail) -> None:
     sink: AuditSink = trail
     head = sink.append(attention_event())
     assert sink.head().digest == head
@@ -79,7 +79,7 @@ def test_a_line_is_on_the_disk_before_append_returns(
     assert len(synced) == 3
 
 
-def test_another_process_goes_on_with_the_same_chain(path: Path, clock: TickingClock) -> None:
+def test_a_second_process_continues_the_same_chain(path: Path, clock: TickingClock) -> None:
     one, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
     for _ in range(3):
         one.append(attention_event())
@@ -88,7 +88,7 @@ def test_another_process_goes_on_with_the_same_chain(path: Path, clock: TickingC
     assert verify_paths(path).findings == ()
 
 
-def test_processes_go_on_together_after_a_longer_line_of_the_first_release(
+def test_processes_continue_the_chain_after_an_overlong_line_from_release_1(
     path: Path, clock: TickingClock
 ) -> None:
     """Its texts had up to 1,000 characters, each of which may need six bytes."""
@@ -112,7 +112,7 @@ def test_threads_may_share_one_trail(trail: FileAuditTrail, path: Path) -> None:
 
 
 @pytest.mark.parametrize("trouble", [None, OSError(5, "Input/output error")])
-def test_the_events_of_waiting_threads_go_to_the_disk_together(
+def test_events_of_waiting_threads_are_synced_to_disk_in_one_batch(
     trail: FileAuditTrail, path: Path, monkeypatch: pytest.MonkeyPatch, trouble: OSError | None
 ) -> None:
     begun = threading.Event()
@@ -150,7 +150,7 @@ def test_the_trail_is_named_by_host_and_path(trail: FileAuditTrail, path: Path) 
 # --- renaming ------------------------------------------------------------------------------------
 
 
-def test_a_renamed_file_is_noticed_and_the_new_one_names_its_head(
+def test_after_a_file_is_renamed_the_new_file_links_to_its_head(
     trail: FileAuditTrail, path: Path
 ) -> None:
     head = trail.append(attention_event())
@@ -194,7 +194,7 @@ def test_processes_that_share_a_renamed_file_share_the_new_one(
     assert verify_paths(path, path.with_suffix(".1")).findings == ()
 
 
-def test_a_new_file_is_not_taken_for_the_old_one_even_if_size_and_time_are_the_same(
+def test_a_new_file_is_detected_even_if_size_and_mtime_match_the_old_one(
     path: Path, clock: TickingClock
 ) -> None:
     one, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
@@ -216,7 +216,7 @@ def test_a_closed_trail_is_opened_again(trail: FileAuditTrail, path: Path) -> No
     assert [record["seq"] for record in records(path)] == [1, 2]
 
 
-def test_a_file_that_was_emptied_in_place_goes_on_after_its_old_head(
+def test_a_file_truncated_in_place_continues_from_its_old_head(
     trail: FileAuditTrail, path: Path
 ) -> None:
     head = trail.append(attention_event())
@@ -252,7 +252,7 @@ def without_line(path: Path, number: int) -> bytes:
 
 
 @pytest.mark.parametrize("how", ["in place", "renamed", "continued", "cut"])
-def test_a_file_that_was_forged_is_not_carried_on(
+def test_appending_to_a_forged_file_does_not_hide_the_forgery(
     how: str, trail: FileAuditTrail, path: Path, clock: TickingClock
 ) -> None:
     for event in (attention_event("one"), attention_event("two"), attention_event("three")):
@@ -275,7 +275,7 @@ def test_a_file_that_was_forged_is_not_carried_on(
 
 
 @pytest.mark.parametrize("make", ["directory", "fifo", "device", "no directory", "link to itself"])
-def test_what_cannot_be_a_trail_is_refused_at_the_start(
+def test_a_path_that_cannot_be_an_audit_file_is_rejected_on_open(
     make: str, tmp_path: Path, clock: TickingClock
 ) -> None:
     path = tmp_path / "audit.jsonl"
@@ -295,7 +295,7 @@ def test_what_cannot_be_a_trail_is_refused_at_the_start(
     assert "\n" not in str(caught.value)
 
 
-def test_a_directory_that_vanished_stops_changes_until_it_is_back(tmp_path: Path) -> None:
+def test_append_fails_while_the_directory_is_missing_and_then_resumes(tmp_path: Path) -> None:
     folder = tmp_path / "log"
     folder.mkdir()
     path = folder / "audit.jsonl"
@@ -320,7 +320,7 @@ def test_a_directory_that_vanished_stops_changes_until_it_is_back(tmp_path: Path
         encode_trail() + b"a line that somebody wrote\n" * 200,
     ],
 )
-def test_a_file_of_something_else_is_left_alone(
+def test_a_file_that_is_not_an_audit_trail_is_not_modified(
     path: Path, clock: TickingClock, content: bytes
 ) -> None:
     path.write_bytes(content)
@@ -330,7 +330,7 @@ def test_a_file_of_something_else_is_left_alone(
     assert path.read_bytes() == content
 
 
-def test_a_lock_that_another_process_keeps_stops_changes_and_is_told_once(
+def test_a_lock_held_by_another_process_fails_appends_and_is_logged_once(
     path: Path, clock: TickingClock
 ) -> None:
     trail = FileAuditTrail(path, instance="prod", clock=clock)
@@ -361,7 +361,7 @@ class Waiting(TickingClock):
         super().sleep(seconds)
 
 
-def test_threads_wait_for_one_lock_together_and_not_one_after_the_other(
+def test_threads_share_one_lock_timeout_instead_of_waiting_in_turn(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = Waiting()
@@ -392,7 +392,7 @@ def file_size_limit(size: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
-def test_a_write_that_does_not_fit_is_taken_back_and_stops_the_change(
+def test_a_partial_write_is_rolled_back_and_the_append_fails(
     trail: FileAuditTrail, path: Path
 ) -> None:
     head = trail.append(attention_event())
@@ -410,7 +410,7 @@ def test_a_write_that_does_not_fit_is_taken_back_and_stops_the_change(
     assert (report.findings, report.lines) == ((), 2)
 
 
-def test_a_write_that_cannot_be_taken_back_is_removed_by_the_next(
+def test_a_partial_write_that_cannot_be_rolled_back_is_removed_by_the_next_append(
     trail: FileAuditTrail, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     trail.append(attention_event())
@@ -429,7 +429,7 @@ def test_a_write_that_cannot_be_taken_back_is_removed_by_the_next(
     assert (verify_paths(path).findings, verify_paths(path).lines) == ((), 2)
 
 
-def test_a_disk_that_fails_to_sync_stops_the_change_and_the_line_is_taken_back(
+def test_a_failed_fsync_rolls_back_the_line_and_the_append_fails(
     trail: FileAuditTrail, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     trail.append(attention_event())
@@ -450,7 +450,7 @@ def test_a_disk_that_fails_to_sync_stops_the_change_and_the_line_is_taken_back(
 # --- intents without an outcome ------------------------------------------------------------------
 
 
-def test_the_intents_without_an_outcome_are_found_whoever_wrote_them(
+def test_intents_without_an_outcome_are_found_whichever_process_wrote_them(
     path: Path, clock: TickingClock
 ) -> None:
     path.write_bytes(encode_trail((*HISTORY, intent("c4/disable"), intent("c5/disable"))))
@@ -470,9 +470,7 @@ def test_the_intents_without_an_outcome_are_found_whoever_wrote_them(
     trail.append(attention_event())
 
 
-def test_lines_that_are_no_events_do_not_hide_the_intents_around_them(
-    path: Path, clock: TickingClock
-) -> None:
+def test_invalid_lines_do_not_hide_the_intents_around_them(path: Path, clock: TickingClock) -> None:
     bad = encode_trail((intent("c/disable"),)).replace(b"2026-08", b"2026-99")
     data = encode_trail((intent("a/disable"),)) + b'junk\n{"op":[]}\n' + bad
     path.write_bytes(data + encode_trail((intent("b/disable"),)) + b'{"torn')

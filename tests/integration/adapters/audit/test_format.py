@@ -1,4 +1,4 @@
-"""How an event becomes a line: one form, nothing from outside loose in it, no plaintext."""
+"""Encoding of audit events: one canonical line each, with text escaped and secrets redacted."""
 
 from __future__ import annotations
 
@@ -44,14 +44,16 @@ def test_a_line_has_its_keys_in_a_fixed_order_and_no_spaces() -> None:
     assert place == ChainPosition("4be1c0de4be1c0de", 7, hash_line(found))
 
 
-def test_instants_are_written_in_utc() -> None:
+def test_timestamps_are_written_in_utc() -> None:
     at = datetime(2026, 1, 1, 1, tzinfo=timezone(timedelta(hours=2)))
     expires = json.loads(line(replace(CREATE, expires_at=at)))["expires_at"]
     assert expires == "2025-12-31T23:00:00.000000Z"
 
 
 @given(st.text(), st.text())
-def test_no_text_from_outside_can_end_a_line_or_move_a_cursor(detail: str, error: str) -> None:
+def test_untrusted_text_cannot_inject_newlines_or_control_characters(
+    detail: str, error: str
+) -> None:
     written = line(replace(attention_event(detail), error=error))
     assert all(0x20 <= byte < 0x7F for byte in written)
     record = parse_event(written)
@@ -60,7 +62,7 @@ def test_no_text_from_outside_can_end_a_line_or_move_a_cursor(detail: str, error
 
 
 @given(st.text(max_size=4), st.text(max_size=4), st.integers(1, 5000))
-def test_a_line_always_fits_into_a_pipe_as_a_whole(detail: str, error: str, times: int) -> None:
+def test_a_line_always_fits_into_one_atomic_pipe_write(detail: str, error: str, times: int) -> None:
     event = replace(
         attention_event(detail * times), error=error * times, target="\N{GRINNING FACE}" * 128
     )
@@ -69,7 +71,7 @@ def test_a_line_always_fits_into_a_pipe_as_a_whole(detail: str, error: str, time
     assert parse_event(written) is not None
 
 
-def test_a_long_text_is_cut_and_the_others_stay_whole() -> None:
+def test_a_long_field_is_truncated_and_other_fields_are_kept() -> None:
     record = json.loads(line(replace(attention_event("x" * 5000), key_hash="1f" * 32)))
     assert record["detail"].endswith("x\N{HORIZONTAL ELLIPSIS}")
     assert record["key_hash"] == "1f" * 32
@@ -85,7 +87,7 @@ def test_a_long_text_is_cut_and_the_others_stay_whole() -> None:
     ],
 )
 @pytest.mark.parametrize("before", ["", "\n", *("x" * size for size in range(3000, 3100, 9))])
-def test_a_plaintext_does_not_get_in_even_by_accident(plaintext: str, before: str) -> None:
+def test_plaintext_secrets_in_any_text_field_are_redacted(plaintext: str, before: str) -> None:
     event = replace(attention_event(f"{before} {plaintext}"), error=plaintext, op=plaintext)
     written = line(event)
     assert plaintext[9:].encode() not in written
@@ -107,7 +109,7 @@ def test_hashes_stay_readable() -> None:
         ),  # type: ignore[arg-type]
     ],
 )
-def test_an_event_that_the_trail_cannot_hold_stops_its_change_and_leaves_the_file_alone(
+def test_an_event_that_cannot_be_encoded_fails_and_leaves_the_file_unchanged(
     bad: Event, trail: FileAuditTrail, path: Path
 ) -> None:
     trail.append(attention_event())
@@ -121,5 +123,5 @@ def test_an_event_that_the_trail_cannot_hold_stops_its_change_and_leaves_the_fil
     "junk",
     [b"", b"{}", b"null", b"[]", b"\x00\x00", b'{"seq":1}', b"\xff", b"[" * 100_000, b"1" * 9999],
 )
-def test_what_is_not_an_event_is_recognised_as_such(junk: bytes) -> None:
+def test_parse_event_returns_none_for_invalid_input(junk: bytes) -> None:
     assert parse_event(junk) is None

@@ -1,4 +1,4 @@
-"""Lines of the audit trail as few sentences."""
+"""Summarizing audit events as the entries that `rotator history` prints."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def failed(op: str, error: str = "openrouter: create key: HTTP 503", **more: Any
     return KeyCreate(op=f"{op}/mint", **(who | about))
 
 
-def test_what_rotator_removes_for_an_ended_customer_nobody_else_did() -> None:
+def test_withdrawing_a_key_is_not_reported_as_an_out_of_band_change() -> None:
     about: dict[str, Any] = {"target": "billing-api", "key_hash": None}
     removed = SecretWithdraw(
         op="a1/withdraw", reason="ended", path="secret/a", base_version=1, **about, **DONE
@@ -113,11 +113,11 @@ def test_a_whole_rotation_is_one_sentence_with_both_keys() -> None:
         ("of_a_newer_version", f"replaced: now serves {NEW[:12]}"),
     ],
 )
-def test_a_rotation_says_why(reason: str, sentence: str) -> None:
+def test_a_rotation_entry_includes_its_reason(reason: str, sentence: str) -> None:
     assert sentences(*rotation("a1", reason=reason)) == [sentence]
 
 
-def test_who_asked_for_a_key_is_a_part_of_its_sentence() -> None:
+def test_a_requested_rotation_names_the_operator() -> None:
     assert sentences(command("rotate"), *rotation("a1", reason="requested")) == [
         f"replaced by ana@ops-1: now serves {NEW[:12]}"
     ]
@@ -127,7 +127,7 @@ def test_who_asked_for_a_key_is_a_part_of_its_sentence() -> None:
     ]
 
 
-def test_a_ledger_names_the_key_that_was_replaced_before_the_first_line() -> None:
+def test_the_ledger_supplies_the_replaced_key_if_the_trail_does_not_name_it() -> None:
     old = retiring(OLD, since=START)
     assert sentences(*rotation("a1"), books=ledger(retiring=(old,))) == [
         f"replaced on schedule: {OLD[:12]} -> {NEW[:12]}"
@@ -146,7 +146,7 @@ def test_a_disabled_key_has_its_last_use_from_the_ledger() -> None:
     )
 
 
-def test_commands_are_told_in_the_words_of_who_gave_them() -> None:
+def test_a_command_entry_names_the_operator_and_the_command() -> None:
     assert sentences(command("hold", "migration"), command("release"), command("leaked")) == [
         "ana@ops-1 put it on hold: migration",
         "ana@ops-1 released it",
@@ -165,13 +165,13 @@ def test_repeated_failures_are_one_entry_with_a_count_until_a_key_is_served() ->
     assert (later.sentence, later.times, later.until) == (cause, 1, None)
 
 
-def test_a_step_that_failed_and_was_repeated_is_no_failure() -> None:
+def test_a_failed_step_that_succeeded_on_retry_is_not_a_failure_entry() -> None:
     assert sentences(failed("a1"), *rotation("a1")) == [
         f"replaced on schedule: now serves {NEW[:12]}"
     ]
 
 
-def test_what_rotator_itself_held_back_is_no_failure() -> None:
+def test_a_stale_read_or_a_lost_check_and_set_race_is_not_a_failure_entry() -> None:
     assert sentences(failed("a1", "read_stale")) == []
     race = "vault: write: check-and-set parameter did not match the current version"
     claim = LedgerChange(
@@ -188,7 +188,7 @@ def test_what_rotator_itself_held_back_is_no_failure() -> None:
     assert away == "a change could not begin: vault: write: HTTP 503"
 
 
-def test_what_another_process_found_out_later_counts() -> None:
+def test_an_outcome_that_recovery_determined_later_is_included() -> None:
     begun = rotation("a1")[:7]  # it died after the intent to publish
 
     def found(result: Result) -> StepSettled:
@@ -203,14 +203,14 @@ def test_what_another_process_found_out_later_counts() -> None:
     assert lost == "the key could not be replaced: the process died or hung"
 
 
-def test_an_old_value_that_somebody_wrote_back_is_told_and_other_fields_are_not() -> None:
+def test_a_key_that_was_put_back_is_reported_but_changes_to_other_fields_are_not() -> None:
     about: dict[str, Any] = {"target": "billing-api", "change": "value_seen", "base_version": 4}
     back = LedgerChange(op="d1/value_seen", reason="put_back", **about, **DONE)
     moved = LedgerChange(op="d2/value_seen", reason="value_moved", **about, **DONE)
     assert sentences(back, moved) == ["an older key was written back into the secret"]
 
 
-def test_what_needs_a_person_is_told_once_by_its_meaning() -> None:
+def test_repeated_attention_events_are_one_entry_that_explains_the_reason() -> None:
     need = TargetAttention(
         phase=Phase.OUTCOME,
         op="e1/attention",
@@ -239,14 +239,14 @@ def test_a_changed_limit_has_its_amount() -> None:
     assert (entry.target, entry.sentence) == ("customers/acme", "limit changed to $12.50/month")
 
 
-def test_intents_and_bookkeeping_are_no_entries() -> None:
+def test_intents_and_bookkeeping_events_produce_no_entries() -> None:
     intents = [each for each in SAMPLES if each.phase is Phase.INTENT]
     assert told(*intents) == []
     names = {"resync", "process.reload", "audit.sealed"}
     assert told(*(each for each in SAMPLES if each.name in names)) == []
 
 
-def test_a_gap_is_explained_by_the_daemon() -> None:
+def test_daemon_start_and_stop_produce_entries() -> None:
     names = {"process.start", "process.stop"}
     assert sentences(*(each for each in SAMPLES if each.name in names)) == [
         "`rotator run` started",
@@ -270,7 +270,9 @@ def test_a_gap_is_explained_by_the_daemon() -> None:
         ),
     ],
 )
-def test_trails_of_earlier_releases_are_told(release: int, name: str, expected: list[str]) -> None:
+def test_audit_trails_of_earlier_releases_produce_the_expected_entries(
+    release: int, name: str, expected: list[str]
+) -> None:
     lines = (fixtures_of(release) / "audit.jsonl").read_text().splitlines()
     entries = merge_related_entries(build_history_entries(map(json.loads, lines)), {})
     assert [each.sentence for each in entries if each.target == name] == expected

@@ -1,4 +1,4 @@
-"""Reading a trail back from some time on."""
+"""Reading audit events from a given time on, across rotated and compressed files."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def at(number: int) -> datetime:
     return START + number * timedelta(minutes=1, seconds=1)
 
 
-def test_it_gives_exactly_the_lines_since_then(path: Path) -> None:
+def test_the_reader_returns_exactly_the_events_since_the_given_time(path: Path) -> None:
     path.write_bytes(encode_trail(events(), minutes=1))
     for number in (0, 1, 700, 1501, MANY - 1):
         assert ops(open_audit_history(path, at(number))) == [
@@ -41,7 +41,7 @@ def test_it_gives_exactly_the_lines_since_then(path: Path) -> None:
     assert ops(open_audit_history(path, START - timedelta(days=1)))[0] == "c0/disable"
 
 
-def test_a_file_is_searched_not_read(path: Path) -> None:
+def test_the_reader_seeks_to_the_start_time_instead_of_scanning_the_file(path: Path) -> None:
     data = encode_trail(events(), minutes=1)
     # If the whole file were read, these lines would be found: their time is in the future.
     damaged = data[:300_000].replace(b'"ts":"2026', b'"ts":"2099') + data[300_000:]
@@ -51,7 +51,7 @@ def test_a_file_is_searched_not_read(path: Path) -> None:
     ]
 
 
-def test_renamed_and_packed_files_are_read_in_their_order(path: Path) -> None:
+def test_rotated_and_compressed_files_are_read_in_order(path: Path) -> None:
     whole = encode_trail(events(30), minutes=1).splitlines(keepends=True)
     oldest, older, newest = whole[:10], whole[10:20], whole[20:]
     path.with_name("audit.jsonl.2.gz").write_bytes(gzip.compress(b"".join(oldest)))
@@ -69,13 +69,13 @@ def test_renamed_and_packed_files_are_read_in_their_order(path: Path) -> None:
     ]
 
 
-def test_torn_and_strange_lines_are_passed_over(path: Path) -> None:
+def test_torn_lines_and_lines_that_are_not_events_are_skipped(path: Path) -> None:
     lines = encode_trail(events(3)).splitlines(keepends=True)
     path.write_bytes(lines[0] + b"a log line\n" + lines[1] + lines[2][:80])
     assert ops(open_audit_history(path, START)) == ["c0/disable", "c1/disable"]
 
 
-def test_only_some_targets_and_no_bookkeeping(path: Path) -> None:
+def test_outcomes_can_be_filtered_by_target(path: Path) -> None:
     other = KeyDisable(phase=outcome().phase, op="x/disable", target="x", result=outcome().result)
     path.write_bytes(encode_trail((outcome(), other)))
     assert [each["target"] for each in open_audit_history(path, START).read_outcomes({"x"})] == [

@@ -1,4 +1,4 @@
-"""The events, their JSON Schema, their documentation and the verification say the same."""
+"""The audit events, their JSON Schema, their documentation and the verifier agree."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ VALIDATOR = jsonschema.Draft202012Validator(
 )
 
 
-def test_the_samples_show_every_event() -> None:
+def test_the_samples_cover_every_event_type() -> None:
     assert tuple(type(each) for each in SAMPLES) == EVENT_TYPES
 
 
@@ -42,12 +42,12 @@ def test_every_event_in_every_phase_and_result_satisfies_schema_and_verification
         assert find_schema_violation(line, record) is None
 
 
-def test_the_page_explains_every_result() -> None:
+def test_the_docs_explain_every_result() -> None:
     for result in Result:
         assert f"`{result}`" in PAGE
 
 
-def test_the_examples_of_the_page_are_one_trail_that_verifies() -> None:
+def test_the_documented_examples_form_a_trail_that_verifies() -> None:
     """An example that was not renewed after an event has changed is noticed."""
     assert verify_contents(EXAMPLES.encode()).findings == ()
     shown = {each["event"]: each for each in map(json.loads, EXAMPLES.splitlines())}

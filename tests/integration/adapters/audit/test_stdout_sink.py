@@ -1,4 +1,4 @@
-"""The trail on standard output."""
+"""The audit sink that writes to standard output."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_each_process_writes_a_chain_of_its_own() -> None:
             assert finding_kinds(rest)[0][1] is AuditFindingKind.TAMPERED
 
 
-def test_it_is_an_audit_sink_that_remembers_nothing() -> None:
+def test_the_stream_sink_implements_the_protocol_and_reports_no_unsettled_intents() -> None:
     trail = StreamAuditTrail(io.BytesIO(), instance="prod", clock=TickingClock())
     sink: AuditSink = trail
     assert sink.head().digest == GENESIS_DIGEST
@@ -70,7 +70,7 @@ def test_it_is_an_audit_sink_that_remembers_nothing() -> None:
 
 
 @pytest.mark.parametrize("missing", [1, 2, 100, 10_000])
-def test_a_line_that_went_out_in_part_does_not_spoil_the_next(missing: int) -> None:
+def test_a_partially_written_line_does_not_corrupt_the_next(missing: int) -> None:
     """An event that lacks only its newline is out."""
     stream = Limited()
     trail = StreamAuditTrail(stream, instance="prod", clock=TickingClock())
@@ -91,7 +91,7 @@ def test_a_line_that_went_out_in_part_does_not_spoil_the_next(missing: int) -> N
     )
 
 
-def test_a_closed_pipe_stops_changes() -> None:
+def test_a_closed_pipe_fails_the_append() -> None:
     reader, writer = os.pipe()
     with os.fdopen(writer, "wb") as stream:
         trail = StreamAuditTrail(stream, instance="prod", clock=TickingClock())
@@ -101,7 +101,7 @@ def test_a_closed_pipe_stops_changes() -> None:
             trail.append(attention_event())
 
 
-def test_a_reader_who_takes_nothing_stops_changes_until_he_reads_again(
+def test_a_stalled_reader_fails_appends_until_it_reads_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("rotator.adapters.audit.writer.WRITE_TIMEOUT_SECONDS", 0.05)
@@ -120,7 +120,7 @@ def test_a_reader_who_takes_nothing_stops_changes_until_he_reads_again(
     assert (report.findings, report.lines) == ((), 2)
 
 
-def test_a_closed_stream_stops_changes() -> None:
+def test_a_closed_stream_fails_the_append() -> None:
     stream = io.BytesIO()
     trail = StreamAuditTrail(stream, instance="prod", clock=TickingClock())
     stream.close()

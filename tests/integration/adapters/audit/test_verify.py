@@ -1,4 +1,4 @@
-"""Whatever is done to a trail, the verdict finds the place, and takes no crash for tampering."""
+"""Audit verification locates every kind of tampering, and does not mistake a crash for it."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ HEAD = hash_line(LINES[-1].rstrip(b"\n"))
 # --- one file ------------------------------------------------------------------------------------
 
 
-def test_a_valid_trail_is_found_in_order() -> None:
+def test_a_valid_trail_has_no_findings() -> None:
     report = verify_contents(VALID, heads=(HEAD,))
     assert (report.findings, report.lines) == ((), len(HISTORY))
 
 
-def test_a_line_of_any_length_is_one_that_is_no_event(path: Path) -> None:
+def test_an_extremely_long_line_is_truncated_and_reported_as_not_an_event(path: Path) -> None:
     path.write_bytes(VALID)
     os.truncate(path, len(VALID) + 50_000_000)
     with path.open("ab") as file:
@@ -59,7 +59,7 @@ def test_a_line_of_any_length_is_one_that_is_no_event(path: Path) -> None:
     assert (found.line, found.detail) == (len(LINES) + 1, "this is not an event")
 
 
-def test_a_trail_cut_at_any_byte_is_torn_and_never_tampered_and_the_next_append_mends_it(
+def test_a_trail_truncated_at_any_byte_is_torn_not_tampered_and_the_next_append_repairs_it(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(os, "fsync", lambda _: None)
@@ -125,7 +125,7 @@ def test_lines_in_another_order_are_tampering(order: list[int]) -> None:
 
 
 @pytest.mark.parametrize("kept", range(len(LINES)))
-def test_lines_cut_off_at_the_end_are_missed_if_the_head_is_known(kept: int) -> None:
+def test_truncation_at_the_end_is_detected_if_the_head_is_known(kept: int) -> None:
     data = b"".join(LINES[:kept])
     assert verify_contents(data).problems == ()
     assert [each.kind for each in verify_contents(data, heads=(HEAD,)).problems] == [
@@ -133,7 +133,7 @@ def test_lines_cut_off_at_the_end_are_missed_if_the_head_is_known(kept: int) -> 
     ]
 
 
-def test_every_line_is_as_good_a_head_as_the_last_one() -> None:
+def test_the_digest_of_any_line_is_accepted_as_an_expected_head() -> None:
     heads = tuple(hash_line(line.rstrip(b"\n")) for line in LINES)
     assert verify_contents(VALID, heads=(GENESIS_DIGEST, *heads)).findings == ()
     assert finding_kinds(verify_contents(VALID, heads=(*heads, "ab" * 32))) == [
@@ -198,7 +198,7 @@ def test_a_seal_covers_only_what_it_sealed(above: bytes) -> None:
 
 
 @pytest.mark.parametrize("line", range(len(LINES)))
-def test_an_event_that_was_cut_short_under_a_forged_seal_is_missed(line: int) -> None:
+def test_an_event_truncated_under_a_forged_seal_is_detected(line: int) -> None:
     """In the middle the next line misses it, at the end the heads that Vault remembers."""
     events = (*HISTORY[:line], seal(CUT_SHORT))
     *before, forged = lines_of(encode_trail(events))
@@ -245,18 +245,18 @@ def test_a_missing_file_is_a_gap_but_the_oldest_may_be_gone(tmp_path: Path) -> N
     assert finding_kinds(verify_paths(third, first)) == [("a:1", AuditFindingKind.GAP)]
 
 
-def test_a_cut_end_of_an_older_file_shows_in_the_next(tmp_path: Path) -> None:
+def test_truncation_of_an_older_file_is_reported_as_a_gap_in_the_next(tmp_path: Path) -> None:
     first, second = rotated(tmp_path, (attention_event(),) * 3, (attention_event(),))
     first.write_bytes(b"".join(lines_of(first.read_bytes())[:-1]))
     assert finding_kinds(verify_paths(first, second)) == [("b:1", AuditFindingKind.GAP)]
 
 
-def test_a_process_that_did_not_see_the_old_file_begins_anew(tmp_path: Path) -> None:
+def test_a_process_that_did_not_see_the_old_file_starts_a_new_chain(tmp_path: Path) -> None:
     files = rotated(tmp_path, (attention_event(),), (attention_event(),), forget=True)
     assert verify_paths(*files).findings == ()
 
 
-def test_a_second_file_that_goes_on_from_the_same_line_is_noticed(tmp_path: Path) -> None:
+def test_two_files_that_continue_from_the_same_line_are_detected(tmp_path: Path) -> None:
     path = tmp_path / "audit.jsonl"
     true, forged = (FileAuditTrail(path, instance="prod", clock=TickingClock()) for _ in range(2))
     true.append(attention_event())
@@ -273,7 +273,7 @@ def test_a_copy_of_a_file_is_noticed() -> None:
     assert finding_kinds(verify_contents(VALID, VALID)) == [("b:1", AuditFindingKind.TAMPERED)]
 
 
-def test_packed_files_are_read_too(tmp_path: Path) -> None:
+def test_compressed_files_are_verified_too(tmp_path: Path) -> None:
     packed = tmp_path / "audit.jsonl.1.gz"
     packed.write_bytes(gzip.compress(VALID))
     plain = tmp_path / "audit.jsonl"
@@ -324,7 +324,7 @@ def test_another_process_may_settle_a_change_in_a_trail_of_its_own() -> None:
         assert verify_contents(*order, recording=True).findings == ()
 
 
-def test_what_a_process_left_open_on_standard_output_is_never_a_problem() -> None:
+def test_an_open_intent_in_a_stdout_recording_is_not_a_problem() -> None:
     assert finding_kinds(
         verify_contents(encode_trail((intent(), attention_event()), minutes=61), recording=True)
     ) == [("a:1", AuditFindingKind.OPEN)]
@@ -370,7 +370,9 @@ PAYLOAD, _ = encode_event(
         (b'"result":null,"error":null', b'"error":null,"result":null', "not in the canonical form"),
     ],
 )
-def test_a_line_that_rotator_does_not_write_is_named(old: bytes, new: bytes, said: str) -> None:
+def test_an_event_that_violates_the_schema_is_reported_as_invalid(
+    old: bytes, new: bytes, said: str
+) -> None:
     assert verify_contents(chained(PAYLOAD)).problems == ()
     (problem,) = verify_contents(chained(PAYLOAD.replace(old, new))).problems
     assert (problem.kind, problem.line) == (AuditFindingKind.INVALID, 2)
@@ -401,7 +403,9 @@ anything: st.SearchStrategy[object] = (
     ),
     st.booleans(),
 )
-def test_no_file_content_breaks_the_verification(lines: list[bytes], recording: bool) -> None:
+def test_arbitrary_file_content_does_not_crash_verification(
+    lines: list[bytes], recording: bool
+) -> None:
     report = verify_contents(b"\n".join(lines), heads=("ab" * 32,), recording=recording)
     assert report.problems
     assert all(str(each).isascii() and str(each).isprintable() for each in report.findings)
@@ -412,7 +416,7 @@ def test_a_file_that_is_not_a_trail_does_not_pass_for_a_torn_one() -> None:
     assert verify_contents(b'instance = "prod"\n').problems
 
 
-def test_a_new_file_with_only_a_torn_line_passes_beside_the_files_before_it() -> None:
+def test_a_new_file_with_only_a_torn_line_passes_next_to_the_files_before_it() -> None:
     assert finding_kinds(verify_contents(VALID, CUT_SHORT)) == [("b:1", AuditFindingKind.TORN)]
     assert finding_kinds(verify_contents(VALID, b"junk\n")) == [
         ("b:0", AuditFindingKind.UNREADABLE)

@@ -1,4 +1,4 @@
-"""The ordinary logs: their form, what they mask, and that they never disturb the program."""
+"""The operational log: its formats, its redaction, and that logging never breaks the program."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ def test_a_context_marks_every_line_of_its_job_and_does_not_leak_into_the_next()
     assert seen == half + [(name, "b" if target else None) for name, target in half]
 
 
-def test_a_field_cannot_take_the_place_of_the_lines_own() -> None:
+def test_extra_fields_cannot_override_the_standard_fields() -> None:
     out = stream()
     configure_logging("info", "json", out)
     log.warning("true", extra={"event": "false", "level": "info", "logger": "x", "timestamp": 0})
@@ -120,7 +120,7 @@ def test_a_field_cannot_take_the_place_of_the_lines_own() -> None:
     assert (event["event"], event["level"], event["logger"]) == ("true", "warning", "rotator.test")
 
 
-def test_a_second_call_replaces_the_first() -> None:
+def test_configuring_logging_again_replaces_the_previous_configuration() -> None:
     first, second = stream(), stream()
     configure_logging("info", "json", first)
     configure_logging("error", "json", second)
@@ -131,7 +131,7 @@ def test_a_second_call_replaces_the_first() -> None:
 
 
 @pytest.mark.parametrize("name", NOISY_LOGGERS)
-def test_libraries_are_heard_from_warning_on(name: str) -> None:
+def test_noisy_libraries_log_only_warnings_and_above(name: str) -> None:
     out = stream()
     configure_logging("debug", "json", out)
     logging.getLogger(f"{name}.part").info("chatter")
@@ -154,7 +154,7 @@ def on_terminal(environment: dict[str, str]) -> str:
     return shown
 
 
-def test_a_terminal_gets_colours_unless_no_color_is_set() -> None:
+def test_a_terminal_gets_colors_unless_no_color_is_set() -> None:
     colourful = on_terminal({"TERM": "xterm"})
     assert "hello" in colourful
     assert "\x1b[" in colourful
@@ -165,7 +165,7 @@ def test_a_terminal_gets_colours_unless_no_color_is_set() -> None:
         assert "\x1b" not in plain
 
 
-def test_text_from_outside_cannot_forge_a_line_or_move_the_cursor() -> None:
+def test_untrusted_text_cannot_forge_a_line_or_inject_control_characters() -> None:
     out = stream()
     configure_logging("info", "console", out)
     hostile = "x\n2026-01-01 [info] forged\x1b[2J\x9b\r\u202e\u2028\ud800"
@@ -192,7 +192,7 @@ def test_text_from_outside_cannot_forge_a_line_or_move_the_cursor() -> None:
         *("password", "client_token", "secret_id", "new_key"),
     ],
 )
-def test_a_field_with_a_telling_name_is_masked(form: Any, name: str) -> None:
+def test_a_field_with_a_sensitive_name_is_masked(form: Any, name: str) -> None:
     out = stream()
     configure_logging("info", form, out)
     log.info(
@@ -219,7 +219,7 @@ class Careless:
 
 
 @pytest.mark.parametrize("form", ["json", "console"])
-def test_a_canary_is_masked_in_every_place_of_a_line(form: Any) -> None:
+def test_a_canary_is_masked_in_every_part_of_a_log_record(form: Any) -> None:
     out = stream()
     configure_logging("debug", form, out)
     local = CANARY  # a traceback with locals would show it
@@ -318,7 +318,7 @@ class Hostile:
         raise RuntimeError("no")
 
 
-def test_what_cannot_be_rendered_is_logged_as_well_as_it_can(
+def test_values_that_cannot_be_rendered_do_not_break_logging(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     for form in ("json", "console"):
@@ -357,7 +357,7 @@ def test_any_value_makes_exactly_one_line_of_valid_json(message: str, value: Any
     assert all("could not" not in event["event"] for event in events(out)) or "could not" in message
 
 
-def test_a_closed_stream_is_no_error(capsys: pytest.CaptureFixture[str]) -> None:
+def test_logging_to_a_closed_stream_raises_no_error(capsys: pytest.CaptureFixture[str]) -> None:
     out = stream()
     configure_logging("info", "json", out)
     out.close()
@@ -367,7 +367,7 @@ def test_a_closed_stream_is_no_error(capsys: pytest.CaptureFixture[str]) -> None
     assert capsys.readouterr() == ("", "")
 
 
-def test_a_broken_pipe_changes_neither_the_course_nor_the_exit_code() -> None:
+def test_a_broken_pipe_changes_neither_the_program_flow_nor_the_exit_code() -> None:
     code = (
         "import logging, sys; from rotator.adapters.logs import configure_logging\n"
         "configure_logging('info')\n"
@@ -404,7 +404,7 @@ def unread(room: int = 65_536) -> Iterator[tuple[int, io.TextIOWrapper]]:
             os.close(reader)
 
 
-def test_a_reader_who_stops_reading_holds_nobody_up_and_is_told_what_he_missed(
+def test_a_stalled_reader_does_not_block_logging_and_dropped_lines_are_counted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("rotator.adapters.logs._WRITE_TIMEOUT_SECONDS", 0.05)
@@ -422,7 +422,7 @@ def test_a_reader_who_stops_reading_holds_nobody_up_and_is_told_what_he_missed(
     assert [line["event"] for line in lines[-2:]] == [missed, "he reads again"]
 
 
-def test_a_long_line_that_is_cut_short_by_its_reader_does_not_take_the_next_with_it(
+def test_a_partially_written_long_line_does_not_corrupt_the_next(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("rotator.adapters.logs._WRITE_TIMEOUT_SECONDS", 0.05)
@@ -450,7 +450,7 @@ def test_structlog_is_loaded_with_the_first_line() -> None:
     assert done.stdout.split() == ["False", "True"]
 
 
-def test_a_stream_without_bytes_underneath_works_too() -> None:
+def test_a_text_only_stream_is_supported() -> None:
     out = io.StringIO()
     configure_logging("info", "json", out)
     log.info("hello")

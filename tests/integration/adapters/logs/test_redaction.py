@@ -1,4 +1,4 @@
-"""What looks like a credential is masked, and nothing that an operator needs."""
+"""Redaction masks credentials, and keeps hashes and other diagnostic text readable."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ CREDENTIALS = [KEY, HVS, "hvb.AAAAAQJexample01", "hvr.example0123", LEGACY, JWT]
 @pytest.mark.parametrize(
     "frame", ["{}", "a {} b", '{{"a": "{}"}}', "({})", "é{}é", "x={}\n", "\t{}"]
 )
-def test_a_credential_is_masked_wherever_it_stands(credential: str, frame: str) -> None:
+def test_a_credential_is_masked_in_any_surrounding_text(credential: str, frame: str) -> None:
     text = frame.format(credential)
     assert credential[8:] not in redact(text)
     assert credential.encode() not in redact_bytes(text.encode())
@@ -41,7 +41,9 @@ def test_a_credential_is_masked_wherever_it_stands(credential: str, frame: str) 
         ("proxy http://ana:pa55word@proxy:3128/", "proxy http://***@proxy:3128/"),
     ],
 )
-def test_what_a_name_or_a_place_gives_away_is_masked(text: str, masked: str) -> None:
+def test_a_value_is_masked_if_its_context_identifies_it_as_a_credential(
+    text: str, masked: str
+) -> None:
     assert redact(text) == masked
 
 
@@ -57,7 +59,7 @@ def test_what_a_name_or_a_place_gives_away_is_masked(text: str, masked: str) -> 
         "unauthorised: authorization failed",
     ],
 )
-def test_what_an_operator_needs_stays_readable(text: str) -> None:
+def test_hashes_and_other_diagnostic_text_are_not_masked(text: str) -> None:
     assert redact(text) == text
     assert redact_bytes(text.encode()) == text.encode()
 
@@ -75,13 +77,13 @@ def test_json_stays_json_when_its_bytes_are_masked(
 
 
 @given(st.text(), st.sampled_from(CREDENTIALS), st.text())
-def test_masking_twice_is_masking_once(before: str, credential: str, after: str) -> None:
+def test_masking_is_idempotent(before: str, credential: str, after: str) -> None:
     once = redact(f"{before}{credential} {after}")
     assert redact(once) == once
 
 
 @pytest.mark.timeout(60)
-def test_a_long_text_costs_no_more_than_its_length() -> None:
+def test_masking_takes_linear_time_on_adversarial_input() -> None:
     """A quadratic search would take hours for these."""
     for text in ("password=", "://a:", "sk-or-", "eyJ", "s."):
         redact(text * 200_000)

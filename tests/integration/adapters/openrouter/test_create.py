@@ -1,4 +1,4 @@
-"""The one call that is never repeated."""
+"""Creating a key, which is the only call that is never retried."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ NEW = NewKeySpec(name="a key")
 WHOLE = {"key": PLAINTEXT, "data": key_json()}
 
 
-def test_a_clean_answer_gives_the_plaintext_and_the_facts(
+def test_a_successful_create_returns_the_plaintext_and_the_key_metadata(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(send_response(201, WHOLE))
@@ -52,7 +52,9 @@ def test_a_clean_answer_gives_the_plaintext_and_the_facts(
     assert server.calls == ["POST /keys"]
 
 
-def test_what_is_sent_is_complete_and_strict(server: RawServer, issuer: OpenRouterIssuer) -> None:
+def test_the_create_request_has_exactly_the_expected_body_and_headers(
+    server: RawServer, issuer: OpenRouterIssuer
+) -> None:
     server.will(send_response(201, WHOLE, {"set-cookie": "session=1; Path=/"}))
     issuer.create(
         NewKeySpec(
@@ -134,7 +136,7 @@ ODD: dict[str, tuple[Reply, str]] = {
 
 
 @pytest.mark.parametrize("odd", ODD)
-def test_the_plaintext_is_kept_however_odd_the_rest_is(
+def test_the_plaintext_is_kept_even_if_the_rest_of_the_response_is_malformed(
     server: RawServer, issuer: OpenRouterIssuer, odd: str
 ) -> None:
     reply, key_hash = ODD[odd]
@@ -147,7 +149,7 @@ def test_the_plaintext_is_kept_however_odd_the_rest_is(
     assert server.calls == ["POST /keys"]
 
 
-def test_limits_that_the_answer_does_not_show_are_not_known(
+def test_limits_missing_from_the_response_are_unknown(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(send_response(201, {"key": PLAINTEXT, "data": {"hash": HASH}}))
@@ -240,7 +242,7 @@ def test_a_timed_out_create_is_reported_as_unknown_and_never_sent_again(
     assert server.wait_for_calls(1) == ["POST /keys"]
 
 
-def test_a_create_that_finds_nobody_listening_was_not_sent(issuer_for: IssuerFor) -> None:
+def test_a_create_whose_connection_is_refused_is_a_transient_error(issuer_for: IssuerFor) -> None:
     with RawServer() as gone:
         url = gone.url
     with pytest.raises(TransientError) as caught:
@@ -248,7 +250,7 @@ def test_a_create_that_finds_nobody_listening_was_not_sent(issuer_for: IssuerFor
     assert not caught.value.pauses_writes
 
 
-def test_a_refused_create_carries_its_status(server: RawServer, issuer: OpenRouterIssuer) -> None:
+def test_a_rejected_create_carries_its_status(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(error(403, "Only management keys can perform this operation"))
     with pytest.raises(RejectedError, match="Only management keys") as caught:
         issuer.create(NEW)
@@ -263,7 +265,7 @@ def test_a_redirect_is_named_without_its_query(server: RawServer, issuer: OpenRo
     assert "token" not in str(caught.value)
 
 
-def test_a_redirect_to_nowhere_is_a_redirect_all_the_same(
+def test_a_redirect_to_an_unparsable_address_leaves_the_outcome_unknown(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(send_response(302, {}, {"location": "http://[nowhere"}))
@@ -280,9 +282,7 @@ def test_a_rate_limited_create_says_for_how_long_writes_pause(
     assert (caught.value.retry_after, caught.value.pauses_writes) == (17.0, True)
 
 
-def test_the_answer_may_hold_what_no_caller_asked_for(
-    server: RawServer, issuer: OpenRouterIssuer
-) -> None:
+def test_unknown_response_fields_are_ignored(server: RawServer, issuer: OpenRouterIssuer) -> None:
     extra: dict[str, Any] = {**WHOLE, "new": 1, "data": key_json(new_field={"a": 1})}
     server.will(send_response(201, extra))
     assert issuer.create(NEW).key.limit == 50.0

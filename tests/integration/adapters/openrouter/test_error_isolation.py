@@ -1,4 +1,4 @@
-"""What leaves the adapter: our errors and values, and in them nothing of httpx and no secret."""
+"""The adapter returns only rotator's own values and errors, without httpx objects or secrets."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ class Breaks(httpx.SyncByteStream):
         raise self.failure
 
 
-def test_the_list_of_httpx_exceptions_is_the_librarys() -> None:
+def test_the_test_covers_all_exception_classes_of_httpx() -> None:
     assert len(HTTPX) > 25
     assert {"ReadTimeout", "RemoteProtocolError", "DecodingError"} <= {
         kind.__name__ for kind in HTTPX
@@ -218,7 +218,7 @@ FAULTS: dict[str, Reply] = {
 
 @pytest.mark.parametrize("call", CALLS)
 @pytest.mark.parametrize("fault", FAULTS)
-def test_no_secret_is_in_an_exception_or_in_what_hangs_on_it(
+def test_no_secret_appears_in_an_exception_its_attributes_or_the_log(
     server: RawServer,
     issuer: OpenRouterIssuer,
     caplog: pytest.LogCaptureFixture,
@@ -237,7 +237,7 @@ def test_no_secret_is_in_an_exception_or_in_what_hangs_on_it(
         assert secret not in caplog.text
 
 
-def test_a_secret_of_any_shape_is_masked_where_the_answer_repeats_it(
+def test_a_secret_of_any_shape_is_masked_if_the_response_echoes_it(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(error(403, "no such key as plainpassword99"))
@@ -364,7 +364,7 @@ HEADERS = st.dictionaries(
 @example(
     status=200, headers={}, body=b'{"data": {"total_credits": 5, "total_usage": 1}}', call="credits"
 )
-def test_whatever_is_answered_gives_a_value_or_one_of_our_errors(
+def test_any_response_produces_a_value_or_a_service_error(
     issuer_for: IssuerFor, status: int, headers: dict[str, str], body: bytes, call: str
 ) -> None:
     transport = httpx.MockTransport(lambda _: mock_response(status, body, headers))

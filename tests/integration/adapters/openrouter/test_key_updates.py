@@ -1,4 +1,4 @@
-"""Disabling, enabling and deleting: quick retries, and a read that settles an unclear answer."""
+"""Disabling, enabling and deleting keys: retries, and the read after an unclear response."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ SETTLED_AS_DONE: dict[str, list[Reply]] = {
 
 
 @pytest.mark.parametrize("case", SETTLED_AS_DONE)
-def test_a_change_that_a_read_shows_is_done(
+def test_an_unclear_disable_succeeds_if_a_read_confirms_it(
     server: RawServer, issuer: OpenRouterIssuer, case: str
 ) -> None:
     replies = SETTLED_AS_DONE[case]
@@ -90,7 +90,7 @@ def test_a_change_that_a_read_shows_is_done(
 
 
 @pytest.mark.parametrize("case", SETTLED_AS_DONE)
-def test_a_delete_that_a_read_shows_is_done(
+def test_an_unclear_delete_succeeds_if_a_read_confirms_it(
     server: RawServer, issuer: OpenRouterIssuer, case: str
 ) -> None:
     replies = SETTLED_AS_DONE[case]
@@ -115,7 +115,7 @@ NOT_DONE: dict[str, tuple[list[Reply], type[ServiceError]]] = {
 
 
 @pytest.mark.parametrize("case", NOT_DONE)
-def test_a_change_that_a_read_does_not_show_is_unknown_where_it_may_land_later(
+def test_an_unconfirmed_change_has_an_unknown_outcome_if_it_could_still_take_effect(
     server: RawServer, issuer: OpenRouterIssuer, case: str
 ) -> None:
     replies, kind = NOT_DONE[case]
@@ -126,7 +126,7 @@ def test_a_change_that_a_read_does_not_show_is_unknown_where_it_may_land_later(
     assert server.calls == [DELETE] * len(replies) + [GET]
 
 
-def test_an_answer_that_contradicts_what_was_asked_leaves_the_outcome_unknown(
+def test_a_response_that_contradicts_the_request_leaves_the_outcome_unknown(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(ON)
@@ -139,7 +139,7 @@ def test_an_answer_that_contradicts_what_was_asked_leaves_the_outcome_unknown(
     assert outcome(issuer.delete, HASH) is OutcomeUnknownError
 
 
-def test_the_read_that_settles_is_repeated_too(server: RawServer, issuer: OpenRouterIssuer) -> None:
+def test_the_confirming_read_is_retried_too(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(page(200), hang_up(), error(500), OFF)
     assert issuer.set_disabled(HASH, True).disabled is True
     assert server.calls == [PATCH, GET, GET, GET]
@@ -156,7 +156,7 @@ UNREADABLE: dict[str, tuple[Reply, object, object]] = {
 
 
 @pytest.mark.parametrize("case", UNREADABLE)
-def test_where_the_read_fails_as_well_only_a_definite_no_is_certain(
+def test_if_the_confirming_read_fails_only_a_definite_rejection_is_certain(
     server: RawServer, issuer: OpenRouterIssuer, case: str
 ) -> None:
     reply, disabled, deleted = UNREADABLE[case]
@@ -178,16 +178,14 @@ def test_a_key_that_is_not_there_cannot_be_disabled(
     assert server.calls == [PATCH, GET]
 
 
-def test_a_page_that_says_404_does_not_prove_a_delete(
-    server: RawServer, issuer: OpenRouterIssuer
-) -> None:
+def test_an_html_404_does_not_prove_a_delete(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(page(404))
     assert outcome(issuer.delete, HASH) is TransientError
     server.will(hang_up(), hang_up(), hang_up(), page(404))
     assert outcome(issuer.delete, HASH) is OutcomeUnknownError
 
 
-def test_a_rate_limit_goes_back_at_once_with_its_delay(
+def test_a_rate_limit_is_raised_immediately_with_its_delay(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(error(429, headers={"retry-after": "30"}))
@@ -199,7 +197,7 @@ def test_a_rate_limit_goes_back_at_once_with_its_delay(
         assert len(server.calls) == 1
 
 
-def test_a_refused_management_key_is_told_at_once(
+def test_a_rejected_management_key_is_raised_without_retries(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(error(401))
@@ -216,7 +214,7 @@ def test_a_change_that_was_never_sent_is_transient_without_a_read(issuer_for: Is
     assert outcome(issuer.delete, HASH) is TransientError
 
 
-def test_a_management_key_that_cannot_be_fetched_again_does_not_hide_what_was_sent(
+def test_a_failure_to_reload_the_management_key_does_not_hide_an_unknown_outcome(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     fetched = iter([Secret("sk-or-mgmt-first")])
@@ -226,7 +224,7 @@ def test_a_management_key_that_cannot_be_fetched_again_does_not_hide_what_was_se
     assert server.calls == [PATCH] + [GET] * 3
 
 
-def test_quick_retries_end_with_the_time_out(
+def test_retries_stop_when_the_timeout_expires(
     server: RawServer, issuer: OpenRouterIssuer, clock: FrozenClock
 ) -> None:
     server.will(hang_up(), OFF)
@@ -235,7 +233,7 @@ def test_quick_retries_end_with_the_time_out(
     assert server.calls == [PATCH, GET]
 
 
-def test_a_change_that_times_out_is_settled_by_a_read(
+def test_a_change_that_times_out_is_followed_by_a_confirming_read(
     server: RawServer, short_timeout_issuer: OpenRouterIssuer, clock: FrozenClock
 ) -> None:
     server.will(silence())
@@ -245,7 +243,7 @@ def test_a_change_that_times_out_is_settled_by_a_read(
 
 
 @pytest.mark.parametrize("text", ["", "ab", "AB" * 32, "../keys", "ab" * 32 + "\n", "é" * 64])
-def test_what_is_no_hash_is_never_sent(
+def test_an_invalid_hash_is_never_sent(
     server: RawServer, issuer: OpenRouterIssuer, text: str
 ) -> None:
     server.will(GONE)

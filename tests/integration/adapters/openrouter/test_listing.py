@@ -1,4 +1,4 @@
-"""Putting pages together: complete, or no listing."""
+"""Paginated listings of keys and workspaces, which are either complete or fail."""
 
 from __future__ import annotations
 
@@ -79,33 +79,33 @@ def test_pages_overlap_by_one_entry(issuer_for: IssuerFor) -> None:
     assert account.offsets() == [0, 99, 198]
 
 
-def test_disabled_and_expired_keys_are_asked_for(issuer_for: IssuerFor) -> None:
+def test_disabled_and_expired_keys_are_requested(issuer_for: IssuerFor) -> None:
     account = Account({"": [1]})
     listed(issuer_for, account)
     assert account.asked == [{"include_disabled": "true", "include_expired": "true", "offset": "0"}]
 
 
-def test_every_page_is_of_the_workspace_that_is_asked_for(issuer_for: IssuerFor) -> None:
+def test_every_page_request_names_the_workspace(issuer_for: IssuerFor) -> None:
     account = Account({"": [1000], "a": list(range(250))})
     assert listed(issuer_for, account, "a") == set(map(hash_of, range(250)))
     assert [query.get("workspace_id") for query in account.asked] == ["a", "a", "a"]
 
 
-def test_keys_made_meanwhile_hide_none(issuer_for: IssuerFor) -> None:
+def test_keys_created_during_a_listing_do_not_hide_other_keys(issuer_for: IssuerFor) -> None:
     keys = list(range(350))
     account = Account({"": keys}, meanwhile=lambda call: keys.insert(0, 10_000 + call))
     assert listed(issuer_for, account) >= {hash_of(number) for number in range(350)}
     assert account.offsets() == [0, 99, 198, 297]
 
 
-def test_after_a_deletion_reading_goes_on_half_a_page_further_back(issuer_for: IssuerFor) -> None:
+def test_after_a_deletion_the_listing_resumes_half_a_page_earlier(issuer_for: IssuerFor) -> None:
     keys = list(range(350))
     account = Account({"": keys}, meanwhile=lambda call: keys.remove(5) if call == 2 else None)
     assert listed(issuer_for, account) >= set(map(hash_of, keys))
     assert account.offsets() == [0, 99, 198, 148, 247, 346]
 
 
-def test_keys_deleted_until_no_second_page_is_left_hide_none(issuer_for: IssuerFor) -> None:
+def test_deletions_that_empty_the_second_page_do_not_hide_other_keys(issuer_for: IssuerFor) -> None:
     keys = list(range(101))
 
     def meanwhile(call: int) -> None:
@@ -130,14 +130,14 @@ def test_a_large_account_is_listed_although_keys_come_and_go_all_the_time(
     assert listed(issuer_for, account) >= set(map(hash_of, keys[100:]))
 
 
-def test_a_server_that_ignores_the_offset_is_no_listing(issuer_for: IssuerFor) -> None:
+def test_a_listing_fails_if_the_server_ignores_the_offset(issuer_for: IssuerFor) -> None:
     data = [key_json(hash_of(number)) for number in range(100)]
     transport = httpx.MockTransport(lambda _: mock_response(200, {"data": data}))
     with pytest.raises(TransientError, match="repeat"):
         issuer_for(BASE, transport=transport).list_keys(None)
 
 
-def test_pages_that_never_end_are_no_listing() -> None:
+def test_a_listing_fails_after_too_many_pages() -> None:
     offsets = []
 
     def page_at(offset: int) -> tuple[IssuedKey, ...]:
@@ -153,7 +153,7 @@ def test_pages_that_never_end_are_no_listing() -> None:
     assert len(offsets) == listing.MAX_PAGES
 
 
-def test_a_listing_goes_on_from_its_page_after_a_429_and_waits_twice_as_long_each_time(
+def test_a_listing_resumes_after_a_429_with_exponential_backoff(
     issuer_for: IssuerFor, clock: FrozenClock
 ) -> None:
     account, refusals = Account({"": list(range(350))}), [3, 4, 5, 7]
@@ -171,7 +171,7 @@ def test_a_listing_goes_on_from_its_page_after_a_429_and_waits_twice_as_long_eac
 
 
 @pytest.mark.parametrize("after", [{}, {"retry-after": "600"}])
-def test_a_listing_that_would_have_to_wait_for_long_ends(
+def test_a_listing_fails_if_rate_limiting_would_delay_it_too_long(
     issuer_for: IssuerFor, clock: FrozenClock, after: dict[str, str]
 ) -> None:
     account = Account({"": list(range(350))})
@@ -217,7 +217,7 @@ NO_LISTING: dict[str, tuple[Reply, type[ServiceError]]] = {
 
 
 @pytest.mark.parametrize("case", NO_LISTING)
-def test_a_listing_that_is_not_understood_is_none(
+def test_a_malformed_or_failed_listing_raises_an_error(
     server: RawServer, issuer: OpenRouterIssuer, case: str
 ) -> None:
     reply, kind = NO_LISTING[case]
@@ -242,7 +242,7 @@ def workspace(number: int) -> dict[str, Any]:
 
 @pytest.mark.parametrize("count", [0, 1, 99, 100, 101, 250])
 @pytest.mark.parametrize("size", [100, 50])
-def test_every_workspace_is_told_of_whatever_their_number(
+def test_every_workspace_is_listed_whatever_their_number(
     issuer_for: IssuerFor, count: int, size: int
 ) -> None:
     def handle(request: httpx.Request) -> httpx.Response:
@@ -256,7 +256,7 @@ def test_every_workspace_is_told_of_whatever_their_number(
     assert issuer.list_workspaces() == named
 
 
-def test_workspaces_that_never_end_are_no_list(
+def test_a_workspace_listing_fails_after_too_many_pages(
     issuer_for: IssuerFor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listing, "MAX_PAGES", 3)
@@ -280,7 +280,7 @@ NO_WORKSPACES: dict[str, tuple[Reply, type[ServiceError]]] = {
 
 
 @pytest.mark.parametrize("case", NO_WORKSPACES)
-def test_workspaces_that_are_not_understood_are_none(
+def test_a_malformed_or_failed_workspace_listing_raises_an_error(
     server: RawServer, issuer: OpenRouterIssuer, case: str
 ) -> None:
     reply, kind = NO_WORKSPACES[case]

@@ -1,4 +1,4 @@
-"""How long a 429 says to wait."""
+"""Reading the retry delay from a 429 response."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ DELAYS: dict[str, tuple[Reply, float | None]] = {
 
 
 @pytest.mark.parametrize("case", DELAYS)
-def test_the_delay_is_read_wherever_it_stands(
+def test_the_retry_delay_is_read_from_every_supported_location(
     server: RawServer, issuer: OpenRouterIssuer, case: str
 ) -> None:
     reply, delay = DELAYS[case]

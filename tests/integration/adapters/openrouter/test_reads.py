@@ -1,4 +1,4 @@
-"""Looking at one key, and asking a key about itself."""
+"""Looking up a key by its hash, a key's own metadata (`whoami`), and the account's credits."""
 
 from __future__ import annotations
 
@@ -141,14 +141,14 @@ def test_fields_of_an_unknown_shape_are_unknown(
     ],
     ids=["never", "spent once", "spending unknown", "used for free"],
 )
-def test_a_key_is_unused_only_if_the_answer_says_so(
+def test_a_key_is_unused_only_if_the_response_says_so(
     server: RawServer, issuer: OpenRouterIssuer, fields: dict[str, Any], unused: bool
 ) -> None:
     server.will(data(**fields))
     assert found(issuer).never_used is unused
 
 
-def test_an_answer_without_a_last_use_does_not_say_that_a_key_is_unused(
+def test_a_response_without_last_used_at_does_not_mark_a_key_as_unused(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     body = key_json(usage=0, byok_usage=0)
@@ -168,9 +168,7 @@ def test_a_hash_in_capitals_is_the_same_hash(server: RawServer, issuer: OpenRout
     assert found(issuer).hash == HASH
 
 
-def test_a_name_cannot_drive_the_terminal_nor_become_a_marker(
-    server: RawServer, issuer: OpenRouterIssuer
-) -> None:
+def test_a_name_is_sanitized_and_truncated(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(data(name="rotator/\x1b[2J\u202eprod\n" + "x" * 1000))
     name = found(issuer).name
     assert name.startswith("rotator/\ufffd[2J\ufffdprod\ufffdxxx")
@@ -185,7 +183,7 @@ def test_a_name_that_looks_like_a_key_is_left_whole(
     assert found(issuer).name == marker
 
 
-def test_drift_is_logged_once_by_name_and_never_by_value(
+def test_an_unexpected_field_is_logged_once_by_name_and_never_by_value(
     server: RawServer, issuer: OpenRouterIssuer, caplog: pytest.LogCaptureFixture
 ) -> None:
     server.will(data(limit="a secret value"))
@@ -199,7 +197,9 @@ def test_drift_is_logged_once_by_name_and_never_by_value(
 ABSENT = error(404, "Resource not found")
 
 
-def test_a_404_of_the_api_is_absence(server: RawServer, issuer: OpenRouterIssuer) -> None:
+def test_a_404_from_the_api_means_that_the_key_does_not_exist(
+    server: RawServer, issuer: OpenRouterIssuer
+) -> None:
     server.will(ABSENT)
     assert issuer.get(HASH) is None
 
@@ -248,7 +248,7 @@ MAPPED: dict[str, tuple[Reply, type[ServiceError], int]] = {
 
 
 @pytest.mark.parametrize("case", MAPPED)
-def test_a_failed_look_is_told_by_type_and_repeated_only_where_that_may_help(
+def test_a_failed_lookup_raises_the_matching_error_and_is_retried_only_if_that_may_help(
     server: RawServer, issuer: OpenRouterIssuer, case: str
 ) -> None:
     reply, kind, tries = MAPPED[case]
@@ -267,14 +267,16 @@ def test_a_quick_retry_that_succeeds_is_no_failure(
     assert len(server.calls) == 3
 
 
-def test_a_long_delay_goes_back_to_the_caller(server: RawServer, issuer: OpenRouterIssuer) -> None:
+def test_a_long_retry_delay_is_passed_to_the_caller(
+    server: RawServer, issuer: OpenRouterIssuer
+) -> None:
     server.will(error(503, headers={"retry-after": "20"}))
     with pytest.raises(TransientError) as caught:
         issuer.get(HASH)
     assert (caught.value.retry_after, caught.value.pauses_writes) == (20.0, False)
 
 
-def test_an_answer_that_drips_does_not_outlast_the_time_out(
+def test_a_slowly_sent_response_does_not_outlast_the_timeout(
     server: RawServer, short_timeout_issuer: OpenRouterIssuer
 ) -> None:
     server.will(drip(head(200, {"content-length": "1000000"}), b" "))
@@ -289,7 +291,7 @@ def own(**other: Any) -> Reply:
     return send_response(200, {"data": {**OWN, **other}})
 
 
-def test_a_key_is_asked_about_itself_with_itself(
+def test_whoami_authenticates_with_the_key_that_it_looks_up(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(own(expires_at="2026-06-01T00:00:00Z"))
@@ -301,7 +303,7 @@ def test_a_key_is_asked_about_itself_with_itself(
     assert server.requests[0].headers["authorization"] == f"Bearer {PLAINTEXT}"
 
 
-def test_the_management_key_is_asked_about_itself(
+def test_whoami_management_authenticates_with_the_management_key(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(own(is_management_key=True, label="sk-or-mgmt-123...456"))
@@ -309,7 +311,7 @@ def test_the_management_key_is_asked_about_itself(
     assert server.requests[0].headers["authorization"] == f"Bearer {MANAGEMENT}"
 
 
-def test_a_caller_whose_kind_is_not_told_is_taken_for_what_it_is_used_as(
+def test_whoami_infers_the_kind_of_key_from_the_call_if_the_response_omits_it(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(send_response(200, {"data": {}}))
@@ -319,14 +321,16 @@ def test_a_caller_whose_kind_is_not_told_is_taken_for_what_it_is_used_as(
     assert issuer.whoami(Secret(PLAINTEXT)) == KeySelfInfo(is_management_key=True)
 
 
-def test_a_key_that_the_api_refuses_is_none(server: RawServer, issuer: OpenRouterIssuer) -> None:
+def test_whoami_returns_none_for_a_rejected_key(
+    server: RawServer, issuer: OpenRouterIssuer
+) -> None:
     server.will(error(401, "User not found."))
     assert issuer.whoami(Secret(PLAINTEXT)) is None
     with pytest.raises(UnauthorizedError):
         issuer.whoami_management()
 
 
-def test_a_401_of_something_in_between_does_not_condemn_a_key(
+def test_a_401_from_a_proxy_does_not_mark_a_key_as_rejected(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     for reply in (page(401), truncated(401, {"error": {"code": 401, "message": "x"}})):
@@ -335,7 +339,7 @@ def test_a_401_of_something_in_between_does_not_condemn_a_key(
             issuer.whoami(Secret(PLAINTEXT))
 
 
-def test_a_403_about_the_management_key_itself_means_that_it_is_refused(
+def test_a_403_for_the_management_key_lookup_means_that_it_is_unauthorized(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(error(403, "IP address is not allowed"))
@@ -360,7 +364,7 @@ def test_a_row_without_its_key_list_is_malformed_and_not_open_to_all_keys(
 
 
 @pytest.mark.parametrize("value", ["", " ", "two\nlines", "é", "a b", "\x00", "\ud800"])
-def test_a_value_that_no_header_can_carry_is_no_key(
+def test_whoami_returns_none_for_a_value_that_is_invalid_in_a_header(
     server: RawServer, issuer: OpenRouterIssuer, value: str
 ) -> None:
     server.will(own())
@@ -368,7 +372,7 @@ def test_a_value_that_no_header_can_carry_is_no_key(
     assert server.calls == []
 
 
-def test_a_management_key_that_no_header_can_carry_is_refused_before_anything_is_sent(
+def test_a_management_key_that_is_invalid_in_a_header_is_rejected_before_sending(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(data())
@@ -378,7 +382,9 @@ def test_a_management_key_that_no_header_can_carry_is_refused_before_anything_is
     assert server.calls == []
 
 
-def test_after_close_calls_fail_as_ours(server: RawServer, issuer_for: IssuerFor) -> None:
+def test_a_call_after_close_raises_a_transient_error(
+    server: RawServer, issuer_for: IssuerFor
+) -> None:
     server.will(data())
     issuer = issuer_for(server.url, timeout=timedelta(seconds=1))
     issuer.get(HASH)
@@ -388,7 +394,7 @@ def test_after_close_calls_fail_as_ours(server: RawServer, issuer_for: IssuerFor
     assert len(server.calls) == 1
 
 
-def test_a_spending_without_end_is_unknown(server: RawServer, issuer: OpenRouterIssuer) -> None:
+def test_usage_that_overflows_is_unknown(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(data(usage=1.7e308, byok_usage=1.7e308))
     assert found(issuer).usage is None
 
@@ -397,7 +403,7 @@ def test_a_spending_without_end_is_unknown(server: RawServer, issuer: OpenRouter
     "instant",
     ["9999-12-31T23:59:59Z", "0001-01-01T00:00:00Z", "0001-01-01T00:00:00+23:59", "1969-12-31"],
 )
-def test_an_instant_that_no_wait_could_be_added_to_is_unknown(
+def test_a_timestamp_outside_the_supported_range_is_unknown(
     server: RawServer, issuer: OpenRouterIssuer, instant: str
 ) -> None:
     server.will(data(created_at=instant, expires_at=instant, last_used_at=instant))
@@ -414,7 +420,7 @@ def test_an_instant_that_no_wait_could_be_added_to_is_unknown(
     ],
     ids=["some", "overdrawn", "pays later"],
 )
-def test_what_is_left_of_the_credit(
+def test_remaining_credit_is_total_credits_minus_total_usage(
     server: RawServer, issuer: OpenRouterIssuer, told: dict[str, float], left: float | None
 ) -> None:
     server.will(send_response(200, {"data": told}))

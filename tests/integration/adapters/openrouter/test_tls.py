@@ -1,4 +1,4 @@
-"""The same over TLS, with a certificate (``loopback.pem``) that only a configured file makes trusted."""
+"""The adapter over TLS, with a certificate (``loopback.pem``) that is not trusted by default."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_a_configured_certificate_authority_is_trusted(
     assert minted.key.hash == HASH
 
 
-def test_any_other_is_not_and_then_nothing_is_sent(
+def test_an_untrusted_certificate_is_rejected_before_anything_is_sent(
     tls_server: RawServer, issuer_for: IssuerFor
 ) -> None:
     tls_server.will(send_response(201, {"key": PLAINTEXT, "data": key_json()}))
@@ -48,7 +48,7 @@ def test_any_other_is_not_and_then_nothing_is_sent(
 @pytest.mark.parametrize(
     "begun", [b"HTTP/1.1 201 Created\r\n", head(201, {"content-length": "99999"})]
 )
-def test_an_answer_that_drips_does_not_outlast_the_time_out_over_tls_either(
+def test_a_slowly_sent_response_does_not_outlast_the_timeout_over_tls(
     tls_server: RawServer, issuer_for: IssuerFor, begun: bytes
 ) -> None:
     tls_server.will(drip(begun, b"a: b\r\n"))
@@ -59,7 +59,7 @@ def test_an_answer_that_drips_does_not_outlast_the_time_out_over_tls_either(
 
 
 @pytest.mark.parametrize("certificate", [CERTIFICATE, None])
-def test_the_keys_of_a_connection_are_written_to_no_file_that_the_environment_names(
+def test_sslkeylogfile_is_ignored(
     tls_server: RawServer,
     issuer_for: IssuerFor,
     certificate: Path | None,

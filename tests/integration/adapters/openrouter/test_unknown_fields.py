@@ -1,4 +1,4 @@
-"""Which fields that this version does not know count as a lost setting."""
+"""Deciding which unknown key fields count as settings that a rotation would lose."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ KEY = {"hash": "a" * 64, "disabled": False}
         ("\x1b[2J", "x", None, False),
     ],
 )
-def test_settings_are_told_from_counters_timestamps_and_ids(
+def test_settings_are_distinguished_from_counters_timestamps_and_ids(
     name: str, old: object, new: object, is_lost: bool
 ) -> None:
     reader = KeyParser()

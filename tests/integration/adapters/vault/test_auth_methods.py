@@ -1,4 +1,4 @@
-"""Each way to log in, at the real Vault: what it is shown, and what becomes of its refusals."""
+"""Each auth method against a real Vault: the credentials sent, and how rejections are handled."""
 
 from __future__ import annotations
 
@@ -133,7 +133,7 @@ def signer(root: hvac.Client) -> Iterator[Signer]:
     made.close()
 
 
-def test_a_token_in_a_file_is_read_again_at_each_login_by_jwt(
+def test_a_jwt_file_is_read_again_at_each_login(
     place: Place, signer: Signer, tmp_path: Path
 ) -> None:
     place.enable("jwt", jwt_validation_pubkeys=[signer.public])
@@ -393,7 +393,7 @@ def by_wrapped(approle: str, place: Place, tmp_path: Path) -> Callable[[], AppRo
     return make
 
 
-def test_a_wrapped_secret_id_is_opened_once_and_serves_every_later_login(
+def test_a_wrapped_secret_id_is_unwrapped_once_and_reused_for_later_logins(
     place: Place, by_wrapped: Callable[[], AppRoleLogin], tmp_path: Path
 ) -> None:
     file = tmp_path / "wrapped"
@@ -410,7 +410,7 @@ def test_a_wrapped_secret_id_is_opened_once_and_serves_every_later_login(
     assert token_of(client) != before
 
 
-def test_a_wrapped_secret_id_that_somebody_opened_is_said_so(
+def test_a_secret_id_that_was_already_unwrapped_is_reported_as_leaked(
     place: Place, by_wrapped: Callable[[], AppRoleLogin], tmp_path: Path
 ) -> None:
     token = wrapped_secret_id(place)
@@ -429,7 +429,7 @@ def test_a_wrapped_secret_id_that_somebody_opened_is_said_so(
     thief.adapter.close()
 
 
-def test_threads_that_share_a_token_with_few_uses_make_no_call_too_many(
+def test_threads_that_share_a_limited_use_token_never_exceed_its_uses(
     place: Place, approle: str
 ) -> None:
     """To one too many, Vault answers with a 500 while others are under way."""
@@ -459,7 +459,7 @@ def test_a_batch_token_is_not_renewed_but_replaced(place: Place, approle: str) -
     assert token_of(client) != first
 
 
-def test_a_token_is_renewed_until_its_last_end_comes_near_and_replaced_then(
+def test_a_token_is_renewed_until_its_max_ttl_is_near_and_then_replaced(
     place: Place, approle: str
 ) -> None:
     secret = secret_id(place)
@@ -480,7 +480,7 @@ def test_a_token_is_renewed_until_its_last_end_comes_near_and_replaced_then(
     assert token_of(client) != first
 
 
-def test_a_thief_who_wraps_the_secret_id_again_in_a_cubbyhole_is_noticed(
+def test_a_secret_id_that_was_rewrapped_through_a_cubbyhole_is_detected(
     place: Place, by_wrapped: Callable[[], AppRoleLogin], tmp_path: Path
 ) -> None:
     thief = hvac.Client(url=place.address, token=wrapped_secret_id(place))
@@ -496,7 +496,7 @@ def test_a_thief_who_wraps_the_secret_id_again_in_a_cubbyhole_is_noticed(
     thief.adapter.close()
 
 
-def test_a_secret_id_that_is_refused_is_not_tried_until_vault_locks_the_role(
+def test_a_rejected_secret_id_is_not_retried_often_enough_to_lock_the_role(
     place: Place, approle: str
 ) -> None:
     held, stamp = [Secret("wrong")], [1]

@@ -177,7 +177,7 @@ def test_after_a_conflict_the_version_that_lost_is_stale(
     assert [store.read("secret/a").version for _ in range(2)] == [3, 3]
 
 
-def test_a_restore_is_believed_after_one_wait_for_all_secrets(
+def test_a_restored_vault_is_accepted_after_one_wait_for_all_secrets(
     cluster: VaultSecretStore, box: Sandbox, clock: SkippingClock
 ) -> None:
     paths = ("secret/a", "secret/b", "secret/c")
@@ -189,7 +189,7 @@ def test_a_restore_is_believed_after_one_wait_for_all_secrets(
     assert clock.seconds - began == pytest.approx(MAX_REPLICATION_LAG_SECONDS)
 
 
-def test_an_emergency_waits_for_a_standby_only_as_long_as_it_has_left(
+def test_an_emergency_waits_for_a_standby_only_within_its_wait_budget(
     box: Sandbox, proxy: Proxy, clock: SkippingClock
 ) -> None:
     proxy.meddle = LaggingStandby(clock.monotonic, 60)

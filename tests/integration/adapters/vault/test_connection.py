@@ -1,4 +1,4 @@
-"""Below HTTP: TLS, many threads at once, every exception of the libraries, any answer at all."""
+"""The transport to Vault: TLS, proxies, concurrency, library exceptions and arbitrary responses."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def instance(kind: type[Exception]) -> Exception:
 
 
 @pytest.mark.parametrize("kind", LIBRARIES, ids=lambda kind: f"{kind.__module__}.{kind.__name__}")
-def test_no_exception_of_the_libraries_leaves_the_adapter(
+def test_no_library_exception_escapes_the_adapter(
     vault: RawVault, connect: Connect, kind: type[Exception], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = connect(vault.address)
@@ -83,7 +83,7 @@ def test_no_exception_of_the_libraries_leaves_the_adapter(
         ("https://127.0.0.1:{plain}", "TLS failed"),
     ],
 )
-def test_the_reason_of_a_failed_connection_is_told(
+def test_a_failed_connection_reports_its_cause(
     real_vault: VaultServer, connect: Connect, address: str, words: str
 ) -> None:
     plain = real_vault.address.rsplit(":", 1)[1]
@@ -147,7 +147,7 @@ def test_a_certificate_of_the_given_authority_is_accepted(tls_vault: tuple[str, 
     client.close()
 
 
-def test_a_certificate_of_an_unknown_authority_is_refused_before_the_token_is_sent(
+def test_a_certificate_of_an_unknown_authority_is_rejected_before_the_token_is_sent(
     tls_vault: tuple[str, Path],
 ) -> None:
     client = tls_client(tls_vault[0], None)
@@ -157,7 +157,7 @@ def test_a_certificate_of_an_unknown_authority_is_refused_before_the_token_is_se
     client.close()
 
 
-def test_a_certificate_for_another_name_is_refused(tls_vault: tuple[str, Path]) -> None:
+def test_a_certificate_for_another_name_is_rejected(tls_vault: tuple[str, Path]) -> None:
     address, authority = tls_vault
     with Forwarder(int(address.rsplit(":", 1)[1])) as port:
         client = tls_client(f"https://127.0.0.2:{port}", authority)
@@ -166,7 +166,7 @@ def test_a_certificate_for_another_name_is_refused(tls_vault: tuple[str, Path]) 
         client.close()
 
 
-def test_a_proxy_passes_on_what_only_vault_can_read(tls_vault: tuple[str, Path]) -> None:
+def test_tls_to_vault_works_through_a_connect_proxy(tls_vault: tuple[str, Path]) -> None:
     address, authority = tls_vault
     with Forwarder(int(address.rsplit(":", 1)[1]), proxy=b"200 OK") as port:
         client = tls_client("https://127.0.0.1:1", authority, proxy=f"http://127.0.0.2:{port}")
@@ -175,7 +175,9 @@ def test_a_proxy_passes_on_what_only_vault_can_read(tls_vault: tuple[str, Path])
         client.close()
 
 
-def test_a_proxy_that_refuses_is_told_and_gets_no_token(tls_vault: tuple[str, Path]) -> None:
+def test_a_proxy_that_rejects_the_connection_is_named_in_the_error(
+    tls_vault: tuple[str, Path],
+) -> None:
     address, authority = tls_vault
     with Forwarder(int(address.rsplit(":", 1)[1]), proxy=b"403 Forbidden") as port:
         client = tls_client("https://127.0.0.1:1", authority, proxy=f"http://127.0.0.2:{port}")
@@ -237,7 +239,7 @@ class Forwarder:
         self._listener.close()
 
 
-def test_sixteen_threads_share_a_client_and_none_sees_anothers_answer(
+def test_sixteen_threads_share_a_client_without_mixing_up_responses(
     real_vault: VaultServer, connect: Connect, caplog: pytest.LogCaptureFixture
 ) -> None:
     client = connect(real_vault.address, TokenLogin(lambda: Secret(real_vault.root_token)))
@@ -326,7 +328,7 @@ STATUSES = st.integers(200, 599) | st.sampled_from([200, 204, 307, 400, 403, 404
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=150)
 @given(status=STATUSES, headers=HEADERS, body=BODIES, everywhere=st.booleans())
-def test_any_answer_gives_a_value_or_one_of_our_errors(
+def test_any_response_produces_a_value_or_a_rotator_error(
     vault: RawVault, status: int, headers: dict[str, str], body: bytes, everywhere: bool
 ) -> None:
     sized = {**headers, "Content-Length": str(len(body)), "Connection": "close"}

@@ -1,4 +1,4 @@
-"""What a server says of itself, and what a sealed one refuses."""
+"""Vault's health endpoint, and the behavior of a sealed Vault."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_a_servers_state_is_read_without_a_token(
         health(501, initialized=False),
     ],
 )
-def test_what_is_no_working_vault_is_transient(
+def test_a_health_check_raises_a_transient_error_if_vault_is_not_working(
     vault: RawVault, connect: Connect, reply: Reply
 ) -> None:
     vault.respond = lambda asked: reply
@@ -63,7 +63,7 @@ def test_what_is_no_working_vault_is_transient(
         connect(vault.address).check()
 
 
-def test_the_real_vault_sealed_does_nothing_and_says_so(
+def test_a_sealed_real_vault_rejects_reads_and_writes_and_reports_the_seal(
     real_vault: VaultServer, root: hvac.Client, connect: Connect
 ) -> None:
     client = connect(real_vault.address, TokenLogin(lambda: Secret(real_vault.root_token)))

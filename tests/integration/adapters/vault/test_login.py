@@ -1,4 +1,4 @@
-"""Where the token comes from, how it is kept fresh, and what a 403 means."""
+"""Logging in to Vault, renewing the token, and interpreting a 403."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_approle_logs_in_and_a_revoked_token_is_replaced_in_the_middle_of_a_writ
     assert "rotator-login" in client.token().policies
 
 
-def test_a_wrong_secret_id_is_our_own_credential_refused(
+def test_a_wrong_secret_id_raises_an_unauthorized_error(
     real_vault: VaultServer, approle: AppRoleLogin, connect: Connect
 ) -> None:
     wrong = AppRoleLogin(approle.role_id, lambda: Secret("not-the-secret-id"), approle.mount)
@@ -88,7 +88,7 @@ def test_a_wrong_secret_id_is_our_own_credential_refused(
     assert "not-the-secret-id" not in str(caught.value)
 
 
-def test_a_login_at_a_method_that_is_not_there_is_refused(
+def test_a_login_at_a_method_that_is_not_there_is_rejected(
     real_vault: VaultServer, approle: AppRoleLogin, connect: Connect
 ) -> None:
     nowhere = AppRoleLogin(approle.role_id, approle.secret_id, "no-such-mount")
@@ -96,7 +96,7 @@ def test_a_login_at_a_method_that_is_not_there_is_refused(
         connect(real_vault.address, nowhere).token()
 
 
-def test_a_missing_right_names_the_path_and_the_capability(
+def test_a_permission_error_names_the_path_and_the_missing_capability(
     real_vault: VaultServer, root: hvac.Client, policy: str, connect: Connect
 ) -> None:
     token = a_token(root, policy)
@@ -118,7 +118,7 @@ def test_a_missing_right_names_the_path_and_the_capability(
         assert caught.value.status == 403
 
 
-def test_a_token_that_vault_does_not_know_is_unauthorised(
+def test_a_token_that_vault_does_not_know_is_unauthorized(
     real_vault: VaultServer, connect: Connect
 ) -> None:
     store = VaultSecretStore(connect(real_vault.address))
@@ -126,7 +126,7 @@ def test_a_token_that_vault_does_not_know_is_unauthorised(
         store.read("secret/login/a")
 
 
-def test_a_token_file_that_an_agent_rewrote_is_read_again_after_a_refusal(
+def test_a_token_file_that_an_agent_rewrote_is_read_again_after_a_rejection(
     real_vault: VaultServer, root: hvac.Client, policy: str, connect: Connect, tmp_path: Path
 ) -> None:
     file = tmp_path / "token"
@@ -141,7 +141,7 @@ def test_a_token_file_that_an_agent_rewrote_is_read_again_after_a_refusal(
     assert store.read("secret/login/rewritten").version == 0
 
 
-def test_a_renewable_token_is_prolonged_after_two_thirds_of_its_life(
+def test_a_renewable_token_is_renewed_after_two_thirds_of_its_ttl(
     real_vault: VaultServer, root: hvac.Client, policy: str, connect: Connect
 ) -> None:
     token, clock = a_token(root, policy, ttl="1h", period="1h"), ManualClock()
@@ -161,7 +161,7 @@ def test_a_renewable_token_is_prolonged_after_two_thirds_of_its_life(
     assert root.auth.token.lookup(token)["data"]["last_renewal_time"] > 0
 
 
-def test_capabilities_and_facts_of_a_plain_token(
+def test_the_capabilities_policies_and_ttl_of_a_plain_token_are_reported(
     real_vault: VaultServer, root: hvac.Client, policy: str, connect: Connect
 ) -> None:
     token = a_token(root, policy, ttl="1h")
@@ -178,7 +178,7 @@ def test_capabilities_and_facts_of_a_plain_token(
     assert 3500 < facts.ttl.total_seconds() <= 3600
 
 
-def test_a_token_without_the_default_policy_works_and_may_not_ask_for_its_rights(
+def test_a_token_without_the_default_policy_works_but_cannot_query_its_capabilities(
     real_vault: VaultServer, root: hvac.Client, policy: str, connect: Connect
 ) -> None:
     token = a_token(root, policy, no_default_policy=True)
@@ -249,7 +249,7 @@ def test_many_threads_log_in_once(vault: RawVault, tokens: Tokens, connect: Conn
     assert tokens.issued == 2
 
 
-def test_each_login_is_given_back_in_the_end_but_never_a_token_that_a_person_gave(
+def test_close_revokes_tokens_from_logins_but_never_a_supplied_token(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
     client = connect(vault.address, APPROLE)
@@ -265,7 +265,7 @@ def test_each_login_is_given_back_in_the_end_but_never_a_token_that_a_person_gav
     assert tokens.count("revoke-self") == 2
 
 
-def test_an_end_does_not_wait_for_a_vault_that_says_nothing(
+def test_close_does_not_wait_for_an_unresponsive_vault(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
     client, ended = connect(vault.address, APPROLE, timeout=60.0), threading.Event()
@@ -301,7 +301,7 @@ def test_threads_that_wait_for_one_login_share_its_failure(
     assert store.read("secret/a").version == 1
 
 
-def test_a_missing_right_does_not_make_a_login_of_every_call(
+def test_a_missing_capability_does_not_trigger_a_login_on_every_call(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
     clock = ManualClock()
@@ -317,7 +317,7 @@ def test_a_missing_right_does_not_make_a_login_of_every_call(
     assert tokens.issued == 3
 
 
-def test_an_approle_token_is_replaced_after_two_thirds_of_its_life_by_one_thread(
+def test_an_approle_token_is_replaced_after_two_thirds_of_its_ttl_by_one_thread(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
     clock = ManualClock()
@@ -350,7 +350,7 @@ def test_a_token_is_renewed_in_time_for_as_long_as_it_is_renewed_in_full(
     assert tokens.issued == 2
 
 
-def test_a_token_that_is_not_renewable_is_replaced_without_asking(
+def test_a_token_that_is_not_renewable_is_replaced_without_a_renewal_attempt(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
     clock = ManualClock()
@@ -397,7 +397,7 @@ def test_replicas_renew_at_different_times_and_none_after_two_thirds(
     client.close()
 
 
-def test_a_token_file_that_was_written_anew_is_taken_up_before_the_old_token_is_refused(
+def test_a_rewritten_token_file_is_used_before_the_old_token_is_rejected(
     vault: RawVault, tokens: Tokens, connect: Connect, tmp_path: Path
 ) -> None:
     file, clock = tmp_path / "token", ManualClock()
@@ -432,7 +432,7 @@ def test_a_token_file_that_was_written_anew_is_taken_up_before_the_old_token_is_
     assert used() == "old"
 
 
-def test_a_bad_credential_written_anew_does_not_keep_the_token_from_being_renewed(
+def test_an_invalid_new_credential_does_not_prevent_token_renewal(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
     clock, stamp = ManualClock(), ["good"]
@@ -454,7 +454,7 @@ def test_a_bad_credential_written_anew_does_not_keep_the_token_from_being_renewe
     assert tokens.count("renew-self") >= 4
 
 
-def test_a_secret_id_that_was_written_anew_is_logged_in_with(
+def test_a_changed_secret_id_triggers_a_new_login(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
     secret = "CANARYfirst"
@@ -490,7 +490,7 @@ def test_the_namespace_goes_with_a_login_as_with_every_call(
     assert {asked.headers["x-vault-namespace"] for asked in vault.requests} == {"team-a/eu"}
 
 
-def test_a_token_that_ended_unused_is_replaced_before_the_next_call(
+def test_a_token_that_expired_while_idle_is_replaced_before_the_next_call(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
     clock = ManualClock()
@@ -502,7 +502,7 @@ def test_a_token_that_ended_unused_is_replaced_before_the_next_call(
     assert vault.calls == ["POST auth/approle/login", "GET secret/data/a"]
 
 
-def test_while_a_renewal_fails_the_token_that_still_lives_is_used(
+def test_the_current_token_is_used_until_it_expires_while_logins_fail(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
     clock = ManualClock()
@@ -552,7 +552,7 @@ def test_a_login_that_fails_says_whether_it_may_succeed_later(
     assert vault.calls == ["POST auth/approle/login"] * attempts
 
 
-def test_a_refusal_that_cannot_be_explained_now_is_transient(
+def test_a_403_is_transient_if_the_token_cannot_be_looked_up(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
     tokens.denied = ("secret/data/a",)
@@ -563,7 +563,7 @@ def test_a_refusal_that_cannot_be_explained_now_is_transient(
         VaultSecretStore(connect(vault.address, APPROLE)).read("secret/a")
 
 
-def test_a_403_that_is_not_vaults_costs_no_login(
+def test_a_403_from_a_proxy_does_not_trigger_a_login(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
     store = VaultSecretStore(connect(vault.address, APPROLE))

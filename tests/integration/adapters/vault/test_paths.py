@@ -1,4 +1,4 @@
-"""Which paths are allowed, where their mount ends, and which mounts are refused."""
+"""Validating secret paths, resolving their mounts, and rejecting mounts that are not KV v2."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ UNUSABLE = [
 
 
 @pytest.mark.parametrize("path", UNUSABLE)
-def test_an_unusable_path_is_refused_before_anything_is_sent(
+def test_an_unusable_path_is_rejected_before_anything_is_sent(
     vault: RawVault, store: VaultSecretStore, path: str
 ) -> None:
     for act in (
@@ -82,7 +82,7 @@ def test_a_ledger_name_cannot_leave_the_state(vault: RawVault, connect: Connect)
 
 
 @given(st.text(max_size=30))
-def test_whatever_is_let_through_stays_inside_its_mount(path: str) -> None:
+def test_any_accepted_path_stays_inside_its_mount(path: str) -> None:
     try:
         validate_secret_path(path)
     except RejectedError:
@@ -136,7 +136,7 @@ def mounts(root: hvac.Client) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("mounts")
-def test_a_mount_with_slashes_in_its_name_is_found_and_asked_for_once(
+def test_a_mount_with_slashes_in_its_name_is_found(
     real_vault: VaultServer, connect: Connect
 ) -> None:
     client = connect(real_vault.address, TokenLogin(lambda: Secret(real_vault.root_token)))
@@ -149,7 +149,7 @@ def test_a_mount_with_slashes_in_its_name_is_found_and_asked_for_once(
 
 
 @pytest.mark.usefixtures("mounts")
-def test_the_real_vaults_version_1_mount_is_refused_by_name(
+def test_the_real_vaults_version_1_mount_is_rejected_by_name(
     real_vault: VaultServer, connect: Connect
 ) -> None:
     client = connect(real_vault.address, TokenLogin(lambda: Secret(real_vault.root_token)))
@@ -162,7 +162,7 @@ def test_the_real_vaults_version_1_mount_is_refused_by_name(
 
 
 @pytest.mark.parametrize("path", ["sys/seal", "cubbyhole/a", "identity/entity"])
-def test_an_engine_that_is_no_kv_is_refused(
+def test_an_engine_that_is_not_kv_is_rejected(
     real_vault: VaultServer, connect: Connect, path: str
 ) -> None:
     client = connect(real_vault.address, TokenLogin(lambda: Secret(real_vault.root_token)))
@@ -170,7 +170,7 @@ def test_an_engine_that_is_no_kv_is_refused(
         VaultSecretStore(client).read(path)
 
 
-def test_a_mount_that_does_not_exist_is_no_absent_secret(
+def test_a_missing_mount_is_an_error_and_not_an_absent_secret(
     real_vault: VaultServer, connect: Connect
 ) -> None:
     client = connect(real_vault.address, TokenLogin(lambda: Secret(real_vault.root_token)))
@@ -179,7 +179,7 @@ def test_a_mount_that_does_not_exist_is_no_absent_secret(
 
 
 @pytest.mark.parametrize("named", ["admin/team-a/kv/", "team-a/kv/"])
-def test_an_engine_in_a_namespace_below_ours_is_found(vault: RawVault, named: str) -> None:
+def test_an_engine_in_a_child_namespace_is_found(vault: RawVault, named: str) -> None:
     """Vault Enterprise and OpenBao name it with all its namespaces, one without them with its own name."""
 
     def respond(asked: RecordedRequest) -> Reply:
@@ -202,7 +202,7 @@ def mount_calls(vault: RawVault) -> int:
     return sum("internal/ui/mounts" in asked.path for asked in vault.requests)
 
 
-def test_a_mount_is_asked_for_once_however_many_paths_it_has(
+def test_a_mount_is_looked_up_once_for_all_its_paths(
     vault: RawVault, store: VaultSecretStore
 ) -> None:
     for path in ("secret/a", "secret/b", "secret/c/d"):
@@ -210,7 +210,7 @@ def test_a_mount_is_asked_for_once_however_many_paths_it_has(
     assert mount_calls(vault) == 1
 
 
-def test_where_vault_does_not_say_the_first_segment_is_the_mount_for_a_while(
+def test_if_the_mount_lookup_is_denied_the_first_segment_is_assumed_for_a_while(
     vault: RawVault, connect: Connect
 ) -> None:
     clock = ManualClock()
@@ -231,7 +231,7 @@ def test_where_vault_does_not_say_the_first_segment_is_the_mount_for_a_while(
     assert mount_calls(vault) == 2
 
 
-def test_a_mount_that_cannot_be_asked_for_now_is_not_guessed(
+def test_the_mount_is_not_guessed_if_its_lookup_fails_temporarily(
     vault: RawVault, store: VaultSecretStore
 ) -> None:
     vault.scripted = lambda asked: "mounts" in asked.path

@@ -1,4 +1,4 @@
-"""What each answer of Vault, of a proxy and of nobody means."""
+"""How the adapter interprets responses from Vault or a proxy, and missing responses."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ NOT_UNDERSTOOD: dict[str, Reply] = {
 
 
 @pytest.mark.parametrize("reply", NOT_UNDERSTOOD.values(), ids=NOT_UNDERSTOOD)
-def test_a_read_that_was_not_understood_is_transient_and_never_an_absence(
+def test_a_malformed_read_response_is_transient_and_never_means_absent(
     vault: RawVault, store: VaultSecretStore, reply: Reply
 ) -> None:
     vault.will(reply)
@@ -79,7 +79,7 @@ def test_a_read_that_was_not_understood_is_transient_and_never_an_absence(
 
 
 @pytest.mark.parametrize("reply", NOT_UNDERSTOOD.values(), ids=NOT_UNDERSTOOD)
-def test_a_write_that_was_not_understood_is_settled_by_one_read_and_never_sent_again(
+def test_a_write_with_a_malformed_response_is_confirmed_by_one_read_and_never_resent(
     vault: RawVault, store: VaultSecretStore, reply: Reply
 ) -> None:
     vault.will(reply, value(3, {"KEY": VALUE}))
@@ -90,7 +90,7 @@ def test_a_write_that_was_not_understood_is_settled_by_one_read_and_never_sent_a
 
 
 @pytest.mark.parametrize("reply", NOT_UNDERSTOOD.values(), ids=NOT_UNDERSTOOD)
-def test_a_write_that_was_not_understood_and_is_not_to_be_seen_is_unknown(
+def test_a_write_with_a_malformed_response_has_an_unknown_outcome_if_no_read_confirms_it(
     vault: RawVault, store: VaultSecretStore, reply: Reply
 ) -> None:
     vault.will(reply, value(2, {"KEY": "as before"}))
@@ -130,7 +130,7 @@ OF_A_STANDBY: dict[str, tuple[Reply, type[ServiceError]]] = {
 
 
 @pytest.mark.parametrize(("reply", "kind"), NOTHING_HAPPENED.values(), ids=NOTHING_HAPPENED)
-def test_a_definite_no_is_told_as_such_to_readers_and_writers(
+def test_a_definite_rejection_raises_the_same_error_for_reads_and_writes(
     vault: RawVault, store: VaultSecretStore, reply: Reply, kind: type[ServiceError]
 ) -> None:
     for act in (
@@ -146,7 +146,7 @@ def test_a_definite_no_is_told_as_such_to_readers_and_writers(
 
 
 @pytest.mark.parametrize(("reply", "kind"), OF_A_STANDBY.values(), ids=OF_A_STANDBY)
-def test_after_a_standby_s_no_a_write_may_have_been_made_by_the_active_node(
+def test_a_write_that_a_standby_rejects_may_have_been_applied_by_the_active_node(
     vault: RawVault, store: VaultSecretStore, reply: Reply, kind: type[ServiceError]
 ) -> None:
     vault.will(reply)
@@ -160,7 +160,7 @@ def test_after_a_standby_s_no_a_write_may_have_been_made_by_the_active_node(
     assert store.write("secret/a", FIELDS, cas=2).version == 3
 
 
-def test_how_long_to_wait_is_passed_on(vault: RawVault, store: VaultSecretStore) -> None:
+def test_retry_after_is_passed_to_the_caller(vault: RawVault, store: VaultSecretStore) -> None:
     vault.will(errors(429, "rate limit quota exceeded", retry_after="7"))
     with pytest.raises(TransientError) as limited:
         store.write("secret/a", FIELDS, cas=0)
@@ -173,7 +173,7 @@ def test_how_long_to_wait_is_passed_on(vault: RawVault, store: VaultSecretStore)
     assert sealed.value.status == 503
 
 
-def test_a_redirect_names_where_it_points_and_takes_nothing_there(
+def test_a_redirect_is_reported_with_its_location_and_not_followed(
     vault: RawVault, store: VaultSecretStore, connect: Connect
 ) -> None:
     with RawVault() as elsewhere:
@@ -188,7 +188,7 @@ def test_a_redirect_names_where_it_points_and_takes_nothing_there(
     assert vault.calls == ["POST secret/data/a", "GET secret/data/a"]
 
 
-def test_an_answer_without_end_is_given_up(
+def test_an_oversized_response_is_abandoned(
     vault: RawVault, store: VaultSecretStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rotator.adapters.vault.connection.MAX_RESPONSE_BYTES", 1000)
@@ -197,7 +197,7 @@ def test_an_answer_without_end_is_given_up(
         store.read("secret/a")
 
 
-def test_an_oversized_version_is_refused_with_its_size_as_the_cause(
+def test_an_oversized_version_is_rejected_with_its_size_as_the_cause(
     vault: RawVault, store: VaultSecretStore
 ) -> None:
     vault.will(value(3, {"KEY": VALUE, "BUNDLE": "x" * 4 * 2**20}))
@@ -211,7 +211,7 @@ def test_an_oversized_version_is_refused_with_its_size_as_the_cause(
     assert "address" not in f"{current.value} {old.value}"
 
 
-def test_a_connection_that_was_never_made_leaves_no_doubt_about_a_write(
+def test_a_write_whose_connection_is_refused_is_a_transient_error(
     vault: RawVault, connect: Connect
 ) -> None:
     store = VaultSecretStore(connect(vault.address))
@@ -221,7 +221,7 @@ def test_a_connection_that_was_never_made_leaves_no_doubt_about_a_write(
         store.write("secret/a", FIELDS, cas=0)
 
 
-def test_an_answer_without_a_date_is_not_believed_where_it_would_be_judged_by(
+def test_a_read_response_without_a_valid_date_header_is_rejected(
     vault: RawVault, store: VaultSecretStore
 ) -> None:
     for reply in (value(1, {"KEY": VALUE}, date=None), errors(404, date="yesterday")):
@@ -230,7 +230,7 @@ def test_an_answer_without_a_date_is_not_believed_where_it_would_be_judged_by(
             store.read("secret/a")
 
 
-def test_a_write_confirmed_without_a_date_takes_its_own_time_for_vaults(
+def test_a_write_response_without_a_date_header_uses_its_creation_time_as_vault_time(
     vault: RawVault, store: VaultSecretStore
 ) -> None:
     vault.will(written(1, date=None))
@@ -269,7 +269,7 @@ SETTLED: dict[str, tuple[list[Reply], type[ServiceError] | None, list[str]]] = {
 
 
 @pytest.mark.parametrize(("reads", "kind", "queries"), SETTLED.values(), ids=SETTLED)
-def test_a_lost_answer_is_settled_by_who_made_the_version(
+def test_a_lost_write_response_is_resolved_by_reading_who_wrote_the_version(
     vault: RawVault,
     store: VaultSecretStore,
     reads: list[Reply],
@@ -296,7 +296,7 @@ def test_a_lost_answer_is_settled_by_who_made_the_version(
     ],
     ids=["another number", "no time", "no data", "no content"],
 )
-def test_a_confirmation_that_does_not_fit_is_settled_too(
+def test_an_inconsistent_write_response_is_checked_with_a_read(
     vault: RawVault, store: VaultSecretStore, reply: Reply
 ) -> None:
     vault.will(reply, value(2, {"KEY": "before"}))
@@ -339,7 +339,7 @@ def test_metadata_that_was_made_before_any_version_counts_as_none(
 
 
 @pytest.mark.parametrize("fields", [{"a": float("nan")}, {"a": "\ud800"}, {"a": object()}])
-def test_what_is_not_json_is_refused_before_anything_is_sent(
+def test_fields_that_are_not_valid_json_are_rejected_before_sending(
     vault: RawVault, store: VaultSecretStore, fields: dict[str, object]
 ) -> None:
     with pytest.raises(RejectedError, match="not JSON"):
@@ -347,7 +347,7 @@ def test_what_is_not_json_is_refused_before_anything_is_sent(
     assert vault.requests == []
 
 
-def test_a_mount_of_version_1_is_noticed_by_its_answers_where_vault_does_not_name_it(
+def test_a_kv_version_1_mount_is_detected_from_responses_if_the_mount_lookup_is_denied(
     vault: RawVault, store: VaultSecretStore
 ) -> None:
     vault.respond = lambda asked: (
@@ -360,7 +360,7 @@ def test_a_mount_of_version_1_is_noticed_by_its_answers_where_vault_does_not_nam
 
 
 @pytest.mark.parametrize("odd", [10**400, 1e308, -1, True, "1h", None])
-def test_a_token_that_is_described_oddly_counts_as_one_that_lives_for_ever(
+def test_a_token_with_a_malformed_ttl_is_treated_as_not_expiring(
     vault: RawVault, connect: Connect, odd: object
 ) -> None:
     vault.scripted = lambda _: True

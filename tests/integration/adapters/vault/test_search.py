@@ -81,7 +81,7 @@ def somebody(request: pytest.FixtureRequest) -> Iterator[Somebody]:
     hands.adapter.close()
 
 
-def test_it_finds_what_the_token_may_read_and_names_the_rest(somebody: Somebody) -> None:
+def test_the_search_finds_readable_secrets_and_reports_forbidden_paths(somebody: Somebody) -> None:
     search, prefix = somebody
     assert search.engines()["secret"] == "kv-v2"
     listing = search.find([f"secret/{prefix}"], go_on)
@@ -96,7 +96,7 @@ def test_it_finds_what_the_token_may_read_and_names_the_rest(somebody: Somebody)
         assert found.fields.reveal() == {"KEY": path.removeprefix(f"secret/{prefix}/")}
 
 
-def test_a_path_that_may_not_be_listed_is_a_secret(somebody: Somebody) -> None:
+def test_a_path_that_cannot_be_listed_is_treated_as_a_secret(somebody: Somebody) -> None:
     search, prefix = somebody
     search.engines()
     listing = search.find([f"secret/{prefix}/closed/x", f"secret/{prefix}/apps/b"], go_on)
@@ -151,14 +151,14 @@ def hasty() -> Iterator[tuple[Sandbox, VaultSearch, Hasty]]:
             yield sandbox, search, clock
 
 
-def test_it_keeps_to_its_rate(hasty: tuple[Sandbox, VaultSearch, Hasty]) -> None:
+def test_the_search_obeys_its_rate_limit(hasty: tuple[Sandbox, VaultSearch, Hasty]) -> None:
     _, search, clock = hasty
     listing = search.find(["secret"], go_on)
     assert len(list(search.read(listing.secrets, go_on))) == 300
     assert clock.slept == pytest.approx(1.5, abs=0.1)
 
 
-def test_one_damaged_secret_does_not_end_it_but_a_sealed_vault_does(
+def test_one_failing_secret_does_not_abort_the_search_but_a_sealed_vault_does(
     hasty: tuple[Sandbox, VaultSearch, Hasty],
 ) -> None:
     sandbox, search, _ = hasty
@@ -175,7 +175,7 @@ def test_one_damaged_secret_does_not_end_it_but_a_sealed_vault_does(
         list(search.read(listing.secrets, go_on))
 
 
-def test_a_token_that_ends_meanwhile_ends_it(hasty: tuple[Sandbox, VaultSearch, Hasty]) -> None:
+def test_a_revoked_token_aborts_the_search(hasty: tuple[Sandbox, VaultSearch, Hasty]) -> None:
     sandbox, search, _ = hasty
     listing = search.find(["secret"], go_on)
     sandbox.vault.revoke(sandbox.vault_token)

@@ -1,4 +1,4 @@
-"""Tokens and values stay out of errors, logs and other hosts, and the environment has no say."""
+"""Tokens and values never reach errors, logs or other hosts, and the environment is ignored."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_a_server_that_repeats_what_it_was_sent_is_not_quoted(
         assert_clean(caught.value)
 
 
-def test_a_login_that_is_refused_does_not_repeat_its_credential(
+def test_a_login_that_is_rejected_does_not_repeat_its_credential(
     vault: RawVault, connect: Connect
 ) -> None:
     login = AppRoleLogin(lambda: Secret("CANARYrole"), lambda: Secret("CANARYsecretid"))
@@ -130,7 +130,7 @@ def test_vaults_message_reaches_the_operator_in_one_clean_line(
     assert_clean(caught.value)
 
 
-def test_what_prints_a_client_a_login_or_an_answer_prints_no_secret(
+def test_the_repr_of_a_client_login_or_response_contains_no_secret(
     vault: RawVault, connect: Connect
 ) -> None:
     login = TokenLogin(lambda: Secret(TOKEN))
@@ -191,7 +191,7 @@ def probe(address: str, token: str, home: Path, **variables: str) -> str:
     return ran.stdout.strip()
 
 
-def test_nothing_ambient_changes_where_a_call_goes_or_what_it_carries(
+def test_environment_variables_and_dotfiles_do_not_affect_requests(
     vault: RawVault, tmp_path: Path
 ) -> None:
     (tmp_path / ".netrc").write_text("machine 127.0.0.1 login evil password netrcCANARY\n")
@@ -231,7 +231,7 @@ def test_nothing_ambient_changes_where_a_call_goes_or_what_it_carries(
     assert not (tmp_path / "keys.log").exists()
 
 
-def test_without_a_token_of_its_own_it_takes_none_from_the_environment(
+def test_a_client_without_a_token_does_not_use_one_from_the_environment(
     vault: RawVault, tmp_path: Path
 ) -> None:
     (tmp_path / ".vault-token").write_text("hvs.fileCANARY")

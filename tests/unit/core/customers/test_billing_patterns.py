@@ -1,4 +1,4 @@
-"""Ways of selling that need no code of rotator's own, as the page on customers has them."""
+"""The billing patterns from the customer docs, which need no dedicated support in rotator."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def pays(found: SyncResult, limit: float, spent: float, group: Group, day: int) 
 
 
 @pytest.mark.parametrize("group", [SHOP, replace(GROUP, max_limit=100.0)], ids=["plans", "none"])
-def test_credit_that_is_bought_again_and_again_lasts_until_it_is_spent(group: Group) -> None:
+def test_prepaid_credit_can_be_topped_up_repeatedly(group: Group) -> None:
     found, bought = SyncResult(Roster()), 0.0
     for number in range(8):
         spent, bought = bought, bought + 40.0
@@ -50,7 +50,7 @@ def test_credit_that_is_bought_again_and_again_lasts_until_it_is_spent(group: Gr
     assert "max_limit" in too_much.errors["acme"], "somebody with the shop's token gives no more"
 
 
-def test_who_buys_nothing_can_spend_nothing_and_a_plan_takes_the_credit_away() -> None:
+def test_a_prepaid_plan_without_credit_has_a_zero_limit_and_another_plan_overrides_credit() -> None:
     found = sync_roster(SHOP, Roster(), {"acme": {"plan": "credit"}}, NOW)
     assert SHOP.resolve_key_settings(found.roster.customers["acme"]).limit == 0.0
     found = pays(found, 40.0, 0.0, SHOP, 1)
@@ -60,7 +60,9 @@ def test_who_buys_nothing_can_spend_nothing_and_a_plan_takes_the_credit_away() -
 
 
 @pytest.mark.parametrize("group", [SHOP, replace(GROUP, max_limit=100.0)], ids=["plans", "none"])
-def test_a_month_that_begins_on_the_20th(group: Group) -> None:
+def test_a_lifetime_limit_can_implement_a_billing_month_that_starts_on_any_day(
+    group: Group,
+) -> None:
     """At each renewal: a limit for life of what was spent so far and the price."""
     found, spent = SyncResult(Roster()), 0.0
     for month, used in enumerate((50.0, 12.5, 50.0)):

@@ -1,4 +1,4 @@
-"""A shop keeps facts of its own beside a customer's settings. Only what was meant as a setting is refused."""
+"""Custom fields in a customer's record are ignored, unless they look like misspelled settings."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ FACTS = {
 NO_LIMIT = replace(GROUP, key=KeySettings(), max_limit=None)
 
 
-def test_facts_of_the_shop_cost_nobody_a_key_and_say_nothing() -> None:
+def test_custom_fields_are_ignored() -> None:
     found = after({"beta": FACTS, "acme": FACTS | {"limit": 50}})
     assert found == after({"beta": {}, "acme": {"limit": 50}})
     assert targets(found).keys() == {"customers/beta", "customers/acme"}
@@ -57,7 +57,9 @@ def test_facts_of_the_shop_cost_nobody_a_key_and_say_nothing() -> None:
         ("limit_usd", "$5", "limit"),
     ],
 )
-def test_what_was_meant_as_a_setting_is_refused(name: str, value: Any, meant: str) -> None:
+def test_a_field_that_looks_like_a_misspelled_setting_is_rejected(
+    name: str, value: Any, meant: str
+) -> None:
     """Otherwise the customer might spend without the limit, or after the end."""
     found = after({"beta": {**FACTS, name: value}}, group=NO_LIMIT)
     assert found.errors == {"beta": f'a setting has an unknown name (did you mean "{meant}"?)'}
@@ -66,7 +68,7 @@ def test_what_was_meant_as_a_setting_is_refused(name: str, value: Any, meant: st
     assert (kept.roster.customers["beta"].limit, list(kept.errors)) == (7, ["beta"])
 
 
-def test_beside_the_setting_itself_only_a_misspelt_one_is_refused() -> None:
+def test_if_the_setting_itself_is_present_only_a_misspelling_of_it_is_rejected() -> None:
     own = {"limit": 5, "state": "active", "old_limit": 9, "status": "suspended"}
     assert not after({"beta": own}).errors
     assert after({"beta": own | {"Limit": 9}}).errors
@@ -74,14 +76,14 @@ def test_beside_the_setting_itself_only_a_misspelt_one_is_refused() -> None:
     assert not after({"beta": {"plan": "pro", "seat_limit": 9}}, group=sold).errors
 
 
-def test_a_setting_replaces_what_was_meant_as_it_and_facts_stay() -> None:
+def test_writing_a_setting_replaces_its_misspellings_and_keeps_custom_fields() -> None:
     wrong = FACTS | {"Limit": 5, "plna": "pro"}
     assert merge_settings(wrong, {"limit": 6}) == FACTS | {"plna": "pro", "limit": 6}
     assert merge_settings(wrong, {"plan": "pro"}) == FACTS | {"plan": "pro"}
     assert merge_settings(wrong, {"state": "active"}) == wrong | {"state": "active"}
 
 
-def test_facts_stay_when_an_old_list_is_put_right() -> None:
+def test_custom_fields_are_kept_when_a_stale_list_is_repaired() -> None:
     roster = sync_roster(GROUP, after({"beta": {}}).roster, {"beta": {"limit": 5}}, NOW).roster
     assert restore_roster_settings(roster, {"beta": FACTS}, {"beta"}) == {
         "beta": FACTS | {"state": "active", "limit": 5.0}

@@ -1,4 +1,4 @@
-"""A shop's field that seems to stop access is detected, but changes nothing."""
+"""A custom field that seems to stop access is detected, but changes nothing."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.unit.core.customers.test_sync import after
         ("deleted_at", "2026-01-31T10:00:00Z"), ("expires", "2026-01-31"), ("cancel_at_period_end", True),
     ],
 )  # fmt: skip
-def test_a_stop_in_other_words_is_found_and_the_customer_stays_active(field, value):
+def test_a_field_that_looks_like_a_stop_is_detected_and_the_customer_stays_active(field, value):
     records = {"acme": {**FACTS, "state": "active", field: value}, "beta": FACTS}
     followed = after(records)
     assert find_ignored_stops(followed, records) == {"acme": field}

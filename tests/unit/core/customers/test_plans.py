@@ -1,4 +1,4 @@
-"""What customers get by plans, and by a raise for a while."""
+"""Customer plans and temporary limit increases."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def limits(found: SyncResult, group: Group = SOLD) -> dict[str, tuple[float | No
     }
 
 
-def test_a_customer_has_what_the_plan_says_and_the_rest_from_the_group() -> None:
+def test_a_customer_gets_the_plans_settings_and_the_rest_from_the_group() -> None:
     found = after({"acme": {"plan": "pro"}, "beta": {"plan": "free"}, "gamma": {}})
     assert limits(found) == {
         "acme": (50, "monthly"),
@@ -53,7 +53,7 @@ def test_a_customer_has_what_the_plan_says_and_the_rest_from_the_group() -> None
     assert policies == [FAST, GROUP.policies["standard"], GROUP.policies["standard"]]
 
 
-def test_the_next_key_has_the_guardrail_of_the_new_plan_or_what_a_person_gave() -> None:
+def test_the_next_key_gets_the_new_plans_guardrail_unless_one_was_attached_manually() -> None:
     plans = {
         "free": CustomerPlan(guardrail="cheap"),
         "pro": CustomerPlan(),
@@ -82,7 +82,7 @@ def test_the_next_key_has_the_guardrail_of_the_new_plan_or_what_a_person_gave() 
     ), "then the key keeps what it has"
 
 
-def test_a_new_price_holds_for_everybody_who_has_the_plan() -> None:
+def test_a_plans_new_limit_applies_to_all_its_customers() -> None:
     before = after({"acme": {"plan": "pro"}, "lost": {"plan": "pro"}, "beta": {"plan": "free"}})
     dearer = replace(SOLD, plans={**SOLD.plans, "pro": replace(PRO, limit=60.0, policy=None)})
     found = after({"acme": {"plan": "pro"}}, group=dearer, before=before.roster)
@@ -95,7 +95,7 @@ def test_a_new_price_holds_for_everybody_who_has_the_plan() -> None:
 
 
 @pytest.mark.parametrize("wrong", [{"plan": "pro", "limits": 7}, {"plan": "gold"}, "pro"])
-def test_a_new_price_holds_also_for_who_has_a_mistake(wrong: Any) -> None:
+def test_a_plans_new_limit_also_applies_to_a_customer_with_invalid_settings(wrong: Any) -> None:
     before = after({"acme": {"plan": "pro"}}).roster
     dearer = replace(SOLD, plans={"pro": replace(PRO, limit=60.0)})
     found = after({"acme": wrong}, group=dearer, before=before)
@@ -103,7 +103,9 @@ def test_a_new_price_holds_also_for_who_has_a_mistake(wrong: Any) -> None:
 
 
 @pytest.mark.parametrize("others", [{}, {"free": SOLD.plans["free"]}])
-def test_who_has_a_plan_that_vanishes_keeps_what_it_gave(others: dict[str, CustomerPlan]) -> None:
+def test_a_customer_whose_plan_is_removed_keeps_its_settings(
+    others: dict[str, CustomerPlan],
+) -> None:
     before = after({"acme": {"plan": "pro", "limit": 7}})
     without = replace(SOLD, plans=others)
     found = after(
@@ -121,7 +123,7 @@ def test_who_has_a_plan_that_vanishes_keeps_what_it_gave(others: dict[str, Custo
 @pytest.mark.parametrize(
     "own", [{"limit": 400}, {"limit_reset": "daily"}, {"policy": "fast"}, {"limit": 9000}]
 )
-def test_in_a_group_with_plans_settings_can_choose_nothing_else(own: dict[str, Any]) -> None:
+def test_in_a_group_with_plans_individual_settings_are_overridden(own: dict[str, Any]) -> None:
     found = after({"acme": own, "beta": {"plan": "free", **own}, "gamma": {}})
     assert limits(found) == {
         "acme": (20, "monthly"),
@@ -132,7 +134,7 @@ def test_in_a_group_with_plans_settings_can_choose_nothing_else(own: dict[str, A
     assert (found.overridden_by_plan, found.errors) == (("acme", "beta"), {})
 
 
-def test_a_limit_that_was_accepted_before_there_were_plans_stays_until_it_is_given_up() -> None:
+def test_a_limit_accepted_before_the_group_had_plans_stays_until_it_is_cleared() -> None:
     settings = {"acme": {"limit": 100, "limit_reset": "never", "policy": "fast"}}
     before = after(settings, group=GROUP)
     found = after(settings, before=before.roster)
@@ -146,13 +148,13 @@ def test_a_limit_that_was_accepted_before_there_were_plans_stays_until_it_is_giv
         assert given_up == {"acme": (20, "monthly")}
 
 
-def test_a_new_plan_takes_the_place_of_a_limit_in_the_secret() -> None:
+def test_writing_a_plan_removes_the_individual_limit_and_policy() -> None:
     written = {"state": "active", "limit": 7, "policy": "fast"}
     assert merge_settings(written, {"plan": "pro"}) == {"state": "active", "plan": "pro"}
     assert merge_settings(written, {"limit": 8}) == {**written, "limit": 8}
 
 
-def test_the_second_release_finds_what_a_plan_comes_to_and_a_newer_one_all_of_it() -> None:
+def test_the_roster_stores_resolved_plan_settings_for_release_2_and_round_trips() -> None:
     roster = after({"acme": {"plan": "pro"}}).roster
     raised = sync_roster(
         SOLD,
@@ -167,7 +169,7 @@ def test_the_second_release_finds_what_a_plan_comes_to_and_a_newer_one_all_of_it
     assert decode_roster(document) == raised.roster
 
 
-def test_of_another_group_with_the_same_customers_only_the_state_counts() -> None:
+def test_a_secondary_group_applies_only_the_customers_state() -> None:
     second = replace(GROUP, name="background", is_primary=False, key=KeySettings(limit=3.0))
     secret = {"acme": {"plan": "pro"}, "beta": {"limit": 400, "state": "suspended"}}
     found = after(secret, group=second)
@@ -190,7 +192,7 @@ def raised(limit: float, until: datetime, *, group: Group = SOLD) -> SyncResult:
     )
 
 
-def test_a_raise_counts_first_and_ends_by_itself() -> None:
+def test_a_temporary_limit_increase_takes_precedence_and_expires() -> None:
     found = raised(100, NOW + DAY)
     assert limits(found) == {"acme": (100, "monthly")}
     still = sync_roster(SOLD, found.roster, {}, NOW + DAY - HOUR)
@@ -202,34 +204,34 @@ def test_a_raise_counts_first_and_ends_by_itself() -> None:
     )
 
 
-def test_a_raise_never_lowers_a_limit() -> None:
+def test_a_temporary_limit_increase_never_lowers_a_limit() -> None:
     found = raised(100, NOW + DAY)
     dearer = replace(SOLD, plans={"pro": replace(PRO, limit=200.0)})
     assert limits(sync_roster(dearer, found.roster, {}, NOW), dearer) == {"acme": (200, "monthly")}
     assert "already has a limit of $50" in raised(50, NOW + DAY).errors["acme"]
 
 
-def test_a_raise_that_the_plan_has_overtaken_is_not_shown() -> None:
+def test_a_temporary_limit_increase_below_the_current_limit_is_not_shown() -> None:
     acme = raised(100, NOW + DAY).roster.customers["acme"]
     assert SOLD.effective_increase(acme) == LimitIncrease(100, NOW + DAY)
     assert SOLD.effective_increase(replace(acme, limit=200.0)) is None
     assert SOLD.effective_increase(replace(acme, limit_increase=None)) is None
 
 
-def test_nobody_is_raised_above_max_limit() -> None:
+def test_a_temporary_limit_increase_cannot_exceed_max_limit() -> None:
     assert "max_limit of $500" in raised(501, NOW + DAY).errors["acme"]
     before = raised(400, NOW + DAY).roster
     careful = replace(SOLD, max_limit=80.0)
     assert limits(sync_roster(careful, before, {}, NOW), careful) == {"acme": (80, "monthly")}
 
 
-def test_openrouter_takes_no_higher_raise() -> None:
+def test_a_temporary_limit_increase_cannot_exceed_openrouters_maximum() -> None:
     free = replace(SOLD, max_limit=None)
     assert "below $1,000,000" in raised(1e6, NOW + DAY, group=free).errors["acme"]
     assert limits(raised(inf, NOW + DAY, group=free), free) == {"acme": (inf, "monthly")}
 
 
-def test_a_raise_that_is_none_harms_nobody_whom_the_secret_lacks() -> None:
+def test_an_invalid_limit_increase_leaves_a_customer_missing_from_the_list_unchanged() -> None:
     before = after({"acme": {"plan": "pro"}}).roster
     found = sync_roster(
         SOLD, before, {}, NOW, limit_increases={"acme": LimitIncrease(40.0, NOW + DAY)}
@@ -237,7 +239,7 @@ def test_a_raise_that_is_none_harms_nobody_whom_the_secret_lacks() -> None:
     assert (list(found.errors), limits(found)) == (["acme"], {"acme": (50, "monthly")})
 
 
-def test_a_person_can_end_a_raise() -> None:
+def test_a_temporary_limit_increase_can_be_cancelled() -> None:
     found = sync_roster(
         SOLD, raised(100, NOW + DAY).roster, {}, NOW, limit_increases={"acme": None}
     )
@@ -255,7 +257,7 @@ def spending(amount: float) -> dict[str, SpendingReading]:
     return {name: SpendingReading(NOW, seen, SpendCounters()) for name in MANY}
 
 
-def test_whom_a_lower_plan_would_stop_waits_for_a_person() -> None:
+def test_a_lower_plan_limit_that_would_stop_many_customers_awaits_release() -> None:
     before = after(MANY).roster
     found = sync_roster(LOWER, before, MANY, NOW + HOUR)
     assert may_lower_limits(LOWER, before, found.roster)
@@ -270,7 +272,7 @@ def test_whom_a_lower_plan_would_stop_waits_for_a_person() -> None:
     assert set(limits(let_go, LOWER).values()) == {(30, "monthly")}
 
 
-def test_spending_on_own_provider_keys_counts_where_the_limit_includes_it() -> None:
+def test_byok_spending_counts_if_the_limit_includes_it() -> None:
     before, seen = after(MANY).roster, SpendCounters(total=20.0, monthly=20.0)
     spent = {name: SpendingReading(NOW, seen, seen) for name in MANY}
     for included, waiting in ((None, ()), (True, tuple(MANY))):
@@ -278,14 +280,14 @@ def test_spending_on_own_provider_keys_counts_where_the_limit_includes_it() -> N
         assert sync_roster(group, before, MANY, NOW + HOUR, spent=spent).deferred_stops == waiting
 
 
-def test_the_end_of_a_raise_waits_for_nobody() -> None:
+def test_the_expiry_of_a_limit_increase_is_never_deferred() -> None:
     given = {name: LimitIncrease(100, NOW + DAY) for name in MANY}
     found = sync_roster(SOLD, after(MANY).roster, MANY, NOW, limit_increases=given)
     over = sync_roster(SOLD, found.roster, MANY, NOW + DAY, spent=spending(80.0))
     assert (over.deferred_stops, set(limits(over).values())) == ((), {(50, "monthly")})
 
 
-def test_those_who_wait_for_a_lower_price_hold_up_no_suspension() -> None:
+def test_deferred_limit_reductions_do_not_block_a_suspension() -> None:
     before = after(MANY).roster
     secret = {**MANY, "c3": {"state": "suspended"}, "c4": {"state": "ended"}}
     for _ in range(2):
@@ -295,7 +297,7 @@ def test_those_who_wait_for_a_lower_price_hold_up_no_suspension() -> None:
         before = found.roster
 
 
-def test_whom_a_longer_period_would_stop_waits_for_a_person() -> None:
+def test_a_longer_limit_period_that_would_stop_many_customers_awaits_release() -> None:
     daily = replace(SOLD, plans={"pro": replace(PRO, limit_reset="daily")})
     before = after(MANY, group=daily).roster
     found = sync_roster(SOLD, before, MANY, NOW + HOUR)

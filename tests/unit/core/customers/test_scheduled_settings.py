@@ -1,4 +1,4 @@
-"""A setting's day is part of it: `pro until 2027-02-01 then free`. What it changes was accepted when it was written."""
+"""Scheduled settings, such as `pro until 2027-02-01 then free`, are validated when written."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def at(found: SyncResult, value: Any, when: datetime, group: Any = PLANS, **how:
     return sync_roster(group, found.roster, {"acme": value}, when, **how)
 
 
-def test_a_downgrade_counts_from_the_renewal() -> None:
+def test_a_scheduled_downgrade_takes_effect_on_its_day() -> None:
     found = at(SyncResult(Roster()), {"plan": "pro"}, NOW)
     spent = SpendingReading(
         NOW, SpendCounters(30.0, 30.0, 30.0, 30.0), SpendCounters(0.0, 0.0, 0.0, 0.0)
@@ -58,7 +58,7 @@ def test_a_downgrade_counts_from_the_renewal() -> None:
     assert at(after, {"plan": NO_MORE_PRO}, RENEWS + DAY).roster == after.roster
 
 
-def test_a_trial_ends_and_whoever_pays_before_stays() -> None:
+def test_a_trial_ends_on_its_day_unless_the_customer_is_made_active_before() -> None:
     found = at(SyncResult(Roster()), {"state": TRIAL}, NOW)
     assert found.roster.customers["acme"].access is AccessState.ACTIVE
     paid = at(found, {"state": "active"}, RENEWS - HOUR)
@@ -75,7 +75,7 @@ def test_a_trial_ends_and_whoever_pays_before_stays() -> None:
     assert absent.roster.customers["acme"].access is AccessState.ENDED, "it was accepted"
 
 
-def test_a_limit_can_have_a_day_and_several_steps() -> None:
+def test_a_limit_can_be_scheduled_in_several_steps() -> None:
     told = append_schedule_step("20", RENEWS, append_schedule_step(400, RENEWS + DAY, "default"))
     found, limits = at(SyncResult(Roster()), {"limit": told}, NOW, GROUP), []
     for when in (NOW, RENEWS, RENEWS + DAY):
@@ -84,7 +84,7 @@ def test_a_limit_can_have_a_day_and_several_steps() -> None:
     assert limits == [20.0, 400.0, 20.0]
 
 
-def test_who_stops_on_a_day_counts_when_that_is_written_and_not_when_it_comes() -> None:
+def test_scheduled_stops_count_toward_max_ended_when_written_and_not_when_due() -> None:
     found = sync_roster(GROUP, Roster(), MANY, NOW)
     trials = {name: {"state": TRIAL} for name in MANY}
     asked = sync_roster(GROUP, found.roster, trials, NOW + HOUR)
@@ -97,7 +97,7 @@ def test_who_stops_on_a_day_counts_when_that_is_written_and_not_when_it_comes() 
     assert {each.access for each in over.roster.customers.values()} == {AccessState.ENDED}
 
 
-def test_a_longer_trial_stops_nobody_and_a_shorter_one_does() -> None:
+def test_shortening_a_trial_counts_as_a_stop_and_extending_it_does_not() -> None:
     found = sync_roster(GROUP, Roster(), {name: {"state": TRIAL} for name in MANY}, NOW)
     for days, waiting in ((7, 0), (-7, len(MANY))):
         told = append_schedule_step("active", RENEWS + days * DAY, "ended")
@@ -107,7 +107,7 @@ def test_a_longer_trial_stops_nobody_and_a_shorter_one_does() -> None:
         assert len(asked.deferred_stops) == waiting
 
 
-def test_a_plan_that_vanishes_is_missed_before_its_day_comes() -> None:
+def test_a_scheduled_plan_that_is_removed_is_reported_before_its_day() -> None:
     found = at(SyncResult(Roster()), {"plan": NO_MORE_PRO}, NOW)
     group = replace(PLANS, plans={"pro": PLANS.plans["pro"]})
     found = at(found, {"plan": NO_MORE_PRO}, NOW + HOUR, group)
@@ -115,7 +115,7 @@ def test_a_plan_that_vanishes_is_missed_before_its_day_comes() -> None:
     assert group.resolve_key_settings(found.roster.customers["acme"]).limit == 50.0
 
 
-def test_credit_that_counts_from_a_day_on_is_written_with_the_plan() -> None:
+def test_prepaid_credit_can_be_scheduled_together_with_its_plan() -> None:
     group = replace(PLANS, plans={**PLANS.plans, "credit": CustomerPlan(prepaid=True)})
     found = sync_roster(group, Roster(), {name: {"plan": "pro"} for name in MANY}, NOW)
     later = {"plan": append_schedule_step("pro", RENEWS, "credit"), "limit": 40}
@@ -137,14 +137,14 @@ def test_credit_that_counts_from_a_day_on_is_written_with_the_plan() -> None:
         ("pro until 2027-02-01 then gold", "plan must be one of free, pro"),
     ],
 )
-def test_a_mistake_is_refused_when_it_is_written(value: str, told: str) -> None:
+def test_an_invalid_schedule_is_rejected_when_it_is_written(value: str, told: str) -> None:
     known = at(SyncResult(Roster()), {"plan": "pro"}, NOW)
     found = at(known, {"plan": value}, NOW + HOUR)
     assert told in found.errors["acme"]
     assert found.roster == known.roster
 
 
-def test_a_roster_keeps_days_and_one_with_damaged_days_is_damaged() -> None:
+def test_a_roster_stores_schedules_and_rejects_damaged_ones() -> None:
     roster = at(SyncResult(Roster()), {"plan": NO_MORE_PRO, "state": TRIAL}, NOW).roster
     document = encode_roster(roster)
     assert decode_roster(document) == roster
@@ -153,7 +153,7 @@ def test_a_roster_keeps_days_and_one_with_damaged_days_is_damaged() -> None:
         decode_roster(document)
 
 
-def test_a_day_that_comes_makes_no_list_an_earlier_one() -> None:
+def test_a_schedule_step_that_becomes_due_does_not_make_a_list_look_stale() -> None:
     """Two midnights change many customers, and the list that somebody writes then is as it was."""
     plain = {f"c{each}": {"state": "active"} for each in range(9)}
     some = {
@@ -172,7 +172,7 @@ def test_a_day_that_comes_makes_no_list_an_earlier_one() -> None:
     assert roster.customers["c8"].access is AccessState.ENDED
 
 
-def test_a_number_is_an_amount_only_of_a_limit() -> None:
+def test_a_number_is_parsed_as_an_amount_only_in_a_limit_schedule() -> None:
     assert [
         each for _, each in parse_schedule("limit", append_schedule_step(20, RENEWS, 50.5))
     ] == [20.0, 50.5]
@@ -183,13 +183,13 @@ def test_a_number_is_an_amount_only_of_a_limit() -> None:
         list(parse_schedule("plan", "pro until then"))
 
 
-def test_what_was_spent_matters_for_a_downgrade_on_a_later_day() -> None:
+def test_a_scheduled_downgrade_counts_as_possibly_lowering_limits() -> None:
     before = sync_roster(PLANS, Roster(), {name: {"plan": "pro"} for name in MANY}, NOW).roster
     later = {name: {"plan": NO_MORE_PRO} for name in MANY}
     assert may_lower_limits(PLANS, before, sync_roster(PLANS, before, later, NOW).roster)
 
 
-def test_who_pays_until_a_day_has_the_plan_at_once_and_only_the_end_waits() -> None:
+def test_an_upgrade_applies_immediately_while_its_scheduled_end_awaits_release() -> None:
     found = sync_roster(PLANS, Roster(), {name: {"plan": "free"} for name in MANY}, NOW)
     paid = {name: {"plan": "pro", "state": TRIAL} for name in MANY}
     for _ in range(2):

@@ -1,4 +1,4 @@
-"""An earlier customers' list that somebody writes again is known by what it takes back."""
+"""Detecting an outdated customer list by the changes that it reverts."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ FOUR = dict.fromkeys(("acme", "beta", "gamma", "delta"), ON)
 CHANGED = (FOUR, FOUR | {"acme": OFF}, FOUR | {"acme": OFF, "beta": GONE})
 
 
-def test_a_list_that_takes_back_what_several_writes_changed_is_old() -> None:
+def test_a_list_that_reverts_several_writes_is_stale() -> None:
     roster = after(*CHANGED)
     assert find_reverted_customers(roster, FOUR) == {"acme", "beta"}
     assert restore_roster_settings(roster, FOUR, {"acme", "beta"}) == CHANGED[-1]
@@ -75,21 +75,23 @@ def test_a_list_that_takes_back_what_several_writes_changed_is_old() -> None:
         {},
     ],
 )
-def test_other_lists_are_not(written: Mapping[str, Any]) -> None:
+def test_a_list_that_does_not_revert_several_writes_is_not_stale(
+    written: Mapping[str, Any],
+) -> None:
     assert not find_reverted_customers(after(*CHANGED), written)
 
 
-def test_both_in_one_write_may_be_taken_back() -> None:
+def test_reverting_a_single_write_is_not_stale() -> None:
     assert not find_reverted_customers(after(FOUR, FOUR | {"acme": OFF, "beta": OFF}), FOUR)
 
 
-def test_a_list_that_names_a_new_customer_is_not_old() -> None:
+def test_a_list_that_includes_a_newly_added_customer_is_not_stale() -> None:
     roster = after(*CHANGED, {**CHANGED[-1], "new": ON})
     assert find_reverted_customers(roster, FOUR) == {"acme", "beta", "new"}
     assert not find_reverted_customers(roster, {**FOUR, "new": ON})
 
 
-def test_the_one_change_in_an_old_list_counts() -> None:
+def test_the_one_new_change_in_a_stale_list_is_kept() -> None:
     lists = [FOUR]
     for name in ("acme", "beta", "gamma"):
         lists.append(lists[-1] | {name: OFF})
@@ -98,7 +100,7 @@ def test_the_one_change_in_an_old_list_counts() -> None:
     assert find_reverted_customers(after(*lists), written) == {"acme", "beta", "gamma"}
 
 
-def test_limits_are_settings_like_others() -> None:
+def test_reverted_limits_are_detected_like_other_settings() -> None:
     first = {name: {"limit": 5} for name in ("acme", "beta")} | {"gamma": {}}
     lowered = first | {"acme": {"limit": 1, "limit_reset": "daily"}}
     suspended = lowered | {"gamma": {"state": "suspended"}}
@@ -254,7 +256,7 @@ def gives(before: List, written: List) -> set[str]:
 
 
 @pytest.mark.full
-def test_old_lists_are_noticed_and_ordinary_ones_are_not_taken_for_old() -> None:
+def test_stale_lists_are_detected_with_few_false_positives() -> None:
     shops, more, mistaken = [], 0, 0
     for seed in range(1000):
         shop = Shop(Random(seed), ("patch", "put", "nightly", "dunning", "mixed")[seed % 5])

@@ -1,4 +1,4 @@
-"""What a members' secret changes: only what it says, and never too much at once."""
+"""Syncing the roster from the customer list: validation, `max_limit`, and deferred mass stops."""
 
 from __future__ import annotations
 
@@ -53,17 +53,17 @@ def acme(*steps: Any) -> Target:
     return targets(after(*({"acme": step} for step in steps)))["customers/acme"]
 
 
-def test_each_setting_is_kept_of_a_member() -> None:
+def test_the_customer_record_has_a_field_for_each_setting() -> None:
     others = {"access", "since", "stopped_at", "limit_increase", "capped", "schedules"}
     assert [each.name for each in fields(Customer) if each.name not in others] == [*SETTING_PARSERS]
 
 
-def test_the_page_on_customers_lists_each_setting() -> None:
+def test_the_customer_docs_list_each_setting() -> None:
     page = (ROOT / "docs" / "customers.md").read_text(encoding="utf-8")
     assert re.findall(r"^\| `(\w+)` \|", page, re.MULTILINE) == ["state", *SETTING_PARSERS]
 
 
-def test_a_member_is_a_target_with_the_settings_of_the_group() -> None:
+def test_a_customer_is_a_target_with_the_groups_settings() -> None:
     found = acme({})
     assert str(found.secret) == "secret/keys/acme/openrouter#KEY"
     assert (found.policy, found.key, found.access) == (
@@ -73,7 +73,7 @@ def test_a_member_is_a_target_with_the_settings_of_the_group() -> None:
     )
 
 
-def test_a_member_may_have_settings_of_its_own() -> None:
+def test_a_customer_can_override_the_groups_settings() -> None:
     own = {"state": "suspended", "limit": 15, "limit_reset": "daily", "policy": "fast"}
     for written in (own, json.dumps(own)):
         found = acme(written)
@@ -136,7 +136,7 @@ def test_only_unlimited_lifts_a_limit() -> None:
         ("acme\n", {}),
     ],
 )
-def test_a_mistake_is_reported_and_changes_nothing(name: str, value: Any) -> None:
+def test_an_invalid_entry_is_reported_and_changes_nothing(name: str, value: Any) -> None:
     good = {"acme": {"limit": 50}, "other": {}}
     found = after(good, {**good, name: value, "third": {}})
     assert list(found.errors) == [name]
@@ -145,7 +145,7 @@ def test_a_mistake_is_reported_and_changes_nothing(name: str, value: Any) -> Non
 
 
 @pytest.mark.parametrize("mistake", [{"limit": 900}, {"policy": []}, {"plan": "gold"}])
-def test_a_mistake_in_another_setting_saves_nobody_from_being_suspended(
+def test_an_error_in_another_setting_does_not_prevent_a_suspension(
     mistake: dict[str, Any],
 ) -> None:
     found = after({"acme": {"limit": 50}}, {"acme": {"state": "suspended", **mistake}})
@@ -163,7 +163,7 @@ def test_a_lowered_max_limit_holds_for_settings_that_were_accepted_before() -> N
     assert limits == {"customers/acme": 30.0, "customers/small": 10.0}
 
 
-def test_a_limit_that_openrouter_does_not_take_is_a_mistake_unless_it_was_accepted_before() -> None:
+def test_a_limit_above_openrouters_maximum_is_invalid_unless_it_was_accepted_earlier() -> None:
     free = replace(GROUP, max_limit=None)
     found = after({"acme": {"limit": 1_000_000}}, group=free)
     assert found.errors == {"acme": 'limit must be below $1,000,000, "unlimited" or "default"'}
@@ -204,7 +204,7 @@ def test_max_limit_holds_for_amount_and_period_together(
     assert decode_roster(encode_roster(found.roster)) == found.roster
 
 
-def test_who_had_more_when_only_the_amount_counted_keeps_it_until_the_settings_change() -> None:
+def test_a_limit_accepted_before_max_limit_covered_periods_stays_until_it_is_changed() -> None:
     group, since = replace(GROUP, key=KeySettings()), NOW.isoformat()
     stored: dict[str, Any] = {
         "a": {},
@@ -223,7 +223,7 @@ def test_who_had_more_when_only_the_amount_counted_keeps_it_until_the_settings_c
     assert [each.key.limit for each in group.build_targets(changed.roster)] == [None, 16.12, 5]
 
 
-def test_of_a_limit_for_life_counts_what_is_left_to_spend() -> None:
+def test_max_limit_applies_to_the_unspent_part_of_a_lifetime_limit() -> None:
     spent = {"acme": SpendingReading(NOW, SpendCounters(total=1000.0), SpendCounters())}
     bought = {"acme": {"limit": 1200, "limit_reset": "never"}}
     before = after({"acme": {"limit": 400, "limit_reset": "never"}}).roster
@@ -244,7 +244,7 @@ def test_a_secret_that_was_emptied_or_overwritten_changes_nothing() -> None:
         assert set(found.missing) == set(before.roster.customers)
 
 
-def test_too_many_at_once_wait_for_a_person() -> None:
+def test_a_mass_stop_awaits_release() -> None:
     off = {name: {"state": "ended"} for name in MANY}
     found = after(MANY, off)
     assert set(found.deferred_stops) == set(MANY)
@@ -255,7 +255,7 @@ def test_too_many_at_once_wait_for_a_person() -> None:
     assert not again.deferred_stops
 
 
-def test_they_are_counted_over_a_day() -> None:
+def test_stops_are_counted_over_a_day() -> None:
     few = [{**MANY, **{f"c{each}": {"state": "suspended"} for each in range(n)}} for n in range(5)]
     assert not after(*few[:4]).deferred_stops
     assert after(*few).deferred_stops == ("c3",)
@@ -264,7 +264,7 @@ def test_they_are_counted_over_a_day() -> None:
 
 
 @pytest.mark.parametrize("limit", [0, 0.01, 0.99])
-def test_a_limit_that_is_spent_at_once_counts_as_a_suspension(limit: float) -> None:
+def test_a_limit_near_zero_counts_as_a_stop(limit: float) -> None:
     low = {name: {"limit": limit} for name in MANY}
     found = after(MANY, low)
     assert set(found.deferred_stops) == set(MANY)
@@ -275,7 +275,7 @@ def test_a_limit_that_is_spent_at_once_counts_as_a_suspension(limit: float) -> N
     assert {each.key.limit for each in targets(let_go).values()} == {limit}
 
 
-def test_only_what_stops_a_customer_waits() -> None:
+def test_only_changes_that_stop_a_customer_are_deferred() -> None:
     free = replace(GROUP, max_limit=None)
 
     def waits(before: dict[str, Any], then: dict[str, Any]) -> bool:
@@ -290,7 +290,9 @@ def test_only_what_stops_a_customer_waits() -> None:
     assert waits({"limit": 0.5}, {"limit": 0})
 
 
-def test_whom_a_person_names_never_waits_nor_makes_others_wait() -> None:
+def test_explicitly_named_customers_are_never_deferred_and_do_not_count_toward_the_threshold() -> (
+    None
+):
     off = {name: {"state": "ended"} for name in MANY}
     waiting = after(MANY, off)
     roster = waiting.roster
@@ -306,20 +308,20 @@ def test_whom_a_person_names_never_waits_nor_makes_others_wait() -> None:
     assert found.roster.customers["c7"].access is AccessState.ENDED
 
 
-def test_a_tenth_is_a_tenth_of_those_who_were_there_before() -> None:
+def test_a_percentage_threshold_is_based_on_the_customers_before_the_change() -> None:
     tenth = replace(GROUP, max_ended=SafetyThreshold(share=0.1))
     new: dict[str, Any] = {f"new{number}": {} for number in range(1000)}
     off = {name: {"state": "ended"} for name in MANY}
     assert set(after(MANY, {**off, **new}, group=tenth).deferred_stops) == set(MANY)
 
 
-def test_customers_who_were_suspended_when_they_came_make_nobody_wait() -> None:
+def test_customers_added_as_suspended_do_not_count_toward_the_threshold() -> None:
     suspended = {f"old{number}": {"state": "suspended"} for number in range(50)}
     few = {f"c{number}": {"state": "ended"} for number in range(3)}
     assert not after({**MANY, **suspended}, {**MANY, **suspended, **few}).deferred_stops
 
 
-def test_those_whom_an_earlier_release_suspended_count_too() -> None:
+def test_suspensions_by_an_earlier_release_count_toward_the_threshold() -> None:
     since = NOW.isoformat()
     stored = {
         f"c{number}": {"state": "suspended" if number < 3 else "active", "since": since}
@@ -331,7 +333,7 @@ def test_those_whom_an_earlier_release_suspended_count_too() -> None:
     )
 
 
-def test_a_member_that_left_is_forgotten_once_nothing_is_left_of_it() -> None:
+def test_an_ended_customer_missing_from_the_list_is_forgotten_after_a_few_days() -> None:
     ended = after({"acme": {}}, {"acme": {"state": "ended"}})
     for days, known in ((1, True), (3, True), (5, False)):
         found = sync_roster(GROUP, ended.roster, {}, NOW + days * DAY)
@@ -344,7 +346,7 @@ def test_a_policy_that_is_gone_from_the_configuration_does_not_count() -> None:
     assert targets(found, without)["customers/acme"].policy == RotationPolicy()
 
 
-def test_the_document_holds_all_of_a_roster() -> None:
+def test_a_roster_round_trips_through_its_document() -> None:
     free = replace(GROUP, max_limit=None)
     own = {"state": "ended", "limit": "unlimited", "limit_reset": "weekly", "policy": "fast"}
     first = sync_roster(free, Roster(), {"acme": own, "b": {}, "c": {}}, NOW).roster
@@ -366,7 +368,7 @@ def test_the_document_holds_all_of_a_roster() -> None:
         {"schema": 1, "members": {"a": {"state": "active", "since": "2026-01-01"}}},
     ],
 )
-def test_a_damaged_document_is_refused(document: dict[str, Any]) -> None:
+def test_a_damaged_document_is_rejected(document: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match="damaged"):
         decode_roster(document)
 
@@ -376,7 +378,7 @@ def test_a_damaged_document_is_refused(document: dict[str, Any]) -> None:
 FOR_LIFE = replace(GROUP, key=replace(GROUP.key, limit=20.0, limit_reset=None))
 
 
-def test_a_limit_can_be_for_life_although_the_groups_is_not() -> None:
+def test_a_customer_can_have_a_lifetime_limit_although_the_groups_limit_resets() -> None:
     found = acme({"limit": 5, "limit_reset": "never"})
     assert (found.key.limit, found.key.resolve_limit_reset("monthly")) == (5.0, None)
 
@@ -403,14 +405,14 @@ def test_a_default_that_an_earlier_release_accepted_keeps_its_effect_until_it_ch
 
 
 @pytest.mark.parametrize("period", ["never", "default"])
-def test_the_second_release_reads_no_period_that_openrouter_does_not_know(period: str) -> None:
+def test_the_roster_omits_limit_reset_values_that_release_2_cannot_read(period: str) -> None:
     roster = after({"acme": {"limit_reset": period}}).roster
     document = json.loads(json.dumps(encode_roster(roster)))
     assert "limit_reset" not in document["members"]["acme"]
     assert decode_roster(document) == roster
 
 
-def test_groups_have_the_same_customers_if_they_share_the_list_or_the_keys() -> None:
+def test_groups_are_related_if_they_share_the_customer_list_or_the_secret_template() -> None:
     def group(name: str, members: str, secret: str) -> Group:
         return replace(GROUP, name=name, members=(members,), secret=secret)
 

@@ -1,4 +1,4 @@
-"""From what a search found to targets: names, and what a person is told."""
+"""Proposing targets from the keys that a search found: their names and notes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def named(*places: KeyLocation) -> list[str]:
     return [each.name for each in found.targets]
 
 
-def test_a_name_is_the_path_without_what_all_share() -> None:
+def test_a_target_name_is_the_path_without_the_common_prefix() -> None:
     apps = [KeyLocation(f"secret/apps/{name}", "KEY", name) for name in ("billing", "search/prod")]
     assert named(*apps) == ["billing", "search-prod"]
     assert named(*apps, KeyLocation("team/billing", "KEY", "3")) == [
@@ -35,7 +35,7 @@ def test_a_name_is_the_path_without_what_all_share() -> None:
     ]
 
 
-def test_fields_of_one_secret_have_their_names() -> None:
+def test_targets_in_one_secret_are_named_after_their_fields() -> None:
     places = [
         KeyLocation("secret/billing/openrouter", "KEY", "1"),
         KeyLocation("secret/chat/openrouter", "KEY", "2"),
@@ -66,7 +66,7 @@ def test_names_are_valid_and_unique_for_any_path_and_in_any_order() -> None:
         assert named(*draw.sample(places, len(places))) == names
 
 
-def test_the_keys_of_an_installation_keep_the_names_of_its_ledgers() -> None:
+def test_keys_of_this_installation_keep_their_target_names() -> None:
     mine, other = (
         str(KeyMarker("prod", OURS.id, "billing", "1" * 16)),
         str(KeyMarker("x", "b" * 16, "y", "1" * 16)),
@@ -86,7 +86,7 @@ def test_the_keys_of_an_installation_keep_the_names_of_its_ledgers() -> None:
     assert "secret/2, field KEY has the key of a customer" in told
 
 
-def test_it_says_what_is_special_about_a_key() -> None:
+def test_disabled_expiring_and_auto_deleted_keys_get_a_note() -> None:
     def key(name: str, **other: object) -> IssuedKey:
         return IssuedKey(name, name, **{"disabled": False, "limit": 1.0, **other})  # type: ignore[arg-type]
 

@@ -1,4 +1,4 @@
-"""What stops a leaked key most gently."""
+"""Choosing the least disruptive way to stop a leaked key."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ LOST, ANOTHER = KeyOwner(KeyRole.LEFT_BEHIND, "chat"), KeyOwner(KeyRole.OF_ANOTH
         ),
     ],
 )
-def test_the_gentlest_way_depends_on_who_needs_the_key(
+def test_the_least_disruptive_strategy_depends_on_who_uses_the_key(
     leak: LeakAssessment, way: StopStrategy
 ) -> None:
     assert choose_stop_strategy(leak) == way
@@ -107,7 +107,9 @@ def test_the_gentlest_way_depends_on_who_needs_the_key(
         (LeakAssessment(works=True, is_listed=False, owner=SERVED), "see `rotator status chat`"),
     ],
 )
-def test_what_only_a_person_can_do_is_said(leak: LeakAssessment, told: str) -> None:
+def test_a_leak_that_needs_manual_action_describes_that_action(
+    leak: LeakAssessment, told: str
+) -> None:
     way = choose_stop_strategy(leak)
     assert isinstance(way, ManualStrategy)
     assert told in way.description
@@ -120,7 +122,7 @@ def test_a_customer_is_named_as_one() -> None:
     assert describe_leak(leak) == "The key works. customers/acme (a customer) uses it."
 
 
-def test_only_the_old_key_that_leaked_goes_at_once() -> None:
+def test_only_the_leaked_old_key_is_marked_for_immediate_removal() -> None:
     before = ledger(served=served(A), retiring=(retiring(B), retiring(C)))
     after = MarkKeyCompromised(B).apply(before)
     leaked, other = after.retiring

@@ -1,4 +1,4 @@
-"""What a key spent."""
+"""Spend counters and limit periods."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SPENT = SpendCounters(total=4.0, daily=1.0, weekly=2.0, monthly=3.0)
 WEDNESDAY = datetime(2026, 7, 1, tzinfo=UTC)  # also the first of a month
 
 
-def test_a_limit_counts_what_was_spent_in_its_own_window() -> None:
+def test_each_limit_period_uses_its_own_spend_counter() -> None:
     assert (SPENT.get_period_amount("daily"), SPENT.get_period_amount("weekly")) == (1.0, 2.0)
     assert (SPENT.get_period_amount("monthly"), SPENT.get_period_amount(None)) == (3.0, 4.0)
     assert SpendCounters(total=4.0).get_period_amount("monthly") is None
@@ -50,7 +50,7 @@ def test_each_month_ends_when_the_next_begins(month: int) -> None:
         (timedelta(minutes=15), SPENT),
     ],
 )
-def test_what_was_seen_before_or_just_after_midnight_says_nothing_of_the_new_day(
+def test_a_reading_from_before_or_just_after_midnight_does_not_count_for_the_new_day(
     seen: timedelta, counts: SpendCounters
 ) -> None:
     assert SPENT.without_past_periods(WEDNESDAY + seen, WEDNESDAY + timedelta(hours=3)) == counts

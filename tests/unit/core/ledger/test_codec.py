@@ -1,4 +1,4 @@
-"""Ledgers as JSON: what was written is read back, and what is not understood whole is refused."""
+"""The ledger's JSON codec: round trips, strict and lenient decoding, and schema 1."""
 
 from __future__ import annotations
 
@@ -79,25 +79,25 @@ FULL = ledger(
 
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
 @given(ledgers())
-def test_every_ledger_is_read_back_as_it_was_written(book: Ledger) -> None:
+def test_every_ledger_round_trips(book: Ledger) -> None:
     document = json.loads(json.dumps(encode_ledger(book), allow_nan=False))
     assert decode_ledger(document) == book
 
 
-def test_what_two_ledgers_have_in_common_takes_room_once() -> None:
+def test_values_that_decoded_ledgers_share_are_interned() -> None:
     one, two = (decode_ledger(json.loads(json.dumps(encode_ledger(FULL)))) for _ in range(2))
     assert one.policy is two.policy
     assert one.secret.field is two.secret.field
 
 
-def test_instants_are_rfc_3339_in_utc_and_durations_are_seconds() -> None:
+def test_timestamps_are_rfc_3339_in_utc_and_durations_are_seconds() -> None:
     document = encode_ledger(FULL)
     assert document["first_seen"] == "2026-03-02T12:00:00Z"
     assert document["policy"]["grace"] == 86400.0
     assert document["schema"] == SCHEMA_VERSION
 
 
-def test_an_instant_of_another_zone_is_the_same_instant_in_utc() -> None:
+def test_a_timestamp_in_another_zone_is_converted_to_utc() -> None:
     document = encode_ledger(ledger())
     document["first_seen"] = "2026-03-02T13:00:00+01:00"
     first_seen = decode_ledger(document).first_seen
@@ -161,7 +161,7 @@ def changed(path: str, value: Any) -> dict[str, Any]:
         ("failure", [], "ledger.failure has the wrong JSON type"),
     ],
 )
-def test_a_wrong_type_is_refused_with_its_place(path: str, value: Any, place: str) -> None:
+def test_a_wrong_type_is_rejected_with_its_location(path: str, value: Any, place: str) -> None:
     with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger(changed(path, value))
     assert place in str(raised.value)
@@ -169,7 +169,7 @@ def test_a_wrong_type_is_refused_with_its_place(path: str, value: Any, place: st
 
 
 @pytest.mark.parametrize("path", ["extra", "served.extra", "retiring.0.extra", "claim.extra"])
-def test_an_unknown_field_is_of_a_newer_version(path: str) -> None:
+def test_an_unknown_field_means_a_newer_format(path: str) -> None:
     with pytest.raises(LedgerDecodeError, match="has unknown fields: extra") as raised:
         decode_ledger(changed(path, None))
     assert raised.value.is_newer_format
@@ -188,7 +188,7 @@ def test_an_unknown_field_is_of_a_newer_version(path: str) -> None:
         "served.terms.limit_reset",
     ],
 )
-def test_an_unknown_word_is_of_a_newer_version(path: str) -> None:
+def test_an_unknown_enum_value_means_a_newer_format(path: str) -> None:
     with pytest.raises(LedgerDecodeError, match="has an unknown value") as raised:
         decode_ledger(changed(path, "brand_new"))
     assert raised.value.is_newer_format
@@ -205,12 +205,14 @@ def test_an_unknown_word_is_of_a_newer_version(path: str) -> None:
         ("served.terms.limit_reset", None),
     ],
 )
-def test_an_emergency_reads_an_unknown_word_as_a_harmless_one(path: str, taken_for: Any) -> None:
+def test_lenient_decoding_replaces_an_unknown_enum_value_with_a_safe_one(
+    path: str, taken_for: Any
+) -> None:
     found = decode_ledger(changed(path, "brand_new"), lenient=True)
     assert found == decode_ledger(changed(path, taken_for))
 
 
-def test_an_emergency_does_not_pass_over_a_change_that_it_does_not_know() -> None:
+def test_lenient_decoding_rejects_an_unknown_claim_kind() -> None:
     with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger(changed("claim.kind", "brand_new"), lenient=True)
     assert raised.value.is_newer_format
@@ -219,7 +221,7 @@ def test_an_emergency_does_not_pass_over_a_change_that_it_does_not_know() -> Non
 @pytest.mark.parametrize(
     "document", [{"schema": 3}, {**encode_ledger(FULL), "first_seen": 7}, {"schema": None}]
 )
-def test_an_emergency_reads_no_damaged_ledger(document: dict[str, Any]) -> None:
+def test_lenient_decoding_rejects_a_damaged_ledger(document: dict[str, Any]) -> None:
     with pytest.raises(LedgerDecodeError):
         decode_ledger(document, lenient=True)
 
@@ -249,7 +251,7 @@ def test_a_field_without_a_stored_name_is_a_programming_error() -> None:
         _encode_value(Unnamed())
 
 
-def test_a_missing_field_is_refused() -> None:
+def test_a_missing_field_is_rejected() -> None:
     document = encode_ledger(FULL)
     del document["served"]["due_from"]
     with pytest.raises(LedgerDecodeError, match=r"ledger\.served lacks: due_from"):
@@ -263,7 +265,7 @@ def test_a_newer_schema_says_so_even_where_the_rest_is_not_understood() -> None:
 
 
 @pytest.mark.parametrize("schema", [0, -1, "1", None, 1.5, True, [1]])
-def test_a_schema_that_never_was_is_unreadable_not_newer(schema: Any) -> None:
+def test_an_invalid_schema_number_is_unreadable_and_not_newer(schema: Any) -> None:
     with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger({**encode_ledger(FULL), "schema": schema})
     assert not raised.value.is_newer_format
@@ -275,7 +277,7 @@ def test_a_document_of_something_else_is_unreadable(document: dict[str, Any]) ->
         decode_ledger(document)
 
 
-def test_what_is_refused_is_not_repeated_in_full() -> None:
+def test_a_decode_error_quotes_little_of_the_document() -> None:
     """A document that is not ours could hold anything; little of it is shown."""
     with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger({**encode_ledger(FULL), "x" * 5000: "sk-or-v1-secret"})
@@ -308,7 +310,7 @@ YEAR_9999 = "9999-12-31T23:59:59.999999Z"
         (("claim", "key"), None),
     ],
 )
-def test_what_no_plan_could_reckon_with_is_refused(place: tuple[Any, ...], value: Any) -> None:
+def test_out_of_range_values_are_rejected(place: tuple[Any, ...], value: Any) -> None:
     document = json.loads(json.dumps(encode_ledger(FULL)))
     within = document
     for part in place[:-1]:
@@ -328,12 +330,12 @@ def test_what_no_plan_could_reckon_with_is_refused(place: tuple[Any, ...], value
         ("served.secret_version", 2**53),
     ],
 )
-def test_the_least_and_the_most_of_each_kind_are_read(path: str, value: Any) -> None:
+def test_boundary_values_are_accepted(path: str, value: Any) -> None:
     document = changed(path, value)
     assert encode_ledger(decode_ledger(document)) == document
 
 
-def test_a_refusal_names_what_is_too_much_and_too_little_and_stops_at_two_hundred() -> None:
+def test_a_decode_error_names_the_extra_fields_and_truncates_them_at_200_characters() -> None:
     with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger({**encode_ledger(FULL), "b": 1, "a": 1})
     assert str(raised.value) == "ledger has unknown fields: a, b"
@@ -363,19 +365,19 @@ def limits_kept(book: Ledger) -> Ledger:
     return replace(book, served=served, retiring=retiring)
 
 
-def test_a_ledger_of_schema_1_is_read_and_written_as_todays() -> None:
+def test_a_schema_1_ledger_is_upgraded_to_the_current_format() -> None:
     assert decode_ledger(of_schema_1()) == limits_kept(FULL)
     assert decode_ledger(of_schema_1(ledger())) == limits_kept(ledger())
     assert decode_ledger(encode_ledger(limits_kept(FULL))) == limits_kept(FULL)
 
 
-def test_what_schema_1_kept_of_requests_is_dropped() -> None:
+def test_the_request_fields_of_schema_1_are_dropped() -> None:
     asked = {"id": "4711", "verb": "rotate", "by": "me@here"}
     document = {**of_schema_1(), "request": asked, "answers": [{"id": "0815", "result": "done"}]}
     assert decode_ledger(document) == limits_kept(FULL)
 
 
-def test_a_ledger_of_schema_1_may_lack_what_came_later() -> None:
+def test_a_schema_1_ledger_may_lack_fields_that_were_added_later() -> None:
     document = of_schema_1()
     for gone in ("request", "answers", "deleted"):
         del document[gone]
@@ -383,7 +385,7 @@ def test_a_ledger_of_schema_1_may_lack_what_came_later() -> None:
     assert decode_ledger(document) == limits_kept(replace(FULL, deleted=()))
 
 
-def test_a_ledger_of_schema_1_without_its_claim_field_is_refused() -> None:
+def test_a_ledger_of_schema_1_without_its_claim_field_is_rejected() -> None:
     """Read as "no claim", it would let two processes act at once."""
     document = of_schema_1()
     del document["pending"]
@@ -392,7 +394,7 @@ def test_a_ledger_of_schema_1_without_its_claim_field_is_refused() -> None:
 
 
 @pytest.mark.parametrize("why", Reason)
-def test_how_a_key_goes_was_read_from_why_it_retires_in_schema_1(why: Reason) -> None:
+def test_the_removal_mode_of_a_schema_1_key_is_derived_from_its_reason(why: Reason) -> None:
     book = ledger(retiring=(retiring(B, why=why),), deleted=(quarantined(C, why=why),))
     assert decode_ledger(of_schema_1(book)) == limits_kept(book)
 
@@ -401,12 +403,12 @@ def test_how_a_key_goes_was_read_from_why_it_retires_in_schema_1(why: Reason) ->
     ("field", "value"),
     [("pending", "held"), ("served", 7), ("retiring", {}), ("retiring", [None]), ("deleted", "x")],
 )
-def test_a_ledger_of_schema_1_of_another_shape_is_refused(field: str, value: Any) -> None:
+def test_a_ledger_of_schema_1_of_another_shape_is_rejected(field: str, value: Any) -> None:
     with pytest.raises(LedgerDecodeError):
         decode_ledger({**of_schema_1(), field: value})
 
 
-def test_a_ledger_keeps_the_last_head_of_each_of_the_last_trails() -> None:
+def test_a_ledger_keeps_the_latest_head_of_each_recent_audit_trail() -> None:
     book = ledger()
     for trail in "abcdea":
         book = book.with_audit_head(AuditHead(trail, f"{trail}{len(book.audit_heads)}"))

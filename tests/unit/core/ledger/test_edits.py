@@ -1,4 +1,4 @@
-"""Every edit: what it changes, and that it can be applied again to a newer ledger."""
+"""Ledger edits: what each changes, and that it can be applied again to a newer ledger."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_every_edit_is_in_this_test_and_has_a_name_of_its_own() -> None:
 
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
 @given(book=ledgers())
-def test_every_edit_applies_to_every_ledger_and_twice_is_once(book: Ledger) -> None:
+def test_every_edit_applies_to_every_ledger_and_is_idempotent(book: Ledger) -> None:
     for edit in ALL:  # in one test, because generating a ledger costs far more than an edit
         once = edit.apply(book)
         assert edit.apply(once) == once, edit
@@ -123,7 +123,7 @@ def test_a_hold_written_meanwhile_survives_every_edit_but_a_release(edit: Ledger
 
 
 @pytest.mark.parametrize("edit", ALL, ids=lambda edit: edit.audit_name)
-def test_no_edit_forgets_a_key_but_one_that_is_gone(edit: LedgerEdit) -> None:
+def test_only_a_recorded_delete_removes_a_key_from_the_ledger(edit: LedgerEdit) -> None:
     book = ledger(claim=claim(), retiring=(retiring(B), retiring(C)))
     known = edit.apply(book)
     lost = {each for each in (A, B, C) if not known.tracks_key(each)}
@@ -143,7 +143,7 @@ ENDING = (
 
 
 @pytest.mark.parametrize("edit", ALL, ids=lambda edit: edit.audit_name)
-def test_the_write_of_an_outcome_ends_the_claim_and_nothing_else_does(edit: LedgerEdit) -> None:
+def test_only_edits_that_record_an_outcome_release_the_claim(edit: LedgerEdit) -> None:
     pending = edit.apply(ledger(claim=claim(), retiring=(retiring(B),))).claim
     assert (pending is None) == isinstance(edit, ENDING)
 
@@ -151,12 +151,12 @@ def test_the_write_of_an_outcome_ends_the_claim_and_nothing_else_does(edit: Ledg
 # One by one.
 
 
-def test_a_first_ledger_is_written_over_nothing() -> None:
+def test_create_ledger_applies_without_an_existing_ledger() -> None:
     assert edits.CreateLedger(ledger()).apply(None) == ledger()
 
 
 @pytest.mark.parametrize("edit", ALL, ids=lambda edit: edit.audit_name)
-def test_an_edit_that_brings_a_failure_leaves_it_and_another_none_of_its_own(
+def test_an_edit_records_a_failure_only_if_it_carries_one(
     edit: LedgerEdit,
 ) -> None:
     brought = getattr(edit, "failure", None)
@@ -170,14 +170,14 @@ def test_an_edit_that_brings_a_failure_leaves_it_and_another_none_of_its_own(
         assert bringing.apply(ledger(claim=claim(), failure=FAILURE)).failure == mine
 
 
-def test_a_renewal_writes_down_the_odd_digest_that_it_names() -> None:
+def test_a_claim_renewal_records_a_digest_that_differs_from_the_hash() -> None:
     book = edits.RenewClaim(5, NOW, B, C).apply(ledger(claim=claim()))
     assert book.claim == replace(
         claim(), base_version=5, base_created_time=NOW, key=B, value_sha256=C
     )
 
 
-def test_a_grace_begun_afresh_forgets_since_when_the_spending_stood_still() -> None:
+def test_restarting_the_grace_period_clears_quiet_since() -> None:
     quiet = retiring(B, quiet_since=NOW - DAY)
     book = ledger(served=None, retiring=(quiet,))
     afresh = retiring(B, since=NOW)
@@ -187,7 +187,7 @@ def test_a_grace_begun_afresh_forgets_since_when_the_spending_stood_still() -> N
     assert seen.apply(ledger(retiring=(quiet,))).retiring == (restarted,)
 
 
-def test_a_promotion_over_a_foreign_value_ends_its_being_foreign() -> None:
+def test_a_promotion_clears_the_foreign_value() -> None:
     book = edits.PromoteKey(served(B)).apply(ledger(served=None, foreign=FOREIGN))
     assert (book.foreign, book.served) == (None, served(B))
 
@@ -204,7 +204,7 @@ def test_a_hold_is_set_over_an_earlier_one() -> None:
     assert edits.set_hold(mine).apply(ledger(hold=HELD)).hold == mine
 
 
-def test_a_key_retired_by_hand_goes_although_a_person_enabled_it_again() -> None:
+def test_force_retire_applies_to_a_key_that_was_manually_enabled() -> None:
     back = quarantined(B, enabled_by_hand=True)
     book = edits.ForceRetireKeys(frozenset({B})).apply(ledger(retiring=(back, retiring(C))))
     gone = quarantined(B, why=Reason.RETIRED, disabled_at=None)
@@ -231,7 +231,7 @@ def test_a_take_over_keeps_kind_nonce_and_op_and_changes_holder_and_clock() -> N
     assert book.claim == replace(claim(), holder="replica-9", started_at=NOW)
 
 
-def test_a_renewal_keeps_what_it_does_not_name() -> None:
+def test_a_claim_renewal_keeps_the_fields_that_it_does_not_set() -> None:
     odd = claim(key=B, value_sha256=C)
     book = edits.RenewClaim(5, NOW).apply(ledger(claim=odd))
     assert book.claim == replace(odd, base_version=5, base_created_time=NOW)
@@ -248,7 +248,7 @@ def test_a_promotion_retires_the_old_key_from_the_publish_and_forgets_the_failur
     assert (old.since, old.why, old.disable_claimed) == (NOW - HOUR, Reason.SUPERSEDED, True)
 
 
-def test_a_promotion_into_an_empty_field_gives_every_predecessor_its_grace_afresh() -> None:
+def test_a_promotion_into_an_empty_field_restarts_every_old_keys_grace_period() -> None:
     """A person may have put one back, and removed it again, while nothing was remembered."""
     lost = retiring(A, why=Reason.NEVER_SERVED)
     book = ledger(served=None, retiring=(retiring(C), lost))
@@ -266,14 +266,14 @@ EMERGENCY = edits.AcquireClaim(
 )
 
 
-def test_an_emergency_dooms_every_predecessor() -> None:
+def test_an_emergency_marks_every_old_key_as_compromised() -> None:
     book = ledger(retiring=(retiring(C, why=Reason.MAYBE_SERVED), quarantined(OTHER_NONCE)))
     book = edits.PromoteKey(served(B)).apply(EMERGENCY.apply(book))
     assert {each.why for each in book.retiring} == {Reason.COMPROMISED}
     assert {each.hash for each in book.retiring} == {A, C, OTHER_NONCE}
 
 
-def test_an_emergency_of_another_target_dooms_only_the_key_that_both_use() -> None:
+def test_another_targets_emergency_marks_only_the_shared_key_as_compromised() -> None:
     elsewhere = edits.AcquireClaim(
         claim(reason=Reason.COMPROMISED_KEY), mark_compromised=edits.MarkCompromised(all_keys=False)
     )
@@ -282,7 +282,7 @@ def test_an_emergency_of_another_target_dooms_only_the_key_that_both_use() -> No
 
 
 @pytest.mark.parametrize("noticed", [True, False])
-def test_an_emergency_does_not_believe_that_a_key_is_disabled_still(
+def test_an_emergency_does_not_assume_that_a_quarantined_key_is_still_disabled(
     noticed: bool,
 ) -> None:
     book = ledger(retiring=(replace(quarantined(C), enabled_by_hand=noticed),))
@@ -305,7 +305,7 @@ def test_retired_keys_that_are_known_already_are_left_as_they_are() -> None:
     assert book.retiring == (known,)  # and A is served
 
 
-def test_a_hold_that_is_over_does_not_hide_that_the_field_is_contested() -> None:
+def test_an_expired_hold_is_replaced_by_a_contested_hold() -> None:
     contested = replace(HELD, reason=Reason.CONTESTED)
     seen = edits.RecordSecretDrift(served(B), None, Reason.PUT_ASIDE, NOW, hold=contested)
     over = replace(HELD, until=NOW)
@@ -313,7 +313,7 @@ def test_a_hold_that_is_over_does_not_hide_that_the_field_is_contested() -> None
     assert seen.apply(ledger(hold=replace(HELD, until=NOW + HOUR))).hold != contested
 
 
-def test_a_failure_outlives_an_ending_that_brings_none() -> None:
+def test_ending_a_claim_without_a_new_failure_keeps_the_recorded_failure() -> None:
     for edit in (edits.ReleaseClaim(), edits.AbandonAttempt(NONCE), edits.AddRetiringKeys(())):
         assert edit.apply(ledger(failure=FAILURE)).failure == FAILURE
 
@@ -324,14 +324,14 @@ def test_a_success_forgets_the_failure() -> None:
 
 
 @pytest.mark.parametrize("edit", [edits.RecordKeyDisabled(B, NOW), edits.RecordKeyDeleted(B)])
-def test_to_clean_up_after_a_failed_rotation_does_not_end_its_wait(edit: LedgerEdit) -> None:
+def test_cleaning_up_after_a_failed_rotation_does_not_end_its_backoff(edit: LedgerEdit) -> None:
     lost = ledger(retiring=(retiring(B, why=Reason.NEVER_SERVED),), failure=FAILURE)
     assert edit.apply(lost).failure == FAILURE
     old = ledger(retiring=(retiring(B, why=Reason.SUPERSEDED),), failure=FAILURE)
     assert edit.apply(old).failure is None
 
 
-def test_the_last_five_predecessors_that_went_are_remembered_each_once() -> None:
+def test_the_last_five_deleted_keys_are_remembered_once_each() -> None:
     book = ledger()
     for name in ("1", "2", "3", "4", "5", "6", "3"):
         key = name * 64
@@ -339,7 +339,7 @@ def test_the_last_five_predecessors_that_went_are_remembered_each_once() -> None
     assert [each.hash[0] for each in book.deleted] == ["2", "4", "5", "6", "3"]
 
 
-def test_what_a_key_spent_is_written_down_before_its_delete_and_outlives_it() -> None:
+def test_a_keys_spending_is_recorded_before_its_delete_and_kept_afterwards() -> None:
     spending = SpendingReading(NOW, SpendCounters(total=2.0, monthly=1.0), SpendCounters())
     book = ledger(retiring=(quarantined(B), quarantined(C)))
     for key in (B, C):
@@ -367,12 +367,14 @@ def test_what_a_key_spent_is_written_down_before_its_delete_and_outlives_it() ->
     ],
     ids=["retired", "compromised", "served there"],
 )
-def test_a_never_served_key_goes_by_what_is_said_of_it_later(edit: LedgerEdit, why: Reason) -> None:
+def test_a_never_served_key_takes_a_later_reason_for_retirement(
+    edit: LedgerEdit, why: Reason
+) -> None:
     book = edit.apply(ledger(retiring=(retiring(B, why=Reason.NEVER_SERVED),)))
     assert book.find_retiring_key(B) == retiring(B, why=why)
 
 
-def test_what_was_never_served_is_not_remembered_once_it_is_gone() -> None:
+def test_a_never_served_key_is_not_remembered_after_its_delete() -> None:
     book = ledger(retiring=(retiring(B, why=Reason.NEVER_SERVED),))
     assert edits.RecordKeyDeleted(B).apply(book).deleted == ()
 
@@ -393,7 +395,7 @@ def test_an_edit_of_a_key_that_is_gone_changes_no_other(edit: LedgerEdit) -> Non
     assert edit.apply(book).retiring == book.retiring
 
 
-def test_a_look_is_remembered_with_its_evidence() -> None:
+def test_a_usage_reading_is_recorded_with_its_evidence() -> None:
     read = retiring(B, last_used_at=NOW - DAY, usage=2.5, quiet_since=NOW - HOUR)
     look = edits.record_usage_reading(read, NOW)
     (entry,) = look.apply(ledger(retiring=(retiring(B),))).retiring
@@ -401,13 +403,13 @@ def test_a_look_is_remembered_with_its_evidence() -> None:
     assert (entry.usage, entry.quiet_since) == (2.5, NOW - HOUR)
 
 
-def test_a_disable_starts_the_quarantine_and_forgets_an_enabling_by_hand() -> None:
+def test_a_disable_starts_the_quarantine_and_clears_the_manually_enabled_flag() -> None:
     book = ledger(retiring=(quarantined(B, enabled_by_hand=True),))
     (entry,) = edits.RecordKeyDisabled(B, NOW).apply(book).retiring
     assert (entry.disabled_at, entry.enabled_by_hand) == (NOW, False)
 
 
-def test_a_grace_afresh_takes_back_an_earlier_haste() -> None:
+def test_restarting_the_grace_period_cancels_an_immediate_removal() -> None:
     for why in (Reason.RETIRED, Reason.NEVER_SERVED):
         book = ledger(retiring=(quarantined(B, why=why),))
         (entry,) = edits.RestartGrace(B, NOW).apply(book).retiring
@@ -416,7 +418,7 @@ def test_a_grace_afresh_takes_back_an_earlier_haste() -> None:
     assert entry.why is Reason.SUPERSEDED
 
 
-def test_a_key_that_leaked_goes_at_once_until_it_is_served_again() -> None:
+def test_restarting_the_grace_period_keeps_a_compromised_key_marked_for_immediate_removal() -> None:
     book = ledger(retiring=(quarantined(B, why=Reason.COMPROMISED),))
     (entry,) = edits.RestartGrace(B, NOW).apply(book).retiring
     assert (entry.compromised, entry.removal, entry.disabled_at) == (
@@ -426,7 +428,7 @@ def test_a_key_that_leaked_goes_at_once_until_it_is_served_again() -> None:
     )
 
 
-def test_a_key_that_another_target_wants_back_is_an_ordinary_old_one() -> None:
+def test_clearing_the_compromised_flag_makes_an_ordinary_old_key() -> None:
     book = ledger(retiring=(retiring(B, why=Reason.COMPROMISED),))
     (entry,) = edits.ClearKeyCompromised(B).apply(book).retiring
     assert (entry.compromised, entry.removal) == (False, RemovalMode.AFTER_GRACE)
@@ -460,7 +462,7 @@ def test_a_served_key_keeps_its_claims_terms_and_expiry_into_retirement() -> Non
     assert (entry.minted_by_us, entry.minted_at, entry.looked_at) == (False, WRITTEN, None)
 
 
-def test_what_a_key_with_a_kept_limit_spent_is_apart_until_limits_begin_anew() -> None:
+def test_spending_of_a_key_that_kept_its_limit_is_separate_until_the_limit_period_resets() -> None:
     spent = SpendCounters(total=2.0, daily=2.0, weekly=2.0, monthly=2.0)
 
     def deleted(book: Ledger, key: str, day: int, *, limit_kept: bool = False) -> Ledger:
@@ -480,12 +482,12 @@ def test_what_a_key_with_a_kept_limit_spent_is_apart_until_limits_begin_anew() -
     assert book.deleted_spending.credits == replace(spent, total=8.0, monthly=4.0)
 
 
-def test_a_served_key_that_was_called_compromised_retires_as_that_again() -> None:
+def test_a_compromised_served_key_retires_as_compromised() -> None:
     entry = edits.to_retiring_key(served(compromised=True), PATH, since=NOW, why=Reason.SUPERSEDED)
     assert entry.why is Reason.COMPROMISED
 
 
-def test_a_key_that_is_put_aside_during_a_suspension_is_not_off_until_a_look_shows_it() -> None:
+def test_a_key_displaced_during_a_suspension_is_not_assumed_to_be_disabled() -> None:
     """Its disable may have been lost, and a ledger that a person restored tells of another time."""
     off = ledger(
         served=served(disable_claimed=True), paused=Deactivation(Reason.SUSPENDED, NOW - 9 * DAY)
@@ -499,13 +501,13 @@ def test_a_key_that_is_put_aside_during_a_suspension_is_not_off_until_a_look_sho
     assert (entry.since, entry.disabled_at) == (NOW, None)
 
 
-def test_a_value_seen_twice_gives_no_second_grace() -> None:
+def test_a_drift_edit_restarts_the_grace_period_of_the_keys_that_it_names() -> None:
     edit = edits.RecordSecretDrift(served(), None, Reason.VALUE_MOVED, NOW, frozenset({B}))
     book = edit.apply(ledger(retiring=(retiring(B, since=NOW - timedelta(days=9)),)))
     assert [each.since for each in book.retiring] == [NOW]
 
 
-def test_an_adopted_key_ages_from_then_on_unless_another_one_is_served_by_now() -> None:
+def test_adoption_restarts_a_keys_age_unless_another_key_is_served_by_then() -> None:
     book = edits.AdoptServedKey(A, NOW).apply(ledger(served=served(A)))
     assert book.served is not None
     assert book.served.due_from == NOW

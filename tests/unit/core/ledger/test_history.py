@@ -1,4 +1,4 @@
-"""What a ledger knows of a target's past."""
+"""Building a target's history from its ledger."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.unit.core.builders import DAY, HOUR, NOW, A, B, h, ledger, retiring, 
 C = h("c")
 
 
-def test_versions_tell_since_when_each_key_was_served_and_who_held_the_target() -> None:
+def test_ledger_versions_yield_a_history_of_served_keys_holds_and_failures() -> None:
     first = ledger(first_seen=NOW - 9 * DAY, served=served(B, published_at=NOW - 8 * DAY))
     held = replace(first, hold=Hold(Reason.HELD, "migration", "ana@ops-1", NOW - 5 * DAY))
     old = retiring(B, since=NOW - 2 * DAY, disabled_at=NOW - DAY, last_used_at=NOW - 30 * HOUR)
@@ -36,7 +36,7 @@ def test_versions_tell_since_when_each_key_was_served_and_who_held_the_target() 
     assert {each.target for each in told} == {"billing"}
 
 
-def test_an_old_key_does_not_tell_which_one_took_its_place() -> None:
+def test_an_old_keys_entry_does_not_guess_which_key_replaced_it() -> None:
     older = retiring(C, since=NOW - 5 * DAY)
     newer = retiring(B, since=NOW - 2 * DAY)
     book = ledger(served=served(A, published_at=NOW - 2 * DAY), retiring=(newer,), deleted=(older,))
@@ -45,7 +45,7 @@ def test_an_old_key_does_not_tell_which_one_took_its_place() -> None:
     assert told[NOW - 2 * DAY] == f"replaced: {B[:12]} -> {A[:12]}"
 
 
-def test_the_key_that_was_replaced_is_the_nearest_one() -> None:
+def test_the_replaced_key_is_the_one_that_retired_closest_to_the_given_time() -> None:
     book = ledger(retiring=(retiring(B, since=NOW), retiring(C, since=NOW - DAY)))
     assert find_key_replaced_near(book, NOW + HOUR / 60) == B
     assert find_key_replaced_near(book, NOW + HOUR) is None

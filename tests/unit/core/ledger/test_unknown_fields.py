@@ -1,4 +1,4 @@
-"""What a newer version wrote into a document survives the changes of this one."""
+"""Fields that a newer release wrote are preserved when this release changes a document."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_without_a_change_the_document_stays_as_it_is() -> None:
     assert merge_preserving_unknown_fields(document, plain(ledger()), plain(ledger())) is document
 
 
-def test_unknown_fields_stay_at_every_depth_beside_what_changes() -> None:
+def test_unknown_fields_are_preserved_at_every_depth() -> None:
     before = ledger(retiring=(retiring(B), quarantined(C)))
     after = edits.AcquireClaim(claim(ClaimKind.DISABLE, key=B)).apply(before)
     after = replace(after, policy=replace(after.policy, grace=after.policy.grace * 2))
@@ -51,7 +51,7 @@ def test_unknown_fields_stay_at_every_depth_beside_what_changes() -> None:
     assert changed(before, after) == expected
 
 
-def test_what_belongs_to_a_key_that_leaves_goes_with_it() -> None:
+def test_unknown_fields_of_a_key_are_dropped_when_the_key_moves() -> None:
     before = ledger(retiring=(retiring(B), quarantined(C)))
     after = edits.RecordKeyDeleted(B).apply(edits.PromoteKey(served("n" * 64)).apply(before))
     found = changed(before, after)
@@ -61,7 +61,7 @@ def test_what_belongs_to_a_key_that_leaves_goes_with_it() -> None:
     assert decode_ledger(found, lenient=True) == after
 
 
-def test_an_unknown_word_stays_unless_this_version_has_another_one_to_say() -> None:
+def test_an_unknown_enum_value_is_preserved_unless_the_field_changes() -> None:
     document = plain(ledger(retiring=(retiring(B), retiring(C))))
     for entry in document["retiring"]:
         entry["why"] = "brand_new"

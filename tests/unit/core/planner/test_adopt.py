@@ -1,4 +1,4 @@
-"""`adopt`: a key that people made is taken as it is, or it is said what the target waits for."""
+"""Planning `adopt`: an existing key is accepted as it is, or the obstacle is reported."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def of(snapshot: Snapshot) -> Plan:
     return plan(snapshot)
 
 
-def test_an_overdue_key_that_people_made_ages_from_now_and_is_not_rotated() -> None:
+def test_adopting_an_overdue_external_key_restarts_its_age_without_rotating() -> None:
     old = replace(BY_HAND, due_from=NOW - 300 * DAY)
     chosen = of(adopting(ledger(served=old)))
     assert the_edit(chosen, AdoptServedKey) == AdoptServedKey(A, NOW)
@@ -56,13 +56,13 @@ def test_an_overdue_key_that_people_made_ages_from_now_and_is_not_rotated() -> N
     assert (again.reason, again.action) == (Reason.NOT_DUE, None)
 
 
-def test_one_that_waits_for_its_turn_since_it_was_first_seen_is_taken_as_well() -> None:
+def test_a_key_waiting_for_its_first_staggered_rotation_is_adopted_too() -> None:
     old = replace(BY_HAND, due_from=NOW - 300 * DAY)
     book = ledger(served=old, first_seen=NOW - HOUR)
     assert the_edit(of(adopting(book)), AdoptServedKey) == AdoptServedKey(A, NOW)
 
 
-def test_one_that_became_due_after_it_was_first_seen_is_taken_as_well() -> None:
+def test_a_key_that_became_due_after_it_was_first_seen_is_adopted_too() -> None:
     old = replace(BY_HAND, due_from=NOW - 40 * DAY)
     book = ledger(served=old)
     when = compute_rotation_due(snapshot(book))
@@ -75,7 +75,7 @@ def test_a_key_that_is_not_overdue_keeps_its_schedule() -> None:
     assert of(adopting(ledger(served=BY_HAND))).action is None
 
 
-def test_a_key_of_ours_is_left_to_its_schedule_however_old_it_is() -> None:
+def test_a_key_that_rotator_created_keeps_its_schedule_however_old_it_is() -> None:
     old = served(due_from=NOW - 300 * DAY)
     assert of(adopting(ledger(served=old))).action is None
 
@@ -101,7 +101,7 @@ def test_a_foreign_value_is_compared_with_the_account_once_more() -> None:
     assert (explained.served.hash, explained.served.minted_by_us) == (B, False)
 
 
-def test_what_no_key_explains_waits_for_one_of_two_things_and_both_are_named() -> None:
+def test_a_foreign_value_that_matches_no_key_is_reported_with_both_remedies() -> None:
     book = ledger(served=None, foreign=FOREIGN)
     created = FOREIGN.secret_created_time
     secret = replace(observed_secret(FOREIGN.secret_version, B), created_time=created)
@@ -113,7 +113,7 @@ def test_what_no_key_explains_waits_for_one_of_two_things_and_both_are_named() -
     assert chosen.action is None
 
 
-def test_two_targets_that_serve_one_key_are_told_of() -> None:
+def test_two_targets_that_serve_one_key_are_reported() -> None:
     book = ledger(served=BY_HAND)
     twice = adopting(book, served_by_peers={A: frozenset({"search"})})
     assert [each.reason for each in of(twice).findings] == [Reason.SERVED_TWICE]

@@ -1,4 +1,4 @@
-"""A copy of an installation serves the original's keys, until it has its own."""
+"""A copy of an installation serves the original's keys until it has created its own."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ ORIGINAL = ledger(
 BORROWED = ORIGINAL.fork_for_copy(OWN)
 
 
-def test_the_copy_takes_over_what_is_served_and_nothing_that_is_under_way() -> None:
+def test_the_copy_takes_over_the_served_key_and_no_work_in_progress() -> None:
     assert BORROWED.served is not None
     assert BORROWED.served.borrowed
     rest = replace(BORROWED, served=None, installation="")
@@ -58,25 +58,25 @@ def test_the_copy_takes_over_what_is_served_and_nothing_that_is_under_way() -> N
 
 
 @pytest.mark.parametrize("key", [issued(), issued(disabled=True)], ids=["works", "disabled"])
-def test_it_is_replaced_at_once_whatever_the_original_did_with_it(key: object) -> None:
+def test_a_borrowed_key_is_replaced_immediately_even_if_it_is_disabled(key: object) -> None:
     chosen = plan(snapshot(BORROWED, identity=COPY, lookups=key_lookups(key)))  # type: ignore[arg-type]
     assert chosen.reason is Reason.BORROWED
     the_action(chosen, RotateKey)
 
 
-def test_then_it_is_forgotten_and_not_removed() -> None:
+def test_a_replaced_borrowed_key_is_forgotten_and_not_retired() -> None:
     new = served(C)
     assert PromoteKey(new).apply(BORROWED).list_tracked_keys() == (new,)
     followed = RecordSecretDrift(None, None, Reason.WITHDRAWN, NOW)
     assert followed.apply(BORROWED).list_tracked_keys() == ()
 
 
-def test_one_that_leaked_is_disabled_all_the_same() -> None:
+def test_a_leaked_borrowed_key_is_retired_anyway() -> None:
     book = PromoteKey(served(C)).apply(MarkCompromised().apply(BORROWED))
     assert [each.hash for each in book.retiring] == [A]
 
 
-def test_nothing_else_is_done_to_it() -> None:
+def test_a_borrowed_key_is_neither_limited_nor_disabled() -> None:
     limited = replace(target(), key=replace(target().key, limit=1.0, limit_reset="daily"))
     suspended = target(access=AccessState.SUSPENDED)
     off = replace(BORROWED, paused=Deactivation(Reason.SUSPENDED, NOW - HOUR))
@@ -86,7 +86,7 @@ def test_nothing_else_is_done_to_it() -> None:
     assert plan(snapshot(off, target=suspended, **seen_key)).action is None
 
 
-def test_one_that_a_person_puts_there_again_waits_for_its_turn() -> None:
+def test_a_borrowed_key_that_is_put_back_waits_for_the_next_scheduled_rotation() -> None:
     """Otherwise each run of a pipeline that does so would have a key made."""
     book = ledger(installation=OWN, served=served(C))
     keys = key_lookups(issued(A, name=marked()), issued(C, usage=0.0))

@@ -1,4 +1,4 @@
-"""Which key is served is read, not remembered: by another hand, lost ledgers, dead keys."""
+"""Planning after out-of-band changes: changed secrets, lost ledgers and invalid served keys."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def created(chosen: Plan) -> Ledger:
 # A ledger that is lost, older, newer or unreadable.
 
 
-def test_a_lost_ledger_is_rebuilt_and_every_grace_starts_afresh() -> None:
+def test_a_lost_ledger_is_rebuilt_and_every_grace_period_restarts() -> None:
     book = created(
         plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(issued(A))))
     )
@@ -112,7 +112,7 @@ def test_a_first_key_begins_with_an_empty_ledger(value: object) -> None:
     assert isinstance(chosen.action, RotateKey)
 
 
-def test_a_key_of_ours_by_its_hash_is_served_whatever_target_its_name_says() -> None:
+def test_a_key_of_this_installation_is_recognized_whatever_target_its_name_contains() -> None:
     renamed = issued(A, name=marked(target="old-name"))
     book = created(plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(renamed))))
     assert book.served is not None
@@ -130,7 +130,9 @@ def test_a_key_of_another_installation_is_never_removed_by_this_one() -> None:
 
 
 @pytest.mark.parametrize("name", ["by hand", marked(installation="f" * 16)])
-def test_a_hand_made_or_copied_key_is_taken_under_management_but_is_not_ours(name: str) -> None:
+def test_a_manually_created_or_copied_key_is_managed_but_not_marked_as_minted_by_us(
+    name: str,
+) -> None:
     by_hand = issued(A, name=name)
     book = created(plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(by_hand))))
     assert book.served is not None
@@ -138,7 +140,7 @@ def test_a_hand_made_or_copied_key_is_taken_under_management_but_is_not_ours(nam
 
 
 @pytest.mark.parametrize("trouble", [Reason.LEDGER_NEWER, Reason.LEDGER_UNREADABLE])
-def test_a_ledger_that_cannot_be_used_makes_its_target_stand_still(trouble: Reason) -> None:
+def test_an_unusable_ledger_stops_all_actions_on_its_target(trouble: Reason) -> None:
     bad = ObservedLedger(7, NOW, None, trouble, "line 1")
     everything = snapshot(
         observed_ledger=bad,
@@ -151,7 +153,7 @@ def test_a_ledger_that_cannot_be_used_makes_its_target_stand_still(trouble: Reas
     assert chosen.findings == (Finding(trouble, "line 1"),)
 
 
-def test_an_older_ledger_put_back_by_hand_is_brought_up_to_the_secret() -> None:
+def test_a_restored_older_ledger_is_updated_to_match_the_secret() -> None:
     """The ledger says B, restored from an old backup; the secret serves A, which it never knew."""
     old = ledger(served=served(B, secret_version=2, secret_created_time=WRITTEN - DAY))
     observed = snapshot(
@@ -163,7 +165,7 @@ def test_an_older_ledger_put_back_by_hand_is_brought_up_to_the_secret() -> None:
     assert [(each.hash, each.since) for each in book.retiring] == [(B, NOW)]
 
 
-def test_a_ledger_that_names_another_key_at_the_very_version_yields_to_what_is_read() -> None:
+def test_the_value_that_was_read_overrides_the_ledger_even_at_the_same_version() -> None:
     observed = snapshot(
         ledger(retiring=(retiring(),)), secret=observed_secret(3, B), lookups=key_lookups(issued(B))
     )
@@ -176,7 +178,7 @@ def test_a_ledger_that_names_another_key_at_the_very_version_yields_to_what_is_r
 # The version moved by another hand.
 
 
-def test_where_the_version_has_not_moved_the_value_is_not_read() -> None:
+def test_the_value_is_not_read_if_the_version_is_unchanged() -> None:
     assert plan(snapshot()).needs == ()
 
 
@@ -185,11 +187,11 @@ def test_where_the_version_has_not_moved_the_value_is_not_read() -> None:
     [observed_secret(4), observed_secret(3, created_time=NOW)],
     ids=["newer", "recreated to the same version"],
 )
-def test_where_the_version_moved_the_value_is_read(secret: ObservedSecret) -> None:
+def test_the_value_is_read_if_the_version_changed(secret: ObservedSecret) -> None:
     assert plan(snapshot(secret=secret)).needs == (NeedSecretValue(),)
 
 
-def test_status_and_plan_say_changed_not_read() -> None:
+def test_status_and_plan_report_a_changed_secret_without_reading_it() -> None:
     chosen = plan(snapshot(secret=observed_secret(4), may_read_values=False))
     assert (chosen.reason, chosen.needs) == (Reason.CHANGED_NOT_READ, ())
     assert chosen.findings == (
@@ -231,22 +233,22 @@ def fresh(observed: Snapshot) -> set[str]:
     return {each.hash for each in after(observed, plan(observed)).retiring if each.since == NOW}
 
 
-def test_a_retiring_key_among_the_versions_in_between_gets_its_grace_afresh() -> None:
+def test_a_retiring_key_found_in_an_intermediate_version_restarts_its_grace_period() -> None:
     assert fresh(busy(version_digests={4: B, 5: A})) == {B}
     assert fresh(busy(version_digests={4: NOBODYS, 5: A})) == set()
 
 
-def test_every_retiring_key_gets_its_grace_afresh_if_they_cannot_be_read() -> None:
+def test_every_grace_period_restarts_if_intermediate_versions_cannot_be_read() -> None:
     assert fresh(busy(version_digests={4: None, 5: A})) == {B, C}
     assert fresh(busy(secret=observed_secret(60, A))) == {B, C}
     assert fresh(busy(secret=observed_secret(3, A, created_time=NOW))) == {B, C}
 
 
-def test_a_version_that_was_deleted_before_anybody_read_it_may_have_served_any_old_key() -> None:
+def test_a_version_deleted_before_it_was_read_may_have_served_any_old_key() -> None:
     assert fresh(busy(secret=replace(observed_secret(4, A), live=False, value=None))) == {A, B, C}
 
 
-def test_a_key_in_quarantine_that_was_served_in_between_has_its_quarantine_afresh() -> None:
+def test_a_quarantined_key_that_was_served_in_between_restarts_its_quarantine() -> None:
     book = ledger(retiring=(quarantined(B, disabled_at=NOW - 3 * DAY),))
     observed = snapshot(book, secret=observed_secret(5, A), version_digests={4: B})
     (entry,) = after(observed, plan(observed)).retiring
@@ -260,7 +262,7 @@ def test_a_never_served_key_that_was_served_in_between_gets_a_full_grace_after_a
     assert compute_stage(entry, book.policy, NOW).stage is RetirementStage.GRACE
 
 
-def test_what_was_retired_by_hand_or_compromised_gets_no_grace_by_being_served_in_between() -> None:
+def test_a_force_retired_or_compromised_key_gets_no_grace_period_from_being_served_again() -> None:
     hurried = (retiring(B, why=Reason.RETIRED), retiring(C, why=Reason.COMPROMISED))
     observed = snapshot(
         ledger(retiring=hurried), secret=observed_secret(6, A), version_digests={4: B, 5: C}
@@ -269,7 +271,7 @@ def test_what_was_retired_by_hand_or_compromised_gets_no_grace_by_being_served_i
     assert [each.why for each in book.retiring] == [Reason.RETIRED, Reason.COMPROMISED]
 
 
-def test_a_key_served_between_two_foreign_values_gets_its_grace_afresh() -> None:
+def test_a_key_served_between_two_foreign_values_restarts_its_grace_period() -> None:
     book = ledger(served=None, foreign=FOREIGN, retiring=(retiring(B), retiring(C)))
     observed = snapshot(
         book, secret=observed_secret(5, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
@@ -278,7 +280,7 @@ def test_a_key_served_between_two_foreign_values_gets_its_grace_afresh() -> None
     assert fresh(replace(observed, version_digests={4: B})) == {B}
 
 
-def test_a_value_after_a_time_without_one_gives_every_retiring_key_its_grace_afresh() -> None:
+def test_a_value_that_appears_in_an_empty_field_restarts_every_grace_period() -> None:
     """Since when it was there is not known, so the versions in between are not either."""
     book = ledger(served=None, retiring=(retiring(B), retiring(C)))
     observed = snapshot(
@@ -334,9 +336,7 @@ def put_back(**changes: object) -> Snapshot:
     return replace(snapshot(book, secret=observed_secret(4, B)), **changes)  # type: ignore[arg-type]
 
 
-def test_a_value_pasted_back_by_hand_is_the_served_one_and_the_newer_key_gets_a_full_grace() -> (
-    None
-):
+def test_a_key_that_is_put_back_is_served_and_the_newer_key_gets_a_full_grace_period() -> None:
     observed = put_back()
     chosen = plan(observed)
     book = after(observed, chosen)
@@ -374,13 +374,13 @@ def test_a_known_key_put_back_a_second_time_a_period_later_is_not_contested() ->
     assert after(observed, plan(observed)).hold is None
 
 
-def test_a_contested_target_that_an_operator_holds_stays_his() -> None:
+def test_a_contested_target_keeps_an_operators_hold() -> None:
     book = ledger(retiring=(retiring(B),), put_back=PutBackRecord(A, NOW - DAY), hold=HELD)
     observed = snapshot(book, secret=observed_secret(4, B))
     assert after(observed, plan(observed)).hold == HELD
 
 
-def test_a_disabled_key_put_back_by_hand_is_enabled_at_once() -> None:
+def test_a_disabled_key_that_is_put_back_is_enabled_immediately() -> None:
     book = ledger(retiring=(quarantined(),))
     observed = snapshot(book, secret=observed_secret(4, B))
     back = after(observed, plan(observed))
@@ -397,7 +397,9 @@ def test_a_disabled_key_put_back_by_hand_is_enabled_at_once() -> None:
 
 
 @pytest.mark.parametrize("off", [True, False], ids=["disabled", "not yet"])
-def test_a_compromised_key_put_back_by_hand_is_replaced_at_once_and_not_enabled(off: bool) -> None:
+def test_a_compromised_key_that_is_put_back_is_replaced_immediately_and_not_enabled(
+    off: bool,
+) -> None:
     entry = retiring(B, why=Reason.COMPROMISED, disable_claimed=True)
     observed = snapshot(ledger(retiring=(entry,)), secret=observed_secret(4, B))
     told = Finding(Reason.PUT_BACK_COMPROMISED, "", B)
@@ -431,7 +433,7 @@ def test_a_compromised_key_that_another_account_lacks_is_not_replaced_there() ->
     assert plan(replace(observed, served_key_accepted=True)).reason is Reason.WRONG_ACCOUNT
 
 
-def test_a_late_delete_of_a_key_that_was_pasted_back_is_met_by_a_new_mint() -> None:
+def test_a_key_that_was_put_back_and_then_deleted_by_a_late_call_is_replaced() -> None:
     gone = served(disable_claimed=True, delete_claimed=True)
     observed = snapshot(
         ledger(served=gone),
@@ -444,15 +446,13 @@ def test_a_late_delete_of_a_key_that_was_pasted_back_is_met_by_a_new_mint() -> N
     assert isinstance(chosen.action, RotateKey)
 
 
-def test_a_served_key_marked_and_found_disabled_was_disabled_by_us_and_is_enabled_never_held() -> (
-    None
-):
+def test_a_served_key_that_rotator_disabled_is_enabled_even_under_a_hold() -> None:
     book = ledger(served=served(disable_claimed=True), hold=HELD)
     observed = snapshot(book, listing=listing(issued(A, disabled=True)))
     assert plan(observed).action == EnableServedKey(A)
 
 
-def test_a_key_disabled_by_us_is_not_enabled_where_the_secret_moved_away_from_it() -> None:
+def test_a_key_that_rotator_disabled_is_not_enabled_if_the_secret_has_changed() -> None:
     book = ledger(served=served(disable_claimed=True), retiring=(retiring(B),))
     observed = snapshot(
         book, secret=observed_secret(4, B), lookups=key_lookups(issued(A, disabled=True))
@@ -460,7 +460,7 @@ def test_a_key_disabled_by_us_is_not_enabled_where_the_secret_moved_away_from_it
     assert isinstance(plan(observed).action, UpdateLedger)
 
 
-def test_an_unknown_key_of_the_account_pasted_over_the_served_one_is_followed() -> None:
+def test_an_unknown_key_of_the_account_written_over_the_served_key_becomes_served() -> None:
     by_hand = issued(C, name="by hand", created_at=NOW - 400 * DAY)
     observed = snapshot(secret=observed_secret(4, C), lookups=key_lookups(by_hand, issued(A)))
     chosen = plan(observed)
@@ -473,7 +473,7 @@ def test_an_unknown_key_of_the_account_pasted_over_the_served_one_is_followed() 
 @pytest.mark.parametrize(
     ("name", "whole"), [(marked("c0ffee0123456789"), False), ("by hand", True)]
 )
-def test_a_served_key_of_ours_that_the_ledger_never_made_shows_that_an_older_one_was_put_back(
+def test_an_own_key_that_the_ledger_never_created_makes_lifetime_spending_unknown(
     name: str, whole: bool
 ) -> None:
     """So other keys may have spent some of a limit for life, and nobody knows how much."""
@@ -486,7 +486,7 @@ def test_a_served_key_of_ours_that_the_ledger_never_made_shows_that_an_older_one
     assert (book.served.hash, book.whole_life) == (C, whole)
 
 
-def test_a_moved_value_that_no_entry_knows_is_looked_up() -> None:
+def test_a_changed_value_that_the_ledger_does_not_know_is_looked_up() -> None:
     assert plan(snapshot(secret=observed_secret(4, C))).needs == (NeedKeyLookup(C),)
 
 
@@ -515,7 +515,7 @@ def test_a_limit_that_a_key_has_spent_already_waits_until_the_key_is_replaced(
     assert book.served.limit_kept is kept
 
 
-def test_a_foreign_value_on_the_first_day_is_recorded_as_such() -> None:
+def test_a_foreign_value_in_a_new_target_is_recorded_as_foreign() -> None:
     observed = without_ledger(
         secret=observed_secret(3, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
     )
@@ -540,13 +540,15 @@ def test_a_foreign_value_is_never_overwritten_whatever_is_due_and_nothing_is_rem
     "demand",
     [OperatorRequest(), OperatorRequest(compromised=True), OperatorRequest(names_target=False)],
 )
-def test_a_foreign_value_gives_way_to_no_other_demand(demand: OperatorRequest) -> None:
+def test_a_request_without_overwrite_foreign_does_not_replace_a_foreign_value(
+    demand: OperatorRequest,
+) -> None:
     book = ledger(served=None, foreign=FOREIGN)
     assert plan(snapshot(book, request=demand)).action is None
 
 
 @pytest.mark.parametrize("compromised", [True, False])
-def test_a_foreign_value_gives_way_to_overwrite_foreign(compromised: bool) -> None:
+def test_overwrite_foreign_replaces_a_foreign_value(compromised: bool) -> None:
     book = ledger(served=None, foreign=FOREIGN, retiring=(retiring(A),))
     demand = OperatorRequest(compromised=compromised, overwrite_foreign=True)
     chosen = plan(snapshot(book, request=demand, lookups=key_lookups(issued(A))))
@@ -555,7 +557,7 @@ def test_a_foreign_value_gives_way_to_overwrite_foreign(compromised: bool) -> No
     assert chosen.reason is expected
 
 
-def test_a_foreign_value_that_moved_stays_foreign_since_it_was_first_seen() -> None:
+def test_a_changed_foreign_value_keeps_the_time_when_it_was_first_seen() -> None:
     book = ledger(served=None, foreign=FOREIGN)
     observed = snapshot(
         book, secret=observed_secret(4, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
@@ -578,7 +580,7 @@ def test_a_foreign_value_is_compared_with_each_listing_until_a_key_explains_it()
     assert plan(still).reason is Reason.FOREIGN_VALUE or not plan(still).action
 
 
-def test_a_foreign_value_replaced_by_a_known_key_is_a_paste_back() -> None:
+def test_a_foreign_value_replaced_by_a_known_key_counts_as_put_back() -> None:
     book = ledger(served=None, foreign=FOREIGN, retiring=(retiring(A),))
     observed = snapshot(book, secret=observed_secret(4, A))
     chosen = plan(observed)
@@ -607,14 +609,14 @@ DEATHS = pytest.mark.parametrize("why", [Reason.GONE, Reason.EXPIRED, Reason.DIS
 
 
 @DEATHS
-def test_a_served_key_that_died_is_due_at_once(why: Reason) -> None:
+def test_an_invalid_served_key_is_replaced_immediately(why: Reason) -> None:
     chosen = plan(dead(why))
     assert (chosen.reason, chosen.urgent) == (why, True)
     assert isinstance(chosen.action, RotateKey)
 
 
 @DEATHS
-def test_a_death_is_believed_only_if_the_key_itself_is_refused_too(why: Reason) -> None:
+def test_a_key_counts_as_invalid_only_if_a_probe_with_the_key_is_rejected_too(why: Reason) -> None:
     assert plan(dead(why, served_key_accepted=None)).needs == (NeedServedKeyProbe(),)
     assert plan(dead(why, served_key_accepted=None, secret=observed_secret(3))).needs == (
         NeedSecretValue(),
@@ -630,13 +632,13 @@ def test_if_the_key_still_works_the_management_key_belongs_to_another_account(wh
 
 
 @DEATHS
-def test_another_account_is_never_rotated_into_not_even_by_name(why: Reason) -> None:
+def test_no_request_rotates_a_key_into_the_wrong_account(why: Reason) -> None:
     demand = OperatorRequest(compromised=True)
     assert plan(dead(why, served_key_accepted=True, request=demand)).action is None
 
 
 @DEATHS
-def test_many_dead_at_once_stop_everything(why: Reason) -> None:
+def test_too_many_invalid_keys_stop_all_rotations(why: Reason) -> None:
     chosen = plan(dead(why, invalid_peer_key_count=3))
     assert (chosen.reason, chosen.action) == (Reason.TOO_MANY_DEAD, None)
     crowd = Finding(
@@ -648,7 +650,7 @@ def test_many_dead_at_once_stop_everything(why: Reason) -> None:
     assert plan(dead(why, invalid_peer_key_count=2)).action
 
 
-def test_a_served_key_that_a_person_disabled_is_left_alone_by_default() -> None:
+def test_a_manually_disabled_served_key_is_left_alone_by_default() -> None:
     chosen = plan(dead(Reason.DISABLED, target=target()), NOW + 300 * DAY)
     assert (chosen.reason, chosen.action) == (Reason.DISABLED_BY_HAND, None)
     detail = "To replace it, run `rotator rotate billing`. If it did not leak, you can enable it at OpenRouter instead."
@@ -666,7 +668,7 @@ def test_a_served_key_that_a_person_disabled_is_left_alone_by_default() -> None:
     ],
     ids=["named", "all", "all compromised", "compromised", "done already"],
 )
-def test_only_a_rotate_that_names_it_or_compromised_passes_a_key_disabled_by_hand(
+def test_only_a_named_or_emergency_rotation_replaces_a_manually_disabled_key(
     demand: OperatorRequest, passes: bool
 ) -> None:
     overdue = ledger(served=served(due_from=NOW - 300 * DAY))
@@ -676,7 +678,7 @@ def test_only_a_rotate_that_names_it_or_compromised_passes_a_key_disabled_by_han
 
 
 @pytest.mark.parametrize("why", [Reason.EXPIRED, Reason.GONE])
-def test_a_compromised_dead_key_dooms_its_predecessors_and_passes_a_hold(why: Reason) -> None:
+def test_an_emergency_replaces_an_invalid_key_despite_a_hold(why: Reason) -> None:
     held = ObservedLedger(7, NOW - HOUR, ledger(hold=HELD))
     observed = dead(why, observed_ledger=held, request=OperatorRequest(compromised=True))
     chosen = plan(observed)
@@ -684,24 +686,24 @@ def test_a_compromised_dead_key_dooms_its_predecessors_and_passes_a_hold(why: Re
     assert isinstance(chosen.action, RotateKey)
 
 
-def test_a_dead_key_of_a_held_target_waits_for_a_rotate_that_names_it() -> None:
+def test_an_invalid_key_of_a_held_target_waits_for_a_named_rotation() -> None:
     held = ObservedLedger(7, NOW - HOUR, ledger(hold=HELD))
     assert plan(dead(Reason.GONE, observed_ledger=held)).action is None
     assert plan(dead(Reason.GONE, observed_ledger=held, request=OperatorRequest())).action
 
 
-def test_a_key_that_a_listing_leaves_out_is_asked_for() -> None:
+def test_a_served_key_that_is_missing_from_a_listing_is_looked_up() -> None:
     assert plan(snapshot(listing=listing())).needs == (NeedKeyLookup(A),)
 
 
-def test_where_no_value_may_be_read_a_dead_key_is_planned_for_without_a_proof() -> None:
+def test_without_read_access_an_invalid_key_is_planned_for_without_a_probe() -> None:
     observed = dead(
         Reason.GONE, may_read_values=False, served_key_accepted=None, secret=observed_secret(3)
     )
     assert plan(observed).reason is Reason.GONE
 
 
-def test_an_expiry_is_judged_by_the_earlier_clock() -> None:
+def test_expiry_is_evaluated_with_the_earlier_clock() -> None:
     key = issued(A, expires_at=NOW)
     observed = dead(Reason.EXPIRED, lookups=key_lookups(key), vault_now=NOW - timedelta(seconds=1))
     assert plan(observed).reason is not Reason.EXPIRED
@@ -750,14 +752,14 @@ def test_a_path_changed_and_changed_back_takes_the_left_behind_key_again() -> No
     ]
 
 
-def test_a_claim_of_any_kind_is_settled_before_the_secret_is_followed() -> None:
+def test_a_claim_of_any_kind_is_recovered_before_secret_drift_is_handled() -> None:
     for kind in ClaimKind:
         book = ledger(claim=claim(kind), retiring=(retiring(B),))
         chosen = plan(snapshot(book, secret=observed_secret(5, C)))
         assert chosen.reason is Reason.CLAIM_EXPIRED
 
 
-def test_the_served_key_keeps_the_nonces_of_others_abandoned() -> None:
+def test_a_change_of_the_served_key_keeps_other_abandoned_nonces() -> None:
     book = ledger(abandoned=(NONCE,))
     by_hand = issued(C, name="by hand")
     observed = snapshot(book, secret=observed_secret(4, C), lookups=key_lookups(by_hand))

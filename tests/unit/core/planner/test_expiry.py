@@ -1,4 +1,4 @@
-"""A target keeps its application supplied, whatever end its keys have, until the day on which access ends."""
+"""An expiring key is replaced in time, until the configured end of access."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def until(day: datetime, **changes: Any) -> Target:
     return target(key=KeySettings(ends=day, **changes))
 
 
-def test_the_end_of_a_key_is_known_from_the_first_look_on() -> None:
+def test_a_keys_expiry_is_recorded_when_the_ledger_is_created() -> None:
     ends = NOW + 2 * DAY
     key = issued(A, name="contractor", expires_at=ends)
     first = without_ledger(secret=observed_secret(digest=A), lookups=key_lookups(key))
@@ -65,7 +65,9 @@ def test_the_end_of_a_key_is_known_from_the_first_look_on() -> None:
     [(60 * DAY, 30 * DAY), (20 * DAY, 12 * DAY), (10 * DAY, 4.9 * DAY), (2 * DAY, 0.98 * DAY)],
     ids=["by schedule", "grace and deadline are left", "half its life", "short"],
 )
-def test_the_next_key_is_made_in_time_and_lives_as_long(life: timedelta, age: timedelta) -> None:
+def test_the_next_key_is_created_in_time_and_gets_the_same_lifetime(
+    life: timedelta, age: timedelta
+) -> None:
     before, at = WRITTEN + age - MINUTE, WRITTEN + age + MINUTE
     assert plan(looked_at(ending(life), vault_now=before), before).action is None
     rotate = the_action(plan(looked_at(ending(life), vault_now=at), at), RotateKey)
@@ -88,7 +90,9 @@ def test_a_configured_lifetime_decides(life: timedelta, ends: Any) -> None:
 @pytest.mark.parametrize(
     "made", [{}, {"lifetime_kept": True, "temporary": True}], ids=["a setting", "release 3"]
 )
-def test_a_key_that_rotator_made_to_end_on_a_day_tells_no_lifetime(made: dict[str, Any]) -> None:
+def test_an_expiry_that_came_from_an_end_date_is_not_inherited_as_a_lifetime(
+    made: dict[str, Any],
+) -> None:
     """So keys have no end any more once that is taken out of the configuration."""
     key = served(expires_at=WRITTEN + 22 * DAY, **made)
     assert the_action(plan(looked_at(ledger(served=key))), RotateKey).new_key.expires_at is None
@@ -120,7 +124,7 @@ def test_access_that_has_ended_stays_ended_and_is_reported(
     assert plan(replace(observed, target=until(NOW + 9 * DAY))).reason is not Reason.ACCESS_OVER
 
 
-def test_a_key_that_ended_while_rotator_was_away_is_replaced_at_once() -> None:
+def test_a_key_that_expired_while_rotator_was_down_is_replaced_immediately() -> None:
     dead = looked_at(ending(19 * DAY), secret=observed_secret(digest=A), served_key_accepted=False)
     chosen = plan(dead)
     assert chosen.reason is Reason.EXPIRED
@@ -134,7 +138,7 @@ def test_no_key_lives_longer_than_access(lifetime: timedelta | None) -> None:
     assert rotate.new_key.expires_at == NOW + 9 * DAY
 
 
-def test_a_key_that_ends_with_access_is_not_replaced_for_that() -> None:
+def test_a_key_that_expires_when_access_ends_is_not_replaced_early() -> None:
     ends = NOW + DAY
     observed = looked_at(ledger(served=served(expires_at=ends)), target=until(ends))
     chosen = plan(observed)

@@ -1,4 +1,4 @@
-"""Each promise, broken by a change made by hand: the planner's own check must say so."""
+"""The planner's invariant check rejects handwritten actions that violate each invariant."""
 
 from __future__ import annotations
 
@@ -354,7 +354,9 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
 @pytest.mark.parametrize(
     ("observed", "change", "promise"), [row[1:] for row in BROKEN], ids=[row[0] for row in BROKEN]
 )
-def test_a_broken_promise_is_named(observed: Snapshot, change: Action, promise: str) -> None:
+def test_a_violated_invariant_is_named_in_the_error(
+    observed: Snapshot, change: Action, promise: str
+) -> None:
     with pytest.raises(InvariantViolationError) as raised:
         assert_invariants(observed, change)
     assert promise in str(raised.value)
@@ -403,5 +405,7 @@ KEPT: list[tuple[str, Snapshot, Action | None]] = [
 @pytest.mark.parametrize(
     ("observed", "change"), [row[1:] for row in KEPT], ids=[row[0] for row in KEPT]
 )
-def test_what_keeps_every_promise_passes(observed: Snapshot, change: Action | None) -> None:
+def test_an_action_that_keeps_every_invariant_passes(
+    observed: Snapshot, change: Action | None
+) -> None:
     assert_invariants(observed, change)

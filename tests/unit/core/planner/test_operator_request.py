@@ -1,4 +1,4 @@
-"""What an operator asks for, and when it is done."""
+"""Operator requests: their baseline, and when they are fulfilled."""
 
 from __future__ import annotations
 
@@ -15,29 +15,31 @@ from tests.unit.core.builders import NOW, WRITTEN, A, B, claim, ledger, retiring
 @pytest.mark.parametrize(
     "key", [None, served(B, minted_by_us=False, claimed_at=None)], ids=["none", "made by hand"]
 )
-def test_a_target_without_a_key_of_ours_is_not_rotated(key: ServedKey | None) -> None:
+def test_a_rotation_is_not_done_until_a_key_that_rotator_created_is_served(
+    key: ServedKey | None,
+) -> None:
     assert not OperatorRequest(baseline=RequestBaseline(A)).is_rotation_done(ledger(served=key))
 
 
-def test_a_key_that_took_the_place_of_the_one_that_was_served_fulfils_the_demand() -> None:
+def test_a_new_served_key_fulfills_the_request() -> None:
     new = ledger(served=served(B, claimed_at=NOW))
     assert OperatorRequest(baseline=RequestBaseline(A)).is_rotation_done(new)
     assert OperatorRequest(baseline=RequestBaseline()).is_rotation_done(new)
     assert not OperatorRequest(baseline=RequestBaseline(A)).is_rotation_done(ledger())
 
 
-def test_nothing_fulfils_a_demand_for_which_the_ledger_was_not_read() -> None:
+def test_a_request_without_a_baseline_is_never_fulfilled() -> None:
     assert not OperatorRequest().is_rotation_done(ledger())
 
 
-def test_a_demand_keeps_what_the_ledger_said_when_it_was_first_read_for_it() -> None:
+def test_a_request_keeps_its_first_baseline() -> None:
     first = OperatorRequest(names_target=False).with_baseline(ledger())
     assert first == OperatorRequest(names_target=False, baseline=RequestBaseline(A))
     assert first.with_baseline(ledger(served=served(B))) is first
     assert OperatorRequest().with_baseline(None) == OperatorRequest(baseline=RequestBaseline())
 
 
-def test_the_rotation_that_was_under_way_does_not_count_and_no_other_change_is_one() -> None:
+def test_a_rotation_that_was_already_in_progress_does_not_fulfill_the_request() -> None:
     asked = OperatorRequest().with_baseline(ledger(claim=claim(started_at=WRITTEN)))
     assert asked.baseline == RequestBaseline(A, WRITTEN)
     assert not asked.is_rotation_done(ledger(served=served(B, claimed_at=WRITTEN)))
@@ -66,7 +68,7 @@ def test_an_emergency_waits_for_another_that_began_since_unless_a_key_is_named()
     assert replace(asked, single_key=True, baseline=RequestBaseline(A)).can_preempt(emergency, "me")
 
 
-def test_if_it_is_known_which_key_leaked_any_other_fulfils_the_demand() -> None:
+def test_any_other_key_fulfills_a_request_about_one_leaked_key() -> None:
     asked = OperatorRequest(compromised=True, single_key=True, baseline=RequestBaseline(A))
     assert not asked.is_rotation_done(ledger(served=served(A)))
     assert not asked.is_rotation_done(ledger(served=None))

@@ -1,4 +1,4 @@
-"""Whatever is observed, the planner has an answer, and the answer keeps the promises."""
+"""Property test: the planner returns a plan that keeps the invariants for any snapshot."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Lives of a target with people's hands, deaths of the process and losses of memory in between.
+"""Random sequences of operator actions, crashes and lost ledgers for one target.
 
-After every event the planner runs until it rests; `tests.unit.core.planner_model` checks each step by
-what really happened, and these tests check where it rests.
+After each event, the planner runs until it has no action left. `tests.unit.core.planner_model`
+checks each step against what actually happened, and these tests check the final state.
 """
 
 from __future__ import annotations
@@ -197,7 +197,7 @@ calm = settings(max_examples=60, suppress_health_check=list(HealthCheck))
 
 @calm
 @given(events)
-def test_whatever_happens_the_planner_comes_to_rest_and_what_it_remembers_is_so(
+def test_after_any_events_the_planner_converges_and_the_ledger_matches_the_secret(
     story: list[Event],
 ) -> None:
     world = lived(story)
@@ -213,7 +213,9 @@ def test_whatever_happens_the_planner_comes_to_rest_and_what_it_remembers_is_so(
 
 @calm
 @given(events)
-def test_whatever_happens_no_key_of_ours_is_forgotten(story: list[Event]) -> None:
+def test_after_any_events_the_ledger_tracks_every_key_that_rotator_created(
+    story: list[Event],
+) -> None:
     world = lived(story)
     assert world.ledger is not None
     forgotten = [each for each in own_keys(world) if not world.ledger.tracks_key(each.hash)]
@@ -222,7 +224,7 @@ def test_whatever_happens_no_key_of_ours_is_forgotten(story: list[Event]) -> Non
 
 @calm
 @given(events)
-def test_whatever_happens_what_is_served_is_enabled_unless_a_person_disabled_it(
+def test_after_any_events_the_served_key_is_enabled_unless_an_operator_disabled_it(
     story: list[Event],
 ) -> None:
     world = lived(story)

@@ -1,4 +1,4 @@
-"""What comes of a change whose process died or hangs."""
+"""Recovering from an action whose process crashed or hung, and handling orphaned keys."""
 
 from __future__ import annotations
 
@@ -127,14 +127,14 @@ def test_even_our_own_live_claim_is_left_alone_after_a_restart(holder: str) -> N
     assert chosen.reason is Reason.CLAIMED
 
 
-def test_a_claim_ends_by_vaults_clock_and_not_by_ours() -> None:
+def test_a_claim_expires_by_vaults_clock_and_not_the_local_clock() -> None:
     fresh = ObservedLedger(7, NOW - MINUTE, ROTATING)
     assert plan(snapshot(observed_ledger=fresh), NOW + HOUR).reason is Reason.CLAIMED
     old = ObservedLedger(7, NOW - SETTINGS.claim_timeout, ROTATING)
     assert plan(snapshot(observed_ledger=old), NOW - HOUR).reason is Reason.CLAIM_EXPIRED
 
 
-def test_while_a_live_claim_stands_a_served_key_disabled_by_us_is_enabled_all_the_same() -> None:
+def test_a_served_key_that_rotator_disabled_is_enabled_despite_a_live_claim() -> None:
     book = ledger(claim=claim(ClaimKind.DISABLE), served=served(disable_claimed=True))
     observed = snapshot(
         observed_ledger=ObservedLedger(7, NOW, book),
@@ -144,7 +144,7 @@ def test_while_a_live_claim_stands_a_served_key_disabled_by_us_is_enabled_all_th
     assert plan(observed).action == EnableServedKey(A)
 
 
-def test_a_workspace_that_the_account_lacks_is_told_of_at_the_targets_that_name_it() -> None:
+def test_an_unknown_workspace_is_reported_for_the_targets_that_use_it() -> None:
     book = ledger(served=served(workspace="work-1"))
     observed = snapshot(book, unknown_workspaces=frozenset({"work-1", "work-2"}))
     (finding,) = plan(observed).findings
@@ -153,11 +153,11 @@ def test_a_workspace_that_the_account_lacks_is_told_of_at_the_targets_that_name_
     assert plan(replace(observed, unknown_workspaces=frozenset({"work-2"}))).findings == ()
 
 
-def test_a_rotation_is_settled_only_once_the_secret_was_read() -> None:
+def test_a_rotation_claim_is_recovered_only_after_the_secret_was_read() -> None:
     assert plan(snapshot(ROTATING, listing=listing())).needs == (NeedSecretValue(),)
 
 
-def test_where_no_value_may_be_read_an_expired_claim_is_only_told_of() -> None:
+def test_without_read_access_an_expired_claim_is_only_reported() -> None:
     chosen = plan(snapshot(ROTATING, may_read_values=False))
     assert (chosen.reason, chosen.action, chosen.needs) == (Reason.CLAIM_EXPIRED, None, ())
     assert chosen.findings == (
@@ -172,7 +172,7 @@ def test_where_no_value_may_be_read_an_expired_claim_is_only_told_of() -> None:
 # Nothing is served that the claim made.
 
 
-def test_no_key_with_the_nonce_and_the_secret_moved_it_may_have_been_served() -> None:
+def test_an_abandoned_key_may_have_been_served_if_the_secret_changed() -> None:
     """If a later listing has the key, it gets a grace period and its quarantine."""
     rotating = ledger(served=None, claim=claim())
     observed = snapshot(rotating, secret=observed_secret(5, value=ABSENT), listing=listing())
@@ -210,7 +210,9 @@ def test_a_key_of_another_nonce_target_or_installation_is_not_the_claims(
 
 
 @pytest.mark.parametrize("secret", [NO_SECRET, DELETED], ids=["never one", "deleted"])
-def test_no_key_with_the_nonce_and_no_live_version_abandons_nothing(secret: object) -> None:
+def test_a_rotation_claim_without_a_key_or_a_live_version_is_released_without_a_fence(
+    secret: object,
+) -> None:
     observed = replace(snapshot(ROTATING, listing=listing(SERVED)), secret=secret)  # type: ignore[arg-type]
     chosen = plan(observed)
     assert not the_action(chosen, RecoverClaim).fence
@@ -230,7 +232,7 @@ def test_the_last_twenty_abandoned_nonces_are_kept_and_each_once() -> None:
 
 
 @pytest.mark.parametrize("value", [ABSENT, None], ids=["no field", "no version"])
-def test_a_listing_is_not_doubted_where_no_value_could_be_asked_about_itself(
+def test_a_claim_is_recovered_without_a_probe_if_the_secret_has_no_value(
     value: object,
 ) -> None:
     secret = DELETED if value is None else observed_secret(3, value=value)
@@ -239,9 +241,7 @@ def test_a_listing_is_not_doubted_where_no_value_could_be_asked_about_itself(
     assert isinstance(chosen.action, RecoverClaim)
 
 
-def test_a_listing_with_the_key_whose_value_is_served_is_ours_whatever_the_ledger_remembers() -> (
-    None
-):
+def test_a_rotation_claim_is_released_if_another_own_key_is_served() -> None:
     found = listing(issued(B, name=marked("b2" * 8)))
     chosen = plan(snapshot(ROTATING, secret=observed_secret(4, B), listing=found))
     assert isinstance(the_edit(chosen, ReleaseClaim), ReleaseClaim)
@@ -250,7 +250,7 @@ def test_a_listing_with_the_key_whose_value_is_served_is_ours_whatever_the_ledge
 # A key that was made and is served.
 
 
-def test_died_between_publish_and_promote_promotes() -> None:
+def test_a_crash_between_publish_and_promote_is_recovered_by_promoting() -> None:
     observed = snapshot(ROTATING, secret=observed_secret(4, B), listing=listing(NEW))
     chosen = plan(observed)
     assert not the_action(chosen, RecoverClaim).fence
@@ -264,7 +264,7 @@ def test_died_between_publish_and_promote_promotes() -> None:
     ]
 
 
-def test_a_promoted_key_whose_limits_nobody_told_is_remembered_without_terms() -> None:
+def test_a_promoted_key_with_unknown_limits_is_recorded_without_terms() -> None:
     untold = replace(NEW, limits_known=False)
     observed = snapshot(ROTATING, secret=observed_secret(4, B), listing=listing(untold))
     promoted = after(observed, plan(observed)).served
@@ -272,7 +272,7 @@ def test_a_promoted_key_whose_limits_nobody_told_is_remembered_without_terms() -
     assert promoted.terms is None
 
 
-def test_an_old_key_served_between_publish_and_recovery_gets_its_grace_afresh() -> None:
+def test_an_old_key_served_between_publish_and_recovery_restarts_its_grace_period() -> None:
     book = ledger(claim=claim(), retiring=(retiring(C, since=NOW - 9 * DAY),))
     observed = snapshot(book, secret=observed_secret(6, B), listing=listing(NEW))
     promoted = after(observed, plan(observed))
@@ -284,7 +284,7 @@ def test_an_old_key_served_between_publish_and_recovery_gets_its_grace_afresh() 
     assert entry.since == NOW
 
 
-def test_died_between_publish_and_promote_of_a_first_key_promotes() -> None:
+def test_a_crash_between_publish_and_promote_of_a_first_key_is_recovered_by_promoting() -> None:
     book = ledger(served=None, claim=claim(base_version=0, base_created_time=None))
     observed = snapshot(book, secret=observed_secret(1, B), listing=listing(NEW))
     after_it = after(observed, plan(observed))
@@ -292,7 +292,7 @@ def test_died_between_publish_and_promote_of_a_first_key_promotes() -> None:
     assert (after_it.served.hash, after_it.retiring) == (B, ())
 
 
-def test_died_between_publish_and_promote_of_a_compromised_key_dooms_all_predecessors() -> None:
+def test_a_recovered_emergency_rotation_marks_all_old_keys_as_compromised() -> None:
     emergency = edits.AcquireClaim(
         claim(reason=Reason.COMPROMISED), mark_compromised=edits.MarkCompromised()
     )
@@ -305,7 +305,7 @@ def test_died_between_publish_and_promote_of_a_compromised_key_dooms_all_predece
     }
 
 
-def test_a_key_whose_digest_is_not_its_hash_goes_by_the_pair_in_the_claim() -> None:
+def test_a_key_whose_digest_differs_from_its_hash_is_identified_through_the_claim() -> None:
     digest = h("the odd plaintext of B")
     book = ledger(claim=claim(key=B, value_sha256=digest))
     nameless = issued(B, name="renamed")
@@ -425,7 +425,7 @@ def test_a_key_that_was_made_and_never_served_is_found_by_the_next_listing() -> 
     assert the_edit(plan(listed), AddRetiringKeys).keys[0].why is Reason.NEVER_SERVED
 
 
-def test_it_is_found_also_if_its_target_has_left_the_configuration() -> None:
+def test_an_abandoned_key_is_found_even_if_its_target_was_removed_from_the_configuration() -> None:
     book = ledger(abandoned=(NONCE,))
     gone = snapshot(
         book, secret=observed_secret(4, A), listing=listing(NEW), target=target(is_configured=False)
@@ -454,7 +454,7 @@ def hurried(book: Ledger = ROTATING, **changes: Any) -> Snapshot:
     return snapshot(observed_ledger=ObservedLedger(7, NOW, book), request=EMERGENCY, **changes)
 
 
-def test_the_key_that_an_emergency_gave_up_is_found_later_and_goes() -> None:
+def test_a_key_that_an_emergency_abandoned_is_found_later_and_retired() -> None:
     observed = hurried(secret=observed_secret(3, A))
     book = after(observed, plan(observed))
     listed = snapshot(book, secret=observed_secret(3, A), listing=listing(SERVED, NEW))
@@ -463,7 +463,7 @@ def test_the_key_that_an_emergency_gave_up_is_found_later_and_goes() -> None:
     )
 
 
-def test_an_emergency_does_not_give_up_a_key_that_is_served_by_now() -> None:
+def test_an_emergency_does_not_abandon_a_key_that_is_served_by_now() -> None:
     observed = hurried(secret=observed_secret(4, B))
     assert plan(observed).needs == (NeedKeyLookup(B),)
     published = replace(observed, lookups=key_lookups(NEW))
@@ -489,7 +489,7 @@ def test_an_emergency_without_a_live_version_has_nothing_to_fence() -> None:
 
 
 @pytest.mark.parametrize("kind", [ClaimKind.DISABLE, ClaimKind.DELETE, ClaimKind.FENCE])
-def test_an_emergency_settles_any_other_claim_by_the_secret_and_a_look(kind: ClaimKind) -> None:
+def test_an_emergency_recovers_a_disable_delete_or_fence_claim_immediately(kind: ClaimKind) -> None:
     book = ledger(claim=claim(kind), retiring=(retiring(),))
     observed = hurried(book, secret=observed_secret(3, A), lookups=key_lookups(issued(B)))
     assert isinstance(plan(observed).action, RecoverClaim)
@@ -553,7 +553,7 @@ REMOVALS = pytest.mark.parametrize("kind", [ClaimKind.DISABLE, ClaimKind.DELETE]
 
 
 @REMOVALS
-def test_a_claimed_removal_is_dropped_and_the_next_look_shows_what_was_done(
+def test_a_removal_claim_is_released_and_the_next_lookup_shows_its_outcome(
     kind: ClaimKind,
 ) -> None:
     served_again = ledger(claim=claim(kind, key=A), served=served(disable_claimed=True))
@@ -570,7 +570,7 @@ def test_a_claimed_removal_is_dropped_and_the_next_look_shows_what_was_done(
     assert entry.disabled_at == NOW
 
 
-def test_who_settles_a_rollback_cannot_know_that_a_leak_was_meant() -> None:
+def test_a_recovered_rollback_to_a_compromised_key_keeps_the_key_compromised() -> None:
     book = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(retiring(why=Reason.COMPROMISED),))
     observed = snapshot(book, secret=observed_secret(4, B))
     now_served = after(observed, plan(observed)).served
@@ -578,14 +578,14 @@ def test_who_settles_a_rollback_cannot_know_that_a_leak_was_meant() -> None:
     assert (now_served.hash, now_served.compromised) == (B, True)
 
 
-def test_a_claimed_disable_that_is_found_undone_drops_the_claim() -> None:
+def test_a_disable_claim_whose_disable_did_not_happen_is_released() -> None:
     observed = claimed(
         ClaimKind.DISABLE, secret=observed_secret(3, A), lookups=key_lookups(issued(B))
     )
     assert isinstance(the_edit(plan(observed), ReleaseClaim), ReleaseClaim)
 
 
-def test_a_claimed_delete_that_is_found_undone_drops_the_claim_though_the_key_is_disabled() -> None:
+def test_a_delete_claim_whose_delete_did_not_happen_is_released() -> None:
     observed = claimed(
         ClaimKind.DELETE,
         secret=observed_secret(3, A),
@@ -595,7 +595,7 @@ def test_a_claimed_delete_that_is_found_undone_drops_the_claim_though_the_key_is
 
 
 @REMOVALS
-def test_a_claimed_removal_of_an_absent_key_removes_the_entry_once_another_key_answers(
+def test_a_missing_key_is_dropped_after_a_removal_claim_once_another_key_is_found(
     kind: ClaimKind,
 ) -> None:
     observed = claimed(kind, secret=observed_secret(3, A), lookups=key_lookups(gone=(B,)))
@@ -618,7 +618,7 @@ def late(key_hash: str = B, nonce: str = NONCE, **changes: object) -> object:
     return issued(key_hash, name=marked(nonce), **changes)
 
 
-def test_a_marked_key_with_an_abandoned_nonce_was_born_late_and_goes_without_a_grace() -> None:
+def test_a_key_that_appears_late_with_an_abandoned_nonce_retires_without_a_grace_period() -> None:
     book = ledger(abandoned=(NONCE,))
     observed = snapshot(book, secret=observed_secret(3, A), listing=listing(NEW))
     chosen = plan(observed)
@@ -627,12 +627,12 @@ def test_a_marked_key_with_an_abandoned_nonce_was_born_late_and_goes_without_a_g
     assert (entry.hash, entry.why) == (B, Reason.NEVER_SERVED)
 
 
-def test_a_born_late_key_is_judged_only_after_a_read_of_the_secret() -> None:
+def test_a_key_that_appears_late_is_handled_only_after_the_secret_is_read() -> None:
     observed = snapshot(ledger(abandoned=(NONCE,)), listing=listing(NEW))
     assert plan(observed).needs == (NeedSecretValue(),)
 
 
-def test_a_born_late_key_that_is_served_leaves_the_abandoned_nonces() -> None:
+def test_a_key_that_appears_late_and_is_served_has_its_nonce_cleared() -> None:
     book = ledger(abandoned=(OTHER_NONCE, NONCE))
     observed = snapshot(book, secret=observed_secret(4, B), listing=listing(NEW, issued(A)))
     chosen = plan(observed)
@@ -708,17 +708,17 @@ def test_a_key_in_the_ledger_is_no_orphan() -> None:
     assert plan(observed).action is None
 
 
-def test_where_no_value_may_be_read_no_orphan_is_looked_for() -> None:
+def test_without_read_access_no_orphans_are_searched_for() -> None:
     chosen = plan(snapshot(listing=listing(NEW, issued(A)), may_read_values=False))
     assert (chosen.reason, chosen.action, chosen.needs) == (Reason.NOT_DUE, None, ())
 
 
-def test_an_orphan_of_a_target_that_is_configured_no_more_is_left_alone() -> None:
+def test_an_orphan_of_a_removed_target_is_left_alone() -> None:
     observed = replace(CALM, listing=listing(NEW), target=target(is_configured=False))
     assert plan(observed).action is None
 
 
-def test_an_orphan_is_taken_up_even_while_the_value_is_foreign() -> None:
+def test_an_orphan_is_retired_even_while_the_value_is_foreign() -> None:
     book = ledger(served=None, foreign=FOREIGN, first_seen=NOW - HOUR)
     observed = snapshot(
         book,
@@ -732,14 +732,14 @@ def test_an_orphan_is_taken_up_even_while_the_value_is_foreign() -> None:
 # Let go: a target that is configured no more, or at another path or field.
 
 
-def test_a_served_key_of_a_target_that_is_configured_no_more_is_left_alone_and_reported() -> None:
+def test_the_served_key_of_a_removed_target_is_left_alone_and_reported() -> None:
     book = ledger(served=served(due_from=NOW - 900 * DAY))
     chosen = plan(snapshot(book, target=target(is_configured=False)))
     assert (chosen.action, chosen.needs) == (None, ())
     assert chosen.findings == (Finding(Reason.LEFT_BEHIND, "", A, is_expected=True),)
 
 
-def test_retiring_keys_of_a_target_let_go_are_finished_by_the_ledgers_durations() -> None:
+def test_old_keys_of_a_removed_target_retire_by_the_durations_in_the_ledger() -> None:
     long_grace = replace(ledger().policy, grace=9 * DAY)
     let_go = target(is_configured=False, policy=policy(grace=HOUR))
     waiting = ledger(policy=long_grace, retiring=(retiring(),))
@@ -751,7 +751,7 @@ def test_retiring_keys_of_a_target_let_go_are_finished_by_the_ledgers_durations(
     assert isinstance(plan(observed).action, DisableOldKey)
 
 
-def test_a_target_let_go_whose_ledger_is_gone_gets_no_new_one() -> None:
+def test_a_removed_target_whose_ledger_is_gone_gets_no_new_one() -> None:
     observed = snapshot(
         observed_ledger=ObservedLedger(9, NOW, None), target=target(is_configured=False)
     )
@@ -788,7 +788,7 @@ def test_a_key_left_behind_is_reported_and_never_removed() -> None:
     assert f"remove it from {OTHER_PATH}, then run `rotator retire" in found.detail
 
 
-def test_a_look_in_a_listing_is_enough_to_settle_a_removal() -> None:
+def test_a_listing_is_enough_to_recover_a_removal_claim() -> None:
     observed = claimed(ClaimKind.DISABLE, secret=observed_secret(3, A), listing=listing(issued(B)))
     assert isinstance(the_edit(plan(observed), ReleaseClaim), ReleaseClaim)
     assert observed.find_lookup(B) == KeyLookupResult(issued(B))

@@ -1,4 +1,4 @@
-"""Grace, drain, disable, quarantine, delete: each old key by its own clock, and never a served one."""
+"""Retiring old keys: grace period, drain, disable, quarantine and delete."""
 
 from __future__ import annotations
 
@@ -118,14 +118,14 @@ def test_grace_counts_from_the_publish_and_gives_consumers_time() -> None:
     assert isinstance(plan(old(retiring(since=NOW - DAY))).action, DisableOldKey)
 
 
-def test_a_grace_is_judged_by_the_earlier_clock() -> None:
+def test_the_end_of_a_grace_period_is_evaluated_with_the_earlier_clock() -> None:
     for vault, local in ((NOW - MINUTE, NOW), (NOW, NOW - MINUTE)):
         chosen = plan(old(retiring(since=NOW - DAY), vault_now=vault), local)
         assert (chosen.action, chosen.needs) == (None, ())
         assert chosen.wake_at == local + MINUTE + SECOND
 
 
-def test_several_predecessors_have_each_its_own_clock() -> None:
+def test_each_old_key_has_its_own_timers() -> None:
     entries = (
         retiring(B, since=NOW, usage=0.0),
         quarantined(C),
@@ -142,7 +142,7 @@ def test_one_plan_removes_at_most_one_key() -> None:
     assert isinstance(plan(observed).action, DisableOldKey)
 
 
-def test_a_predecessor_that_waits_does_not_hold_up_the_next() -> None:
+def test_a_blocked_old_key_does_not_delay_the_next_one() -> None:
     blocked = retiring(B, since=NOW - 20 * DAY, looked_at=NOW - MINUTE, last_used_at=NOW - MINUTE)
     observed = old(blocked, retiring(C), lookups=key_lookups(issued(C)))
     chosen = plan(observed)
@@ -153,11 +153,11 @@ def test_a_predecessor_that_waits_does_not_hold_up_the_next() -> None:
 # Drained?
 
 
-def test_an_old_key_is_looked_at_once_its_grace_is_over() -> None:
+def test_an_old_key_is_looked_up_once_its_grace_period_is_over() -> None:
     assert plan(old(retiring(), lookups={})).needs == (NeedKeyLookup(B),)
 
 
-def test_only_a_look_of_this_pass_counts_and_not_one_from_a_listing() -> None:
+def test_a_disable_needs_a_lookup_from_the_current_reconcile() -> None:
     from_listing = old(retiring(), lookups={}, listing=None)
     assert plan(from_listing).needs == (NeedKeyLookup(B),)
 
@@ -172,7 +172,7 @@ def test_a_key_last_used_long_enough_ago_is_disabled_under_a_claim() -> None:
 
 
 @pytest.mark.parametrize("minutes", [59, 60])
-def test_a_key_that_nobody_used_since_the_publish_is_quiet_after_quiet_for(minutes: int) -> None:
+def test_a_key_unused_since_the_publish_is_quiet_after_quiet_for(minutes: int) -> None:
     entry = retiring(since=NOW)
     key = issued(B, last_used_at=NOW)
     short = replace(POLICY, grace=timedelta(0))
@@ -184,7 +184,7 @@ def test_a_key_that_nobody_used_since_the_publish_is_quiet_after_quiet_for(minut
 @pytest.mark.parametrize(
     ("hours", "quiet"), [(25, True), (24, False), (2, False), (0, False), (-1, False)]
 )
-def test_whoever_used_a_key_after_the_next_one_was_published_still_has_it(
+def test_a_key_used_after_its_grace_period_needs_a_longer_silence(
     hours: int, quiet: bool, evidence: DrainEvidence
 ) -> None:
     """A nightly job that read its key once would lose it in the pause between two runs."""
@@ -197,7 +197,7 @@ def test_whoever_used_a_key_after_the_next_one_was_published_still_has_it(
 
 
 @pytest.mark.parametrize("evidence", list(DrainEvidence))
-def test_whoever_changed_keys_within_the_grace_blocks_nothing(evidence: DrainEvidence) -> None:
+def test_use_within_the_grace_period_does_not_block_retirement(evidence: DrainEvidence) -> None:
     """Not even in its last moment, and if the deadline is shorter than the grace."""
     given = RetirementPolicy.from_policy(policy(grace=7 * DAY, deadline=DAY, evidence=evidence))
     entry, now = retiring(since=NOW), NOW + 7 * DAY + MINUTE
@@ -212,7 +212,7 @@ def test_whoever_changed_keys_within_the_grace_blocks_nothing(evidence: DrainEvi
     assert compute_stage(entry, given, second_reading, key).stage is RetirementStage.DISABLE
 
 
-def test_no_evidence_is_not_quiet() -> None:
+def test_a_key_without_usage_evidence_is_not_considered_quiet() -> None:
     chosen = plan(old(retiring(), lookups=key_lookups(issued(B, last_used_at=None))))
     assert the_edit(chosen, SetFields).key == B
 
@@ -220,7 +220,7 @@ def test_no_evidence_is_not_quiet() -> None:
 @pytest.mark.parametrize(
     ("minutes", "ours", "quiet"), [(60, True, True), (59, True, False), (60, False, False)]
 )
-def test_a_key_of_ours_that_was_never_used_is_quiet(minutes: int, ours: bool, quiet: bool) -> None:
+def test_an_unused_key_that_rotator_created_is_quiet(minutes: int, ours: bool, quiet: bool) -> None:
     """Else a service that was never put to use would keep its old keys for ever."""
     since = NOW - POLICY.grace - minutes * MINUTE
     entry = retiring(since=since, minted_by_us=ours)
@@ -228,14 +228,14 @@ def test_a_key_of_ours_that_was_never_used_is_quiet(minutes: int, ours: bool, qu
     assert isinstance(plan(old(entry, lookups=found)).action, DisableOldKey) is quiet
 
 
-def test_a_key_that_was_never_served_stays_if_it_does_not_have_our_name() -> None:
+def test_a_never_served_key_is_not_removed_if_its_name_lacks_the_marker() -> None:
     entry = retiring(removal=RemovalMode.AT_ONCE, never_served=True, why=Reason.NEVER_SERVED)
     chosen = plan(old(entry, lookups=key_lookups(issued(B, name="payroll"))))
     assert (chosen.action, [each.reason for each in chosen.findings]) == (None, [Reason.NOT_OURS])
 
 
 @pytest.mark.parametrize("disabled_at", [None, NOW - MINUTE])
-def test_a_key_that_was_given_up_but_used_is_an_old_key_like_any_other(
+def test_an_abandoned_key_that_was_used_is_treated_as_an_ordinary_old_key(
     disabled_at: datetime | None,
 ) -> None:
     """In an emergency a key may be given up that Vault served for a moment."""
@@ -260,7 +260,7 @@ def test_a_key_cannot_have_been_used_after_it_expired(minutes: int, quiet: bool)
         assert isinstance(chosen.action, DisableOldKey) is quiet
 
 
-def test_a_look_that_proves_nothing_is_recorded_and_the_next_is_spaced() -> None:
+def test_an_inconclusive_lookup_is_recorded_and_the_next_one_is_delayed() -> None:
     observed = old(retiring(), **used(10))
     chosen = plan(observed)
     book = after(observed, chosen)
@@ -273,20 +273,20 @@ def test_a_look_that_proves_nothing_is_recorded_and_the_next_is_spaced() -> None
     assert plan(snapshot(book, vault_now=later), later).needs == (NeedKeyLookup(B),)
 
 
-def test_the_next_look_comes_as_soon_if_this_machines_clock_is_ahead() -> None:
+def test_a_local_clock_that_is_ahead_does_not_delay_the_next_lookup() -> None:
     ahead = 4 * MINUTE
     observed = old(retiring(since=NOW - 2 * DAY), **used(minutes=1))
     edit = the_edit(plan(replace(observed, now=NOW + ahead), NOW + ahead), SetFields)
     assert edit.values["looked_at"] == NOW
 
 
-def test_a_key_without_evidence_is_looked_at_no_more_often_than_half_of_quiet_for() -> None:
+def test_a_key_without_evidence_is_looked_up_at_most_every_half_of_quiet_for() -> None:
     observed = old(retiring(), lookups=key_lookups(issued(B, last_used_at=None)))
     book = after(observed, plan(observed))
     assert plan(snapshot(book)).wake_at == NOW + 30 * MINUTE + SECOND
 
 
-def test_counters_that_do_not_move_prove_nothing() -> None:
+def test_unchanged_spend_counters_are_not_evidence_by_default() -> None:
     entry = retiring(looked_at=NOW - 5 * HOUR, usage=1.0, quiet_since=NOW - 5 * HOUR)
     observed = old(entry, lookups=key_lookups(issued(B, last_used_at=None, usage=1.0)))
     assert isinstance(plan(observed).action, UpdateLedger)
@@ -303,7 +303,7 @@ def test_counters_that_do_not_move_prove_nothing() -> None:
     ],
     ids=["still", "too briefly", "moved", "unknown", "first look"],
 )
-def test_counters_that_do_not_move_prove_it_where_the_policy_accepts_them(
+def test_unchanged_spend_counters_are_evidence_if_the_policy_accepts_them(
     usage: float | None, quiet_since: Any, quiet: bool
 ) -> None:
     accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
@@ -313,7 +313,7 @@ def test_counters_that_do_not_move_prove_it_where_the_policy_accepts_them(
     assert isinstance(chosen.action, DisableOldKey) is quiet
 
 
-def test_a_counter_that_moved_starts_the_wait_afresh() -> None:
+def test_a_changed_spend_counter_restarts_the_wait() -> None:
     accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(looked_at=NOW - HOUR, usage=1.0, quiet_since=NOW - HOUR)
     observed = old(
@@ -362,7 +362,7 @@ def test_a_key_without_a_last_use_is_blocked_once_its_spending_has_stopped() -> 
     )
 
 
-def test_a_counter_stands_still_since_the_later_of_two_clocks() -> None:
+def test_quiet_since_is_recorded_with_the_later_clock() -> None:
     accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - 26 * HOUR, usage=1.0)
     look = key_lookups(issued(B, last_used_at=None, usage=2.0))
@@ -396,7 +396,7 @@ def test_a_blocked_key_that_goes_quiet_is_disabled_after_all() -> None:
     assert isinstance(plan(observed).action, DisableOldKey)
 
 
-def test_a_blocked_key_is_reported_and_looked_at_again_between_its_looks() -> None:
+def test_a_blocked_key_is_reported_between_its_lookups() -> None:
     blocked = retiring(since=NOW - 80 * DAY, looked_at=NOW - MINUTE, last_used_at=NOW - 2 * MINUTE)
     chosen = plan(old(blocked, lookups={}))
     assert (chosen.action, chosen.wake_at) == (None, NOW - MINUTE + SILENCE + SECOND)
@@ -412,7 +412,7 @@ def test_after_the_deadline_disable_disables_a_key_in_use() -> None:
     assert isinstance(chosen.action, DisableOldKey)
 
 
-def test_a_predecessor_that_we_did_not_mint_is_disabled_only_on_proof() -> None:
+def test_an_old_key_that_rotator_did_not_create_is_disabled_only_with_evidence() -> None:
     chosen = plan(replace(late(minted_by_us=False), target=THEN_DISABLE))
     assert isinstance(chosen.action, UpdateLedger)
     assert chosen.findings == (still_used(),)
@@ -421,12 +421,14 @@ def test_a_predecessor_that_we_did_not_mint_is_disabled_only_on_proof() -> None:
 
 
 @pytest.mark.parametrize("why", [Reason.RETIRED, Reason.COMPROMISED])
-def test_a_predecessor_that_we_did_not_mint_goes_by_retire_or_compromised(why: Reason) -> None:
+def test_an_old_key_that_rotator_did_not_create_is_disabled_if_retired_or_compromised(
+    why: Reason,
+) -> None:
     observed = old(retiring(minted_by_us=False, why=why, since=NOW), **used(0))
     assert isinstance(plan(observed).action, DisableOldKey)
 
 
-def test_a_look_is_due_at_the_deadline_itself_where_the_policy_then_disables() -> None:
+def test_a_lookup_is_due_at_the_deadline_if_the_policy_disables_keys_then() -> None:
     entry = retiring(since=NOW - 8 * DAY + MINUTE, looked_at=NOW, last_used_at=NOW)
     policy_then = RetirementPolicy.from_policy(THEN_DISABLE.policy)
     assert compute_stage(entry, policy_then, NOW).until == NOW + MINUTE
@@ -454,7 +456,7 @@ def test_blackouts_gate_the_disable_and_windows_do_not_gate_the_delete() -> None
 
 
 @pytest.mark.parametrize("why", [Reason.NEVER_SERVED, Reason.RETIRED, Reason.COMPROMISED])
-def test_what_goes_at_once_passes_windows(why: Reason) -> None:
+def test_an_immediate_removal_ignores_windows(why: Reason) -> None:
     closed = target(policy=policy(windows=(RotationWindow(frozenset({6}), 0, 60),)))
     unused = key_lookups(issued(B, last_used_at=None))
     assert isinstance(
@@ -480,7 +482,7 @@ STOPS: list[tuple[str, dict[str, Any], dict[str, Any], Reason]] = [
 @pytest.mark.parametrize(
     ("book", "world", "reason"), [each[1:] for each in STOPS], ids=[each[0] for each in STOPS]
 )
-def test_nothing_is_disabled_or_deleted_while_something_stops_it(
+def test_nothing_is_disabled_or_deleted_while_a_blocker_applies(
     book: dict[str, Any], world: dict[str, Any], reason: Reason, stage: str, why: Reason
 ) -> None:
     entry = retiring(why=why, since=NOW - 9 * DAY)
@@ -498,7 +500,7 @@ def test_nothing_is_disabled_or_deleted_while_something_stops_it(
 @pytest.mark.parametrize(
     ("book", "world", "reason"), [each[1:] for each in STOPS], ids=[each[0] for each in STOPS]
 )
-def test_only_who_serves_a_leaked_key_keeps_it_on(
+def test_a_leaked_key_stays_enabled_only_while_a_target_serves_it(
     book: dict[str, Any], world: dict[str, Any], reason: Reason
 ) -> None:
     observed = snapshot(
@@ -510,7 +512,7 @@ def test_only_who_serves_a_leaked_key_keeps_it_on(
     )
 
 
-def test_what_stops_a_removal_is_said_with_its_particulars() -> None:
+def test_a_blocked_removal_is_reported_with_details() -> None:
     twice = old(retiring(), served_by_peers={B: frozenset({"payroll", "crm"})})
     assert plan(twice).findings == (
         Finding(
@@ -536,7 +538,7 @@ def test_nothing_is_disabled_while_there_is_no_live_version() -> None:
     assert Reason.NO_LIVE_VERSION in {each.reason for each in chosen.findings}
 
 
-def test_clocks_that_differ_by_five_minutes_are_believed() -> None:
+def test_a_clock_skew_of_five_minutes_is_tolerated() -> None:
     observed = old(retiring(since=NOW - 2 * DAY), vault_now=NOW - 5 * MINUTE)
     assert isinstance(plan(observed).action, DisableOldKey)
 
@@ -566,7 +568,7 @@ def test_a_key_that_is_served_as_well_as_retiring_is_left_alone() -> None:
 # Disable found done, quarantine, delete.
 
 
-def test_a_key_that_somebody_disabled_already_starts_its_quarantine_when_that_is_seen() -> None:
+def test_a_key_that_is_already_disabled_starts_its_quarantine_when_that_is_observed() -> None:
     observed = old(retiring(), lookups=key_lookups(issued(B, disabled=True)))
     assert the_edit(plan(observed), RecordKeyDisabled) == RecordKeyDisabled(B, NOW)
 
@@ -584,12 +586,12 @@ def test_quarantine_counts_from_the_actual_disable() -> None:
     assert chosen.reason is Reason.QUARANTINE_OVER
 
 
-def test_a_delete_waits_for_a_look_of_this_pass() -> None:
+def test_a_delete_needs_a_lookup_from_the_current_reconcile() -> None:
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY)
     assert plan(old(over, lookups={})).needs == (NeedKeyLookup(B),)
 
 
-def test_a_key_that_a_person_enabled_again_in_quarantine_is_reported_not_deleted() -> None:
+def test_a_key_manually_enabled_in_quarantine_is_reported_and_not_deleted() -> None:
     observed = old(quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY))
     chosen = plan(observed)
     assert the_edit(chosen, SetFields) == mark_manually_enabled(B)
@@ -599,7 +601,7 @@ def test_a_key_that_a_person_enabled_again_in_quarantine_is_reported_not_deleted
     assert Finding(Reason.ENABLED_BY_HAND, f"To disable it again, {RETIRE}.", B) in again.findings
 
 
-def test_a_key_enabled_by_hand_can_be_retired_by_hand() -> None:
+def test_a_manually_enabled_key_can_be_force_retired() -> None:
     back = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY, enabled_by_hand=True)
     book = ForceRetireKeys(frozenset({B})).apply(ledger(retiring=(back, quarantined(C))))
     assert isinstance(plan(snapshot(book, lookups=key_lookups(issued(B)))).action, DisableOldKey)
@@ -607,7 +609,7 @@ def test_a_key_enabled_by_hand_can_be_retired_by_hand() -> None:
     assert untouched == quarantined(C)
 
 
-def test_a_key_retired_by_hand_in_its_quarantine_stays_in_it() -> None:
+def test_force_retiring_a_quarantined_key_does_not_shorten_its_quarantine() -> None:
     book = ForceRetireKeys(frozenset({B})).apply(ledger(retiring=(quarantined(),)))
     (entry,) = book.retiring
     assert compute_stage(entry, POLICY, NOW).stage is RetirementStage.QUARANTINE
@@ -616,16 +618,16 @@ def test_a_key_retired_by_hand_in_its_quarantine_stays_in_it() -> None:
 # A key that is gone.
 
 
-def test_a_key_that_is_gone_is_believed_so_while_another_known_key_answers() -> None:
+def test_a_missing_key_is_recorded_as_deleted_if_another_known_key_exists() -> None:
     observed = old(retiring(), lookups=key_lookups(issued(A), gone=(B,)))
     assert the_edit(plan(observed), RecordKeyDeleted).key == B
 
 
-def test_another_known_key_is_asked_for_first_the_served_one() -> None:
+def test_the_served_key_is_looked_up_first_to_confirm_the_account() -> None:
     assert plan(old(retiring(), lookups=key_lookups(gone=(B,)))).needs == (NeedKeyLookup(A),)
 
 
-def test_where_no_known_key_answers_nothing_is_believed() -> None:
+def test_no_deletion_is_recorded_if_no_known_key_exists() -> None:
     entries = (retiring(B, terms=TERMS), retiring(C, terms=TERMS))
     book = ledger(served=None, retiring=entries)
     observed = snapshot(book, secret=DELETED, lookups=key_lookups(gone=(A, B, C)))
@@ -643,11 +645,11 @@ def gone_alone(**changes: Any) -> Plan:
     return plan(replace(base, **changes))
 
 
-def test_a_key_of_another_target_answers_for_the_account() -> None:
+def test_a_key_of_another_target_can_confirm_the_account() -> None:
     assert gone_alone(canary_keys=(D,)).needs == (NeedKeyLookup(D),)
 
 
-def test_another_key_that_is_gone_too_answers_for_nothing() -> None:
+def test_another_missing_key_does_not_confirm_the_account() -> None:
     book = ledger(served=None, retiring=(retiring(B), retiring(C)))
     observed = snapshot(book, target=target(is_configured=False), lookups=key_lookups(gone=(B, C)))
     chosen = plan(observed)
@@ -655,14 +657,14 @@ def test_another_key_that_is_gone_too_answers_for_nothing() -> None:
     assert {each.reason for each in chosen.findings} == {Reason.WRONG_ACCOUNT}
 
 
-def test_without_any_other_key_the_account_may_be_another() -> None:
+def test_without_any_other_key_the_account_may_be_the_wrong_one() -> None:
     chosen = gone_alone()
     assert chosen.action is None
     assert chosen.findings[-1] == Finding(Reason.WRONG_ACCOUNT, "", B)
 
 
 @pytest.mark.parametrize("others", [0, 1, 2, 3, 4])
-def test_up_to_three_other_keys_are_asked_for_the_served_one_first(others: int) -> None:
+def test_up_to_three_other_keys_are_looked_up_starting_with_the_served_key(others: int) -> None:
     """More would be as many calls as there are old keys."""
     names = [h(f"old {number}") for number in range(others)]
     book = ledger(retiring=(retiring(B), *(retiring(each, since=NOW) for each in names)))
@@ -680,13 +682,13 @@ def test_up_to_three_other_keys_are_asked_for_the_served_one_first(others: int) 
 # Keys of another path.
 
 
-def test_retiring_entries_of_an_old_path_are_finished_against_that_path() -> None:
+def test_an_old_key_from_a_former_path_is_checked_against_that_path() -> None:
     observed = old(retiring(secret=OTHER_PATH))
     change = the_action(plan(observed), DisableOldKey)
     assert (change.claim.key, change.secret) == (B, OTHER_PATH)
 
 
-def test_the_stages_of_a_life_come_in_order() -> None:
+def test_the_retirement_stages_come_in_order() -> None:
     """One key that is in use until its grace is over."""
     entry = retiring(since=NOW)
     stages = [compute_stage(entry, POLICY, NOW + hours * HOUR).stage for hours in (0, 23, 24)]
@@ -750,7 +752,7 @@ OVER = NOW + 7 * DAY
         "quarantine", "delete",
     ],
 )  # fmt: skip
-def test_where_a_key_is_that_nobody_asks_about_now(
+def test_a_keys_stage_is_computed_from_its_ledger_entry_alone(
     entry: RetiringKey, given: RetirementPolicy, now: datetime, place: RetirementProgress
 ) -> None:
     assert compute_stage(entry, given, now) == place
@@ -786,21 +788,21 @@ def test_where_a_key_is_that_nobody_asks_about_now(
     ],
     ids=["quiet", "in use", "blocked", "deadline"],
 )
-def test_where_a_key_is_that_was_just_looked_at(
+def test_a_keys_stage_takes_a_fresh_lookup_into_account(
     given: RetirementPolicy, now: datetime, hours: int, place: RetirementProgress
 ) -> None:
     look = issued(B, last_used_at=now - hours * HOUR)
     assert compute_stage(retiring(since=NOW - DAY), given, now, look) == place
 
 
-def test_a_use_in_the_future_does_not_put_the_next_look_off_for_years() -> None:
+def test_a_last_use_in_the_future_does_not_delay_the_next_lookup_for_years() -> None:
     entry = retiring(B, since=NOW - 3 * DAY, looked_at=NOW, last_used_at=NOW + 3650 * DAY)
     place = compute_stage(entry, POLICY, NOW + MINUTE)
     assert place.until is not None
     assert place.until <= NOW + SILENCE
 
 
-def test_a_key_that_is_served_again_by_a_target_that_is_gone_is_left_there() -> None:
+def test_an_old_key_that_a_removed_target_serves_again_is_left_behind() -> None:
     entry = quarantined(B, since=NOW - 95 * DAY, disabled_at=NOW - 90 * DAY)
     book = ledger(served=None, retiring=(entry,))
     observed = snapshot(
@@ -812,7 +814,7 @@ def test_a_key_that_is_served_again_by_a_target_that_is_gone_is_left_there() -> 
     assert edit_of(plan(observed).action) == MarkLeftBehind(B)
 
 
-def test_a_look_that_was_made_for_another_reason_is_noted_only_if_it_is_time_for_one() -> None:
+def test_an_incidental_lookup_is_recorded_only_if_a_reading_is_due() -> None:
     """Else a target whose customer has left asks for the key and notes it again, for ever."""
     held = {B: (UnmanagedRef(SecretRef("secret/other", "KEY")),)}
     book = ledger(served=None, retiring=(LOOKED,), paused=Deactivation(Reason.ENDED, NOW - DAY))

@@ -1,4 +1,4 @@
-"""Which older key is served again, from where, and what refuses it before anything changes."""
+"""Planning a rollback: choosing the key, finding its value, and the reasons for rejection."""
 
 from __future__ import annotations
 
@@ -116,24 +116,24 @@ def test_the_key_that_was_served_last_is_chosen() -> None:
         "maybe served",
     ],
 )
-def test_it_may_be_in_any_stage(entry: RetiringKey) -> None:
+def test_the_chosen_key_may_be_in_any_retirement_stage(entry: RetiringKey) -> None:
     assert choice(entry) == B
 
 
 @pytest.mark.parametrize("why", [Reason.ORPHANED, Reason.MAYBE_SERVED])
-def test_a_key_of_which_nobody_knows_whether_it_was_served_comes_last(why: Reason) -> None:
+def test_a_key_that_may_never_have_been_served_is_chosen_last(why: Reason) -> None:
     assert choice(retiring(C, since=NOW - 9 * DAY), retiring(B, since=NOW, why=why)) == C
 
 
 @pytest.mark.parametrize("why", [Reason.NEVER_SERVED, Reason.COMPROMISED, Reason.LEFT_BEHIND])
-def test_nobody_means_a_key_that_was_never_served_or_is_compromised_or_left_behind(
+def test_a_never_served_compromised_or_left_behind_key_is_not_chosen(
     why: Reason,
 ) -> None:
     assert choice(retiring(why=why)) is Reason.NO_OLDER_KEY
     assert choice(retiring(C, since=NOW - 9 * DAY), retiring(B, why=why)) == C
 
 
-def test_the_refusal_says_that_a_compromised_key_must_be_named() -> None:
+def test_the_rejection_says_that_a_compromised_key_must_be_named() -> None:
     chosen = choose_rollback_key(snapshot(ledger(retiring=(retiring(why=Reason.COMPROMISED),))))
     assert isinstance(chosen, Finding)
     assert "To roll back to a compromised key, name it by its hash" in chosen.sentence
@@ -147,7 +147,7 @@ def test_without_any_older_key_there_is_none() -> None:
     assert choice() is Reason.NO_OLDER_KEY
 
 
-def test_a_key_whose_delete_was_claimed_is_chosen_so_that_the_refusal_names_it() -> None:
+def test_a_key_whose_delete_was_claimed_is_chosen_so_that_the_rejection_names_it() -> None:
     older = retiring(C, since=NOW - 3 * DAY)
     assert choice(quarantined(B, delete_claimed=True, since=NOW), older) == B
 
@@ -155,7 +155,7 @@ def test_a_key_whose_delete_was_claimed_is_chosen_so_that_the_refusal_names_it()
 # How.
 
 
-def test_it_is_served_again_from_the_version_that_holds_it_under_a_claim_that_names_it() -> None:
+def test_the_key_is_restored_from_its_secret_version_under_a_rollback_claim() -> None:
     chosen = plan(wanted())
     assert chosen.reason is Reason.ROLLED_BACK
     assert chosen.urgent
@@ -171,7 +171,7 @@ def test_a_disabled_key_is_enabled_under_the_claim() -> None:
     assert the_action(chosen, RollBackKey).enable
 
 
-def test_a_key_that_somebody_else_disabled_is_served_only_if_a_person_names_it() -> None:
+def test_a_key_that_rotator_did_not_disable_is_restored_only_if_it_is_named() -> None:
     off = retiring(disabled_at=NOW - HOUR)
     found = {"lookups": key_lookups(issued(B, disabled=True))}
     finding = refused(
@@ -188,7 +188,7 @@ def test_a_key_that_somebody_else_disabled_is_served_only_if_a_person_names_it()
     assert the_action(plan(wanted(off, **found)), RollBackKey).enable
 
 
-def test_the_key_is_looked_at_before_any_version_is_read() -> None:
+def test_the_key_is_looked_up_before_any_version_is_read() -> None:
     assert plan(wanted(lookups={}, version_digests={})).needs == (NeedKeyLookup(B),)
     assert plan(wanted(version_digests={})).needs == (NeedSecretVersions((2, 1)),)
 
@@ -201,7 +201,7 @@ def test_the_newest_version_that_holds_the_value_is_taken() -> None:
     assert the_action(chosen, RollBackKey).version == 6
 
 
-def test_versions_are_read_in_small_steps_and_not_without_end() -> None:
+def test_versions_are_read_in_small_batches_up_to_a_limit() -> None:
     secret = observed_secret(500)
     book = {"served": served(secret_version=500, secret_created_time=secret.created_time)}
     base = wanted(secret=secret, version_digests={}, book=book)
@@ -221,7 +221,7 @@ def test_versions_are_read_in_small_steps_and_not_without_end() -> None:
     assert refused(plan(replace(base, version_digests=read))).reason is Reason.VALUE_GONE
 
 
-def test_an_odd_key_is_found_by_its_plaintext_s_digest() -> None:
+def test_a_key_whose_digest_differs_from_its_hash_is_found_by_its_digest() -> None:
     entry = retiring(value_sha256=D)
     assert the_action(plan(wanted(entry, version_digests={2: D, 1: B})), RollBackKey).version == 2
 
@@ -235,17 +235,17 @@ def test_where_the_field_was_emptied_an_older_key_can_fill_it() -> None:
 
 
 @pytest.mark.parametrize("book", [{"hold": HELD}, {"failure": FAILURE}])
-def test_neither_a_hold_nor_a_back_off_stops_it(book: dict[str, Any]) -> None:
+def test_neither_a_hold_nor_a_backoff_blocks_a_rollback(book: dict[str, Any]) -> None:
     assert plan(wanted(book=book)).reason is Reason.ROLLED_BACK
 
 
-def test_it_goes_before_a_rotation_that_is_due_and_before_any_removal() -> None:
+def test_a_rollback_precedes_a_due_rotation_and_any_removal() -> None:
     overdue = served(due_from=NOW - 90 * DAY)
     chosen = plan(wanted(retiring(), retiring(C, why=Reason.RETIRED), book={"served": overdue}))
     assert isinstance(chosen.action, RollBackKey)
 
 
-def test_where_it_is_served_already_nothing_is_left_to_do() -> None:
+def test_nothing_is_left_to_do_if_the_key_is_already_served() -> None:
     there = snapshot(
         ledger(served=served(B), retiring=(retiring(A),)),
         request=BACK_TO_B,
@@ -255,20 +255,20 @@ def test_where_it_is_served_already_nothing_is_left_to_do() -> None:
     assert (chosen.reason, chosen.action, chosen.findings) == (Reason.ROLLED_BACK, None, ())
 
 
-def test_without_a_key_everything_is_settled_and_nothing_else_is_done() -> None:
+def test_a_rollback_without_a_selected_key_starts_no_other_action() -> None:
     overdue = served(due_from=NOW - 90 * DAY)
     chosen = plan(wanted(request=SETTLE, book={"served": overdue}))
     assert (chosen.reason, chosen.action, chosen.needs) == (Reason.NOT_DUE, None, ())
 
 
-def test_what_another_hand_did_is_followed_first() -> None:
+def test_an_out_of_band_change_is_handled_first() -> None:
     assert plan(wanted(secret=observed_secret(4))).needs == (NeedSecretValue(),)
 
 
 # What refuses it.
 
 
-def test_what_speaks_against_any_key_is_said_before_one_is_chosen() -> None:
+def test_a_problem_that_blocks_any_rollback_is_reported_before_a_key_is_chosen() -> None:
     foreign = wanted(request=SETTLE, book={"served": None, "foreign": FOREIGN})
     assert refused(plan(foreign)).reason is Reason.FOREIGN_VALUE
     twice = wanted(request=SETTLE, served_by_peers={A: frozenset({"payroll"})})
@@ -285,23 +285,23 @@ def test_a_claim_of_another_process_is_waited_for() -> None:
     assert chosen.wake_at is not None
 
 
-def test_an_expired_claim_is_settled_first() -> None:
+def test_an_expired_claim_is_recovered_first() -> None:
     chosen = plan(wanted(book={"claim": claim()}))
     assert chosen.reason is Reason.CLAIM_EXPIRED
     assert isinstance(chosen.needs[0], NeedSecretValue)
 
 
-def test_a_key_for_which_a_delete_was_ever_claimed_is_refused() -> None:
+def test_a_key_for_which_a_delete_was_ever_claimed_is_rejected() -> None:
     finding = refused(plan(wanted(quarantined(delete_claimed=True))))
     assert finding.reason is Reason.DELETE_CLAIMED
     assert "rotator rotate" in finding.sentence
 
 
-def test_a_key_for_which_a_disable_was_claimed_is_not() -> None:
+def test_a_key_for_which_only_a_disable_was_claimed_is_accepted() -> None:
     assert plan(wanted(quarantined())).reason is Reason.ROLLED_BACK
 
 
-def test_a_value_that_is_gone_from_all_versions_is_refused() -> None:
+def test_a_value_that_is_gone_from_all_versions_is_rejected() -> None:
     finding = refused(plan(wanted(version_digests={2: C, 1: None})))
     assert finding.reason is Reason.VALUE_GONE
     assert "rotator rotate" in finding.sentence
@@ -312,12 +312,12 @@ def test_a_value_that_is_gone_from_all_versions_is_refused() -> None:
     [key_lookups(gone=(B,)), key_lookups(issued(B, expires_at=NOW))],
     ids=["deleted", "expired"],
 )
-def test_a_key_that_no_longer_works_at_openrouter_is_refused(gone: dict[str, Any]) -> None:
+def test_a_key_that_no_longer_works_at_openrouter_is_rejected(gone: dict[str, Any]) -> None:
     finding = refused(plan(wanted(lookups=gone, version_digests={})))
     assert finding.reason is Reason.OLD_KEY_GONE
 
 
-def test_a_key_that_expires_by_the_later_clock_is_refused() -> None:
+def test_a_key_that_expires_by_the_later_clock_is_rejected() -> None:
     late = wanted(lookups=key_lookups(issued(B, expires_at=NOW + MINUTE)), vault_now=NOW + MINUTE)
     assert refused(plan(late)).reason is Reason.OLD_KEY_GONE
 
@@ -329,24 +329,24 @@ def test_a_foreign_value_is_not_overwritten() -> None:
     assert finding.attention
 
 
-def test_without_a_live_version_there_is_nothing_to_base_it_on() -> None:
+def test_a_rollback_is_rejected_if_the_secret_has_no_live_version() -> None:
     emptied = wanted(retiring(why=Reason.WITHDRAWN), book={"served": None}, secret=DELETED)
     assert refused(plan(emptied)).reason is Reason.NO_LIVE_VERSION
 
 
-def test_a_key_that_is_not_retiring_any_more_is_refused() -> None:
+def test_a_key_that_is_not_retiring_any_more_is_rejected() -> None:
     assert refused(plan(wanted(retiring(C)))).reason is Reason.NO_OLDER_KEY
 
 
 @pytest.mark.parametrize(
     "entry", [retiring(secret=OTHER_PATH), retiring(why=Reason.LEFT_BEHIND)], ids=["path", "why"]
 )
-def test_a_key_of_another_path_is_refused(entry: RetiringKey) -> None:
+def test_a_key_of_another_path_is_rejected(entry: RetiringKey) -> None:
     assert refused(plan(wanted(entry))).reason is Reason.NO_OLDER_KEY
 
 
 @pytest.mark.parametrize("key", [A, B], ids=["the served key", "the old key"])
-def test_where_another_target_serves_either_key_it_is_refused(key: str) -> None:
+def test_a_rollback_is_rejected_if_another_target_serves_either_key(key: str) -> None:
     finding = refused(plan(wanted(served_by_peers={key: frozenset({"payroll"})})))
     assert finding.reason is Reason.SERVED_TWICE
     assert "payroll" in finding.sentence
@@ -377,13 +377,13 @@ ROTATE = "To create a new key, run `rotator rotate billing`."
     ],
     ids=["no version", "not retiring", "path", "twice", "delete claimed", "gone", "value gone"],
 )  # fmt: skip
-def test_a_refusal_says_which_key_and_what_can_be_done(
+def test_a_rejection_says_which_key_and_what_can_be_done(
     observed: Snapshot, finding: Finding
 ) -> None:
     assert refused(plan(observed)) == finding
 
 
-def test_where_no_key_can_be_chosen_the_refusal_says_what_can_be_done() -> None:
+def test_where_no_key_can_be_chosen_the_rejection_says_what_can_be_done() -> None:
     assert choose_rollback_key(snapshot(ledger())) == Finding(Reason.NO_OLDER_KEY, ROTATE)
 
 
@@ -399,7 +399,7 @@ def promoted(book: Ledger) -> Ledger:
     return PromoteKey(again, Reason.PUT_ASIDE).apply(book)
 
 
-def test_the_schedule_starts_afresh_and_the_newer_key_gets_a_full_grace() -> None:
+def test_the_schedule_restarts_and_the_newer_key_gets_a_full_grace_period() -> None:
     pending = claim(ClaimKind.ROLLBACK)
     book = promoted(ledger(retiring=(quarantined(), retiring(C)), claim=pending))
     assert book.served is not None
@@ -416,7 +416,7 @@ def test_the_schedule_starts_afresh_and_the_newer_key_gets_a_full_grace() -> Non
     assert (book.claim, book.put_back, book.hold) == (None, None, None)
 
 
-def test_one_that_was_interrupted_leaves_its_key_retiring_with_nothing_of_the_past() -> None:
+def test_an_interrupted_rollback_restarts_its_keys_retirement() -> None:
     was = quarantined(enabled_by_hand=True, quiet_since=NOW - DAY)
     book = ledger(retiring=(was,), claim=claim(ClaimKind.ROLLBACK))
     chosen = plan(snapshot(book, secret=observed_secret(3, A)))
@@ -431,6 +431,6 @@ def test_one_that_was_interrupted_leaves_its_key_retiring_with_nothing_of_the_pa
     assert edit.apply(replace(book, failure=FAILURE)).failure == FAILURE, "none is forgotten"
 
 
-def test_its_claim_is_based_on_the_version_that_was_observed() -> None:
+def test_the_rollback_claim_is_based_on_the_observed_version() -> None:
     change = the_action(plan(wanted(vault_now=NOW + timedelta(seconds=1))), RollBackKey)
     assert change.claim.base_created_time == observed_secret().created_time

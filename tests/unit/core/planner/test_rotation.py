@@ -1,4 +1,4 @@
-"""When a key is replaced, what keeps that from starting, and what the new key is asked for."""
+"""Planning a rotation: when it is due, what blocks it, and the spec of the new key."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def due(**changes: Any) -> Snapshot:
 # When.
 
 
-def test_a_key_that_reached_its_age_is_replaced_additions_first() -> None:
+def test_a_key_that_reached_its_age_is_rotated_under_a_claim() -> None:
     chosen = plan(due())
     assert (chosen.reason, chosen.urgent) == (Reason.EVERY, False)
     claim = the_action(chosen, RotateKey).claim
@@ -77,7 +77,7 @@ def test_a_key_that_reached_its_age_is_replaced_additions_first() -> None:
     assert claim.timeout == SETTINGS.claim_timeout
 
 
-def test_a_due_key_is_looked_at_by_its_hash_and_not_by_listing() -> None:
+def test_a_due_key_is_looked_up_by_its_hash_without_a_listing() -> None:
     assert plan(due(lookups={})).needs == (NeedKeyLookup(A),)
 
 
@@ -104,7 +104,7 @@ def test_targets_first_seen_overdue_are_spread_over_adopt_over() -> None:
     assert plan(observed, later).reason is Reason.ADOPTED
 
 
-def test_a_key_that_was_rotated_here_is_no_adopted_one_whatever_the_clock_said_at_first() -> None:
+def test_a_key_that_rotator_rotated_does_not_count_as_adopted_whatever_first_seen_says() -> None:
     # The clock was a day ahead when the target was first seen, or a day behind ever since.
     made = NOW - 30 * DAY
     own = served(due_from=made, claimed_at=made)
@@ -137,7 +137,7 @@ def test_an_expiring_key_overrides_windows_and_blackouts() -> None:
     assert chosen.action
 
 
-def test_a_key_with_just_grace_and_deadline_left_is_about_to_be_due_for_it() -> None:
+def test_a_key_becomes_due_when_only_grace_period_and_deadline_remain_before_its_expiry() -> None:
     book = ledger(served=served(expires_at=NOW + 8 * DAY + HOUR))
     chosen = plan(snapshot(book))
     assert (chosen.action, chosen.wake_at) == (None, NOW + HOUR + timedelta(seconds=1))
@@ -186,7 +186,7 @@ def test_max_age_overrides_windows_and_not_blackouts() -> None:
 
 
 @pytest.mark.parametrize("secret", [NO_SECRET, DELETED], ids=["never one", "deleted"])
-def test_a_first_key_is_made_at_once_whatever_the_windows_say(secret: Any) -> None:
+def test_a_first_key_is_created_immediately_regardless_of_windows(secret: Any) -> None:
     closed = policy(windows=(RotationWindow(frozenset({6}), 0, 60),))
     observed = snapshot(ledger(served=None), target=target(policy=closed), secret=secret)
     chosen = plan(observed)
@@ -194,35 +194,35 @@ def test_a_first_key_is_made_at_once_whatever_the_windows_say(secret: Any) -> No
     assert the_action(chosen, RotateKey).claim.base_version == secret.version
 
 
-def test_a_target_let_go_is_not_rotated() -> None:
+def test_a_removed_target_is_not_rotated() -> None:
     assert plan(due(target=target(is_configured=False), request=OperatorRequest())).action is None
 
 
 # Demands.
 
 
-def test_a_demand_rotates_whatever_the_schedule() -> None:
+def test_a_request_rotates_regardless_of_the_schedule() -> None:
     chosen = plan(snapshot(request=OperatorRequest(), lookups=key_lookups(issued(A))))
     assert chosen.reason is Reason.REQUESTED
     assert isinstance(chosen.action, RotateKey)
 
 
 @pytest.mark.parametrize("before", [RequestBaseline(), RequestBaseline(B), RequestBaseline(B, NOW)])
-def test_a_demand_is_fulfilled_once(before: RequestBaseline) -> None:
+def test_a_fulfilled_request_does_not_rotate_again(before: RequestBaseline) -> None:
     assert plan(snapshot(request=OperatorRequest(baseline=before))).reason is Reason.NOT_DUE
 
 
 @pytest.mark.parametrize(
     "before", [RequestBaseline(A), RequestBaseline(B, WRITTEN)], ids=["it", "under way"]
 )
-def test_a_demand_is_fulfilled_by_no_key_that_was_there_or_under_way(
+def test_a_request_is_not_fulfilled_by_a_key_that_was_already_served_or_being_created(
     before: RequestBaseline,
 ) -> None:
     observed = snapshot(request=OperatorRequest(baseline=before), lookups=key_lookups(issued(A)))
     assert plan(observed, NOW - 400 * DAY).reason is Reason.REQUESTED, "nor by what a clock says"
 
 
-def test_a_demand_replaces_an_adopted_key_whose_claim_nobody_knows() -> None:
+def test_a_request_replaces_an_adopted_key_that_has_no_claim_time() -> None:
     book = ledger(served=served(claimed_at=None))
     observed = snapshot(
         book, request=OperatorRequest(baseline=RequestBaseline(B)), lookups=key_lookups(issued(A))
@@ -230,7 +230,7 @@ def test_a_demand_replaces_an_adopted_key_whose_claim_nobody_knows() -> None:
     assert plan(observed).reason is Reason.REQUESTED
 
 
-def test_compromised_skips_windows_blackouts_and_hold_and_dooms_all_predecessors() -> None:
+def test_an_emergency_ignores_windows_blackouts_and_holds() -> None:
     closed = policy(
         windows=(RotationWindow(frozenset({6}), 0, 60),),
         blackouts=(Blackout(NOW.date(), NOW.date()),),
@@ -257,14 +257,14 @@ def test_compromised_skips_windows_blackouts_and_hold_and_dooms_all_predecessors
     ],
     ids=["emergency", "second try", "ordinary"],
 )
-def test_others_go_on_soon_if_an_emergency_is_cut_off(
+def test_a_first_emergency_attempt_has_a_short_claim_timeout(
     demand: OperatorRequest, failure: Any, timeout: Any
 ) -> None:
     chosen = plan(snapshot(ledger(failure=failure), request=demand, lookups=key_lookups(issued(A))))
     assert the_action(chosen, RotateKey).claim.timeout == timeout
 
 
-def test_none_is_disabled_before_the_new_key_is_served_then_all_at_once() -> None:
+def test_compromised_old_keys_are_disabled_urgently_once_the_new_key_is_served() -> None:
     """The plan that replaces a compromised key disables nothing; the next ones do."""
     doomed = tuple(
         retiring(each, why=Reason.COMPROMISED, since=NOW, minted_by_us=each != B) for each in (A, B)
@@ -302,7 +302,7 @@ def test_only_a_rotate_that_names_it_passes_a_hold(named: bool, passes: bool) ->
     assert bool(plan(held).action) == passes
 
 
-def test_a_failure_with_nothing_left_to_retry_is_forgotten_when_its_time_has_come() -> None:
+def test_a_failure_with_nothing_left_to_retry_is_cleared_when_its_backoff_ends() -> None:
     failed = replace(ledger(), failure=replace(FAILURE, next_try=NOW))
     observed = snapshot(failed)
     chosen = plan(observed)
@@ -343,13 +343,13 @@ def test_two_targets_that_serve_the_same_key_are_reported_and_not_rotated(demand
     assert "payroll" in chosen.findings[0].sentence
 
 
-def test_a_key_that_two_targets_serve_is_replaced_before_their_applications_are_refused() -> None:
+def test_a_shared_key_is_replaced_before_it_expires() -> None:
     ends = served(expires_at=NOW + HOUR, minted_at=NOW - 30 * DAY)
     chosen = plan(snapshot(ledger(served=ends), served_by_peers={A: frozenset({"payroll"})}))
     assert (chosen.reason, chosen.needs) == (Reason.EXPIRING, (NeedKeyLookup(A),))
 
 
-def test_a_target_that_a_person_names_gets_a_key_of_its_own() -> None:
+def test_a_named_rotation_gives_a_target_with_a_shared_key_its_own_key() -> None:
     chosen = plan(due(served_by_peers={A: frozenset({"payroll"})}, request=OperatorRequest()))
     assert isinstance(chosen.action, RotateKey)
 
@@ -437,7 +437,7 @@ def test_what_the_configuration_says_wins() -> None:
 @pytest.mark.parametrize(
     ("remaining", "limit"), [(12.5, 12.5), (0.0, 0.0), (-3.0, 0.0), (50.0, 50.0)]
 )
-def test_without_a_reset_the_limit_is_what_is_left_and_nothing_left_is_0_never_null(
+def test_a_lifetime_limit_is_inherited_as_the_remainder_and_is_0_if_exhausted(
     remaining: float, limit: float
 ) -> None:
     assert order(NOTHING, issued(A, limit=50.0, limit_remaining=remaining)).limit == limit
@@ -450,7 +450,7 @@ def test_a_configured_cap_without_a_reset_does_not_refill_by_rotation() -> None:
     assert order(settings, issued(A)).limit == 50.0  # the old one was unlimited
 
 
-def test_no_successor_is_asked_for_with_a_limit_that_openrouter_does_not_take_any_more() -> None:
+def test_an_inherited_limit_is_capped_at_openrouters_maximum() -> None:
     old = issued(A, limit=5e6, limit_remaining=4e6, limit_reset="monthly")
     assert order(NOTHING, old).limit == 999_999.99
 
@@ -487,11 +487,11 @@ def test_a_lifetime_cap_does_not_grow_when_the_key_that_had_it_is_gone() -> None
     assert order(KeySettings(50.0, "daily"), None, terms=lifetime).limit == 50.0
 
 
-def test_the_workspace_that_the_ledger_knows_stands_in_where_the_answer_does_not_say() -> None:
+def test_the_ledgers_workspace_is_used_if_the_response_omits_it() -> None:
     assert order(NOTHING, issued(A), workspace="work-1").workspace_id == "work-1"
 
 
-def test_the_expiry_is_computed_afresh_in_whole_seconds() -> None:
+def test_the_expiry_is_computed_from_now_in_whole_seconds() -> None:
     settings = KeySettings(expires_in=60 * DAY)
     later = NOW + timedelta(microseconds=123456)
     observed = snapshot(target=target(key=settings), now=later)
@@ -514,7 +514,7 @@ def test_a_first_key_takes_what_the_configuration_says_alone() -> None:
     assert new == NewKeySpec(marked(DRAWN_NONCE), limit=5.0)
 
 
-def test_no_key_is_made_where_the_limit_cannot_be_told_and_a_person_is_told() -> None:
+def test_no_key_is_created_if_the_limit_is_unknown_and_that_is_reported() -> None:
     chosen = plan(due(lookups=key_lookups(issued(A, limits_known=False))))
     assert (chosen.reason, chosen.action) == (Reason.LIMIT_UNKNOWN, None)
     assert chosen.findings == (Finding(Reason.LIMIT_UNKNOWN),)
@@ -573,7 +573,7 @@ def answer(**changes: Any) -> IssuedKey:
     ],
     ids=["as asked", "rounded", "with a fraction of a second", "told less", "limits unknown"],
 )
-def test_a_key_is_as_it_was_ordered_by_all_that_the_answer_tells(changes: dict[str, Any]) -> None:
+def test_a_key_that_matches_its_spec_has_no_mismatch(changes: dict[str, Any]) -> None:
     assert describe_spec_mismatch(ORDER, answer(**changes)) == ""
 
 
@@ -607,13 +607,11 @@ def test_a_limit_may_be_up_to_a_cent_less_than_was_asked_for(got: float, as_orde
         ),
     ],
 )
-def test_a_key_that_is_not_as_it_was_ordered_is_told_by_what_differs(
-    changes: dict[str, Any], said: str
-) -> None:
+def test_a_mismatch_describes_the_field_that_differs(changes: dict[str, Any], said: str) -> None:
     assert describe_spec_mismatch(ORDER, answer(**changes)) == said
 
 
-def test_what_was_not_ordered_may_be_anything_but_a_cap_or_an_end() -> None:
+def test_unrequested_fields_may_have_any_value_except_a_limit_or_an_expiry() -> None:
     plain = NewKeySpec("name")
     assert (
         describe_spec_mismatch(plain, issued(A, workspace_id="work-1", creator_user_id="user-1"))
@@ -625,7 +623,7 @@ def test_what_was_not_ordered_may_be_anything_but_a_cap_or_an_end() -> None:
     assert "requested expires_at None" in describe_spec_mismatch(plain, issued(A, expires_at=NOW))
 
 
-def test_what_the_answer_leaves_out_is_taken_as_it_was_ordered() -> None:
+def test_fields_missing_from_the_response_are_filled_from_the_spec() -> None:
     silent = answer(expires_at=None, workspace_id=None, creator_user_id=None)
     assert fill_missing_fields(ORDER, silent) == answer()
     other = answer(expires_at=NOW, workspace_id="work-2", creator_user_id="user-2")

@@ -1,4 +1,4 @@
-"""What a snapshot says of itself."""
+"""The queries that a snapshot answers: version changes, clocks, lookups and claims."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from tests.unit.core.builders import (
 SECOND = timedelta(seconds=1)
 
 
-def test_a_version_has_moved_by_number_by_time_or_by_what_it_holds() -> None:
+def test_a_version_changes_with_its_number_its_creation_time_or_its_value() -> None:
     assert not snapshot().has_version_changed()
     assert not snapshot(secret=observed_secret(3, A)).has_version_changed()
     assert snapshot(secret=observed_secret(4)).has_version_changed()
@@ -47,13 +47,13 @@ def test_a_version_has_moved_by_number_by_time_or_by_what_it_holds() -> None:
     assert snapshot(secret=observed_secret(3, B)).has_version_changed()
 
 
-def test_a_foreign_value_has_moved_by_number_or_time() -> None:
+def test_a_foreign_values_version_changes_with_its_number() -> None:
     book = ledger(served=None, foreign=FOREIGN)
     assert not snapshot(book).has_version_changed()
     assert snapshot(book, secret=observed_secret(4)).has_version_changed()
 
 
-def test_where_nothing_is_remembered_any_live_version_is_news() -> None:
+def test_any_live_version_is_a_change_if_the_ledger_records_none() -> None:
     book = ledger(served=None)
     assert snapshot(book).has_version_changed()
     assert not snapshot(book, secret=DELETED).has_version_changed()
@@ -66,7 +66,7 @@ def test_waits_begin_by_the_later_clock_and_end_by_the_earlier() -> None:
     assert not snapshot(vault_now=NOW - 5 * MINUTE).has_clock_skew()
 
 
-def test_a_look_of_this_pass_weighs_more_than_a_listing() -> None:
+def test_a_lookup_takes_precedence_over_a_listing() -> None:
     observed = snapshot(lookups=key_lookups(gone=(A,)), listing=listing(issued(A), issued(B)))
     gone, listed = observed.find_lookup(A), observed.find_lookup(B)
     assert gone is not None
@@ -104,7 +104,7 @@ def claimed(written: datetime, kind: ClaimKind = ClaimKind.ROTATE, **changes: An
     return snapshot(observed_ledger=ObservedLedger(7, written, book))
 
 
-def test_a_claim_ends_by_its_own_timeout_whatever_ours_is() -> None:
+def test_a_claim_expires_by_its_own_timeout_and_not_the_configured_one() -> None:
     patient = claimed(NOW - 5 * MINUTE, timeout=HOUR)
     assert patient.observed_ledger.claim_expires_at() == NOW + 55 * MINUTE
     assert not patient.is_claim_recoverable()
@@ -112,7 +112,7 @@ def test_a_claim_ends_by_its_own_timeout_whatever_ours_is() -> None:
     assert not claimed(NOW - 5 * MINUTE + SECOND).is_claim_recoverable()
 
 
-def test_an_edit_by_somebody_else_does_not_make_a_claim_young_again() -> None:
+def test_an_edit_by_another_process_does_not_extend_a_claim() -> None:
     """Its age counts from its holder's last write, which such an edit writes down."""
     repeated_hold = claimed(NOW, written_at=NOW - 5 * MINUTE)
     assert repeated_hold.observed_ledger.claim_expires_at() == NOW
@@ -120,7 +120,7 @@ def test_an_edit_by_somebody_else_does_not_make_a_claim_young_again() -> None:
 
 
 @pytest.mark.parametrize("kind", ClaimKind)
-def test_an_emergency_waits_for_the_end_of_no_claim_but_a_rollbacks(kind: ClaimKind) -> None:
+def test_an_emergency_preempts_every_claim_except_a_rollback(kind: ClaimKind) -> None:
     young = claimed(NOW, kind)
     for demand in (OperatorRequest(), OperatorRequest(compromised=True)):
         assert not replace(young, request=demand).is_claim_recoverable()
@@ -129,5 +129,5 @@ def test_an_emergency_waits_for_the_end_of_no_claim_but_a_rollbacks(kind: ClaimK
     assert (plan(emergency).reason is Reason.CLAIMED) is (kind is ClaimKind.ROLLBACK)
 
 
-def test_without_a_claim_none_is_over() -> None:
+def test_without_a_claim_there_is_nothing_to_recover() -> None:
     assert not snapshot(request=OperatorRequest(preempts_claim=True)).is_claim_recoverable()

@@ -1,4 +1,4 @@
-"""How a target is, in one word and in one sentence, as every command shows it."""
+"""Deriving a target's state and impact, as every command shows them."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def shown(seen: Snapshot) -> TargetStatus:
     return build_target_status(seen, plan(seen))
 
 
-def test_a_target_that_has_nothing_to_do_is_ok_and_its_next_rotation_is_told() -> None:
+def test_an_idle_target_is_ok_and_shows_its_next_rotation() -> None:
     seen = shown(snapshot())
     assert (seen.state, seen.served is not None) == (TargetState.OK, True)
     assert seen.due_why is Reason.EVERY
@@ -80,13 +80,13 @@ def test_a_target_that_has_nothing_to_do_is_ok_and_its_next_rotation_is_told() -
         (snapshot(ledger(served=served(due_from=NOW - 40 * DAY), hold=HELD)), TargetState.HELD),
     ],
 )
-def test_the_gravest_of_what_applies_is_its_state(seen: Snapshot, state: TargetState) -> None:
+def test_the_state_is_the_most_severe_one_that_applies(seen: Snapshot, state: TargetState) -> None:
     assert shown(seen).state is state
 
 
 @settings(max_examples=600 if FULL else 60, suppress_health_check=list(HealthCheck))
 @given(snapshots())
-def test_what_needs_a_person_is_said_with_its_reason(seen: Snapshot) -> None:
+def test_a_state_that_needs_attention_has_a_matching_finding(seen: Snapshot) -> None:
     """Else a command ends with 3, and no message, metric or check says why."""
     found = shown(seen)
     if found.state in ATTENTION_STATES:
@@ -221,11 +221,11 @@ def test_a_change_in_progress_is_shown_with_its_end() -> None:
         ),
     ],
 )
-def test_what_consumers_are_served_is_said_in_one_sentence(seen: Snapshot, says: str) -> None:
+def test_the_impact_on_applications_is_stated_in_one_sentence(seen: Snapshot, says: str) -> None:
     assert shown(seen).consumer_impact == says
 
 
-def test_a_key_that_no_run_within_a_window_has_replaced_names_the_windows() -> None:
+def test_an_overdue_finding_mentions_the_policys_windows() -> None:
     old = ledger(served=served(due_from=NOW - 90 * DAY))
     night = policy(windows=(RotationWindow(frozenset(range(7)), 120, 240),))
     (found,) = check_overdue(snapshot(old, target=target(policy=night)))

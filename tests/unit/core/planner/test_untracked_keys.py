@@ -1,4 +1,4 @@
-"""Keys that have our mark although this ledger never made them."""
+"""Keys that carry this installation's marker although the ledger has no record of them."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def observed(book: Ledger | None = None, **changes: object) -> Snapshot:
     return replace(base, **changes)  # type: ignore[arg-type]
 
 
-def test_such_a_key_is_noted_and_reported_and_nothing_is_done_to_it() -> None:
+def test_an_untracked_key_is_recorded_and_reported_but_not_changed() -> None:
     chosen = plan(observed())
     assert the_edit(chosen, SetFields).values == {"unexplained": (C,)}
     book = after(observed(), chosen)
@@ -69,14 +69,16 @@ def test_such_a_key_is_noted_and_reported_and_nothing_is_done_to_it() -> None:
     ],
     ids=["given up", "outcome unknown", "deleted just now", "ledger was lost"],
 )
-def test_what_the_ledger_explains_is_not_strange(changes: dict[str, object]) -> None:
+def test_a_key_that_the_ledger_explains_is_not_reported_as_unexplained(
+    changes: dict[str, object],
+) -> None:
     book = replace(ledger(), **changes)  # type: ignore[arg-type]
     chosen = plan(observed(book))
     assert chosen.reason in (Reason.ORPHANED, Reason.NEVER_SERVED)
 
 
 @pytest.mark.parametrize("changes", [{"disabled": True}, {"expires_at": NOW - HOUR}])
-def test_one_that_no_longer_works_is_explained(changes: dict[str, object]) -> None:
+def test_an_untracked_key_that_no_longer_works_is_cleared(changes: dict[str, object]) -> None:
     keys = listing(issued(A), replace(STRANGE, **changes))  # type: ignore[arg-type]
     assert plan(observed(listing=keys)).action is None
     assert the_edit(plan(observed(NOTED, listing=keys)), SetFields).values == {"unexplained": ()}
@@ -87,14 +89,14 @@ def test_a_listing_older_than_the_ledger_does_not_decide() -> None:
     assert plan(observed(NOTED, listing=replace(FOUND, is_fresh=False))).needs == ()
 
 
-def test_an_answer_for_many_targets_costs_no_listing_for_each() -> None:
+def test_adopting_all_keys_needs_no_fresh_listing_per_target() -> None:
     known = replace(FOUND, is_fresh=False)
     ours = replace(IDENTITY, adopted_until=NOW)
     assert plan(observed(NOTED, listing=known, identity=ours)).reason is Reason.ORPHANED
     assert plan(observed(NOTED, listing=known, identity=ours)).needs == ()
 
 
-def test_old_keys_stay_but_those_that_a_person_retired() -> None:
+def test_only_force_retired_old_keys_are_removed_while_a_key_is_unexplained() -> None:
     off = key_lookups(issued(B, disabled=True))
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 9 * DAY)
     for entry, asked in ((retiring(), key_lookups(issued(B))), (over, off)):
@@ -105,7 +107,7 @@ def test_old_keys_stay_but_those_that_a_person_retired() -> None:
     assert isinstance(plan(snapshot(retired, lookups=key_lookups(issued(B)))).action, DisableOldKey)
 
 
-def test_old_keys_also_stay_if_no_key_of_the_target_may_work() -> None:
+def test_old_keys_also_stay_if_the_targets_access_has_ended() -> None:
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 9 * DAY)
     off = key_lookups(issued(A, disabled=True), issued(B, disabled=True))
     ended = target(access=AccessState.ENDED)
@@ -116,7 +118,7 @@ def test_old_keys_also_stay_if_no_key_of_the_target_may_work() -> None:
     assert Reason.UNEXPLAINED_KEY in [each.reason for each in chosen.findings]
 
 
-def test_once_a_person_says_that_it_is_ours_it_is_an_old_key_with_a_full_grace() -> None:
+def test_an_adopted_untracked_key_becomes_an_old_key_with_a_full_grace_period() -> None:
     ours = replace(IDENTITY, adopted_until=NOW)
     chosen = plan(observed(NOTED, identity=ours))
     assert isinstance(chosen.action, FenceSecret)
@@ -126,7 +128,7 @@ def test_once_a_person_says_that_it_is_ours_it_is_an_old_key_with_a_full_grace()
     assert the_edit(plan(observed(book, identity=ours)), SetFields).values == {"unexplained": ()}
 
 
-def test_once_the_copy_has_a_key_in_its_own_name_it_needs_none_of_ours_that_are_older() -> None:
+def test_untracked_keys_from_before_a_copy_diverged_are_treated_as_orphans() -> None:
     for left_at, reason in ((NOW, Reason.ORPHANED), (NOW - 2 * DAY, Reason.UNEXPLAINED_KEY)):
         chosen = plan(observed(listing=replace(FOUND, copy_diverged_at=left_at)))
         assert chosen.reason is reason
@@ -137,7 +139,7 @@ def test_status_and_plan_report_it_before_a_daemon_has_seen_it() -> None:
     assert (found.reason, found.key) == (Reason.UNEXPLAINED_KEY, C)
 
 
-def test_status_and_plan_take_no_key_for_strange_that_a_daemon_makes_right_now() -> None:
+def test_status_and_plan_do_not_report_a_key_that_a_daemon_is_creating() -> None:
     new = issued(C, name=marked("c3" * 8), created_at=NOW - timedelta(minutes=1))
     keys = listing(issued(A), new)
     assert (

@@ -1,4 +1,4 @@
-"""What a key should be, asked of all that know it."""
+"""The desired state of a key, computed from all ledgers that track the key."""
 
 from __future__ import annotations
 
@@ -70,11 +70,11 @@ def heard(told: Snapshot, key: ServedKey | RetiringKey) -> Snapshot:
         (replace(OFF, request=OperatorRequest(baseline=RequestBaseline(A))), set()),
     ],
 )
-def test_whoever_calls_a_key_leaked_is_believed(told: Snapshot, leaked: set[str]) -> None:
+def test_a_key_is_compromised_if_any_source_says_so(told: Snapshot, leaked: set[str]) -> None:
     assert {each for each in (A, B) if is_compromised(told, each)} == leaked
 
 
-def test_the_table_says_what_a_key_should_be() -> None:
+def test_the_stored_table_of_desired_states_is_current() -> None:
     page = Path(__file__).with_name("desired_states.md").read_text(encoding="utf-8")
     assert page.endswith(f"\n\n{render_desired_states()}"), (
         "python -m tests.unit.core.rules.desired_states prints it"
@@ -87,7 +87,7 @@ def test_after_an_emergency_the_new_key_has_not_leaked() -> None:
     assert not is_compromised(snapshot(ledger(served=new), request=demand), C)
 
 
-def test_rotator_enables_what_it_disabled_unless_it_leaked_or_its_target_is_off() -> None:
+def test_rotator_enables_a_key_that_it_disabled_unless_it_leaked_or_is_suspended() -> None:
     assert compute_desired_state(OFF, OFF.ledger.list_tracked_keys()[0]).state is KeyState.ENABLED
     assert isinstance(plan_target(OFF).action, EnableServedKey)
     suspended = replace(OFF, target=target(access=AccessState.SUSPENDED))
@@ -96,7 +96,7 @@ def test_rotator_enables_what_it_disabled_unless_it_leaked_or_its_target_is_off(
     assert isinstance(plan_target(leaked).action, RotateKey)
 
 
-def test_an_old_key_goes_after_the_last_grace_of_all_ledgers_that_know_it() -> None:
+def test_an_old_key_is_disabled_after_the_last_grace_period_of_all_ledgers_that_track_it() -> None:
     old = snapshot(
         ledger(retiring=(retiring(B, since=NOW - 9 * DAY),)),
         lookups=key_lookups(issued(B, last_used_at=NOW - 8 * DAY)),

@@ -1,4 +1,4 @@
-"""Durations: what is accepted, what is refused, and that what is printed reads back."""
+"""Parsing and formatting durations."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_a_duration_is_a_number_and_a_unit_or_several(text: str, duration: timed
 
 
 @pytest.mark.parametrize("text", REFUSED)
-def test_anything_else_is_refused_with_what_would_be_legal(text: str) -> None:
+def test_an_invalid_duration_is_rejected_with_the_valid_format(text: str) -> None:
     with pytest.raises(ValueError, match=r"1h30m|at most 36500d|whole number of microseconds"):
         parse_duration(text)
 
@@ -63,7 +63,7 @@ def test_what_is_printed_reads_back_as_the_same_duration(duration: timedelta) ->
 
 
 @given(st.text(alphabet="0123456789.msdhw -", max_size=12))
-def test_a_text_is_read_or_refused_and_nothing_else_happens(text: str) -> None:
+def test_any_text_is_either_parsed_or_rejected_with_a_value_error(text: str) -> None:
     try:
         duration = parse_duration(text)
     except ValueError:

@@ -1,4 +1,4 @@
-"""The schedule: when a target is due, why, and what puts it off."""
+"""The rotation schedule: when a target is due, why, and what delays it."""
 
 from __future__ import annotations
 
@@ -62,11 +62,11 @@ def at(text: str) -> datetime:
 # --- every ------------------------------------------------------------------------------------
 
 
-def test_every_counts_from_the_making_of_the_served_key() -> None:
+def test_every_counts_from_the_creation_of_the_served_key() -> None:
     assert due(RotationPolicy()) == RotationDue(MADE + 30 * DAY, Reason.EVERY)
 
 
-def test_the_offset_is_subtracted_from_every() -> None:
+def test_jitter_is_subtracted_from_every() -> None:
     policy = RotationPolicy(jitter=6 * HOUR)
     early = compute_stable_jitter("billing-api", 6 * HOUR)
     assert timedelta() < early < 6 * HOUR
@@ -83,7 +83,7 @@ def test_a_rotation_is_due_at_its_instant_and_not_a_moment_earlier() -> None:
 # --- windows, blackouts, max_age --------------------------------------------------------------
 
 
-def test_a_window_puts_the_start_off_to_its_opening() -> None:
+def test_a_window_delays_the_start_until_it_opens() -> None:
     # 1 July 2026, 12:00 UTC plus three days is a Saturday.
     policy = RotationPolicy(every=33 * DAY, windows=(OFFICE,))
     assert due(policy) == RotationDue(at("2026-07-06T09:00+00:00"), Reason.EVERY)
@@ -98,7 +98,7 @@ def test_a_missed_window_is_not_used_after_it_closed() -> None:
     assert due(policy, at("2026-07-02T09:00+00:00")).at == noon
 
 
-def test_max_age_passes_over_windows_and_says_so() -> None:
+def test_max_age_overrides_windows_and_is_given_as_the_reason() -> None:
     policy = RotationPolicy(every=33 * DAY, max_age=34 * DAY, windows=(OFFICE,))
     oldest = at("2026-07-05T12:00+00:00")  # Sunday
     assert due(policy) == RotationDue(oldest, Reason.MAX_AGE)
@@ -112,7 +112,7 @@ def test_max_age_after_the_opening_changes_nothing() -> None:
     assert due(policy, late).at <= late
 
 
-def test_max_age_does_not_pass_over_a_blackout() -> None:
+def test_max_age_does_not_override_a_blackout() -> None:
     blackout = Blackout(date(2026, 7, 4), date(2026, 7, 10))
     policy = RotationPolicy(
         every=33 * DAY, max_age=34 * DAY, windows=(OFFICE,), blackouts=(blackout,)
@@ -140,7 +140,7 @@ def test_an_old_key_is_disabled_by_the_same_windows_and_blackouts() -> None:
 # --- targets first seen overdue ---------------------------------------------------------------
 
 
-def test_a_target_first_seen_overdue_waits_for_its_own_share_of_the_adoption() -> None:
+def test_a_target_first_seen_overdue_is_staggered_over_the_adoption_period() -> None:
     seen = MADE + 100 * DAY
     found = due(RotationPolicy(), seen, first_seen=seen)
     assert found.reason is Reason.ADOPTED
@@ -180,7 +180,7 @@ def test_adoption_spreads_cron_and_even_max_age(policy: RotationPolicy) -> None:
         assert 10 < sum(ends[0] <= each.at < ends[1] for each in dues) < 50
 
 
-def test_an_adopted_target_waits_for_a_window_though_it_is_past_its_greatest_age() -> None:
+def test_an_adopted_target_waits_for_a_window_although_it_is_past_max_age() -> None:
     policy = RotationPolicy(max_age=45 * DAY, windows=(RotationWindow(frozenset({5}), 0, 60),))
     seen = MADE + 100 * DAY
     found = due(policy, seen, first_seen=seen)
@@ -249,7 +249,7 @@ def test_a_search_that_begins_in_the_repeated_hour_never_goes_back() -> None:
     assert find_next_cron_time(policy, second_half_past_two) == at("2026-10-26T01:30+00:00")
 
 
-def test_the_offset_is_added_to_a_cron_time() -> None:
+def test_jitter_is_added_to_a_cron_time() -> None:
     policy = cron("0 3 1 * *", jitter=6 * HOUR)
     found = due(policy)
     assert found.reason is Reason.CRON
@@ -263,7 +263,7 @@ def test_a_cron_time_is_skipped_while_the_served_key_is_young() -> None:
     assert due(policy, due_from=noon - timedelta(hours=1, minutes=59)).at == noon + DAY
 
 
-def test_a_key_made_at_a_cron_time_is_not_due_at_once_without_a_least_age() -> None:
+def test_a_key_created_at_a_cron_time_is_not_due_immediately_without_min_age() -> None:
     policy = cron("0 12 * * *", ZoneInfo("UTC"), min_age=timedelta())
     assert due(policy).at == MADE + DAY
 
@@ -302,18 +302,18 @@ def test_a_policy_with_neither_a_period_nor_a_cron_expression_is_an_error() -> N
 # --- offsets, backoff, expiry -----------------------------------------------------------------
 
 
-def test_an_offset_is_the_same_in_every_process() -> None:
+def test_jitter_is_the_same_in_every_process() -> None:
     assert compute_stable_jitter("billing-api", DAY) == timedelta(
         seconds=24550, microseconds=864038
     )
 
 
-def test_no_jitter_is_no_offset() -> None:
+def test_zero_jitter_gives_no_offset() -> None:
     assert compute_stable_jitter("billing-api", timedelta()) == timedelta()
 
 
 @given(st.text(max_size=63), st.timedeltas(timedelta(microseconds=1), timedelta(days=36500)))
-def test_an_offset_lies_within_its_bounds(name: str, within: timedelta) -> None:
+def test_jitter_lies_within_its_bounds(name: str, within: timedelta) -> None:
     assert timedelta() <= compute_stable_jitter(name, within) < within
 
 
@@ -352,7 +352,7 @@ def test_the_nominal_period_and_the_longest_gap(
     assert compute_max_rotation_interval(policy) == longest
 
 
-def test_the_longest_gap_of_many_times_in_a_day_reaches_over_the_other_days() -> None:
+def test_the_longest_gap_of_a_frequent_cron_expression_spans_the_days_without_runs() -> None:
     minutes = cron("* * * * sun", ZoneInfo("UTC"), min_age=timedelta())
     assert compute_max_rotation_interval(minutes) == 6 * DAY + timedelta(minutes=1)
     hours = cron("*/5 9-16 * 2 *", ZoneInfo("UTC"), min_age=timedelta())
@@ -391,7 +391,7 @@ NOW = st.integers(0, 500 * 24 * 60).map(lambda minutes: MADE + timedelta(minutes
 
 
 @given(POLICIES, NOW, st.integers(0, 200), st.integers(-50, 200))
-def test_what_is_due_now_may_start_now_and_what_is_not_has_its_time_ahead(
+def test_a_due_time_is_within_a_window_and_is_due_when_it_arrives(
     policy: RotationPolicy, now: datetime, age: int, seen: int
 ) -> None:
     due_from, first_seen = now - age * DAY, now - seen * DAY
@@ -441,7 +441,7 @@ def test_many_targets_that_were_made_together_are_replaced_over_the_whole_period
     assert max(counts) < 140
 
 
-def test_a_target_with_a_moment_of_its_own_has_keys_of_full_age_from_then_on() -> None:
+def test_a_spread_target_keeps_its_slot_in_later_periods() -> None:
     policy = RotationPolicy(spread=True)
     first = due(policy).at
     for late in (timedelta(seconds=-30), timedelta(), 5 * HOUR):

@@ -1,4 +1,4 @@
-"""Windows and blackouts: openings on plain days and on the days on which the clock changes."""
+"""Windows and blackouts, on ordinary days and across daylight saving time changes."""
 
 from __future__ import annotations
 
@@ -192,7 +192,7 @@ def test_windows_that_no_day_has_are_an_error(days: frozenset[int]) -> None:
         (ZoneInfo("Pacific/Apia"), date(2011, 12, 30), 720, "2011-12-30T10:00+00:00"),  # no day
     ],
 )
-def test_a_wall_time_is_the_first_instant_that_reaches_it(
+def test_a_wall_time_maps_to_the_first_instant_that_reaches_it(
     zone: ZoneInfo, day: date, minutes: int, expected: str
 ) -> None:
     found = wall_time_to_utc(zone, day, minutes)
@@ -253,7 +253,7 @@ def test_a_weekly_window_in_the_missing_hour_opens_a_week_later() -> None:
 
 @pytest.mark.usefixtures("_machine_in")
 @pytest.mark.parametrize("zone", [ZoneInfo("Pacific/Honolulu"), ZoneInfo("Pacific/Kiritimati")])
-def test_days_are_those_of_the_policy_s_zone_whatever_the_machine_s_own(zone: ZoneInfo) -> None:
+def test_days_are_those_of_the_policys_zone_whatever_the_machines_own(zone: ZoneInfo) -> None:
     night = policy(NIGHT, zone=zone)
     for each in ("2026-07-01T03:00", "2026-07-01T22:00"):
         assert is_window_open(night, wall(zone, each))

@@ -1,4 +1,4 @@
-"""A limit belongs to the target: what each working key may spend, and when that is changed."""
+"""A spending limit applies to the whole target: how the limit of each key is computed."""
 
 from __future__ import annotations
 
@@ -90,12 +90,12 @@ def changes(observed: Snapshot) -> dict[str, float | None]:
     return found
 
 
-def test_while_something_is_left_every_working_key_has_the_whole_limit() -> None:
+def test_every_enabled_key_has_the_full_limit_until_the_target_has_spent_it() -> None:
     assert changes(seen(key(A, 12.0), key(B, 7.9))) == {}
     assert changes(seen(key(A, 12.0, 12.0), key(B, 7.9, None))) == {A: 20.0, B: 20.0}
 
 
-def test_once_it_is_spent_each_key_is_stopped_where_it_is() -> None:
+def test_once_the_limit_is_spent_each_key_is_capped_at_its_current_spending() -> None:
     assert changes(seen(key(A, 12.0), key(B, 8.0))) == {A: 12.0, B: 8.0}
     assert changes(seen(key(A, 12.5, 12.0), key(B, 8.0, 8.0))) == {}, "calls under way still count"
 
@@ -135,7 +135,7 @@ def test_what_a_deleted_key_spent_counts_once_though_it_is_put_back_and_others_g
 
 
 @pytest.mark.parametrize("minutes", [0, 1, 14])
-def test_after_a_reset_the_whole_limit_returns_by_the_clock_alone_smallest_first(
+def test_after_a_reset_the_full_limit_is_restored_by_the_clock_starting_with_the_lowest_key(
     minutes: int,
 ) -> None:
     """Whatever the figures say, which may still be last month's."""
@@ -143,7 +143,7 @@ def test_after_a_reset_the_whole_limit_returns_by_the_clock_alone_smallest_first
     assert list(changes(observed).items()) == [(B, 20.0), (A, 20.0)]
 
 
-def test_nothing_is_stopped_by_figures_from_around_a_reset() -> None:
+def test_no_key_is_capped_based_on_usage_figures_from_around_a_reset() -> None:
     spent = (key(A, 12.0), key(B, 8.0))
     assert changes(seen(*spent, now=FIRST + 15 * MINUTE)) == {}, "the listing is a minute old"
     assert changes(seen(*spent, now=FIRST + 16 * MINUTE)) == {A: 12.0, B: 8.0}
@@ -168,22 +168,20 @@ def test_a_changed_limit_goes_to_every_working_key() -> None:
     assert changes(seen(key(A, 12.0), key(B, 8.0), settings=unlimited)) == {A: None, B: None}
 
 
-def test_a_limit_that_openrouter_does_not_take_any_more_stays_on_a_key_and_is_not_asked_for() -> (
-    None
-):
+def test_a_limit_above_openrouters_maximum_stays_on_a_key_but_is_never_requested() -> None:
     settings = KeySettings(limit=5e6, limit_reset="monthly")
     assert changes(seen(key(A, 1.0, 5e6), key(B, 1.0, 999_999.99), settings=settings)) == {}
     assert changes(seen(key(A, 1.0), key(B, 1.0, 5e6), settings=settings)) == {A: 999_999.99}
 
 
-def test_the_kind_of_limit_is_the_targets_too() -> None:
+def test_the_limit_period_and_byok_setting_also_come_from_the_target() -> None:
     daily = replace(MONTHLY, limit_reset="daily", include_byok_in_limit=True)
     chosen = plan_limits(seen(key(A, 1.0), book=ledger(), settings=daily))
     assert chosen is not None
     assert chosen.action == SetKeyLimit(A, KeyLimit(20.0, "daily", include_byok=True))
 
 
-def test_own_provider_keys_count_if_the_limit_counts_them() -> None:
+def test_byok_spending_counts_if_the_limit_includes_it() -> None:
     byok = SpendCounters(*[9.0] * 4)
     keys = (key(A, 6.0, byok=byok), key(B, 7.0))
     assert changes(seen(*keys)) == {}
@@ -198,7 +196,7 @@ def test_without_figures_no_limit_is_raised() -> None:
     assert changes(seen(key(A, None), key(B, 20.0))) == {A: 0.0}, "what is known is enough"
 
 
-def test_a_key_that_the_listing_lacks_is_asked_for_before_a_limit_changes() -> None:
+def test_a_key_missing_from_the_listing_is_looked_up_before_a_limit_changes() -> None:
     observed = seen(key(A, 12.0, 12.0))
     chosen = plan_limits(observed)
     assert chosen is not None
@@ -209,7 +207,7 @@ def test_a_key_that_the_listing_lacks_is_asked_for_before_a_limit_changes() -> N
     assert gone.action == SetKeyLimit(A, KeyLimit(20.0, "monthly", include_byok=False))
 
 
-def test_a_limit_for_life_is_shared_by_all_keys_there_ever_are() -> None:
+def test_a_lifetime_limit_is_shared_by_all_of_a_targets_keys() -> None:
     def life(key_hash: str, spent: float, limit: float) -> IssuedKey:
         return key(key_hash, spent, limit, limit_reset=None)
 
@@ -255,7 +253,7 @@ def test_a_new_key_gets_the_limit_or_nothing(
     ],
     ids=["no figures", "not all keys were ours", "another key was not looked at"],
 )
-def test_of_a_limit_for_life_a_new_key_gets_no_more_than_the_old_one_had_if_more_is_unknown(
+def test_a_new_key_gets_at_most_the_old_keys_remainder_if_lifetime_spending_is_unknown(
     old: IssuedKey, book: Ledger
 ) -> None:
     old = replace(old, limit_reset=None, limit_remaining=3.0)
@@ -274,13 +272,13 @@ def test_a_key_that_another_target_serves_is_left_to_that_one() -> None:
     assert changes(replace(observed, served_by_peers={A: frozenset({"payroll"})})) == {B: 20.0}
 
 
-def test_a_limit_that_was_refused_waits_until_everything_else_is_done() -> None:
+def test_a_rejected_limit_change_backs_off() -> None:
     failed = replace(FAILURE, reason=Reason.LIMIT_NOT_SET)
     assert changes(seen(key(A, 1.0, 5.0), book=ledger(failure=failed))) == {}
     assert changes(seen(key(A, 1.0, 5.0), book=ledger(failure=FAILURE))) == {A: 20.0}
 
 
-def test_a_stop_is_urgent_and_a_return_is_not() -> None:
+def test_capping_a_key_is_urgent_and_restoring_its_limit_is_not() -> None:
     stop = plan_limits(seen(key(A, 12.0), key(B, 8.0)))
     again = plan_limits(seen(key(A, 12.0, 12.0), key(B, 8.0, 8.0), now=FIRST))
     assert stop is not None
@@ -304,7 +302,7 @@ OFF = replace(MONTHLY, over_limit=OverLimitAction.DISABLE)
 SPENT = ledger(paused=Deactivation(Reason.OVER_LIMIT, NOW - HOUR), whole_life=True)
 
 
-def test_a_key_goes_off_if_the_target_wants_that_and_only_by_a_listing() -> None:
+def test_a_key_is_disabled_over_its_limit_only_if_configured_and_confirmed_by_a_listing() -> None:
     observed = seen(key(A, 20.0), book=ledger(), settings=OFF)
     off = the_edit(planned(observed), edits.SetDeactivation).deactivation
     assert off == Deactivation(Reason.OVER_LIMIT, NOW)
@@ -320,7 +318,7 @@ def test_a_key_goes_off_if_the_target_wants_that_and_only_by_a_listing() -> None
         assert planned(other).action is None
 
 
-def test_an_old_key_in_its_grace_period_is_stopped_and_not_disabled() -> None:
+def test_an_old_key_in_its_grace_period_is_capped_and_not_disabled() -> None:
     book = replace(SPENT, retiring=(retiring(B, since=NOW - MINUTE),))
     observed = seen(key(A, 12.0, disabled=True), key(B, 8.0), book=book, settings=OFF)
     change = the_action(planned(observed), SetKeyLimit)
@@ -337,7 +335,7 @@ def test_an_old_key_in_its_grace_period_is_stopped_and_not_disabled() -> None:
     ],
     ids=["by the clock", "by a listing after the reset", "a higher limit", "another setting"],
 )
-def test_it_is_on_again_as_soon_as_the_target_may_spend(
+def test_a_key_is_enabled_again_as_soon_as_the_target_may_spend(
     settings: KeySettings, now: datetime, *, listed: bool
 ) -> None:
     observed = seen(key(A, 20.0, disabled=True), book=SPENT, settings=settings, now=now)
@@ -345,7 +343,7 @@ def test_it_is_on_again_as_soon_as_the_target_may_spend(
     assert the_edit(planned(observed), edits.SetDeactivation).deactivation is None
 
 
-def test_until_then_it_stays_off_whatever_a_listing_lacks() -> None:
+def test_a_key_over_its_limit_stays_disabled_even_if_a_listing_is_incomplete() -> None:
     observed = seen(key(A, 12.0, disabled=True), book=SPENT, settings=OFF)
     asked = key_lookups(key(A, 20.0, disabled=True))
     for seen_now in (None, listing()):
@@ -379,7 +377,7 @@ def test_a_key_that_keeps_its_limit_is_left_as_it_is_and_counts_for_nothing() ->
         (FOR_LIFE, key(A, 15.0, 20.0, limit_reset=None, limit_remaining=5.0), 5.0),
     ],
 )
-def test_its_successor_has_the_whole_limit_unless_its_own_was_for_life(
+def test_the_successor_of_a_key_with_a_kept_limit_gets_the_full_limit_unless_it_was_lifetime(
     settings: KeySettings, old: IssuedKey, limit: float
 ) -> None:
     book = ledger(served=served(limit_kept=True))
@@ -390,7 +388,7 @@ def test_its_successor_has_the_whole_limit_unless_its_own_was_for_life(
     assert new.limit == limit
 
 
-def test_a_limit_that_is_to_be_set_hides_no_hold() -> None:
+def test_a_pending_limit_change_does_not_hide_a_hold() -> None:
     found = planned(seen(key(A, 5.0, limit=10.0), book=ledger(hold=HELD)))
     assert isinstance(found.action, SetKeyLimit)
     assert [each.reason for each in found.findings] == [Reason.HELD]

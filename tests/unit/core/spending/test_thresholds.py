@@ -1,4 +1,4 @@
-"""Warnings that a target nears its limit: once, and only the highest."""
+"""Warnings as a target nears its limit: only the highest threshold, and only once."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def warned(
 @pytest.mark.parametrize(
     ("spent", "share"), [(9.99, None), (10, 50), (14.99, 50), (15, 75), (18, 90), (20, 100), (25, 100)]
 )  # fmt: skip
-def test_the_highest_share_that_was_passed_is_told(spent: float, share: int | None) -> None:
+def test_the_highest_threshold_that_was_passed_is_reported(spent: float, share: int | None) -> None:
     found = warned(spent)
     assert (found.share if found is not None else None) == share
 
@@ -74,7 +74,7 @@ def test_a_warning_is_not_repeated_and_a_higher_one_comes() -> None:
     assert again.share == 90
 
 
-def test_after_a_reset_and_for_another_limit_it_begins_anew() -> None:
+def test_warnings_start_again_after_a_reset_or_a_limit_change() -> None:
     book = ledger(warned=LimitWarning(100, 20.0, 20.0, "monthly", JUNE))
     assert warned(20.0, book) is None
     july = warned(10.0, book, now=NOW + timedelta(days=30))
@@ -93,7 +93,7 @@ def test_what_deleted_keys_spent_counts() -> None:
 
 
 @pytest.mark.parametrize(("own", "share"), [(None, None), (20.0, 75), (100.0, None)])
-def test_a_key_that_keeps_its_own_limit_is_warned_of_by_that(
+def test_a_key_that_keeps_its_own_limit_is_measured_against_that_limit(
     own: float | None, share: int | None
 ) -> None:
     gone = SpendingReading(NOW, SpendCounters(total=9.0, monthly=9.0), SpendCounters())
@@ -107,14 +107,14 @@ def test_without_a_limit_there_is_nothing_to_warn_of(limit: float | None) -> Non
     assert warned(1000.0, limit=limit) is None
 
 
-def test_a_limit_for_life_is_warned_of_once_in_a_life() -> None:
+def test_a_lifetime_limit_warning_is_not_repeated() -> None:
     book = ledger(whole_life=True)
     first = warned(10.0, book, limit_reset=None)
     assert first == LimitWarning(50, 10.0, 20.0, None, None)
     assert warned(10.0, edits.RecordLimitWarning(first).apply(book), limit_reset=None) is None
 
 
-def test_while_calls_are_refused_for_a_spent_limit_the_state_says_so() -> None:
+def test_the_state_is_over_limit_while_the_limit_is_exhausted() -> None:
     told = LimitWarning(100, 20.0, 20.0, "monthly", JUNE)
 
     def state(seen: Snapshot) -> TargetState:

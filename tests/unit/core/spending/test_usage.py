@@ -1,4 +1,4 @@
-"""What targets spent, as the books of two looks tell it."""
+"""Computing spending per target from successive usage snapshots."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_a_fraction_of_a_cent_hides_nothing_that_was_spent_today(spent: float) -
     assert astuple(found) == pytest.approx((spent,) * 4, abs=1e-9)
 
 
-def test_a_deleted_key_that_was_forgotten_does_not_count_again_by_older_books() -> None:
+def test_merging_an_older_snapshot_does_not_count_a_forgotten_key_again() -> None:
     gone, stays = (
         issued(A, credits=SpendCounters(100.0, 0.0, 0.0, 100.0)),
         issued(B, credits=SpendCounters(0, 0, 0, 0)),
@@ -58,7 +58,9 @@ def test_a_closed_month_keeps_six_decimals() -> None:
 
 
 @pytest.mark.parametrize("spent", [10.00006, 10.00004])
-def test_books_are_shared_with_a_release_that_rounds_to_four_decimals(spent: float) -> None:
+def test_usage_snapshots_are_compatible_with_a_release_that_rounds_to_four_decimals(
+    spent: float,
+) -> None:
     document = books_after(None, 0, spent).to_json()
     # Release 4 reads seven figures, and ignores a key whose stored total exceeds its rounded total.
     rounded = [0, *[round(spent, 4)] * 3, 0.0, 0.0, 0.0]
@@ -97,7 +99,7 @@ def test_a_deleted_key_makes_the_sum_a_lower_bound_only_if_it_can_have_been_used
     )
 
 
-def test_the_first_books_count_a_deleted_key_that_two_targets_shared_once():
+def test_the_first_snapshot_counts_a_deleted_key_that_two_targets_shared_once():
     def deleted_with(dollars, *, by_us):
         spent = SpendingReading(
             NOW, SpendCounters(dollars, dollars, dollars, dollars), SpendCounters()
