@@ -1,20 +1,20 @@
-"""Run seeds: ``python -m tests.simulation SEEDS FIRST``; each failure is shrunk and shown."""
+"""Run the simulator: ``python -m tests.simulation SEEDS FIRST``."""
 
 from __future__ import annotations
 
 import os
 import sys
 
-from tests.simulation.campaign import run, tell_progress, told
+from tests.simulation.campaign import format_summary, print_progress, run
 
 
 def main(arguments: list[str]) -> int:
-    """Run the seeds on all processors and tell what came of them."""
+    """Run the seeds, in parallel if there are many, and print the failures and a summary."""
     seeds = int(arguments[0]) if arguments else 1000
     first = int(arguments[1]) if len(arguments) > 1 else 1
     workers = min(os.cpu_count() or 1, -(-seeds // 100))
-    totals = run(range(first, first + seeds), workers=workers, progress=tell_progress)
-    print(told(totals))
+    totals = run(range(first, first + seeds), workers=workers, progress=print_progress)
+    print(format_summary(totals))
     return 0 if totals.passed() else 1
 
 

@@ -1,4 +1,4 @@
-"""Many seeds: run them on several processes, shrink what fails, and tell what was covered."""
+"""Runs many seeds in parallel, shrinks the failing scenarios, and reports fault coverage."""
 
 from __future__ import annotations
 
@@ -25,59 +25,59 @@ from tests.simulation.scenario import (
     FAULTS,
     STEPS,
     Scenario,
-    possible,
-    scenario,
+    generate_scenario,
+    is_applicable,
 )
 from tests.unit.engine import invariants
-from tests.unit.engine.invariants import BrokenPromiseError
+from tests.unit.engine.invariants import BrokenInvariantError
 
-AT_ONCE = 25
-"""How many seeds a worker is given at a time."""
+BATCH_SIZE = 25
+"""The number of seeds that a worker receives at a time."""
 
-SHRUNK_AT_ONCE = 2
-"""How many failing seeds of those are shrunk and told in full; the rest are named."""
+MAX_SHRUNK_PER_BATCH = 2
+"""How many failures of a batch are shrunk and reported in full. The others are only listed."""
 
-MOST_FAILURES = 200
-"""After as many failures a run ends early."""
+MAX_FAILURES = 200
+"""A campaign stops early after this many failures."""
 
-ENOUGH_FOR_ALL = 10_000
-"""From as many seeds on, a cell of the table that stays empty is a failure of the run."""
+FULL_COVERAGE_SEEDS = 10_000
+"""A campaign with at least this many seeds fails if a cell of the coverage table is empty."""
 
-MOST_NAMED = 40
-"""So many empty cells are named; a run of a few seeds leaves nearly all of them empty."""
+MAX_LISTED_CELLS = 40
+"""The most empty cells that are listed by name. A few seeds leave nearly all cells empty."""
 
-_LINES = 60
+_HISTORY_LINES = 60
 
-_PARTICULARS = re.compile(r"\b[0-9a-f]{8}\b|\d+|: .*")
-"""What of a failure's words is not the same each time: hashes, numbers, and what follows a colon."""
+_VARIABLE_PARTS = re.compile(r"\b[0-9a-f]{8}\b|\d+|: .*")
+"""The variable parts of a failure message: hashes, numbers, and anything after a colon."""
 
 
 @dataclass
 class Totals:
-    """What some seeds came to, together.
+    """The combined results of several simulation runs.
 
     Attributes:
-        seeds: how many were run.
-        calls: port calls.
-        rotations: keys that were published after a first one.
-        struck: faults, conditions and hands that came.
-        passes: reconciliations.
-        most_passes: how many a target needed at most to come to rest.
-        key_days: days that keys lived, together.
-        seconds: how long it took.
-        cpu: seconds of processors.
-        hits: by step and fault, how often that came to pass.
-        conditions: by name, how often one made a difference.
-        fleets: by how many daemons there were, how many lives.
-        failures: the reports of the seeds that failed.
+        seeds: the number of runs.
+        calls: the number of port calls.
+        rotations: the number of published keys, not counting each target's first key.
+        injected: the number of injections that were triggered.
+        reconciles: the number of reconciles.
+        max_reconciles: the most reconciles that any target needed to converge.
+        key_days: the simulated days, summed over all targets.
+        seconds: the wall-clock time.
+        cpu: the CPU time in seconds.
+        hits: how often each fault was injected at each step.
+        conditions: how often each condition had an effect, by name.
+        fleets: the number of runs, by number of replicas.
+        failures: the reports of the failing seeds.
     """
 
     seeds: int = 0
     calls: int = 0
     rotations: int = 0
-    struck: int = 0
-    passes: int = 0
-    most_passes: int = 0
+    injected: int = 0
+    reconciles: int = 0
+    max_reconciles: int = 0
     key_days: float = 0.0
     seconds: float = 0.0
     cpu: float = 0.0
@@ -85,33 +85,33 @@ class Totals:
     conditions: Counter[str] = field(default_factory=Counter)
     fleets: Counter[str] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
-    _told: int = 0
+    _reported: int = 0
 
     def new_failures(self) -> list[str]:
-        """Return the failures since this was last asked for."""
-        told, self._told = self._told, len(self.failures)
-        return self.failures[told:]
+        """Return the failures that were added since the previous call."""
+        start, self._reported = self._reported, len(self.failures)
+        return self.failures[start:]
 
-    def live(self, sim: Simulation) -> None:
-        """Count one life."""
+    def add_run(self, sim: Simulation) -> None:
+        """Add the results of one run."""
         self.seeds += 1
         self.calls += sim.calls
-        self.struck += sim.struck
-        self.passes += sim.passes.total()
-        self.most_passes = max(self.most_passes, sim.most_passes)
+        self.injected += sim.injected
+        self.reconciles += sim.reconciles.total()
+        self.max_reconciles = max(self.max_reconciles, sim.max_reconciles)
         self.rotations += sim.rotations()
-        self.key_days += sim.hub.elapsed * len(sim.scenario.targets) / 86400
+        self.key_days += sim.scheduler.elapsed * len(sim.scenario.targets) / 86400
         self.hits.update(sim.hits)
         self.conditions.update(sim.conditions)
-        self.fleets[_fleet(sim.scenario)] += 1
+        self.fleets[_fleet_label(sim.scenario)] += 1
 
     def add(self, other: Totals) -> None:
-        """Count what other seeds came to."""
+        """Add the results of another batch."""
         self.seeds += other.seeds
         self.calls += other.calls
-        self.struck += other.struck
-        self.passes += other.passes
-        self.most_passes = max(self.most_passes, other.most_passes)
+        self.injected += other.injected
+        self.reconciles += other.reconciles
+        self.max_reconciles = max(self.max_reconciles, other.max_reconciles)
         self.rotations += other.rotations
         self.key_days += other.key_days
         self.cpu += other.cpu
@@ -120,132 +120,138 @@ class Totals:
         self.fleets.update(other.fleets)
         self.failures += other.failures
 
-    def empty(self) -> list[str]:
-        """Return the cells of the table, and the conditions, that never came to pass."""
+    def empty_cells(self) -> list[str]:
+        """Return the cells of the coverage table and the conditions that never occurred."""
         cells = [f"{step}: {fault}" for step, fault in CELLS if not self.hits[step, fault]]
-        return cells + [what for _, what in CONDITIONS if not self.conditions[what]]
+        return cells + [name for _, name in CONDITIONS if not self.conditions[name]]
 
     def passed(self) -> bool:
-        """Tell whether no seed failed, and enough seeds left no cell empty."""
-        return not self.failures and (self.seeds < ENOUGH_FOR_ALL or not self.empty())
+        """Return whether no seed failed and, in a large campaign, the coverage is complete."""
+        return not self.failures and (self.seeds < FULL_COVERAGE_SEEDS or not self.empty_cells())
 
 
 def run(
     seeds: range, *, workers: int = 1, progress: Callable[[Totals, int], None] = lambda *_: None
 ) -> Totals:
-    """Run seeds, in their order, and shrink those that fail.
+    """Run the seeds, and shrink the scenarios that fail.
 
     Args:
-        seeds: which.
-        workers: on how many processes.
-        progress: called from time to time with the totals so far and how many seeds are left.
+        seeds: the seeds to run.
+        workers: the number of worker processes.
+        progress: called after each batch with the totals so far and the number of seeds left.
     """
     totals, began = Totals(), time.monotonic()
-    for some in _shared_out(seeds, workers):
-        totals.add(some)
+    for batch_totals in _run_batches(seeds, workers):
+        totals.add(batch_totals)
         totals.seconds = time.monotonic() - began
         progress(totals, len(seeds) - totals.seeds)
-        if len(totals.failures) >= MOST_FAILURES:
+        if len(totals.failures) >= MAX_FAILURES:
             break
     return totals
 
 
-def _shared_out(seeds: range, workers: int) -> Iterator[Totals]:
-    """Yield what each few seeds came to, in the order of the seeds."""
-    parts = [seeds[first : first + AT_ONCE] for first in range(0, len(seeds), AT_ONCE)]
+def _run_batches(seeds: range, workers: int) -> Iterator[Totals]:
+    """Yield the results of each batch, in the order of the seeds."""
+    batches = [seeds[first : first + BATCH_SIZE] for first in range(0, len(seeds), BATCH_SIZE)]
     if workers == 1:
-        yield from map(run_some, parts)
+        yield from map(run_batch, batches)
         return
     with multiprocessing.get_context("spawn").Pool(workers) as pool:
-        yield from pool.imap(run_some, parts)
+        yield from pool.imap(run_batch, batches)
 
 
-def run_some(seeds: range) -> Totals:
-    """Run a few seeds in this process."""
+def run_batch(seeds: range) -> Totals:
+    """Run one batch of seeds in this process."""
     logging.disable(logging.CRITICAL)
     totals, began = Totals(), time.process_time()
     try:
         for seed in seeds:
-            sim, error = lived(scenario(seed))
-            totals.live(sim)
+            sim, error = run_scenario(generate_scenario(seed))
+            totals.add_run(sim)
             if error is not None:
-                shrink = len(totals.failures) < SHRUNK_AT_ONCE
-                totals.failures.append(report(seed) if shrink else _named(seed, error))
+                should_shrink = len(totals.failures) < MAX_SHRUNK_PER_BATCH
+                totals.failures.append(
+                    failure_report(seed) if should_shrink else _format_failure(seed, error)
+                )
     finally:
         logging.disable(logging.NOTSET)
     totals.cpu = time.process_time() - began
     return totals
 
 
-def lived(life: Scenario) -> tuple[Simulation, Exception | None]:
-    """Live one life, and return what broke, or None."""
-    sim, decode = Simulation(life), _decoding_once()
+def run_scenario(scenario: Scenario) -> tuple[Simulation, Exception | None]:
+    """Run one scenario. Return the simulation, and the exception that ended it or None."""
+    sim, decode = Simulation(scenario), _memoized_decoder()
     try:
         with pytest.MonkeyPatch.context() as patched:
-            for each in (observe, invariants):
-                patched.setattr(each, "decode_ledger", decode)
-            sim.live()
-    except Exception as error:  # noqa: BLE001 - a defect is a finding like a broken promise
+            for module in (observe, invariants):
+                patched.setattr(module, "decode_ledger", decode)
+            sim.run()
+    except Exception as error:  # noqa: BLE001 - any exception is a failure, like a violation
         return sim, error
     finally:
-        sim.hub.end()
+        sim.scheduler.shutdown()
     return sim, None
 
 
-def _decoding_once() -> Callable[..., Ledger]:
-    """Return `decode_ledger` for a life, in which everybody reads the same few versions."""
-    known: dict[tuple[int, bool], tuple[object, Ledger]] = {}
+def _memoized_decoder() -> Callable[..., Ledger]:
+    """Return a memoized `decode_ledger`, because all processes read the same few versions."""
+    cache: dict[tuple[int, bool], tuple[object, Ledger]] = {}
 
     def decode(document: Mapping[str, Any], *, lenient: bool = False) -> Ledger:
-        found = known.get((id(document), lenient))
-        if found is None:  # the document is kept, so that its id stays its own
-            found = known[id(document), lenient] = (
+        cached = cache.get((id(document), lenient))
+        if cached is None:  # keep the document, so that its id() is not reused
+            cached = cache[id(document), lenient] = (
                 document,
                 decode_ledger(document, lenient=lenient),
             )
-        return found[1]
+        return cached[1]
 
     return decode
 
 
-def shrunk(life: Scenario) -> Scenario:
-    """Drop troubles one by one while the life still fails in the same way."""
-    kind = _kind(lived(life)[1])
+def shrink(scenario: Scenario) -> Scenario:
+    """Remove injections one at a time, as long as the scenario still fails in the same way."""
+    signature = _failure_signature(run_scenario(scenario)[1])
     dropped = True
     while dropped:
         dropped = False
-        for number in range(len(life.troubles)):
-            smaller = life.without(frozenset({number}))
-            if _kind(lived(smaller)[1]) == kind:
-                life, dropped = smaller, True
+        for number in range(len(scenario.injections)):
+            smaller = scenario.without(frozenset({number}))
+            if _failure_signature(run_scenario(smaller)[1]) == signature:
+                scenario, dropped = smaller, True
                 break
-    return life
+    return scenario
 
 
-def _kind(error: Exception | None) -> tuple[type, str]:
-    """Return what makes two failures the same, whichever key or target they are about."""
-    return type(error), _PARTICULARS.sub("", str(error))
+def _failure_signature(error: Exception | None) -> tuple[type, str]:
+    """Return a value that is equal for failures that differ only in the key or the target."""
+    return type(error), _VARIABLE_PARTS.sub("", str(error))
 
 
-def _named(seed: int, error: Exception | None) -> str:
-    name = "" if isinstance(error, BrokenPromiseError) else f"{type(error).__name__}: "
+def _format_failure(seed: int, error: Exception | None) -> str:
+    """Return a failure's message, with the command that reproduces it."""
+    name = "" if isinstance(error, BrokenInvariantError) else f"{type(error).__name__}: "
     return f"seed {seed}: {name}{error}\n  replay: make simulate SEEDS=1 FIRST={seed}"
 
 
-def report(seed: int) -> str:
-    """Return what a person needs to understand a failing seed."""
-    life = shrunk(scenario(seed))
-    sim, error = lived(life)
-    lines = [_named(seed, error), *(f"  needs: {each}" for each in life.troubles)]
+def failure_report(seed: int) -> str:
+    """Return a failing seed's error, its minimal injections and the end of its history."""
+    minimal = shrink(generate_scenario(seed))
+    sim, error = run_scenario(minimal)
+    lines = [
+        _format_failure(seed, error),
+        *(f"  needs: {injection}" for injection in minimal.injections),
+    ]
     lines += [
-        f"  {at:10.1f} {who:12} {what} {more}".rstrip()
-        for at, who, what, more in sim.history[-_LINES:]
+        f"  {at:10.1f} {actor:12} {event} {detail}".rstrip()
+        for at, actor, event, detail in sim.history[-_HISTORY_LINES:]
     ]
     return "\n".join(lines)
 
 
-def tell_progress(totals: Totals, left: int) -> None:
-    """Print failures as they come, and to standard error one line over the one before."""
+def print_progress(totals: Totals, left: int) -> None:
+    """Print new failures, and update the progress line on standard error."""
     for failure in totals.new_failures():
         print(failure, end="\n\n", flush=True)
     speed = totals.seeds / max(totals.seconds, 0.001)
@@ -257,56 +263,56 @@ def tell_progress(totals: Totals, left: int) -> None:
     sys.stderr.flush()
 
 
-def told(totals: Totals) -> str:
-    """Return the totals in words, with the table of what befell which step."""
+def format_summary(totals: Totals) -> str:
+    """Return the summary of a campaign, including the coverage table."""
     seeds = max(totals.seeds, 1)
     averages = (
         f"{totals.calls / seeds:.0f} port calls, {totals.rotations / seeds:.1f} rotations, "
-        f"{totals.struck / seeds:.1f} faults and hands, {totals.passes / seeds:.0f} passes, "
-        f"{1000 * totals.cpu / seeds:.0f} ms of a processor"
+        f"{totals.injected / seeds:.1f} injections, {totals.reconciles / seeds:.0f} reconciles, "
+        f"{1000 * totals.cpu / seeds:.0f} ms of CPU time"
     )
     took = timedelta(seconds=round(totals.seconds))
     lines = [
         f"{totals.seeds} seeds in {took}, {totals.key_days / 365.25:.1f} key-years",
         f"a seed on average: {averages}",
-        f"at most {totals.most_passes} passes until a target came to rest",
+        f"at most {totals.max_reconciles} reconciles until a target converged",
         "",
-        *table(totals.hits),
+        *coverage_table(totals.hits),
         "",
-        "conditions (calls that felt them), hands and clocks:",
-        *_columns([f"{what:22}{totals.conditions[what]:7}" for _, what in CONDITIONS]),
+        "degradations (affected calls), operator actions and clock changes:",
+        *_columns([f"{name:22}{totals.conditions[name]:7}" for _, name in CONDITIONS]),
         "",
-        "lives by replicas:",
-        *_columns([f"{fleet:22}{lives:7}" for fleet, lives in sorted(totals.fleets.items())]),
+        "runs by number of replicas:",
+        *_columns([f"{fleet:22}{runs:7}" for fleet, runs in sorted(totals.fleets.items())]),
         "",
-        f"empty: {_few(totals.empty())}",
+        f"empty: {_format_empty_cells(totals.empty_cells())}",
         f"{len(totals.failures)} failed",
     ]
     return "\n".join(lines)
 
 
-def _few(empty: list[str]) -> str:
-    """Return the names of what is empty, or only their number where it is most."""
-    if len(empty) > MOST_NAMED:
+def _format_empty_cells(empty: list[str]) -> str:
+    """Return the names of the empty cells, or only their number if there are too many."""
+    if len(empty) > MAX_LISTED_CELLS:
         return f"{len(empty)} of {len(CELLS) + len(CONDITIONS)}"
     return ", ".join(empty) or "none"
 
 
-def table(hits: Counter[tuple[str, str]]) -> list[str]:
-    """Return the table of hits by step and fault: a row for each step, "-" where nothing can be."""
+def coverage_table(hits: Counter[tuple[str, str]]) -> list[str]:
+    """Return the coverage table: a row for each step, with "-" where a fault does not apply."""
     width = max(map(len, STEPS))
-    lines = [" " * width + " " + " ".join(f"{each[:6]:>6}" for each in FAULTS)]
+    lines = [" " * width + " " + " ".join(f"{fault[:6]:>6}" for fault in FAULTS)]
     for step in STEPS:
-        cells = (str(hits[step, each]) if possible(step, each) else "-" for each in FAULTS)
-        lines.append(f"{step:{width}} " + " ".join(f"{each:>6}" for each in cells))
+        cells = (str(hits[step, fault]) if is_applicable(step, fault) else "-" for fault in FAULTS)
+        lines.append(f"{step:{width}} " + " ".join(f"{cell:>6}" for cell in cells))
     return lines
 
 
-def _fleet(life: Scenario) -> str:
-    """Return how many daemons a life has."""
-    return f"{len(life.skews)} side by side"
+def _fleet_label(scenario: Scenario) -> str:
+    """Return the label for a scenario's number of replicas."""
+    return f"{len(scenario.skews)} side by side"
 
 
 def _columns(cells: list[str]) -> list[str]:
-    """Return cells in lines of three."""
+    """Arrange the cells in three columns."""
     return ["  " + "   ".join(cells[first : first + 3]) for first in range(0, len(cells), 3)]

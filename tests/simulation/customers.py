@@ -1,8 +1,9 @@
-"""Small lives of customers: a shop writes their lists, people type commands, and processes die.
+"""A simulator for customer management: a shop writes lists, operators run commands, both race.
 
-Two groups serve keys in the same place, so customers can move. The commands are the real ones, and a
-small daemon follows lists and looks at keys as the real one does. The judge knows only what the shop or a
-person said last of each customer.
+Two groups serve keys at the same paths, so customers can move between them. The commands are the
+real ones, and a reduced daemon syncs customer lists and reconciles keys as the real one does.
+Commands and the daemon can crash at any call. The invariants rely only on the latest instruction
+that the shop or an operator gave for each customer.
 """
 
 from __future__ import annotations
@@ -49,10 +50,10 @@ from tests.support.fakes.issuer import FakeAccount, FakeIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
 
 NAMES = ("acme", "beta", "gamma")
-"""They are customers of the first group when a life begins."""
+"""The customers. At the start of a run, all of them are in the first group."""
 GROUPS = ("eu", "us")
 PLANS = {"free": 2.0, "pro": 50.0}
-"""What a key of each may spend."""
+"""The limit of each plan."""
 
 _FIELD = "OPENROUTER_API_KEY"
 _CONFIG = """
@@ -91,33 +92,34 @@ _STATES = {
     "resumes": "active",
     "ends": "ended",
 }
-_DEATHS = (Kind.DIE_BEFORE, Kind.DIE_AFTER)
-_IN_THE_LIST = ("writes", "rolls back")
+_CRASHES = (Kind.DIE_BEFORE, Kind.DIE_AFTER)
+_LIST_WRITES = ("writes", "rolls back")
 _EMERGENCIES = ("suspends", "locks")
-_PAUSES = [timedelta(minutes=each) for each in (0, 1, 20, 60, 60, 60, 360)]
-"""Before each heartbeat that counts in half a day. Old keys take three of them to go."""
+_PAUSES = [timedelta(minutes=minutes) for minutes in (0, 1, 20, 60, 60, 60, 360)]
+"""The delays before the heartbeats of a "rests" event. Removing an old key takes three."""
 
 
-class BrokenPromiseError(AssertionError):
-    """A customer has not what the shop or a person wanted."""
+class BrokenInvariantError(AssertionError):
+    """A customer's access differs from what the shop or an operator intended."""
 
 
 @dataclass(frozen=True)
 class Event:
-    """Something that happens.
+    """One step of a run.
 
     Attributes:
-        what: "writes" is the shop, "rolls back" somebody with an earlier list, "beats" the daemon, and
-            "rests" half a day in which nothing else happens. All others are commands.
-        group: whose list it is.
-        name: of the customer.
-        state: which the shop writes.
-        plan: which the customer gets, "" for the same as before.
-        call: at which of its calls `then` happens.
-        then: the process dies, or somebody else does something.
+        kind: "writes" (the shop updates a customer), "rolls back" (an outdated list is written),
+            "beats" (one daemon heartbeat), "rests" (about nine hours in which only the daemon
+            runs), or a key of `_COMMANDS`.
+        group: the group whose customer list is affected.
+        name: the customer.
+        state: the state that the shop writes.
+        plan: the customer's new plan, or "" to keep the current one.
+        call: the number of the port call at which `then` happens.
+        then: a fault to inject, or another event that runs concurrently.
     """
 
-    what: str
+    kind: str
     group: str = ""
     name: str = ""
     state: str = ""
@@ -126,65 +128,66 @@ class Event:
     then: Kind | Event | None = None
 
     def __str__(self) -> str:
-        words = (self.what, self.group, self.name, self.state, self.plan)
-        told = " ".join(each for each in words if each)
-        return f"{told} (call {self.call}: {self.then})" if self.then else told
+        words = (self.kind, self.group, self.name, self.state, self.plan)
+        text = " ".join(word for word in words if word)
+        return f"{text} (call {self.call}: {self.then})" if self.then else text
 
 
 @dataclass
-class Said:
-    """What the shop or a person said last.
+class IntendedState:
+    """The latest instructions of the shop and the operators.
 
     Attributes:
-        lists: by group and customer, the state and the plan.
-        changed: by group and customer, which event changed that last.
-        locked: whom only `resume` brings back.
-        unsure: of whom nobody can say since a command broke off, with its group and what it was.
+        lists: the state and the plan, by group and customer.
+        changed: the number of the event that last changed an entry, by group and customer.
+        locked: the customers that only `resume` can reactivate.
+        uncertain: (customer, group, event kind) of commands that were interrupted or raced, so that
+            either outcome is acceptable.
     """
 
     lists: dict[str, dict[str, tuple[str, str]]]
     changed: dict[tuple[str, str], int] = field(default_factory=dict)
     locked: set[str] = field(default_factory=set)
-    unsure: set[tuple[str, str, str]] = field(default_factory=set)
+    uncertain: set[tuple[str, str, str]] = field(default_factory=set)
 
     def plan_of(self, name: str) -> str:
-        """Return the plan by which a customer may spend now, or ""."""
-        entries = [each[name] for each in self.lists.values() if name in each]
+        """Return the plan under which a customer may currently spend, or ""."""
+        entries = [customers[name] for customers in self.lists.values() if name in customers]
         plans = [plan for state, plan in entries if state == "active"]
         return plans[0] if plans and name not in self.locked else ""
 
-    def is_unsure(self, name: str) -> bool:
-        return any(name == each for each, _, _ in self.unsure)
+    def is_uncertain(self, name: str) -> bool:
+        return any(name == customer for customer, _, _ in self.uncertain)
 
-    def after(self, event: Event, number: int) -> Said:
-        """Return what is said once somebody says something."""
-        said = copy.deepcopy(self)
-        known = said.lists[event.group]
-        state, plan = known.get(event.name, ("active", "free"))
-        new = (event.state or _STATES.get(event.what, state), event.plan or plan)
-        if known.get(event.name) != new:
-            said.changed[event.group, event.name] = number
-        known[event.name] = new
-        if event.what in _EMERGENCIES:
-            for group, members in said.lists.items():
-                state, plan = members.get(event.name, ("", ""))
+    def after(self, event: Event, number: int) -> IntendedState:
+        """Return the intended state after an event, which has the given sequence number."""
+        intended = copy.deepcopy(self)
+        entries = intended.lists[event.group]
+        state, plan = entries.get(event.name, ("active", "free"))
+        new = (event.state or _STATES.get(event.kind, state), event.plan or plan)
+        if entries.get(event.name) != new:
+            intended.changed[event.group, event.name] = number
+        entries[event.name] = new
+        if event.kind in _EMERGENCIES:
+            for group, customers in intended.lists.items():
+                state, plan = customers.get(event.name, ("", ""))
                 if state == "active":
-                    members[event.name] = ("suspended", plan)
-                    said.changed[group, event.name] = number
-        if event.what == "locks":
-            said.locked.add(event.name)
-        if event.what == "resumes":
-            said.locked.discard(event.name)
-        return said
+                    customers[event.name] = ("suspended", plan)
+                    intended.changed[group, event.name] = number
+        if event.kind == "locks":
+            intended.locked.add(event.name)
+        if event.kind == "resumes":
+            intended.locked.discard(event.name)
+        return intended
 
 
 @dataclass
 class _Running:
-    """An event that is under way, with how many calls it made, and whether its process died."""
+    """An event in progress, with its number of port calls and whether its process crashed."""
 
     event: Event
     calls: int = 0
-    is_dead: bool = False
+    crashed: bool = False
 
 
 class _Session(CliSession):
@@ -203,73 +206,73 @@ def _config() -> Config:
 
 class _Account(FakeAccount):
     def make(self, new: NewKeySpec) -> MintedKey:
-        made = super().make(new)
-        nothing = SpendCounters(0.0, 0.0, 0.0, 0.0)
-        return replace(made, key=self.change(made.key.hash, credits=nothing, byok=nothing))
+        minted = super().make(new)
+        zero = SpendCounters(0.0, 0.0, 0.0, 0.0)
+        return replace(minted, key=self.change(minted.key.hash, credits=zero, byok=zero))
 
 
 class _Process(Runtime):
-    """What a command or a daemon opens."""
+    """The runtime of one command or daemon, on the fakes."""
 
     def context(self, *, asks: bool = True) -> Context:
-        mine, numbers = int(self.holder.partition("-")[2]), itertools.count(1)
+        process_number, numbers = int(self.holder.partition("-")[2]), itertools.count(1)
         context = Runtime.context(self, asks=asks)
-        return replace(context, new_id=lambda: f"{mine:08x}{next(numbers):08x}")
+        return replace(context, new_id=lambda: f"{process_number:08x}{next(numbers):08x}")
 
     def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing, because the fakes hold no resources."""
 
 
 class _Daemon:
-    """Does what a heartbeat, a listing and a resync of the real one do, in turn."""
+    """A sequential model of the daemon's heartbeat, key poll and resync."""
 
-    def __init__(self, services: _Process) -> None:
-        self._groups, self._fleet = services.customers, services.fleet
-        self._context = services.context()
+    def __init__(self, runtime: _Process) -> None:
+        self._customers, self._fleet = runtime.customers, runtime.fleet
+        self._context = runtime.context()
         self._table = TargetRegistry(())
         self._resync_at = self._context.clock.now()
 
-    def beat(self) -> None:
-        """Follow the lists, and look at each target whose time has come."""
+    def heartbeat(self) -> None:
+        """Sync the customer lists. Then resync, or reconcile the changed and due targets."""
         context, table = self._context, self._table
         now = context.clock.now()
-        self._groups.sync(context)
-        targets = tuple(self._groups.targets())
+        self._customers.sync(context)
+        targets = tuple(self._customers.targets())
         changes = table.configure(targets)
         self._fleet.configure(targets)
         if now >= self._resync_at:
             close_interrupted_intents(context, targets)
-            done = resync(context, targets, previous_failures=table.failures())
-            seen = {each.target.name: each for each in done.reports}
+            resync_report = resync(context, targets, previous_failures=table.failures())
+            reports = {report.target.name: report for report in resync_report.reports}
             removed = [
-                each.snapshot.target
-                for each in done.reports
-                if each.snapshot is not None and not each.snapshot.target.is_configured
+                report.snapshot.target
+                for report in resync_report.reports
+                if report.snapshot is not None and not report.snapshot.target.is_configured
             ]
             table.set_removed_targets(removed)
             for target in (*targets, *removed):
-                if target.name in seen:
-                    table.record_report(target, seen[target.name], timedelta(seconds=15))
+                if target.name in reports:
+                    table.record_report(target, reports[target.name], timedelta(seconds=15))
             self._resync_at = now + timedelta(hours=1)
             return
-        news = poll_key_listing(context, table.snapshots())[1]
-        names = (*changes.added, *changes.changed, *table.due_target_names(now), *news)
+        changed = poll_key_listing(context, table.snapshots())[1]
+        names = (*changes.added, *changes.changed, *table.due_target_names(now), *changed)
         for name in dict.fromkeys(names):
             if (entry := table.get(name)) is not None:
                 report = reconcile(context, entry[0], previous_failure=entry[1])
                 table.record_report(entry[0], report, timedelta(seconds=15))
 
-    def notes(self) -> tuple[str, ...]:
-        return tuple(self._groups.warnings())
+    def warnings(self) -> tuple[str, ...]:
+        return tuple(self._customers.warnings())
 
 
-class Life:
-    """One life: the services, the processes, and the judge.
+class CustomerSimulation:
+    """One run: the fake services, the processes and the invariant checks.
 
     Attributes:
-        said: what the shop or a person said last.
-        off: customers who are known to be off, and stay so until somebody says something else.
-        on: the same for those who have a working key.
+        intended: the latest instructions of the shop and the operators.
+        inactive: the customers that must have no working key until a new instruction arrives.
+        active: the customers that must have a working key until a new instruction arrives.
     """
 
     def __init__(self) -> None:
@@ -277,71 +280,71 @@ class Life:
         self.account = _Account(self.clock.now)
         self.vault = FakeVault(self.clock.now)
         self.trail = FakeTrail(self.clock.now)
-        self.said = Said({each: {} for each in GROUPS})
-        self.off = set[str]()
-        self.on = set[str]()
+        self.intended = IntendedState({group: {} for group in GROUPS})
+        self.inactive = set[str]()
+        self.active = set[str]()
         self.faults = Faults(self.clock.now, self.clock.sleep)
-        self.faults.choose = self._trouble
+        self.faults.choose = self._choose_fault
         self.faults.after_each = self._check
         self._past: list[dict[str, dict[str, tuple[str, str]]]] = []
         self._rolled_back = False
-        self._untold = ""
+        self._warning_due_for = ""
         self._numbers = itertools.count(1)
         self._running: list[_Running] = []
         self._daemon: _Daemon | None = None
         for group in GROUPS:
             self.vault.put(f"secret/{group}", {})
 
-    def live(self, events: Iterable[Event]) -> None:
-        """Let events happen one after the other, and come to rest.
+    def run(self, events: Iterable[Event]) -> None:
+        """Run the events in order, and then until steady state.
 
         Raises:
-            BrokenPromiseError: a customer has not what the shop or a person wanted.
+            BrokenInvariantError: a customer's access differs from what was intended.
         """
         with pytest.MonkeyPatch.context() as patched:
             patched.setattr(connection, "create_runtime", self._connect)
             first = [Event("writes", GROUPS[0], name) for name in NAMES]
-            for each in (*first, Event("rests"), *events, Event("rests")):
-                self._happen(each)
+            for event in (*first, Event("rests"), *events, Event("rests")):
+                self._run_event(event)
 
-    def _happen(self, event: Event) -> None:
+    def _run_event(self, event: Event) -> None:
         self._running.append(_Running(event))
-        followed = self.said.lists
+        lists_before = self.intended.lists
         self.clock.advance(timedelta(seconds=20))
         try:
-            match event.what:
+            match event.kind:
                 case "writes":
                     self._write(event)
                 case "rolls back":
                     self._roll_back(event)
                 case "beats":
-                    self._beat()
+                    self._heartbeat()
                 case "rests":
-                    self._rest()
+                    self._converge()
                 case _:
                     self._command(event)
         finally:
-            died = self._running.pop().is_dead
-        if event.what not in _IN_THE_LIST and not died:
-            self._past.append(followed)
-        if died:
-            self._untold = ""
+            crashed = self._running.pop().crashed
+        if event.kind not in _LIST_WRITES and not crashed:
+            self._past.append(lists_before)
+        if crashed:
+            self._warning_due_for = ""
         self._check()
 
-    def _trouble(self, *_: object) -> Kind | None:
-        """Let a process die at its call, or something else happen before it."""
+    def _choose_fault(self, *_: object) -> Kind | None:
+        """At the event's chosen call, inject its fault or run its concurrent event."""
         running = self._running[-1]
         running.calls += 1
-        if running.is_dead:
+        if running.crashed:
             return Kind.DIE_BEFORE
         then = running.event.then if running.calls == running.event.call else None
         if isinstance(then, Event):
-            self._happen(then)
+            self._run_event(then)
             return None
-        running.is_dead = then in _DEATHS
+        running.crashed = then in _CRASHES
         return then
 
-    # What people do.
+    # Actions of the shop and of operators.
 
     def _write(self, event: Event) -> None:
         """Write one customer's settings, as `curl -X PATCH` does."""
@@ -350,91 +353,99 @@ class Life:
         before = fields.get(event.name, {"state": "active", "plan": "free"})
         state, plan = event.state or before["state"], event.plan or before.get("plan", "free")
         if event.name not in fields or before != {"state": state, "plan": plan}:
-            self._say(replace(event, state=state, plan=plan))
+            self._instruct(replace(event, state=state, plan=plan))
             self.vault.put(path, {**fields, event.name: {"state": state, "plan": plan}})
 
     def _roll_back(self, event: Event) -> None:
-        """Write the last list that was in force and lacks the changes of several customers.
+        """Write the latest earlier list that lacks the changes to several customers.
 
-        Once in a life: the second time it would be meant.
+        This happens at most once per run, because rotator treats a repetition as intentional.
         """
-        group, now = event.group, self.said.lists[event.group]
-        for earlier in (each[group] for each in reversed(self._past)):
-            other = {name for name, each in earlier.items() if each != now[name]}
-            several = len({self.said.changed[group, name] for name in other}) > 1
-            if several and not self.said.unsure and not self._rolled_back:
+        group, now = event.group, self.intended.lists[event.group]
+        for earlier in (lists[group] for lists in reversed(self._past)):
+            differing = {name for name, entry in earlier.items() if entry != now[name]}
+            several = len({self.intended.changed[group, name] for name in differing}) > 1
+            if several and not self.intended.uncertain and not self._rolled_back:
                 fields = {
-                    name: {"state": each, "plan": plan} for name, (each, plan) in earlier.items()
+                    name: {"state": state, "plan": plan} for name, (state, plan) in earlier.items()
                 }
                 self.vault.put(f"secret/{group}", fields)
-                self._rolled_back, self._untold = True, group
+                self._rolled_back, self._warning_due_for = True, group
 
-    def _say(self, event: Event) -> None:
-        """Take what somebody says; it holds from now on."""
-        self.said = self.said.after(event, next(self._numbers))
-        self._untold = "" if self._untold == event.group else self._untold
-        self._expect(event.name, self.said)
+    def _instruct(self, event: Event) -> None:
+        """Update the intended state with an instruction."""
+        self.intended = self.intended.after(event, next(self._numbers))
+        self._warning_due_for = (
+            "" if self._warning_due_for == event.group else self._warning_due_for
+        )
+        self._expect(event.name, self.intended)
 
-    def _expect(self, name: str, said: Said) -> None:
-        """Judge a customer at each instant only as long as nothing new is said."""
-        if said.is_unsure(name) or said.plan_of(name):
-            self.off.discard(name)
-        if said.is_unsure(name) or not said.plan_of(name):
-            self.on.discard(name)
+    def _expect(self, name: str, intended: IntendedState) -> None:
+        """Stop the continuous checks of a customer if a new instruction contradicts them."""
+        if intended.is_uncertain(name) or intended.plan_of(name):
+            self.inactive.discard(name)
+        if intended.is_uncertain(name) or not intended.plan_of(name):
+            self.active.discard(name)
 
     def _command(self, event: Event) -> None:
-        """Type a command."""
-        name, unsure = event.name, self.said.unsure
-        typed = [*_COMMANDS[event.what], name, "--group", event.group]
-        typed += ["--plan", event.plan] if event.plan else []
-        doubt = (name, event.group, event.what)
+        """Run a `rotator member` command, and update the intended state if it succeeds."""
+        name, uncertain = event.name, self.intended.uncertain
+        arguments = [*_COMMANDS[event.kind], name, "--group", event.group]
+        arguments += ["--plan", event.plan] if event.plan else []
+        attempt = (name, event.group, event.kind)
         if isinstance(event.then, Event) and event.then.name == name:
-            unsure.add(doubt)  # who has the last word?
-        self._expect(name, self.said.after(event, 0))
-        if event.what in _EMERGENCIES:
-            self.on.discard(name)
+            uncertain.add(attempt)  # either of the two concurrent changes may win
+        self._expect(name, self.intended.after(event, 0))
+        if event.kind in _EMERGENCIES:
+            self.active.discard(name)
         try:
             with (
                 contextlib.redirect_stderr(io.StringIO()),
                 contextlib.redirect_stdout(io.StringIO()),
             ):
-                code = member.main(typed, obj=_Session(Path(), None), standalone_mode=False)
+                code = member.main(arguments, obj=_Session(Path(), None), standalone_mode=False)
         except click.UsageError:
             return
         except (ProcessDeath, RotatorError):
             code = -1
-        unsure = self.said.unsure
-        if code or (doubt in unsure and event.then and event.what != "locks"):
-            unsure.add(doubt)
+        uncertain = self.intended.uncertain
+        if code or (attempt in uncertain and event.then and event.kind != "locks"):
+            uncertain.add(attempt)
             return
-        unsure -= {(name, event.group, each) for each in _STATES if event.what in ("resumes", each)}
-        self._say(event)
-        if event.what in _EMERGENCIES:
-            self.off.add(name)
+        uncertain -= {
+            (name, event.group, kind) for kind in _STATES if event.kind in ("resumes", kind)
+        }
+        self._instruct(event)
+        if event.kind in _EMERGENCIES:
+            self.inactive.add(name)
 
-    # What the daemon does.
+    # The daemon.
 
-    def _beat(self) -> None:
+    def _heartbeat(self) -> None:
         try:
             if self._daemon is None:
                 self._daemon = _Daemon(self._connect(_config(), mode="run"))
-            self._daemon.beat()
-        except RotatorError:  # the real one goes on, too
+            self._daemon.heartbeat()
+        except RotatorError:  # the real daemon also continues
             return
         except ProcessDeath:
             self._daemon = None
             return
-        if self._untold and not any("outdated copy" in each for each in self._daemon.notes()):
-            raise BrokenPromiseError(f"nobody is told of the old list of {self._untold}")
-        self._untold = ""
+        if self._warning_due_for and not any(
+            "outdated copy" in warning for warning in self._daemon.warnings()
+        ):
+            raise BrokenInvariantError(
+                f"no warning about the outdated list of {self._warning_due_for}"
+            )
+        self._warning_due_for = ""
 
-    def _rest(self) -> None:
-        """Let half a day pass, and judge."""
+    def _converge(self) -> None:
+        """Run the daemon until steady state, and check every customer."""
         for pause in _PAUSES:
             self.clock.advance(pause)
-            self._beat()
-        for name in {each for known in self.said.lists.values() for each in known}:
-            self._judge(name)
+            self._heartbeat()
+        for name in {name for customers in self.intended.lists.values() for name in customers}:
+            self._check_steady_state(name)
 
     def _connect(self, config: Config, *, mode: str, **_: Any) -> _Process:
         holder = f"host-{next(self._numbers)}"
@@ -457,82 +468,88 @@ class Life:
             holder=holder,
         )
 
-    # The judge.
+    # Invariants.
 
-    def _working(self, name: str) -> set[str]:
+    def _working_keys(self, name: str) -> set[str]:
         """Return the hashes of all keys of a customer that work."""
         markers = ((key, parse_marker(self.account.keys[key].name)) for key in self.account.keys)
         own = (key for key, marker in markers if marker and marker.target.endswith(f"/{name}"))
         return {key for key in own if self.account.accepts(key)}
 
-    def _served(self, name: str) -> str:
-        """Return the hash of what the customer's applications read."""
+    def _served_hash(self, name: str) -> str:
+        """Return the hash of the key that the customer's applications read."""
         value = (self.vault.current(f"secret/keys/{name}") or {}).get(_FIELD)
         return Secret(value).sha256() if value else ""
 
     def _check(self) -> None:
-        """Judge what holds at each instant."""
-        for name in self.off:
-            if self._working(name):
-                raise BrokenPromiseError(f"{name} is off, but has a working key")
-        for name in self.on:
-            if not self.account.accepts(self._served(name)):
-                raise BrokenPromiseError(f"{name} is active, but refused")
+        """Check the invariants that hold at all times."""
+        for name in self.inactive:
+            if self._working_keys(name):
+                raise BrokenInvariantError(f"{name} is inactive, but has a working key")
+        for name in self.active:
+            if not self.account.accepts(self._served_hash(name)):
+                raise BrokenInvariantError(f"{name} is active, but its key is rejected")
 
-    def _judge(self, name: str) -> None:
-        """Judge what holds once all came to rest."""
-        plan, working, served = self.said.plan_of(name), self._working(name), self._served(name)
+    def _check_steady_state(self, name: str) -> None:
+        """Check a customer's steady-state invariants, and start checking it continuously."""
+        plan, working, served = (
+            self.intended.plan_of(name),
+            self._working_keys(name),
+            self._served_hash(name),
+        )
         if len(working) > 1:
-            raise BrokenPromiseError(f"{name} has {len(working)} keys for ever")
-        if self.said.is_unsure(name):
+            raise BrokenInvariantError(f"{name} has {len(working)} working keys in steady state")
+        if self.intended.is_uncertain(name):
             return
         if working != ({served} if plan else set()):
-            raise BrokenPromiseError(f"{name} should have {plan or 'no key'}, and has {working}")
+            raise BrokenInvariantError(f"{name} should have {plan or 'no key'}, and has {working}")
         if plan and self.account.keys[served].limit != PLANS[plan]:
-            raise BrokenPromiseError(f"{name} has not the limit of {plan}")
-        (self.on if plan else self.off).add(name)
+            raise BrokenInvariantError(f"{name} does not have the limit of plan {plan}")
+        (self.active if plan else self.inactive).add(name)
 
 
-def events(seed: int) -> tuple[Event, ...]:
-    """Return what happens in a life."""
+def generate_events(seed: int) -> tuple[Event, ...]:
+    """Return the events for a seed."""
     random = Random(seed)
     names, groups = NAMES[: random.randint(1, 3)], random.choice((GROUPS[:1], GROUPS))
 
-    def one(*kinds: str) -> Event:
-        what = random.choice(kinds)
-        if what in ("beats", "rests"):
-            return Event(what)
-        event = Event(what, random.choice(groups), random.choice(names))
-        if what == "writes":
+    def draw_event(*kinds: str) -> Event:
+        kind = random.choice(kinds)
+        if kind in ("beats", "rests"):
+            return Event(kind)
+        event = Event(kind, random.choice(groups), random.choice(names))
+        if kind == "writes":
             states = ("active", "active", "suspended", "ended")
             return replace(event, state=random.choice(states), plan=random.choice(("", *PLANS)))
-        return replace(event, plan=random.choice((*PLANS,))) if what in ("adds", "sets") else event
+        return replace(event, plan=random.choice((*PLANS,))) if kind in ("adds", "sets") else event
 
-    found: list[Event] = []
+    sequence: list[Event] = []
     for _ in range(random.randint(3, 15)):
-        event = one(*["writes"] * 6, *["beats"] * 5, *_COMMANDS, "locks", "rolls back", "rests")
-        trouble = random.choice((*_DEATHS, Kind.ERROR, Kind.UNSETTLED, one("writes")))
-        if random.random() < 0.2 and event.what in ("beats", *_COMMANDS):
-            found.append(replace(event, call=random.randint(1, 40), then=trouble))
-            if isinstance(trouble, Event) or random.random() < 0.3:
-                continue  # else whoever typed it does so again
-        found.append(event)
-    return tuple(found)
+        event = draw_event(
+            *["writes"] * 6, *["beats"] * 5, *_COMMANDS, "locks", "rolls back", "rests"
+        )
+        interruption = random.choice((*_CRASHES, Kind.ERROR, Kind.UNSETTLED, draw_event("writes")))
+        if random.random() < 0.2 and event.kind in ("beats", *_COMMANDS):
+            sequence.append(replace(event, call=random.randint(1, 40), then=interruption))
+            if isinstance(interruption, Event) or random.random() < 0.3:
+                continue  # otherwise the interrupted event is retried
+        sequence.append(event)
+    return tuple(sequence)
 
 
-def failure(found: Iterable[Event]) -> str:
-    """Return what is wrong with a life, or ""."""
+def find_failure(events: Iterable[Event]) -> str:
+    """Run the events. Return the message of the violated invariant, or ""."""
     try:
-        Life().live(found)
-    except BrokenPromiseError as error:
+        CustomerSimulation().run(events)
+    except BrokenInvariantError as error:
         return str(error)
     return ""
 
 
-def shrunk(found: tuple[Event, ...]) -> tuple[Event, ...]:
-    """Leave out what a failure does not need."""
-    for index in reversed(range(len(found))):
-        less = (*found[:index], *found[index + 1 :])
-        if failure(less):
-            found = less
-    return found
+def shrink(events: tuple[Event, ...]) -> tuple[Event, ...]:
+    """Remove the events that are not needed to make the run fail."""
+    for index in reversed(range(len(events))):
+        fewer = (*events[:index], *events[index + 1 :])
+        if find_failure(fewer):
+            events = fewer
+    return events

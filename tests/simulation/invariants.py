@@ -1,29 +1,31 @@
-"""The promises, judged for several targets and processes, with people's hands beside them.
+"""The simulator's invariant checker, for several targets and processes with operator actions.
 
-What the lab's `Promises` check is checked here by the policy that the acting process goes
-by. A person may break a promise by hand. What he broke is excused, and no more than that:
+It extends the engine tests' `InvariantChecker`, and evaluates each call against the configuration
+that the calling process has loaded. An operator can violate an invariant out of band. The checker
+exempts exactly these consequences, and nothing else:
 
-* a target whose value he removed, or which he made serve a dead key, until it serves a
-  working key again, and only while it serves that very value; and so where he disables or
-  deletes an old key, or has it stopped as leaked, after it was let in for a way back to it, right
-  before it is published;
-* a disable or delete that lands after its key was put back, by hand or by a rollback, later
-  than the fresh read that allowed it, since the provider has no conditional request; and in
-  the same way a delete of a key that he enabled after the look that allowed it;
-* a key that he put back, and whose version he erased by making the secret anew before any
-  process had written of it: that one time of being served leaves no trace;
-* a key that he enabled and disabled again: its quarantine counts from a disable that we saw,
-  and so it does where a disable that was sent before he enabled the key lands only after that;
-* a target that he suspended or ended: no key of it has to work until it is active again and its
-  served key was enabled, and the quarantine of all its keys counts from there;
-* a claim that he took away with the ledger: its holder may act on it until it would have
-  expired, for it cannot know before it next writes there;
-* a claim in a ledger that he deleted with all its versions, for as long as a claim stands: the
-  numbers begin anew, and a check-and-set prepared before may fit;
-* a write that was read for before he made the secret anew: its version may fit again;
-* a cap of which consumers spent after the look that the new key's limit was taken from, or
-  whose key was pasted so late that the ledger did not record it before the create was sent. The
-  create may land much later, but its key is never published over the pasted one.
+* The operator removed a target's value, or made the target serve an invalid key. The target is
+  exempt while it serves that value, until it has a working key again. The same applies if the
+  operator disables, deletes or reports an old key between its verification for a rollback and its
+  publication.
+* A key was restored, manually or by a rollback, after the fresh read that permitted its disable or
+  delete. OpenRouter has no conditional requests, so the removal still takes effect. The same
+  applies to the delete of a key that the operator enabled after the lookup that permitted it.
+* The operator restored a key, and recreated the secret before any process had recorded that. This
+  period of being served leaves no trace.
+* The operator enabled a key and disabled it again, or a delayed disable took effect after the
+  operator had enabled it. The quarantine may count from the earlier disable.
+* The operator suspended or ended a target. None of its keys has to work until it is active again
+  and its served key is enabled. The quarantine of its keys counts from the deactivation.
+* The operator's change to a ledger removed a claim. The holder cannot notice before its next ledger
+  write, so it may act until the claim would have expired.
+* The operator deleted a ledger with all its versions. Version numbers restart, so for one claim
+  timeout a check-and-set that was prepared earlier may succeed.
+* The operator recreated the secret after a process had read it for a write. The version number may
+  match again.
+* A new key's limit is too high, because applications spent more after the lookup that determined
+  it, or because a key was pasted too late for the ledger to record it before the create was sent.
+  That create may take effect much later, but its key is never published over the pasted key.
 """
 
 from __future__ import annotations
@@ -54,40 +56,40 @@ from rotator.events import (
     StepSettled,
 )
 from rotator.ports import UnsettledIntent
-from tests.simulation.spend_invariants import Money
+from tests.simulation.spend_invariants import SpendChecker
 from tests.support.fakes.audit import FakeTrail
 from tests.support.fakes.issuer import FakeAccount
-from tests.support.fakes.vault import Entry, FakeLedgers, FakeVault
+from tests.support.fakes.vault import FakeLedgers, FakeVault, StoredVersion
 from tests.unit.engine.invariants import (
     FIELD,
-    BrokenPromiseError,
-    Promises,
-    around_key,
-    claim_ends,
-    key_in,
+    BrokenInvariantError,
+    InvariantChecker,
+    extract_key,
+    raw_claim_expiry,
+    text_around_key,
 )
 
-COMMAND_TRIES = 600.0
-"""Seconds after which a command gives up."""
+COMMAND_TIMEOUT_SECONDS = 600.0
+"""The timeout of an operator's command."""
 
 OTHER = "OTHER"
 WHOLE_SECOND = timedelta(seconds=1)
-"""Vault's ``Date`` has whole seconds, so that what is judged by it may be early by a part."""
+"""The resolution of Vault's ``Date`` header. A wait based on it may end this much too early."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """The call whose effect comes to pass, maybe long after it was sent.
+    """The circumstances in which a call was sent. The call may take effect much later.
 
     Attributes:
-        holder: the process that sent it.
-        at: when.
-        local: when, by the process's clock.
-        read_at: for a removal or a write of the secret, when the process had last seen the secret.
-        intent: the last thing that the process had written into the trail.
-        target: what that is about, as configured for the process; None where it is not.
-        file: names of the targets that the process has in its configuration.
-        recorded: the key that the target's ledger recorded as served, or None.
+        holder: the sending process.
+        at: the true time of sending.
+        local: the time of sending on the process's clock.
+        read_at: for a key removal or a secret write, when the process had last read the secret.
+        intent: the process's most recent audit event.
+        target: that event's target in the process's configuration, or None if it is not there.
+        file: the names of the targets in the process's configuration.
+        recorded: the served key according to the target's ledger, or None.
     """
 
     holder: str
@@ -103,43 +105,53 @@ class Sent:
 _ON_REQUEST = frozenset({Reason.REQUESTED, Reason.COMPROMISED, Reason.OVERWRITE_FOREIGN})
 _SCHEDULED = frozenset({Reason.EVERY, Reason.CRON, Reason.MAX_AGE})
 _LATE = timedelta(minutes=1)
-_READ = timedelta(seconds=22)
-"""How old the read before a removal may be: ten seconds, a stale answer, and two slow calls."""
+_MAX_READ_AGE = timedelta(seconds=22)
+"""The maximum age of the read before a removal: ten seconds, staleness and two slow calls."""
 
-_LOOK = timedelta(seconds=20)
-"""How old the look before a delete may be, and the time that its calls take."""
+_MAX_LOOKUP_AGE = timedelta(seconds=20)
+"""The maximum age of the key lookup before a delete, including the duration of the calls."""
 
-_BEFORE = tuple(timedelta(minutes=each) for each in (0, 1, 2, 4, 6, 10))
-
-
-def _open(opens: Callable[[datetime], datetime], sent: Sent) -> bool:
-    """Tell whether windows were open, by either clock, when a call was sent or decided on."""
-    moments = [at - each for at in (sent.at, sent.local) for each in _BEFORE]
-    return any(opens(each) <= each for each in moments)
+_PLANNING_OFFSETS = tuple(timedelta(minutes=minutes) for minutes in (0, 1, 2, 4, 6, 10))
 
 
-class Judge(Promises):
-    """What must hold at every port call.
+def _window_was_open(next_opening: Callable[[datetime], datetime], sent: Sent) -> bool:
+    """Return whether a window was open, on either clock, when a call was planned or sent."""
+    moments = [at - offset for at in (sent.at, sent.local) for offset in _PLANNING_OFFSETS]
+    return any(next_opening(moment) <= moment for moment in moments)
+
+
+class SimulationChecker(InvariantChecker):
+    """Checks the invariants at every port call of a simulation run.
 
     Attributes:
-        sent: the call whose effect comes to pass.
-        named: every target that ever was configured, as it was last.
-        listed_at: by process, as of when its last listing showed the account.
-        blind: the processes whose last listing was another account's.
-        values: by path, the plaintexts that consumers were served, by hash.
-        enabled_at: by hash, when a person last enabled the key.
-        ended_at: by hash, when a person last disabled or deleted the key, or it was disabled as leaked.
-        tried_at: by hash, when a process last tried the key, and it was let in.
-        spent: by hash, each time that consumers spent much, and what was left before.
-        may_retire: by target, how often operators asked that all old keys be retired.
-        asked: by target, how often operators asked for a rotation.
-        retired_by: hashes of the keys that were retired for that.
-        emergencies: the processes that were told of leaked keys, each with their hashes. They wait
-            for nobody.
-        asked_settings: by process and target, when it last asked for the target's settings.
-        access_since: by target, when it was last suspended, ended or resumed.
-        paused_at: by target, since when its ledger says that no key may work.
-        paused_until: by target, until when its ledger last said so.
+        sent: the call that is currently taking effect.
+        all_targets: the latest settings of every target, including removed ones, by name.
+        owner: the target that last served each key, by hash.
+        serving: the hash of each target's served key.
+        put_at: when each key last started being served, by hash.
+        exempt: (target, served hash) pairs that an operator's action made invalid.
+        other_field_values: the expected value of the field "OTHER", by path.
+        values: the plaintexts that were ever served, by path and hash.
+        console_keys: the hashes of keys that were created in the console.
+        put_by_operator: the hashes of keys that were served by an out-of-band write or a rollback.
+        secret_read_at: by process and path, the time whose state its last read showed.
+        listed_at: by process, the time whose state its last key listing showed.
+        saw_wrong_account: the processes whose last key listing was that of another account.
+        in_operator_action: whether the current change is made out of band by an operator.
+        enabled_at: when an operator last enabled each key, by hash.
+        invalidated_at: when each key was last disabled or deleted by an operator, or disabled as
+            leaked.
+        verified_at: when a process last verified each key successfully, by hash.
+        spent: by hash, the time of each "spend" action and the remaining limit before it.
+        retire_requests: by target, the requests to retire all old keys that are not yet applied.
+        rotation_requests: by target, how many rotations on request are permitted.
+        retired_on_request: the hashes of the keys that were retired on request.
+        emergencies: the hashes of the leaked keys, by the process that responds to the leak. Such a
+            process does not wait for other processes' claims.
+        settings_read_at: when each process last read each target's settings.
+        access_since: when each target was last suspended, ended or resumed.
+        deactivated_at: since when each target's ledger has recorded a deactivation.
+        reactivated_at: when each target's ledger last stopped recording a deactivation.
     """
 
     def __init__(
@@ -153,96 +165,98 @@ class Judge(Promises):
         targets: tuple[Target, ...],
         caches: tuple[timedelta, ...],
     ) -> None:
-        self.caches = {each.name: cache for each, cache in zip(targets, caches, strict=True)}
-        self.named = {each.name: each for each in targets}
+        self.caches = {target.name: cache for target, cache in zip(targets, caches, strict=True)}
+        self.all_targets = {target.name: target for target in targets}
         self.owner: dict[str, str] = {}
-        self.serving: dict[str, str | None] = dict.fromkeys(self.named)
+        self.serving: dict[str, str | None] = dict.fromkeys(self.all_targets)
         self.put_at: dict[str, datetime] = {}
         self.served_since: dict[str, datetime] = {}
-        self.by_hand: set[tuple[str, str | None]] = set()
-        self.others: dict[str, str | None] = {each.secret.path: "stays" for each in targets}
-        self.deleted_others: dict[str, str | None] = {}
-        self.values: dict[str, dict[str, str]] = {each.secret.path: {} for each in targets}
-        self.strangers: set[str] = set()
-        self.put_freely: set[str] = set()
+        self.exempt: set[tuple[str, str | None]] = set()
+        self.other_field_values: dict[str, str | None] = {
+            target.secret.path: "stays" for target in targets
+        }
+        self.deleted_other_field_values: dict[str, str | None] = {}
+        self.values: dict[str, dict[str, str]] = {target.secret.path: {} for target in targets}
+        self.console_keys: set[str] = set()
+        self.put_by_operator: set[str] = set()
         self.enabled_at: dict[str, datetime] = {}
-        self.ended_at: dict[str, datetime] = {}
-        self.tried_at: dict[str, datetime] = {}
+        self.invalidated_at: dict[str, datetime] = {}
+        self.verified_at: dict[str, datetime] = {}
         self.spent: defaultdict[str, list[tuple[datetime, float | None]]] = defaultdict(list)
-        self.may_retire: Counter[str] = Counter()
-        self.asked: Counter[str] = Counter()
-        self._rotated_for_it: set[tuple[str, str]] = set()
-        self._replaces: set[str] = set()
-        self.retired_by: set[str] = set()
+        self.retire_requests: Counter[str] = Counter()
+        self.rotation_requests: Counter[str] = Counter()
+        self._requested_rotations: set[tuple[str, str]] = set()
+        self._replacing_ops: set[str] = set()
+        self.retired_on_request: set[str] = set()
         self._served_before: dict[str, datetime | None] = {}
         self._replaced_at: dict[str, datetime] = {}
         self._disabled_again: set[str] = set()
-        self._touched_at: dict[str, datetime] = {}
-        self._begun_anew: dict[str, datetime] = {}
-        self._taken: list[tuple[str, str, datetime]] = []
+        self._ledger_changed_at: dict[str, datetime] = {}
+        self._versions_restarted_at: dict[str, datetime] = {}
+        self._lost_raw_claims: list[tuple[str, str, datetime]] = []
         self._compromised_at: dict[str, datetime] = {}
-        self._overwritten: set[str] = set()
-        self.seen: dict[tuple[str, str], datetime] = {}
+        self._may_overwrite: set[str] = set()
+        self.secret_read_at: dict[tuple[str, str], datetime] = {}
         self.listed_at: dict[str, datetime] = {}
         self.sent: Sent | None = None
         self.renamed: set[str] = set()
-        self.blind: set[str] = set()
+        self.saw_wrong_account: set[str] = set()
         self.recreated_at: dict[str, datetime] = {}
-        self.handing = False
-        self.asked_settings: dict[tuple[str, str], datetime] = {}
+        self.in_operator_action = False
+        self.settings_read_at: dict[tuple[str, str], datetime] = {}
         self.access_since: dict[str, datetime] = {}
-        self.paused_at: dict[str, datetime] = {}
-        self.paused_until: dict[str, datetime] = {}
-        self._digests: dict[str, tuple[Entry, str | None]] = {}
+        self.deactivated_at: dict[str, datetime] = {}
+        self.reactivated_at: dict[str, datetime] = {}
+        self._digests: dict[str, tuple[StoredVersion, str | None]] = {}
         self._writes = 0
-        self._checked: tuple[int, ...] = ()
+        self._checked_revision: tuple[int, ...] = ()
         self.claim_timeout = claim_timeout
         self.resync = resync
         self.emergencies: dict[str, frozenset[str]] = {}
-        self.money = Money(account, vault)
+        self.spend_checker = SpendChecker(account, vault)
         super().__init__(account, vault, trail, targets, timedelta())
         account.on_enable = self._before_enable
 
-    # The truth.
+    # The true state.
 
     def served_hash(self, path: str) -> str | None:
         versions = self.vault.paths.get(path)
         if not versions:
             return None
         last = versions[-1]
-        known = self._digests.get(path)
-        if known is not None and known[0] is last and last.data is not None:
-            return known[1]
+        cached = self._digests.get(path)
+        if cached is not None and cached[0] is last and last.data is not None:
+            return cached[1]
         value = (last.data or {}).get(FIELD)
         digest = None
         if value is not None:
-            key = key_in(value)
+            key = extract_key(value)
             digest = hashlib.sha256(key.encode()).hexdigest()
             self.values[path][digest] = key
         self._digests[path] = (last, digest)
         return digest
 
-    def document(self, name: str) -> dict[str, Any] | None:
-        """Return a target's ledger as it stands, as JSON."""
+    def ledger_document(self, name: str) -> dict[str, Any] | None:
+        """Return a target's current ledger as an undecoded document."""
         return self.vault.current(f"{FakeLedgers.prefix}targets/{name}")
 
-    def recorded(self, name: str) -> str | None:
+    def recorded_served_hash(self, name: str) -> str | None:
         """Return the hash of the key that a target's ledger records as served, or None."""
-        return ((self.document(name) or {}).get("served") or {}).get("hash")
+        return ((self.ledger_document(name) or {}).get("served") or {}).get("hash")
 
-    def book(self, name: str) -> Ledger | None:
-        """Return a target's ledger, or None where it cannot be used."""
+    def readable_ledger(self, name: str) -> Ledger | None:
+        """Return a target's ledger, or None if it is missing or cannot be decoded."""
         try:
             return self.ledger(name)
         except LedgerDecodeError:
             return None
 
-    def erase(self, target: Target) -> None:
-        """A person makes the secret anew: what was put back and not seen yet leaves no trace."""
-        self.note_served()
-        served, seen = self.serving[target.name], self.recorded(target.name)
+    def record_secret_recreation(self, target: Target) -> None:
+        """Record that an operator recreates the secret, which erases an unrecorded served key."""
+        self.record_served()
+        served, recorded = self.serving[target.name], self.recorded_served_hash(target.name)
         self.recreated_at[target.secret.path] = self.account.now()
-        if served is None or served == seen:
+        if served is None or served == recorded:
             return
         before = self._served_before[served]
         self.serving[target.name] = None
@@ -251,8 +265,8 @@ class Judge(Promises):
         else:
             self.last_served[served] = before
 
-    def note_served(self) -> None:
-        """Note what is served now, and until when the one before was."""
+    def record_served(self) -> None:
+        """Record each target's served key, and until when its previous key was served."""
         now = self.account.now()
         for target in self.targets:
             served = self.served_hash(target.secret.path)
@@ -262,7 +276,10 @@ class Judge(Promises):
             if served != before:
                 if before is not None:
                     self.owner[before] = target.name
-                    if self.recorded(target.name) == before or before not in self._replaced_at:
+                    if (
+                        self.recorded_served_hash(target.name) == before
+                        or before not in self._replaced_at
+                    ):
                         self._replaced_at[before] = now
                 self.serving[target.name] = served
                 self.served_since[target.name] = now
@@ -273,13 +290,13 @@ class Judge(Promises):
             if served is not None:
                 self.last_served[served] = now
 
-    def time_passed(self) -> None:
-        """Consumers use what they have read, until they read again."""
-        self.note_served()
+    def simulate_usage(self) -> None:
+        """Simulate requests: applications spend with a key while it is served or still cached."""
+        self.record_served()
         now = self.account.now()
         for key_hash, last in self.last_served.items():
             key = self.account.keys.get(key_hash)
-            if key is None or key.disabled or key_hash in self.account.refuses:
+            if key is None or key.disabled or key_hash in self.account.rejected_keys:
                 continue
             used = min(now, last + self.caches[self.owner[key_hash]])
             if key.last_used_at is None or used - key.last_used_at > WHOLE_SECOND:
@@ -287,149 +304,154 @@ class Judge(Promises):
                 spent = replace(key.credits, total=usage)
                 self.account.change(key_hash, last_used_at=used, usage=usage, credits=spent)
 
-    # What people do.
+    # Operator actions.
 
-    def disabled_by_hand(self, key_hash: str) -> None:
-        """A key goes off as if a person did it, maybe one that was disabled before."""
+    def record_manual_disable(self, key_hash: str) -> None:
+        """Record a manual disable. If the key was disabled before, skip its quarantine check."""
         if key_hash in self._disabled_since:
             self._disabled_again.add(key_hash)
 
-    def compromised(self, name: str) -> None:
-        """An operator says that every key of a target is compromised."""
+    def record_leak(self, name: str) -> None:
+        """Record that an operator reported a leak for a target."""
         self._compromised_at[name] = self.account.now()
 
-    def overwritten(self, name: str) -> None:
-        """An operator allows that a foreign value is overwritten."""
-        self._overwritten.add(name)
+    def allow_overwrite(self, name: str) -> None:
+        """Record that an operator permitted overwriting a target's foreign value."""
+        self._may_overwrite.add(name)
 
-    def delete_ledger(self, name: str) -> None:
-        """A person is about to delete a ledger with all its versions: their numbers begin anew."""
-        self.touch_ledger(name)
-        self._begun_anew[f"{FakeLedgers.prefix}targets/{name}"] = self.account.now()
+    def record_ledger_deletion(self, name: str) -> None:
+        """Record that an operator is about to delete a ledger, which restarts its versions."""
+        self.record_ledger_change(name)
+        self._versions_restarted_at[f"{FakeLedgers.prefix}targets/{name}"] = self.account.now()
 
-    def touch_ledger(self, name: str) -> None:
-        """A person is about to change a ledger: remember the claim that stands in it."""
+    def record_ledger_change(self, name: str) -> None:
+        """Record that an operator is about to change a ledger, and remember its current claim."""
         now = self.account.now()
-        self._touched_at[name] = now
+        self._ledger_changed_at[name] = now
         versions = self.vault.paths.get(f"{FakeLedgers.prefix}targets/{name}")
         claim = (versions[-1].data or {}).get("claim") if versions else None
         if versions and isinstance(claim, dict):
-            ends = claim_ends(versions[-1].created_time, claim)
-            self._taken.append((claim["holder"], claim["kind"], ends))
+            expires_at = raw_claim_expiry(versions[-1].created_time, claim)
+            self._lost_raw_claims.append((claim["holder"], claim["kind"], expires_at))
 
     @contextlib.contextmanager
-    def hand(self) -> Iterator[None]:
-        """What is done inside is done by a person."""
-        self.handing = True
+    def operator_action(self) -> Iterator[None]:
+        """Attribute the changes within the block to an operator, and exempt their consequences."""
+        self.in_operator_action = True
         try:
             yield
         finally:
-            self.handing = False
-        self.note_served()
-        for name in self.named:
+            self.in_operator_action = False
+        self.record_served()
+        for name in self.all_targets:
             served = self.serving.get(name)
             if served is None or not self.account.accepts(served):
-                self.by_hand.add((name, served))
+                self.exempt.add((name, served))
         self.check()
 
-    # At every instant.
+    # Invariants that hold at all times.
 
     def check(self) -> None:
         account = self.account
-        now = (self._writes, getattr(account, "changes", 0), len(account.refuses))
-        if now == self._checked:
+        revision = (self._writes, getattr(account, "changes", 0), len(account.rejected_keys))
+        if revision == self._checked_revision:
             return
-        self._checked = now
-        self.note_served()
-        for name, target in self.named.items():
+        self._checked_revision = revision
+        self.record_served()
+        for name, target in self.all_targets.items():
             served = self.serving[name]
-            if self._is_paused(target, served):
+            if self._is_deactivated(target, served):
                 pass
             elif served is not None and self.account.accepts(served):
                 self.began.add(name)
-                if self.by_hand:
-                    self.by_hand = {each for each in self.by_hand if each[0] != name}
-            elif served is not None and self._ended_before_publish(served):
-                self.by_hand.add((name, served))
-            elif name in self.began and (name, served) not in self.by_hand:
-                what = "serves a dead key" if served else "serves nothing any more"
-                raise BrokenPromiseError(f"{name} {what}")
+                if self.exempt:
+                    self.exempt = {pair for pair in self.exempt if pair[0] != name}
+            elif served is not None and self._invalidated_before_publish(served):
+                self.exempt.add((name, served))
+            elif name in self.began and (name, served) not in self.exempt:
+                problem = "serves an invalid key" if served else "no longer serves a key"
+                raise BrokenInvariantError(f"{name} {problem}")
             if served is not None:
-                self._check_not_given_up(name, served)
+                self._check_not_abandoned(name, served)
             self._check_other_field(target.secret.path)
 
-    def _ended_before_publish(self, served: str) -> bool:
-        """Tell whether a person took a key away after it was tried, less than a claim's time ago.
+    def _invalidated_before_publish(self, served: str) -> bool:
+        """Return whether a key was invalidated after its verification, within a claim timeout.
 
-        Nothing at OpenRouter or Vault could make that publish depend on it.
+        Neither OpenRouter nor Vault can make the publish conditional on the key still working.
         """
-        ended, tried = self.ended_at.get(served), self.tried_at.get(served)
-        if ended is None or tried is None or ended < tried:
+        invalidated_at, verified_at = self.invalidated_at.get(served), self.verified_at.get(served)
+        if invalidated_at is None or verified_at is None or invalidated_at < verified_at:
             return False
-        return self.account.now() - tried <= self.claim_timeout
+        return self.account.now() - verified_at <= self.claim_timeout
 
     def _check_other_field(self, path: str) -> None:
-        """Check that the field that is not ours is as a person left it.
+        """Check that the field that rotator does not manage is as the operator left it.
 
-        A soft delete makes no version, so that check-and-set cannot tell a write that was
-        read before it: such a write brings the fields back as they were.
+        A soft delete creates no version, so check-and-set cannot detect it. A write that is based
+        on an earlier read therefore restores the deleted fields, which is accepted.
         """
         data = self.vault.current(path)
-        if data is None or data.get(OTHER) == self.others[path]:
+        if data is None or data.get(OTHER) == self.other_field_values[path]:
             return
-        if self.others[path] is None and data.get(OTHER) == self.deleted_others.get(path):
-            self.others[path] = self.deleted_others[path]
+        if self.other_field_values[path] is None and data.get(
+            OTHER
+        ) == self.deleted_other_field_values.get(path):
+            self.other_field_values[path] = self.deleted_other_field_values[path]
             return
-        raise BrokenPromiseError("a foreign field was changed")
+        raise BrokenInvariantError("a foreign field was changed")
 
-    def _check_not_given_up(self, name: str, served: str) -> None:
-        entries = (self.document(name) or {}).get("retiring")
-        if not entries or served in self.put_freely:
+    def _check_not_abandoned(self, name: str, served: str) -> None:
+        entries = (self.ledger_document(name) or {}).get("retiring")
+        if not entries or served in self.put_by_operator:
             return
         for entry in entries:
             if entry["hash"] == served and entry["never_served"]:
-                raise BrokenPromiseError(f"{name} serves a key that was given up")
+                raise BrokenInvariantError(f"{name} serves an abandoned key")
 
-    def _claimed(self, holder: str, kinds: set[ClaimKind], intent: Event) -> bool:
+    def _holds_claim(self, holder: str, kinds: set[ClaimKind], intent: Event) -> bool:
         allowed = set(ClaimKind) if intent.name == "secret.fence" else kinds
         now, path = self.vault.now(), f"{FakeLedgers.prefix}targets/{intent.target}"
-        if self._has_begun_anew(path):
+        if self._versions_restarted(path):
             return True
         versions = self.vault.paths.get(path)
         claim = (versions[-1].data or {}).get("claim") if versions else None
         if versions and isinstance(claim, dict) and claim["holder"] == holder:
-            ends = claim_ends(versions[-1].created_time, claim)
-            if claim["kind"] in allowed and now < ends:
+            expires_at = raw_claim_expiry(versions[-1].created_time, claim)
+            if claim["kind"] in allowed and now < expires_at:
                 return True
         return any(
-            by == holder and kind in allowed and now < ends for by, kind, ends in self._taken
+            claim_holder == holder and kind in allowed and now < expires_at
+            for claim_holder, kind, expires_at in self._lost_raw_claims
         )
 
-    # Before each effect.
+    # Checks when a call takes effect.
 
-    def _before_make(self, new: NewKeySpec) -> None:
-        if self.handing:
+    def _before_create(self, new: NewKeySpec) -> None:
+        if self.in_operator_action:
             return
         marker = parse_marker(new.name)
         assert marker is not None
-        if new.name in self._names:
-            raise BrokenPromiseError(f"{new.name} is made a second time")
-        self._names.add(new.name)
-        sent, book = self.sent, self.book(marker.target)
+        if new.name in self._created_names:
+            raise BrokenInvariantError(f"{new.name} is created a second time")
+        self._created_names.add(new.name)
+        sent, ledger = self.sent, self.readable_ledger(marker.target)
         assert sent is not None
-        self._check_may_work(marker.target, "made")
+        self._check_not_deactivated(marker.target, "created")
         if sent.target is None:
-            raise BrokenPromiseError(f"a key is made for {marker.target}, which is not configured")
+            raise BrokenInvariantError(
+                f"a key is created for {marker.target}, which is not configured"
+            )
         served = self.account.keys.get(self.serving[marker.target] or "")
-        if book is None or book.served is None:
+        if ledger is None or ledger.served is None:
             return
         known = served is not None and self.put_at.get(served.hash, sent.at) <= sent.at
-        if served is not None and known and book.served.hash == sent.recorded == served.hash:
-            self._check_cap(sent, new, served)
-        self._check_due(sent.target, book, sent)
+        if served is not None and known and ledger.served.hash == sent.recorded == served.hash:
+            self._check_limit(sent, new, served)
+        self._check_due(sent.target, ledger, sent)
 
-    def _check_cap(self, sent: Sent, new: NewKeySpec, old: IssuedKey) -> None:
-        """Check that a rotation does not lift a cap."""
+    def _check_limit(self, sent: Sent, new: NewKeySpec, old: IssuedKey) -> None:
+        """Check that a rotation does not raise the amount that can still be spent."""
         assert sent.target is not None
         settings = sent.target.key
         resets = (settings.limit_reset or old.limit_reset) is not None
@@ -437,558 +459,622 @@ class Judge(Promises):
             return
         limited_at = self.account.limited_at.get(old.hash)
         if limited_at is not None and limited_at >= sent.at - self.claim_timeout:
-            return  # the process may have seen it as it was before
-        most = old.limit if resets else old.limit_remaining or 0.0
+            return  # the process may have read the previous limit
+        max_limit = old.limit if resets else old.limit_remaining or 0.0
         for spent_at, before in self.spent[old.hash]:
             if spent_at >= sent.at - self.claim_timeout:
-                most = max(most, before or 0.0)
+                max_limit = max(max_limit, before or 0.0)
         marker = parse_marker(old.name)
-        made_for_it = marker is not None and marker.target == sent.target.name
-        if settings.limit is not None and not made_for_it:
-            # That key's limit was chosen for another use. The target's counts, less what the key spent.
-            most += max(settings.limit - old.limit, 0.0)
-        most = max(most, 0.0)  # a key may spend more than its limit: the last call is not cut off
-        if new.limit is None or new.limit > most:
-            raise BrokenPromiseError(f"the new key's limit is {new.limit}, not at most {most}")
+        created_for_target = marker is not None and marker.target == sent.target.name
+        if settings.limit is not None and not created_for_target:
+            # The old key's limit was set for another purpose. The target's limit applies instead,
+            # minus what the old key has spent.
+            max_limit += max(settings.limit - old.limit, 0.0)
+        max_limit = max(
+            max_limit, 0.0
+        )  # a key can exceed its limit, because the last request completes
+        if new.limit is None or new.limit > max_limit:
+            raise BrokenInvariantError(
+                f"the new key's limit is {new.limit}, not at most {max_limit}"
+            )
 
-    def _check_due(self, target: Target, book: Ledger, sent: Sent) -> None:
-        """Check that a rotation by schedule is not early, whatever the clocks say."""
+    def _check_due(self, target: Target, ledger: Ledger, sent: Sent) -> None:
+        """Check that a scheduled rotation is neither early nor outside its windows."""
         reason = sent.intent.reason if sent.intent is not None else None
-        policy, served = target.policy, book.served
+        policy, served = target.policy, ledger.served
         late = self.account.now() - sent.at > _LATE
-        overtaken = any(holder == sent.holder for holder, _, _ in self._taken)  # by an emergency
+        overtaken = any(
+            holder == sent.holder for holder, _, _ in self._lost_raw_claims
+        )  # by an emergency
         if reason not in _SCHEDULED or served is None or late or overtaken:
             return
-        age, least = self.account.now() - served.due_from, policy.min_age
+        age, min_age = self.account.now() - served.due_from, policy.min_age
         if policy.every is not None:
-            least = policy.every - policy.jitter
+            min_age = policy.every - policy.jitter
         if policy.max_age is not None:
-            least = min(least, policy.max_age)
-        if age < least:
-            raise BrokenPromiseError(f"{target.name} is rotated at the age of {age}: {reason}")
-        opens = partial(find_next_opening, policy) if reason != Reason.MAX_AGE else None
-        if opens is not None and not _open(opens, sent):
-            raise BrokenPromiseError(f"{target.name} is rotated outside its windows")
+            min_age = min(min_age, policy.max_age)
+        if age < min_age:
+            raise BrokenInvariantError(f"{target.name} is rotated at the age of {age}: {reason}")
+        next_opening = partial(find_next_opening, policy) if reason != Reason.MAX_AGE else None
+        if next_opening is not None and not _window_was_open(next_opening, sent):
+            raise BrokenInvariantError(f"{target.name} is rotated outside its windows")
 
-    def _where_served(self, key_hash: str) -> list[str]:
+    def _targets_serving(self, key_hash: str) -> list[str]:
         return [name for name, served in self.serving.items() if served == key_hash]
 
-    def _is_in_use(self, key_hash: str, *, paused: bool = False) -> bool:
-        """Tell whether a key is served where its remover had to know it.
+    def _is_in_use(self, key_hash: str, *, deactivating: bool = False) -> bool:
+        """Return whether a key is served by a target that its remover should have known about.
 
-        One that leaked goes wherever it is served. Each target is looked at once for each resync. If
-        the key goes because its target was paused, that waits for no other paused target, and for none
-        that its remover does not have in its file. The target itself may be active again meanwhile.
+        A leaked key may be removed wherever it is served. A process reads each other target only
+        once per resync interval, so it may miss a more recent change. If the key is removed because
+        its target is deactivated, only the targets that `_blocks_deactivation` names count. If this
+        returns False, the targets that serve the key become exempt.
         """
-        served = {each for each in self._where_served(key_hash) if not paused or self._needs(each)}
+        served = {
+            name
+            for name in self._targets_serving(key_hash)
+            if not deactivating or self._blocks_deactivation(name)
+        }
         if not self.leaked_from(key_hash) and any(
             not self._may_be_unseen(name, key_hash, self.served_since[name]) for name in served
         ):
             return True
-        self.by_hand |= {(name, key_hash) for name in self._where_served(key_hash)}
+        self.exempt |= {(name, key_hash) for name in self._targets_serving(key_hash)}
         return False
 
-    def _needs(self, name: str) -> bool:
+    def _blocks_deactivation(self, name: str) -> bool:
+        """Return whether a target that serves a key prevents another target's deactivation.
+
+        It must be active and in the remover's configuration. The remover's own target does not
+        count, because it may have been resumed while the call was in flight.
+        """
         sent = self.sent
         known = sent is not None and name in sent.file
         if sent is not None and sent.intent is not None and sent.intent.target == name:
             return False
         return (
-            known and name not in self.paused_at and self.named[name].access is AccessState.ACTIVE
+            known
+            and name not in self.deactivated_at
+            and self.all_targets[name].access is AccessState.ACTIVE
         )
 
     def _may_be_unseen(self, name: str, key_hash: str, since: datetime) -> bool:
-        """Tell whether the remover of a key cannot know yet, or ever, that a target got it.
+        """Return whether the remover of a key may be unaware that a target has received the key.
 
-        What is put into a field that it does not have in its file is known by a ledger, or not at all;
-        and that is read once for each resync.
+        The remover learns about a target outside its configuration only from that target's ledger,
+        which it reads once per resync interval.
         """
-        book, sent, read_at = self.book(name), self.sent, self.account.now() - self.resync
+        ledger, sent, read_at = (
+            self.readable_ledger(name),
+            self.sent,
+            self.account.now() - self.resync,
+        )
         outside = sent is not None and name not in sent.file
         versions = self.vault.paths.get(f"{FakeLedgers.prefix}targets/{name}", [])
-        then = [each.data for each in versions if each.created_time <= read_at][-1:]
-        known = book is not None and book.tracks_key(key_hash) and key_hash in str(then)
+        old_documents = [version.data for version in versions if version.created_time <= read_at][
+            -1:
+        ]
+        known = (
+            ledger is not None and ledger.tracks_key(key_hash) and key_hash in str(old_documents)
+        )
         return since > read_at or (outside and not known)
 
-    def _changed_since_read(self, key_hash: str) -> bool:
-        """Tell whether the key was put back after its remover had last seen the secret."""
+    def _restored_since_read(self, key_hash: str) -> bool:
+        """Return whether a key was restored after its remover's fresh read, and exempt it if so."""
         last = self.last_served.get(key_hash)
         read_at = self.sent.read_at if self.sent is not None else None
         if read_at is None or last is None or last <= read_at:
             return False
-        if self.sent is not None and self.sent.at - read_at > _READ:
+        if self.sent is not None and self.sent.at - read_at > _MAX_READ_AGE:
             return False
-        if self.put_at[key_hash] <= read_at or key_hash not in self.put_freely:
+        if self.put_at[key_hash] <= read_at or key_hash not in self.put_by_operator:
             return False
-        self.by_hand |= {(name, key_hash) for name in self._where_served(key_hash)}
+        self.exempt |= {(name, key_hash) for name in self._targets_serving(key_hash)}
         return True
 
     def _before_disable(self, key_hash: str) -> None:
         now, key = self.account.now(), self.account.keys[key_hash]
-        self.time_passed()
+        self.simulate_usage()
         if key.disabled:
             return
         enabled_at = self.enabled_at.get(key_hash)
-        if enabled_at is not None and now - enabled_at < _LOOK:
-            self.disabled_by_hand(key_hash)  # it was on for so short that nobody saw it
-        if self.handing or not self._undoes_a_hand(key_hash):
+        if enabled_at is not None and now - enabled_at < _MAX_LOOKUP_AGE:
+            self.record_manual_disable(key_hash)  # no process can have seen it enabled
+        if self.in_operator_action or not self._undoes_manual_enable(key_hash):
             self._disabled_since[key_hash] = now
         if self.leaked_from(key_hash):
-            self.ended_at[key_hash] = now
-        if self.handing or self._changed_since_read(key_hash):
+            self.invalidated_at[key_hash] = now
+        if self.in_operator_action or self._restored_since_read(key_hash):
             return
-        paused = self._is_switched_off(key_hash)
-        if self._is_in_use(key_hash, paused=paused):
-            raise BrokenPromiseError(f"{key_hash[:8]} disabled while served")
-        if paused:
+        deactivating = self._is_deactivation(key_hash)
+        if self._is_in_use(key_hash, deactivating=deactivating):
+            raise BrokenInvariantError(f"{key_hash[:8]} disabled while served")
+        if deactivating:
             return
         self._check_ours(key_hash, "disabled")
-        if self._where_served(key_hash) and not self.leaked_from(key_hash):
-            return  # for who could not know that, its grace period began long ago
+        if self._targets_serving(key_hash) and not self.leaked_from(key_hash):
+            return  # the remover cannot know that it is served, so no new grace period applies
         last, name, sent = self.last_served.get(key_hash), self.owner.get(key_hash), self.sent
         assert sent is not None
-        if last is None or name is None or self._asked_to_go(key_hash, name, sent):
+        if last is None or name is None or self._may_skip_grace(key_hash, name, sent):
             return
         remover = sent.intent.target if sent.intent is not None else name
         if name != remover and self._may_be_unseen(name, key_hash, self.put_at[key_hash]):
-            return  # nor could anybody know that another target has had it since
+            return  # the remover cannot know that another target has served it since
         self._check_drained(key_hash, name, sent, now - last)
 
     def _before_enable(self, key_hash: str) -> None:
-        """A served key is enabled without a claim, so that may have been decided just before."""
-        if self.handing or self.sent is None or self.sent.intent is None:
+        """Check that an enabled key is not compromised, and that its target is not deactivated.
+
+        A served key is enabled without a claim, so the decision may be up to one claim timeout old.
+        """
+        if self.in_operator_action or self.sent is None or self.sent.intent is None:
             return
-        self._check_may_work(self.sent.intent.target or "", "enabled", self.claim_timeout)
+        self._check_not_deactivated(self.sent.intent.target or "", "enabled", self.claim_timeout)
         if key_hash in self.emergencies.get(self.sent.holder, ()):
-            raise BrokenPromiseError(f"{key_hash[:8]} is enabled by who was told that it leaked")
+            raise BrokenInvariantError(f"{key_hash[:8]} is enabled by its own leak response")
         for name in self.leaked_from(key_hash, self.sent.at - self.claim_timeout):
-            raise BrokenPromiseError(f"{key_hash[:8]} leaked from {name}, and is enabled")
+            raise BrokenInvariantError(f"{key_hash[:8]} leaked from {name}, and is enabled")
 
-    def _check_may_work(self, name: str, what: str, since: timedelta = timedelta()) -> None:
-        """Check that the ledger did not say yet that no key may work, when a call was sent."""
-        paused_at, sent = self.paused_at.get(name), self.sent
-        if sent is None or any(by == sent.holder and sent.at < ends for by, _, ends in self._taken):
-            return  # who has lost a claim cannot know
-        if paused_at is not None and sent.at > paused_at + since:
-            raise BrokenPromiseError(f"a key is {what} for {name}, which is paused")
+    def _check_not_deactivated(
+        self, name: str, verb: str, tolerance: timedelta = timedelta()
+    ) -> None:
+        """Check that a target's ledger did not yet record a deactivation when the call was sent."""
+        deactivated_at, sent = self.deactivated_at.get(name), self.sent
+        if sent is None or any(
+            claim_holder == sent.holder and sent.at < expires_at
+            for claim_holder, _, expires_at in self._lost_raw_claims
+        ):
+            return  # the sender cannot know that it has lost its claim
+        if deactivated_at is not None and sent.at > deactivated_at + tolerance:
+            raise BrokenInvariantError(f"a key is {verb} for {name}, which is deactivated")
 
-    def _is_switched_off(self, key_hash: str) -> bool:
-        """Tell whether a key goes because the ledger said so when the call was sent.
+    def _is_deactivation(self, key_hash: str) -> bool:
+        """Return whether the disable was sent while its target's ledger recorded a deactivation.
 
-        That may be long ago: then its target is active again, and has it enabled once more.
+        That may be long ago. If the target has been resumed since, it must enable the key again.
         """
         name = (self.sent.intent.target if self.sent and self.sent.intent else None) or ""
-        until = self.account.now() if name in self.paused_at else self.paused_until.get(name)
-        if name in self._touched_at and self.named[name].access is not AccessState.ACTIVE:
-            until = self.account.now()  # what the ledger said of it was lost with the ledger
-        if until is not None and until == self._touched_at.get(name):
-            # A person damaged the ledger, and the holder of its claim cannot know that yet.
+        until = self.account.now() if name in self.deactivated_at else self.reactivated_at.get(name)
+        if (
+            name in self._ledger_changed_at
+            and self.all_targets[name].access is not AccessState.ACTIVE
+        ):
+            until = self.account.now()  # the record of the deactivation was lost with the ledger
+        if until is not None and until == self._ledger_changed_at.get(name):
+            # An operator changed the ledger, and the holder of its claim cannot know that yet.
             until += self.claim_timeout
         if self.sent is None or until is None or until < self.sent.at:
             return False
         self._check_ours(key_hash, "disabled")
-        self.paused.add(name)
+        self.deactivated.add(name)
         return True
 
-    def _undoes_a_hand(self, key_hash: str) -> bool:
-        """Tell whether a late disable lands on a key that was enabled by hand in its quarantine."""
+    def _undoes_manual_enable(self, key_hash: str) -> bool:
+        """Return whether a delayed disable hits a key that an operator enabled in quarantine."""
         since, enabled_at = self._disabled_since.get(key_hash), self.enabled_at.get(key_hash)
         if self.sent is None or since is None or enabled_at is None:
             return False
         return max(since, self.sent.at) < enabled_at
 
     def _check_drained(self, key_hash: str, name: str, sent: Sent, since: timedelta) -> None:
-        """Check the remover's windows, and grace and drain.
+        """Check the remover's windows, the grace period and the drain condition.
 
-        Those are the remover's, or of the target that served the key last, as its ledger has them; if
-        that is damaged, as they are configured.
+        The disable must satisfy either the remover's policy or the policy of the target that last
+        served the key. The latter comes from its ledger or, if that is damaged, its configuration.
         """
-        book, waits = self.book(name), list[RetirementPolicy]()
+        ledger, policies = self.readable_ledger(name), list[RetirementPolicy]()
         if sent.target is not None:
             policy = sent.target.policy
-            if not _open(partial(find_next_opening, policy), sent):
-                raise BrokenPromiseError(f"{key_hash[:8]} disabled outside the windows")
-            waits.append(RetirementPolicy.from_policy(policy))
-        elif sent.intent is not None and (own := self.book(sent.intent.target or "")):
-            waits.append(own.policy)  # it has left the configuration
-        configured = RetirementPolicy.from_policy(self.named[name].policy)
-        waits.append(book.policy if book is not None else configured)
-        early = [self._too_early(key_hash, since, each) for each in waits]
-        if early and all(early):
-            raise BrokenPromiseError(f"{key_hash[:8]} disabled {early[0]}")
+            if not _window_was_open(partial(find_next_opening, policy), sent):
+                raise BrokenInvariantError(f"{key_hash[:8]} disabled outside the windows")
+            policies.append(RetirementPolicy.from_policy(policy))
+        elif sent.intent is not None and (own := self.readable_ledger(sent.intent.target or "")):
+            policies.append(own.policy)  # the remover's target is no longer configured
+        configured = RetirementPolicy.from_policy(self.all_targets[name].policy)
+        policies.append(ledger.policy if ledger is not None else configured)
+        objections = [self._too_early(key_hash, since, candidate) for candidate in policies]
+        if objections and all(objections):
+            raise BrokenInvariantError(f"{key_hash[:8]} disabled {objections[0]}")
 
-    def _too_early(self, key_hash: str, since: timedelta, waits: RetirementPolicy) -> str:
-        """Return what forbids to disable a key that was last served so long ago, or nothing."""
-        if since < waits.grace:
+    def _too_early(self, key_hash: str, since: timedelta, policy: RetirementPolicy) -> str:
+        """Return why a key that was last served `since` ago may not be disabled yet, or ""."""
+        if since < policy.grace:
             return "within its grace period"
         used = self.account.keys[key_hash].last_used_at
-        stays = waits.then is DeadlineAction.KEEP or key_hash in self.strangers
+        kept_while_used = policy.then is DeadlineAction.KEEP or key_hash in self.console_keys
         # Being served again between two polls restarts the grace period, but not the deadline.
         replaced_for = self.account.now() - self._replaced_at.get(key_hash, self.account.now())
-        over = max(since, replaced_for) >= waits.grace + waits.deadline
-        quiet = used is None or self.account.now() - used >= waits.quiet_for
-        return "while it is used" if not quiet and (stays or not over) else ""
+        past_deadline = max(since, replaced_for) >= policy.grace + policy.deadline
+        quiet = used is None or self.account.now() - used >= policy.quiet_for
+        return "while it is used" if not quiet and (kept_while_used or not past_deadline) else ""
 
-    def _check_ours(self, key_hash: str, what: str) -> None:
-        if key_hash in self.strangers and key_hash not in self.put_at:
-            raise BrokenPromiseError(f"{key_hash[:8]} is not ours and was {what}")
+    def _check_ours(self, key_hash: str, verb: str) -> None:
+        if key_hash in self.console_keys and key_hash not in self.put_at:
+            raise BrokenInvariantError(f"{key_hash[:8]} is not ours and was {verb}")
 
-    def _asked_to_go(self, key_hash: str, name: str, sent: Sent) -> bool:
-        """Tell whether an operator said that the key may go at once."""
-        shared = [each for each in self.named.values() if key_hash in self.values[each.secret.path]]
-        books = [self.book(each.name) for each in shared]
-        entries = [each.find_retiring_key(key_hash) for each in books if each is not None]
-        whys = {each.why for each in entries if each is not None}
-        touched = self._touched_at.get(name)
+    def _may_skip_grace(self, key_hash: str, name: str, sent: Sent) -> bool:
+        """Return whether an operator's command permits disabling the key immediately."""
+        holders = [
+            target
+            for target in self.all_targets.values()
+            if key_hash in self.values[target.secret.path]
+        ]
+        ledgers = [self.readable_ledger(target.name) for target in holders]
+        entries = [ledger.find_retiring_key(key_hash) for ledger in ledgers if ledger is not None]
+        reasons = {entry.why for entry in entries if entry is not None}
+        touched = self._ledger_changed_at.get(name)
         was_lost = touched is not None and touched >= sent.at - self.claim_timeout
-        if not whys or (was_lost and sent.holder in self.emergencies):
+        if not reasons or (was_lost and sent.holder in self.emergencies):
             return was_lost
-        if Reason.RETIRED in whys:
-            return key_hash in self.retired_by
-        said = [self._compromised_at.get(each.name) for each in shared]
-        said_at = max((each for each in said if each is not None), default=None)
-        made_at = self.account.keys[key_hash].created_at
-        if Reason.COMPROMISED not in whys or said_at is None or made_at is None:
+        if Reason.RETIRED in reasons:
+            return key_hash in self.retired_on_request
+        report_times = [self._compromised_at.get(target.name) for target in holders]
+        reported_at = max((at for at in report_times if at is not None), default=None)
+        created_at = self.account.keys[key_hash].created_at
+        if Reason.COMPROMISED not in reasons or reported_at is None or created_at is None:
             return False
-        # The command itself goes on until a key is served that was made after it was given. What it
-        # has called leaked until it gives up, a daemon disables.
-        ended_at = said_at + timedelta(seconds=COMMAND_TRIES)
-        return made_at <= ended_at or sent.holder.startswith("operator")
+        # The command continues until the served key is newer than the command itself. A daemon
+        # may disable any key that the command marked as compromised before it timed out.
+        timed_out_at = reported_at + timedelta(seconds=COMMAND_TIMEOUT_SECONDS)
+        return created_at <= timed_out_at or sent.holder.startswith("operator")
 
     def _before_delete(self, key_hash: str) -> None:
-        self.money.note()
-        if self.handing or self._changed_since_read(key_hash):
+        self.spend_checker.record_spending()
+        if self.in_operator_action or self._restored_since_read(key_hash):
             return
-        self.note_served()
+        self.record_served()
         sent = self.sent
         assert sent is not None
         if not self.account.keys[key_hash].disabled:
             enabled_at = self.enabled_at.get(key_hash)
-            if enabled_at is not None and enabled_at >= sent.at - _LOOK:
+            if enabled_at is not None and enabled_at >= sent.at - _MAX_LOOKUP_AGE:
                 return
-            raise BrokenPromiseError(f"{key_hash[:8]} deleted while enabled")
+            raise BrokenInvariantError(f"{key_hash[:8]} deleted while enabled")
         if self._is_in_use(key_hash):
-            raise BrokenPromiseError(f"{key_hash[:8]} deleted while served")
+            raise BrokenInvariantError(f"{key_hash[:8]} deleted while served")
         self._check_ours(key_hash, "deleted")
         since, last = self._disabled_since.get(key_hash), self.last_served.get(key_hash)
         if since is None or last is None or key_hash in self._disabled_again:
             return
-        since = min(since, self.paused_at.get(self.owner[key_hash], since))
+        since = min(since, self.deactivated_at.get(self.owner[key_hash], since))
         deleter = sent.intent.target if sent.intent is not None else None
-        book = self.book(deleter or self.owner[key_hash])
-        waits = (
+        ledger = self.readable_ledger(deleter or self.owner[key_hash])
+        policy = (
             RetirementPolicy.from_policy(sent.target.policy) if sent.target is not None else None
         )
-        if waits is None and book is not None:
-            waits = book.policy
-        if waits is not None and self.account.now() - since + WHOLE_SECOND < waits.quarantine:
-            raise BrokenPromiseError(f"{key_hash[:8]} deleted within its quarantine")
+        if policy is None and ledger is not None:
+            policy = ledger.policy
+        if policy is not None and self.account.now() - since + WHOLE_SECOND < policy.quarantine:
+            raise BrokenInvariantError(f"{key_hash[:8]} deleted within its quarantine")
 
-    def _written(self, path: str) -> None:
+    def _after_vault_write(self, path: str) -> None:
         self._writes += 1
-        self.money.check(path)
-        self.note_served()
+        self.spend_checker.check(path)
+        self.record_served()
         for target in self.targets:
             served = self.serving[target.name]
             if target.secret.path == path and served is not None:
-                claim = (self.document(target.name) or {}).get("claim") or {}
-                if self.handing or claim.get("kind") == ClaimKind.ROLLBACK:
-                    self.put_freely.add(served)
-        self._note_paused(path)
-        if self.handing:
+                claim = (self.ledger_document(target.name) or {}).get("claim") or {}
+                if self.in_operator_action or claim.get("kind") == ClaimKind.ROLLBACK:
+                    self.put_by_operator.add(served)
+        self._record_deactivation(path)
+        if self.in_operator_action:
             return
-        super()._written(path)
-        self._note_dropped(path)
-        if any(self.may_retire.values()) and path.startswith(FakeLedgers.prefix):
-            self._note_retired(path.removeprefix(f"{FakeLedgers.prefix}targets/"))
+        super()._after_vault_write(path)
+        self._record_released_claim(path)
+        if any(self.retire_requests.values()) and path.startswith(FakeLedgers.prefix):
+            self._record_retired(path.removeprefix(f"{FakeLedgers.prefix}targets/"))
         for target in self.targets:
             if target.secret.path == path and not self._excuse_recreated(target):
                 self._check_not_foreign(target)
                 self._check_not_published(target)
 
-    def _note_dropped(self, path: str) -> None:
-        """Note the claim of a disable or delete that an emergency has ended: it needs no fence."""
+    def _record_released_claim(self, path: str) -> None:
+        """Record a claim that an emergency released. A disable or delete claim needs no fence."""
         versions = self.vault.paths.get(path) or []
         if self.sent is None or self.sent.holder not in self.emergencies or len(versions) < 2:
             return
-        before, after = ((each.data or {}).get("claim") for each in versions[-2:])
+        before, after = ((version.data or {}).get("claim") for version in versions[-2:])
         if before and not after and before["holder"] != self.sent.holder:
-            self._take(before)
+            self._record_takeover(before)
 
-    def _take(self, claim: dict[str, Any]) -> None:
-        """Its holder cannot know, and may go on for as long as the claim would have stood."""
-        ends = self.account.now() + timedelta(seconds=claim["timeout"])
-        self._taken.append((claim["holder"], claim["kind"], ends))
+    def _record_takeover(self, claim: dict[str, Any]) -> None:
+        """Record a lost claim. Its holder cannot know, and may continue for one claim timeout."""
+        expires_at = self.account.now() + timedelta(seconds=claim["timeout"])
+        self._lost_raw_claims.append((claim["holder"], claim["kind"], expires_at))
 
-    def _fits(self, path: str, before: dict[str, Any], claim: dict[str, Any]) -> bool:
+    def _may_replace_claim(self, path: str, before: dict[str, Any], claim: dict[str, Any]) -> bool:
         now = self.account.now()
         if claim["holder"] in self.emergencies and before["kind"] != ClaimKind.ROLLBACK:
-            self._take(before)
+            self._record_takeover(before)
             return True
-        return self._has_begun_anew(path) or any(
-            (holder, kind) == (claim["holder"], claim["kind"]) and now < ends
-            for holder, kind, ends in self._taken
+        return self._versions_restarted(path) or any(
+            (holder, kind) == (claim["holder"], claim["kind"]) and now < expires_at
+            for holder, kind, expires_at in self._lost_raw_claims
         )
 
-    def _has_begun_anew(self, path: str) -> bool:
-        """Tell whether a late write may fit a ledger by accident: its numbers just began anew."""
-        anew = self._begun_anew.get(path)
-        if anew is None:
+    def _versions_restarted(self, path: str) -> bool:
+        """Return whether a write may pass check-and-set only because the versions restarted."""
+        restarted_at = self._versions_restarted_at.get(path)
+        if restarted_at is None:
             return False
-        late = self.sent is not None and self.sent.at <= anew
-        return late or self.account.now() < anew + self.claim_timeout
+        late = self.sent is not None and self.sent.at <= restarted_at
+        return late or self.account.now() < restarted_at + self.claim_timeout
 
-    def _note_retired(self, name: str) -> None:
-        """Note which keys are retired for what an operator asked for once."""
-        entries = (self.document(name) or {}).get("retiring") or ()
-        retired = {each["hash"] for each in entries if each["why"] == Reason.RETIRED}
-        if self.may_retire[name] and retired - self.retired_by:
-            self.may_retire[name] -= 1
-            self.retired_by |= retired
+    def _record_retired(self, name: str) -> None:
+        """Attribute newly retired keys to one pending retire request of the target."""
+        entries = (self.ledger_document(name) or {}).get("retiring") or ()
+        retired = {entry["hash"] for entry in entries if entry["why"] == Reason.RETIRED}
+        if self.retire_requests[name] and retired - self.retired_on_request:
+            self.retire_requests[name] -= 1
+            self.retired_on_request |= retired
 
     def _excuse_recreated(self, target: Target) -> bool:
-        """Check-and-set stops no write where a person made the secret anew, from version 1 on."""
+        """Return whether the write's read predates a recreation of the secret, and exempt it.
+
+        Version numbers restart at 1, so check-and-set cannot reject such a write.
+        """
         path = target.secret.path
-        made_anew = self.recreated_at.get(path)
+        recreated_at = self.recreated_at.get(path)
         if (
-            made_anew is None
+            recreated_at is None
             or self.sent is None
-            or (self.sent.read_at or self.sent.at) >= made_anew
+            or (self.sent.read_at or self.sent.at) >= recreated_at
         ):
             return False
-        self.by_hand.add((target.name, self.serving[target.name]))
-        self.others[path] = (self.vault.current(path) or {}).get(OTHER)
+        self.exempt.add((target.name, self.serving[target.name]))
+        self.other_field_values[path] = (self.vault.current(path) or {}).get(OTHER)
         return True
 
     def _check_not_foreign(self, target: Target) -> None:
-        """Check that no value was overwritten that no key of the account ever explained."""
+        """Check that a write preserved a foreign value, and any text around the key."""
         versions = self.vault.paths[target.secret.path]
         before = (versions[-2].data or {}).get(FIELD) if len(versions) > 1 else None
         after = (versions[-1].data or {}).get(FIELD)
-        if before is None or before == after or target.name in self._overwritten:
+        if before is None or before == after or target.name in self._may_overwrite:
             return
-        if not key_in(before).startswith("sk-or-"):
-            raise BrokenPromiseError(f"a foreign value of {target.name} was overwritten")
-        if after is not None and around_key(before) != around_key(after):
-            raise BrokenPromiseError(f"more than the key of {target.name} was changed")
+        if not extract_key(before).startswith("sk-or-"):
+            raise BrokenInvariantError(f"a foreign value of {target.name} was overwritten")
+        if after is not None and text_around_key(before) != text_around_key(after):
+            raise BrokenInvariantError(f"more than the key of {target.name} was changed")
 
     def _check_not_published(self, target: Target) -> None:
-        """Check that a target none of whose keys may work is not served another one."""
+        """Check that no new key is published for a deactivated target."""
         versions = self.vault.paths[target.secret.path]
         before = (versions[-2].data or {}).get(FIELD) if len(versions) > 1 else None
         after = (versions[-1].data or {}).get(FIELD)
         intent = self.sent.intent if self.sent is not None else None
-        fenced = isinstance(intent, SecretFence)  # it writes what it read, maybe before a deletion
+        fenced = isinstance(intent, SecretFence)  # a fence may restore a just-deleted value
         if after is not None and after != before and not fenced:
-            self._check_may_work(target.name, "published")
+            self._check_not_deactivated(target.name, "published")
 
-    def _note_paused(self, path: str) -> None:
-        """Note since when a ledger says that no key may work, and until when."""
+    def _record_deactivation(self, path: str) -> None:
+        """Record when a ledger starts or stops recording a deactivation."""
         name = path.removeprefix(f"{FakeLedgers.prefix}targets/")
-        if name == path or name not in self.named:
+        if name == path or name not in self.all_targets:
             return
-        now, paused = self.account.now(), (self.document(name) or {}).get("paused")
-        off, was_off = (
+        now, paused = self.account.now(), (self.ledger_document(name) or {}).get("paused")
+        inactive, was_inactive = (
             paused is not None and paused["why"] != Reason.OVER_LIMIT,
-            name in self.paused_at,
+            name in self.deactivated_at,
         )
-        if off is was_off:
+        if inactive is was_inactive:
             return
-        if off:
-            # If a person put that into the ledger, the holder of a claim cannot know it yet.
-            self.paused_at[name] = now + self.claim_timeout if self.handing else now
+        if inactive:
+            # If an operator wrote this ledger version, a claim holder cannot know of it yet.
+            self.deactivated_at[name] = now + self.claim_timeout if self.in_operator_action else now
         else:
-            del self.paused_at[name]
-            self.paused_until[name] = now
-        self._check_as_configured(name, off=off)
+            del self.deactivated_at[name]
+            self.reactivated_at[name] = now
+        self._check_as_configured(name, inactive=inactive)
 
-    def _check_as_configured(self, name: str, *, off: bool) -> None:
-        """Check that who switches a target off or on asked for its settings, and goes by them."""
-        access, since, sent = self.named[name].access, self.access_since.get(name), self.sent
-        begun_anew = self._has_begun_anew(f"{FakeLedgers.prefix}targets/{name}")
-        if sent is None or self.handing or begun_anew:
+    def _check_as_configured(self, name: str, *, inactive: bool) -> None:
+        """Check that a process deactivates or resumes a target according to current settings."""
+        access, since, sent = self.all_targets[name].access, self.access_since.get(name), self.sent
+        versions_restarted = self._versions_restarted(f"{FakeLedgers.prefix}targets/{name}")
+        if sent is None or self.in_operator_action or versions_restarted:
             return
-        asked_at = self.asked_settings.get((sent.holder, name), sent.at)
-        if off is (access is AccessState.ACTIVE) and (since is None or since < asked_at):
-            what = "paused" if off else "resumed"
-            raise BrokenPromiseError(f"{name} is {what}, although it is {access}")
+        read_at = self.settings_read_at.get((sent.holder, name), sent.at)
+        if inactive is (access is AccessState.ACTIVE) and (since is None or since < read_at):
+            verb = "deactivated" if inactive else "resumed"
+            raise BrokenInvariantError(f"{name} is {verb}, although it is {access}")
 
-    def _appended(self, event: Event) -> None:
+    def _after_audit_append(self, event: Event) -> None:
         self._count_rotations(event)
         if not isinstance(event, StepSettled) or event.result is not Result.NOT_FOUND:
             return
-        writer = next(by for by, last in self.trail.last_by.items() if last is event)
-        listed = self.listed_at.get(writer)
+        writer = next(
+            holder for holder, last in self.trail.last_event_by_writer.items() if last is event
+        )
+        listed_at = self.listed_at.get(writer)
         for _, intent in self.trail.lines:
             if intent.op != event.op or intent.phase is not Phase.INTENT:
                 continue
-            if writer in self.blind and self._is_first(event.target or "", intent):
+            if writer in self.saw_wrong_account and self._is_first_key(event.target or "", intent):
                 continue  # with no key to compare, another account's listing looks like ours
             if isinstance(intent, KeyCreate):
-                made = [k for k in self.account.keys.values() if k.name == intent.key_name]
-                old = [k for k in made if listed and k.created_at and k.created_at < listed]
+                created = [key for key in self.account.keys.values() if key.name == intent.key_name]
+                old = [
+                    key
+                    for key in created
+                    if listed_at and key.created_at and key.created_at < listed_at
+                ]
                 if old:
-                    raise BrokenPromiseError(f"{event.op} settled as not found, its key exists")
+                    raise BrokenInvariantError(f"{event.op} settled as not found, its key exists")
             served = self.serving.get(event.target or "")
-            # A key that is gone, or lost its marker by hand, tells nobody whose value it is.
+            # rotator cannot attribute the value if its key was deleted or renamed.
             known = served in self.account.keys and served not in self.renamed
             if isinstance(intent, SecretPublish) and intent.key_hash == served and known:
                 put_at = self.put_at[served or ""]
                 if self.account.now() - put_at > timedelta(seconds=30):
-                    raise BrokenPromiseError(f"{event.op} settled as not found, yet it is served")
+                    raise BrokenInvariantError(f"{event.op} settled as not found, yet it is served")
 
-    def _is_first(self, name: str, intent: Event) -> bool:
-        """Tell whether a target serves none, or the first key that it ever had, by that intent.
+    def _is_first_key(self, name: str, intent: Event) -> bool:
+        """Return whether a target has no served key, or the intent concerns its first key.
 
-        What was made as a first key is one, though somebody may have pasted another meanwhile.
+        A key that was created as the first key counts, even if an operator has since pasted
+        another.
         """
-        book = self.book(name)
-        if book is None or book.served is None or intent.reason == Reason.FIRST_KEY:
+        ledger = self.readable_ledger(name)
+        if ledger is None or ledger.served is None or intent.reason == Reason.FIRST_KEY:
             return True
-        key = self.account.keys.get(book.served.hash)
-        made_by_it = (
+        key = self.account.keys.get(ledger.served.hash)
+        created_by_intent = (
             key is not None and isinstance(intent, KeyCreate) and key.name == intent.key_name
         )
-        return not book.retiring and (made_by_it or intent.key_hash == book.served.hash)
+        return not ledger.retiring and (created_by_intent or intent.key_hash == ledger.served.hash)
 
     def _count_rotations(self, event: Event) -> None:
-        """A rotation that was asked for once is not made twice, whatever the clocks do.
+        """Check that one request causes at most one rotation, regardless of clock changes.
 
-        Where a person took the value away meanwhile, another key is needed in any case.
+        A publish into an empty field does not count, because the target needs a key anyway.
         """
         if not isinstance(event, SecretPublish) or event.reason not in _ON_REQUEST:
             return
         name = event.target or ""
         if event.phase is Phase.INTENT and self.serving.get(name) is not None:
-            self._replaces.add(event.op)
-        if event.result is Result.DONE and event.op in self._replaces:
-            self._rotated_for_it.add((name, event.op))
-        made = sum(target == name for target, _ in self._rotated_for_it)
-        if made > self.asked[name]:
-            raise BrokenPromiseError(
-                f"{name} was rotated {made} times on request, and asked for {self.asked[name]} times"
+            self._replacing_ops.add(event.op)
+        if event.result is Result.DONE and event.op in self._replacing_ops:
+            self._requested_rotations.add((name, event.op))
+        rotations = sum(target == name for target, _ in self._requested_rotations)
+        if rotations > self.rotation_requests[name]:
+            raise BrokenInvariantError(
+                f"{name} was rotated {rotations} times for {self.rotation_requests[name]} requests"
             )
 
-    # In the end.
+    # Steady-state invariants.
 
-    def unsettled(self, name: str, stopped: datetime, leftover: frozenset[str]) -> str | None:
-        """Return why a target has not come to rest yet, or None.
+    def why_not_converged(
+        self, name: str, stopped: datetime, leftover: frozenset[str]
+    ) -> str | None:
+        """Return why a target has not converged yet, or None.
 
         Args:
-            name: the target.
-            stopped: when faults stopped.
-            leftover: the marked keys that were not served then.
+            name: the target's name.
+            stopped: when fault injection stopped.
+            leftover: the keys with a marker that were not served at that time.
         """
-        served, book = self.serving[name], self.book(name)
-        if self.named[name].access is not AccessState.ACTIVE:
-            return self._not_off(name, leftover)
+        served, ledger = self.serving[name], self.readable_ledger(name)
+        if self.all_targets[name].access is not AccessState.ACTIVE:
+            return self._why_not_deactivated(name, leftover)
         if served is None or not self.account.accepts(served):
             return "it serves no working key"
-        if book is None or book.served is None or book.served.hash != served:
+        if ledger is None or ledger.served is None or ledger.served.hash != served:
             return "the ledger does not know the served key"
-        if book.claim is not None or book.failure is not None:
-            return f"it is not idle: {book.claim} {book.failure}"
-        for entry in book.retiring:
+        if ledger.claim is not None or ledger.failure is not None:
+            return f"it is not idle: {ledger.claim} {ledger.failure}"
+        for entry in ledger.retiring:
             if entry.hash in leftover and not entry.enabled_by_hand:
                 return f"{entry.hash[:8]} is still retiring ({entry.why})"
         for key in self.account.keys.values():
             marker = parse_marker(key.name)
             mine = marker is not None and marker.target == name
-            if self._may_be_a_copys(name, key.hash):
+            if self._may_be_untracked(name, key.hash):
                 continue
             if (
                 mine
-                and not self._where_served(key.hash)
-                and book.find_retiring_key(key.hash) is None
+                and not self._targets_serving(key.hash)
+                and ledger.find_retiring_key(key.hash) is None
             ):
                 return f"{key.hash[:8]} is left over"
         return None
 
-    def _not_off(self, name: str, leftover: frozenset[str]) -> str | None:
-        """Return why a suspended or ended target has not come to rest yet, or None."""
-        served, book = self.serving[name], self.book(name)
-        if works := self._working(name):
-            return f"{works[0][:8]} works, although it is {self.named[name].access}"
-        if book is None or book.paused is None:
-            return "the ledger does not say that no key may work"
-        if book.claim is not None or book.failure is not None:
-            return f"it is not idle: {book.claim} {book.failure}"
-        # A key that was never served, and has lost its name, is left to a person.
-        others = {key for each, key in self.serving.items() if each != name}
+    def _why_not_deactivated(self, name: str, leftover: frozenset[str]) -> str | None:
+        """Return why a suspended or ended target has not converged yet, or None."""
+        served, ledger = self.serving[name], self.readable_ledger(name)
+        if working := self._working_keys(name):
+            return f"{working[0][:8]} works, although it is {self.all_targets[name].access}"
+        if ledger is None or ledger.paused is None:
+            return "the ledger does not record the deactivation"
+        if ledger.claim is not None or ledger.failure is not None:
+            return f"it is not idle: {ledger.claim} {ledger.failure}"
+        # A renamed key has lost its marker, so only an operator can clean it up.
+        others = {key for other, key in self.serving.items() if other != name}
         own = [
-            each
-            for each in self.keys_of(name)
-            if each not in {*self.renamed, *others} and not self._may_be_a_copys(name, each)
+            key_hash
+            for key_hash in self.keys_of(name)
+            if key_hash not in {*self.renamed, *others}
+            and not self._may_be_untracked(name, key_hash)
         ]
-        secret = self.named[name].secret
+        secret = self.all_targets[name].secret
         fields = self.vault.current(secret.path)
-        has_text = around_key((fields or {}).get(secret.field, "")) != '""'
+        has_text = text_around_key((fields or {}).get(secret.field, "")) != '""'
         left = {served, *own} - {None, served if has_text else None}  # that text is not ours
-        if self.named[name].access is AccessState.ENDED and left:
+        if self.all_targets[name].access is AccessState.ENDED and left:
             return f"it has ended, and {', '.join(sorted(map(str, left)))} is left"
         if fields is None:
-            return None  # somebody may bring the secret back, and resume the target
+            return None  # an operator may still restore the secret and resume the target
         retiring = leftover.intersection(own) - {served}
         return f"{min(retiring)[:8]} is still retiring" if retiring else None
 
-    def _may_be_a_copys(self, name: str, key_hash: str) -> bool:
-        """Tell whether a key is off and unknown to the ledger, because an older one was put back."""
+    def _may_be_untracked(self, name: str, key_hash: str) -> bool:
+        """Return whether a disabled key may be untracked because an operator changed the ledger."""
         key = self.account.keys.get(key_hash)
-        return key is not None and key.disabled and name in self._touched_at
+        return key is not None and key.disabled and name in self._ledger_changed_at
 
     def keys_of(self, name: str) -> list[str]:
-        """Return the keys that are a target's by their name, the ledger or the secret."""
-        book = self.book(name)
+        """Return the keys that belong to a target according to marker, ledger or secret."""
+        ledger = self.readable_ledger(name)
         markers = {key.hash: parse_marker(key.name) for key in self.account.keys.values()}
         return [
-            each
-            for each, marker in markers.items()
+            key_hash
+            for key_hash, marker in markers.items()
             if (marker is not None and marker.target == name)
-            or (book is not None and book.tracks_key(each))
-            or each == self.serving[name]
+            or (ledger is not None and ledger.tracks_key(key_hash))
+            or key_hash == self.serving[name]
         ]
 
-    def _working(self, name: str) -> list[str]:
-        """Return the keys of a target that work, but for those that an active one serves or lets drain."""
-        active = self._active()
-        serving = {self.serving[each.name] for each in active}
-        for book in filter(None, (self.book(each.name) for each in active)):
-            serving |= {each.hash for each in book.retiring if not each.compromised}
+    def _working_keys(self, name: str) -> list[str]:
+        """Return a target's working keys, except those that an active target serves or drains."""
+        active = self._active_targets()
+        serving = {self.serving[target.name] for target in active}
+        for ledger in filter(None, (self.readable_ledger(target.name) for target in active)):
+            serving |= {entry.hash for entry in ledger.retiring if not entry.compromised}
         return [
-            each
-            for each in self.keys_of(name)
-            if self.account.accepts(each) and each not in serving
+            key_hash
+            for key_hash in self.keys_of(name)
+            if self.account.accepts(key_hash) and key_hash not in serving
         ]
 
-    def _active(self) -> list[Target]:
-        return [each for each in self.named.values() if each.access is AccessState.ACTIVE]
+    def _active_targets(self) -> list[Target]:
+        return [
+            target for target in self.all_targets.values() if target.access is AccessState.ACTIVE
+        ]
 
-    def check_off(self, name: str) -> None:
+    def check_no_working_key(self, name: str) -> None:
         """Check that no key of a suspended or ended target works.
 
-        A key that a person made in the console and put there is only found by the next resync. If
-        he damaged the ledger, rotator says so and leaves all as it is until that is mended. So it does
-        with a key that an older ledger, which he put back, does not know.
+        There are three exceptions. Only the next resync finds a key that an operator created in the
+        console and pasted. rotator reports a damaged ledger, and changes nothing until it is
+        repaired. It also leaves keys alone that a restored ledger does not track.
 
         Raises:
-            BrokenPromiseError: one does.
+            BrokenInvariantError: a key still works.
         """
-        book = self.book(name)
-        if self.document(name) is not None and book is None:
+        ledger = self.readable_ledger(name)
+        if self.ledger_document(name) is not None and ledger is None:
             return
-        excused = {*self.strangers, *(book.unexplained if book is not None else ())}
-        if works := [each for each in self._working(name) if each not in excused]:
-            access = self.named[name].access
-            raise BrokenPromiseError(f"{works[0][:8]} still works, although {name} is {access}")
+        excused = {*self.console_keys, *(ledger.unexplained if ledger is not None else ())}
+        if working := [
+            key_hash for key_hash in self._working_keys(name) if key_hash not in excused
+        ]:
+            access = self.all_targets[name].access
+            raise BrokenInvariantError(f"{working[0][:8]} still works, although {name} is {access}")
 
     def open_intents(self) -> list[UnsettledIntent]:
         """Return the intents without an outcome that a resync should have closed long ago."""
         now = self.account.now()
-        return [each for each in self.trail.unsettled() if now - each.at > timedelta(hours=4)]
+        return [intent for intent in self.trail.unsettled() if now - intent.at > timedelta(hours=4)]
 
     def check_no_plaintext(self) -> None:
-        """Check that no plaintext stands in a ledger or in the trail."""
-        written = [path for path in self.vault.paths if path.startswith(FakeLedgers.prefix)]
-        documents = [str(each.data) for path in written for each in self.vault.paths[path]]
-        if any("sk-or-" in text for text in (*documents, *(str(e) for _, e in self.trail.lines))):
-            raise BrokenPromiseError("a plaintext stands in a ledger or in the trail")
+        """Check that no ledger version and no audit event contains a plaintext key."""
+        ledger_paths = [path for path in self.vault.paths if path.startswith(FakeLedgers.prefix)]
+        documents = [
+            str(version.data) for path in ledger_paths for version in self.vault.paths[path]
+        ]
+        if any(
+            "sk-or-" in text
+            for text in (*documents, *(str(event) for _, event in self.trail.lines))
+        ):
+            raise BrokenInvariantError("a ledger or the audit trail contains a plaintext key")

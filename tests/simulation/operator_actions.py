@@ -1,4 +1,4 @@
-"""What people do beside the program: in the console, in Vault, and by its own commands."""
+"""Simulated operator actions: in OpenRouter's console, in Vault, and with rotator's commands."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.ports import MintedKey
-from tests.simulation.scenario import Trouble, policy_for
+from tests.simulation.scenario import Injection, random_policy
 from tests.support.fakes.vault import FakeLedgers
 from tests.unit.engine.invariants import FIELD
 
@@ -44,108 +44,108 @@ COMMANDS = frozenset(
 def console_key(sim: Simulation, limit: float | None = None) -> MintedKey:
     """Make a key in the console."""
     minted = sim.account.make(NewKeySpec("made in the console", limit=limit))
-    sim.judge.strangers.add(minted.key.hash)
+    sim.checker.console_keys.add(minted.key.hash)
     return minted
 
 
-def act(sim: Simulation, trouble: Trouble) -> bool:
-    """Do one thing, and tell whether there was anything to do it to."""
-    target = sim.judge.named[sim.scenario.targets[trouble.target].name]
-    rng = random.Random(f"{sim.scenario.seed}/{trouble}")
-    if trouble.what in COMMANDS and target not in sim.targets:
-        return False  # no command knows a name that is not configured
-    match trouble.what:
+def perform(sim: Simulation, injection: Injection) -> bool:
+    """Perform one operator action. Return False if there was nothing to apply it to."""
+    target = sim.checker.all_targets[sim.scenario.targets[injection.target].name]
+    rng = random.Random(f"{sim.scenario.seed}/{injection}")
+    if injection.name in COMMANDS and target not in sim.targets:
+        return False  # commands reject a target that is not configured
+    match injection.name:
         case "kill":
-            _kill(sim.replicas[trouble.replica], trouble.seconds)
+            _kill(sim.replicas[injection.replica], injection.seconds)
         case "suspend":
             for replica in sim.replicas:
-                _kill(replica, trouble.seconds)
+                _kill(replica, injection.seconds)
         case "rotate":
             sim.rotate(target)
         case "compromised":
-            sim.judge.compromised(target.name)
+            sim.checker.record_leak(target.name)
             sim.rotate(target, compromised=True)
         case "leaked":
-            return _leaked(sim, target, rng)
+            return _report_leak(sim, target, rng)
         case "overwrite_foreign":
-            sim.judge.overwritten(target.name)
+            sim.checker.allow_overwrite(target.name)
             sim.rotate(target, foreign=True)
         case "rollback":
             # A rotation that is under way may replace the key that this puts back, as below.
-            sim.judge.asked[target.name] += 1
+            sim.checker.rotation_requests[target.name] += 1
             return _rollback(sim, target, rng)
         case "rotate_all":
             _rotate_all(sim)
         case "hold":
-            ends = sim.hub.now() + timedelta(seconds=trouble.seconds)
+            ends = sim.scheduler.now() + timedelta(seconds=injection.seconds)
             until = ends if rng.random() < 0.5 else None
             sim.command(target, lambda command: place_hold(command, "sim", until))
         case "release" | "retire":
-            _command(sim, target, trouble.what)
+            _command(sim, target, injection.name)
         case "remove_target" | "add_target" | "change_policy":
-            return _configure(sim, target, trouble.what, rng)
+            return _configure(sim, target, injection.name, rng)
         case "suspend_target" | "end_target":
-            access = AccessState.ENDED if trouble.what == "end_target" else AccessState.SUSPENDED
-            return _pause(sim, target, access, trouble.seconds)
+            access = AccessState.ENDED if injection.name == "end_target" else AccessState.SUSPENDED
+            return _deactivate(sim, target, access, injection.seconds)
         case _:
-            # What he puts there, or takes from the ledger, while a command is under way is as it
-            # was before that command's rotation, and may be rotated by it once more.
-            sim.judge.asked[target.name] += 1
-            with sim.judge.hand():
-                return _HANDS[trouble.what](sim, target, rng) is not False
+            # An out-of-band change can undo the rotation of a running command, which may then
+            # rotate once more. Allow for that additional rotation.
+            sim.checker.rotation_requests[target.name] += 1
+            with sim.checker.operator_action():
+                return _OUT_OF_BAND_ACTIONS[injection.name](sim, target, rng) is not False
     return True
 
 
 def _kill(replica: Replica, seconds: float) -> None:
-    replica.doomed, replica.down_for = True, seconds
+    replica.killed, replica.down_for = True, seconds
     replica.wake_soon()
 
 
-def _configure(sim: Simulation, target: Target, what: str, rng: random.Random) -> bool:
-    """Change the configuration, as a reload brings it into force."""
-    there = [each for each in sim.targets if each.name == target.name]
-    others = tuple(each for each in sim.targets if each.name != target.name)
-    if what == "remove_target":
-        if there:
+def _configure(sim: Simulation, target: Target, name: str, rng: random.Random) -> bool:
+    """Remove a target, restore the removed targets, or change a target's policy."""
+    configured = [other for other in sim.targets if other.name == target.name]
+    others = tuple(other for other in sim.targets if other.name != target.name)
+    if name == "remove_target":
+        if configured:
             sim.configure(others)
-        return bool(there)
-    if what == "add_target":
-        away = [each for each in sim.judge.named.values() if each not in sim.targets]
-        if away:
-            sim.configure((*sim.targets, *away))
-        return bool(away)
-    _change(sim, replace(target, policy=policy_for(rng, sim.scenario.start)))
-    return bool(there)
+        return bool(configured)
+    if name == "add_target":
+        removed = [other for other in sim.checker.all_targets.values() if other not in sim.targets]
+        if removed:
+            sim.configure((*sim.targets, *removed))
+        return bool(removed)
+    _change(sim, replace(target, policy=random_policy(rng, sim.scenario.start)))
+    return bool(configured)
 
 
 def _change(sim: Simulation, changed: Target) -> None:
-    """Change the settings of one target, which may not be configured at the moment."""
-    if changed.access is not sim.judge.named[changed.name].access:
-        sim.judge.access_since[changed.name] = sim.hub.now()
-    sim.judge.named[changed.name] = changed
-    if any(each.name == changed.name for each in sim.targets):
-        others = (each for each in sim.targets if each.name != changed.name)
+    """Replace the settings of a target, even if it is currently not configured."""
+    if changed.access is not sim.checker.all_targets[changed.name].access:
+        sim.checker.access_since[changed.name] = sim.scheduler.now()
+    sim.checker.all_targets[changed.name] = changed
+    if any(target.name == changed.name for target in sim.targets):
+        others = (target for target in sim.targets if target.name != changed.name)
         sim.configure((*others, changed))
 
 
-def _pause(sim: Simulation, target: Target, access: AccessState, seconds: float) -> bool:
-    """Suspend or end a target, for good or for some seconds."""
+def _deactivate(sim: Simulation, target: Target, access: AccessState, seconds: float) -> bool:
+    """Suspend or end a target for `seconds`, or permanently if `seconds` is 0."""
     if target.access is access:
         return False
     _change(sim, replace(target, access=access))
-    sim.expect_keys_off(target.name)
+    sim.expect_no_working_key(target.name)
     if seconds:
-        sim.hub.at(seconds, lambda: _resume(sim, target.name))
+        sim.scheduler.schedule(seconds, lambda: _resume(sim, target.name))
     return True
 
 
 def _resume(sim: Simulation, name: str) -> None:
-    sim.note("world", f"{name} is active again")
-    _change(sim, replace(sim.judge.named[name], access=AccessState.ACTIVE))
+    sim.log("world", f"{name} is active again")
+    _change(sim, replace(sim.checker.all_targets[name], access=AccessState.ACTIVE))
 
 
 def _rotate_all(sim: Simulation) -> None:
-    sim.judge.asked.update(target.name for target in sim.targets)
+    sim.checker.rotation_requests.update(target.name for target in sim.targets)
     for target in sim.targets:
         sim.command(
             target, lambda command: rotate_key(command, OperatorRequest(names_target=False))
@@ -153,231 +153,247 @@ def _rotate_all(sim: Simulation) -> None:
 
 
 def _rollback(sim: Simulation, target: Target, rng: random.Random) -> bool:
-    book = sim.judge.book(target.name)
-    known = [entry.hash for entry in book.retiring] if book is not None else []
+    ledger = sim.checker.readable_ledger(target.name)
+    known = [entry.hash for entry in ledger.retiring] if ledger is not None else []
     if known:
         key = rng.choice(known)
         sim.command(target, lambda command: roll_back_key(command, key))
     return bool(known)
 
 
-def _leaked(sim: Simulation, target: Target, rng: random.Random) -> bool:
-    """Somebody found one key of the target, served or old."""
-    book = sim.judge.book(target.name)
-    known = [each.hash for each in book.list_tracked_keys()] if book is not None else []
+def _report_leak(sim: Simulation, target: Target, rng: random.Random) -> bool:
+    """Report one of the target's keys as leaked, either the served key or an old one."""
+    ledger = sim.checker.readable_ledger(target.name)
+    known = [key.hash for key in ledger.list_tracked_keys()] if ledger is not None else []
     if known:
         sim.stop_leak(target, rng.choice(known))
     return bool(known)
 
 
-def _command(sim: Simulation, target: Target, what: str) -> None:
-    if what == "retire":
-        sim.judge.may_retire[target.name] += 1
+def _command(sim: Simulation, target: Target, name: str) -> None:
+    if name == "retire":
+        sim.checker.retire_requests[target.name] += 1
     commands: dict[str, Callable[[Operation], object]] = {
         "release": release_hold,
         "retire": lambda command: retire_keys(command, None),
     }
-    sim.command(target, commands[what])
+    sim.command(target, commands[name])
 
 
-Done = bool | None
-"""False where there was nothing to do it to."""
+Applied = bool | None
+"""The result of an action: False if there was nothing to apply it to."""
 
 
 def _put(sim: Simulation, path: str, **fields: Any) -> None:
-    data = {**(sim.vault.current(path) or {"OTHER": sim.judge.others[path]}), **fields}
+    """Update fields of a secret. A value of None removes the field."""
+    data = {
+        **(sim.vault.current(path) or {"OTHER": sim.checker.other_field_values[path]}),
+        **fields,
+    }
     sim.vault.put(path, {name: value for name, value in data.items() if value is not None})
 
 
 def _with_text(value: str, rng: random.Random) -> Any:
-    """Return a key as people store it: now and then there is something around it."""
+    """Return a key as an operator might store it: sometimes embedded in other text."""
     forms = (f"{value}\n", f'"{value}"', f"{FIELD}={value}\r\n", {"llm": {"key": value, "n": 1}})
     return rng.choice(forms) if rng.random() < 0.3 else value
 
 
-def _paste_back(sim: Simulation, target: Target, rng: random.Random) -> Done:
+def _paste_back(sim: Simulation, target: Target, rng: random.Random) -> Applied:
+    """Write a previously served key back into the secret, preferably one that still exists."""
     path = target.secret.path
-    served = sim.judge.served_hash(path)
+    served = sim.checker.served_hash(path)
     known = [
         (key_hash, value)
-        for key_hash, value in sim.judge.values[path].items()
+        for key_hash, value in sim.checker.values[path].items()
         if key_hash != served and value.startswith("sk-or-")
     ]
-    living = [each for each in known if each[0] in sim.account.keys]
+    existing = [entry for entry in known if entry[0] in sim.account.keys]
     if known:
-        _, value = rng.choice(living or known)
+        _, value = rng.choice(existing or known)
         _put(sim, path, **{FIELD: _with_text(value, rng)})
     return bool(known)
 
 
-def _paste_foreign(sim: Simulation, target: Target, rng: random.Random) -> Done:
+def _paste_foreign(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     _put(sim, target.secret.path, **{FIELD: f"foreign {rng.random()}"})
     return True
 
 
-def _paste_console_key(sim: Simulation, target: Target, rng: random.Random) -> Done:
+def _paste_console_key(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     minted = console_key(sim, rng.choice((None, None, 30.0, 0.0)))
     _put(sim, target.secret.path, **{FIELD: _with_text(minted.secret.reveal(), rng)})
     return True
 
 
-def _share_key(sim: Simulation, target: Target, rng: random.Random) -> Done:
-    """Copy the key that another application has."""
-    paths = [each.secret.path for each in sim.judge.named.values() if each.name != target.name]
-    served = {path: sim.judge.served_hash(path) for path in paths}
-    values = [sim.judge.values[path][each] for path, each in served.items() if each is not None]
-    keys = [each for each in values if each.startswith("sk-or-")]
+def _share_key(sim: Simulation, target: Target, rng: random.Random) -> Applied:
+    """Copy another target's served key into this target's secret."""
+    paths = [
+        other.secret.path for other in sim.checker.all_targets.values() if other.name != target.name
+    ]
+    served = {path: sim.checker.served_hash(path) for path in paths}
+    values = [
+        sim.checker.values[path][key_hash]
+        for path, key_hash in served.items()
+        if key_hash is not None
+    ]
+    keys = [value for value in values if value.startswith("sk-or-")]
     if keys:
         _put(sim, target.secret.path, **{FIELD: _with_text(rng.choice(keys), rng)})
     return bool(keys)
 
 
-def _other_field(sim: Simulation, target: Target, rng: random.Random) -> Done:
+def _other_field(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     if sim.vault.current(target.secret.path) is None:
         return False
-    sim.judge.others[target.secret.path] = value = str(rng.random())
+    sim.checker.other_field_values[target.secret.path] = value = str(rng.random())
     _put(sim, target.secret.path, OTHER=value)
     return True
 
 
-def _remove_field(sim: Simulation, target: Target, rng: random.Random) -> Done:
+def _remove_field(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     if sim.vault.current(target.secret.path) is None:
         return False
     _put(sim, target.secret.path, **{FIELD: None})
     return True
 
 
-def _delete_secret(sim: Simulation, target: Target, rng: random.Random) -> Done:
+def _delete_secret(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     if not sim.vault.paths.get(target.secret.path):
         return False
-    _lose_other(sim, target)
+    _forget_other_field(sim, target)
     sim.vault.delete(target.secret.path)
     return True
 
 
-def _lose_other(sim: Simulation, target: Target) -> None:
-    """A deleted secret takes its other fields along."""
+def _forget_other_field(sim: Simulation, target: Target) -> None:
+    """Inform the invariant checker that deleting the secret also removes its other field."""
     path = target.secret.path
-    sim.judge.deleted_others[path] = sim.judge.others[path]
-    sim.judge.others[path] = None
+    sim.checker.deleted_other_field_values[path] = sim.checker.other_field_values[path]
+    sim.checker.other_field_values[path] = None
 
 
-def _recreate_secret(sim: Simulation, target: Target, rng: random.Random) -> Done:
+def _recreate_secret(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     data = sim.vault.current(target.secret.path)
-    sim.judge.erase(target)
+    sim.checker.record_secret_recreation(target)
     sim.vault.forget(target.secret.path)
     if data is not None:
         sim.vault.put(target.secret.path, data)
     else:
-        _lose_other(sim, target)
+        _forget_other_field(sim, target)
     return True
 
 
 def _recreate_same_version(
-    sim: Simulation, target: Target, rng: random.Random, more: int = 0
-) -> Done:
+    sim: Simulation, target: Target, rng: random.Random, extra_versions: int = 0
+) -> Applied:
+    """Delete the secret with its history, and rewrite it up to at least the same version."""
     path = target.secret.path
     versions = sim.vault.paths.get(path) or []
     data = sim.vault.current(path)
     if data is None:
         return False
-    known = sim.judge.values[path]
-    living = [value for key_hash, value in known.items() if key_hash in sim.account.keys]
-    if living and rng.random() < 0.5:
-        data = {**data, FIELD: rng.choice(living)}
-    sim.judge.erase(target)
+    known = sim.checker.values[path]
+    existing = [value for key_hash, value in known.items() if key_hash in sim.account.keys]
+    if existing and rng.random() < 0.5:
+        data = {**data, FIELD: rng.choice(existing)}
+    sim.checker.record_secret_recreation(target)
     sim.vault.forget(path)
-    for _ in range(len(versions) + more):
+    for _ in range(len(versions) + extra_versions):
         sim.vault.put(path, data)
     return True
 
 
-def _recreate_higher(sim: Simulation, target: Target, rng: random.Random) -> Done:
-    return _recreate_same_version(sim, target, rng, more=rng.randint(1, 3))
+def _recreate_higher(sim: Simulation, target: Target, rng: random.Random) -> Applied:
+    return _recreate_same_version(sim, target, rng, extra_versions=rng.randint(1, 3))
 
 
 def rewrite_secret(sim: Simulation, target: Target) -> bool:
-    """Write the secret once more as it is: a new version, in which nothing changed."""
+    """Write a new version of the secret with unchanged contents."""
     data = sim.vault.current(target.secret.path)
     if data is not None:
-        with sim.judge.hand():
+        with sim.checker.operator_action():
             sim.vault.put(target.secret.path, data)
     return data is not None
 
 
-def _rewrite_secret(sim: Simulation, target: Target, rng: random.Random) -> Done:
+def _rewrite_secret(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     return rewrite_secret(sim, target)
 
 
-def _served(sim: Simulation, target: Target) -> str | None:
-    served = sim.judge.served_hash(target.secret.path)
+def _served_key(sim: Simulation, target: Target) -> str | None:
+    served = sim.checker.served_hash(target.secret.path)
     return served if served in sim.account.keys else None
 
 
-def _old(sim: Simulation, target: Target, rng: random.Random) -> str | None:
-    served = sim.judge.served_hash(target.secret.path)
-    known = sim.judge.values[target.secret.path]
-    return rng.choice([h for h in known if h != served and h in sim.account.keys] or [None])
+def _random_old_key(sim: Simulation, target: Target, rng: random.Random) -> str | None:
+    """Return a random key that the target served earlier and that still exists, or None."""
+    served = sim.checker.served_hash(target.secret.path)
+    known = sim.checker.values[target.secret.path]
+    return rng.choice(
+        [key_hash for key_hash in known if key_hash != served and key_hash in sim.account.keys]
+        or [None]
+    )
 
 
-def _disable(sim: Simulation, key_hash: str | None) -> Done:
+def _disable(sim: Simulation, key_hash: str | None) -> Applied:
     if key_hash is None:
         return False
-    sim.judge.disabled_by_hand(key_hash)
-    sim.judge.ended_at[key_hash] = sim.hub.now()
+    sim.checker.record_manual_disable(key_hash)
+    sim.checker.invalidated_at[key_hash] = sim.scheduler.now()
     sim.account.set_disabled(key_hash, disabled=True)
     return True
 
 
-def _disable_served(sim: Simulation, target: Target, rng: random.Random) -> Done:
-    return _disable(sim, _served(sim, target))
+def _disable_served(sim: Simulation, target: Target, rng: random.Random) -> Applied:
+    return _disable(sim, _served_key(sim, target))
 
 
-def _disable_old(sim: Simulation, target: Target, rng: random.Random) -> Done:
-    return _disable(sim, _old(sim, target, rng))
+def _disable_old(sim: Simulation, target: Target, rng: random.Random) -> Applied:
+    return _disable(sim, _random_old_key(sim, target, rng))
 
 
-def _enable_old(sim: Simulation, target: Target, rng: random.Random) -> Done:
-    key_hash = _old(sim, target, rng)
+def _enable_old(sim: Simulation, target: Target, rng: random.Random) -> Applied:
+    key_hash = _random_old_key(sim, target, rng)
     if key_hash is None:
         return False
-    sim.judge.enabled_at[key_hash] = sim.hub.now()
+    sim.checker.enabled_at[key_hash] = sim.scheduler.now()
     sim.account.set_disabled(key_hash, disabled=False)
     return True
 
 
-def _delete_served(sim: Simulation, target: Target, rng: random.Random) -> Done:
-    key_hash = _served(sim, target)
+def _delete_served(sim: Simulation, target: Target, rng: random.Random) -> Applied:
+    key_hash = _served_key(sim, target)
     if key_hash is not None:
         sim.account.remove(key_hash)
     return key_hash is not None
 
 
-def _delete_old(sim: Simulation, target: Target, rng: random.Random) -> Done:
-    key_hash = _old(sim, target, rng)
+def _delete_old(sim: Simulation, target: Target, rng: random.Random) -> Applied:
+    key_hash = _random_old_key(sim, target, rng)
     if key_hash is not None:
-        sim.judge.ended_at[key_hash] = sim.hub.now()
+        sim.checker.invalidated_at[key_hash] = sim.scheduler.now()
         sim.account.remove(key_hash)
     return key_hash is not None
 
 
-def _rename_key(sim: Simulation, target: Target, rng: random.Random) -> Done:
+def _rename_key(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     key_hash = rng.choice([*sim.account.keys])
-    sim.judge.renamed.add(key_hash)
+    sim.checker.renamed.add(key_hash)
     sim.account.change(key_hash, name=f"renamed {rng.random()}")
     return True
 
 
-def _spend(sim: Simulation, target: Target, rng: random.Random) -> Done:
-    """Consumers spend much of what their key has left, or all of it."""
-    key_hash = _served(sim, target)
+def _spend(sim: Simulation, target: Target, rng: random.Random) -> Applied:
+    """Spend half or all of the served key's remaining limit, or $5 if it has no limit."""
+    key_hash = _served_key(sim, target)
     if key_hash is None:
         return False
     key = sim.account.keys[key_hash]
-    left = key.limit_remaining
-    spent = 5.0 if left is None else left * rng.choice((0.5, 1.0))
-    sim.judge.spent[key_hash].append((sim.hub.now(), left))
-    after = None if left is None else left - spent
+    remaining = key.limit_remaining
+    spent = 5.0 if remaining is None else remaining * rng.choice((0.5, 1.0))
+    sim.checker.spent[key_hash].append((sim.scheduler.now(), remaining))
+    after = None if remaining is None else remaining - spent
     total = (key.usage or 0.0) + spent
     sim.account.change(
         key_hash, usage=total, credits=SpendCounters(total=total), limit_remaining=after
@@ -385,53 +401,55 @@ def _spend(sim: Simulation, target: Target, rng: random.Random) -> Done:
     return True
 
 
-def _ledger(target: Target) -> str:
+def _ledger_path(target: Target) -> str:
     return f"{FakeLedgers.prefix}targets/{target.name}"
 
 
-def _ledger_deleted(sim: Simulation, target: Target, rng: random.Random) -> Done:
-    if not sim.vault.paths.get(_ledger(target)):
+def _ledger_deleted(sim: Simulation, target: Target, rng: random.Random) -> Applied:
+    if not sim.vault.paths.get(_ledger_path(target)):
         return False
-    sim.judge.delete_ledger(target.name)
-    # A write that is still on its way may fit the numbers that begin anew, and bring back what
-    # the ledger said before a command's rotation: as if a person had rolled it back once more.
-    sim.judge.asked[target.name] += len(sim.hub.late.effects)
+    sim.checker.record_ledger_deletion(target.name)
+    # Version numbers restart, so a write that is still in flight may pass check-and-set and
+    # restore the ledger from before a command's rotation. Allow one more rotation for each.
+    sim.checker.rotation_requests[target.name] += len(sim.scheduler.late.effects)
     if rng.random() < 0.5:
-        sim.vault.delete(_ledger(target))
+        sim.vault.delete(_ledger_path(target))
     else:
-        sim.vault.forget(_ledger(target))
+        sim.vault.forget(_ledger_path(target))
     return True
 
 
-def _ledger_rolled_back(sim: Simulation, target: Target, rng: random.Random) -> Done:
-    older = [each.data for each in sim.vault.paths.get(_ledger(target)) or () if each.data]
+def _ledger_rolled_back(sim: Simulation, target: Target, rng: random.Random) -> Applied:
+    older = [
+        version.data for version in sim.vault.paths.get(_ledger_path(target)) or () if version.data
+    ]
     if not older:
         return False
-    sim.judge.touch_ledger(target.name)
-    sim.vault.put(_ledger(target), copy.deepcopy(rng.choice(older)))
+    sim.checker.record_ledger_change(target.name)
+    sim.vault.put(_ledger_path(target), copy.deepcopy(rng.choice(older)))
     return True
 
 
-def _ledger_corrupted(sim: Simulation, target: Target, rng: random.Random) -> Done:
-    sim.judge.touch_ledger(target.name)
-    sim.vault.put(_ledger(target), rng.choice(({"schema": 99}, {"schema": 1}, {"what": "?"})))
+def _ledger_corrupted(sim: Simulation, target: Target, rng: random.Random) -> Applied:
+    sim.checker.record_ledger_change(target.name)
+    sim.vault.put(_ledger_path(target), rng.choice(({"schema": 99}, {"schema": 1}, {"what": "?"})))
     return True
 
 
 def rewrite_ledger(sim: Simulation, target: Target) -> bool:
-    """Write the ledger once more as it is: a new version, in which nothing changed."""
-    data = sim.vault.current(_ledger(target))
+    """Write a new version of the ledger with unchanged contents."""
+    data = sim.vault.current(_ledger_path(target))
     if data is not None:
-        with sim.judge.hand():
-            sim.vault.put(_ledger(target), data)
+        with sim.checker.operator_action():
+            sim.vault.put(_ledger_path(target), data)
     return data is not None
 
 
-def _ledger_rewritten(sim: Simulation, target: Target, rng: random.Random) -> Done:
+def _ledger_rewritten(sim: Simulation, target: Target, rng: random.Random) -> Applied:
     return rewrite_ledger(sim, target)
 
 
-_HANDS: dict[str, Callable[[Simulation, Target, random.Random], Done]] = {
+_OUT_OF_BAND_ACTIONS: dict[str, Callable[[Simulation, Target, random.Random], Applied]] = {
     "paste_back": _paste_back,
     "paste_foreign": _paste_foreign,
     "paste_console_key": _paste_console_key,
@@ -457,45 +475,45 @@ _HANDS: dict[str, Callable[[Simulation, Target, random.Random], Done]] = {
 }
 
 
-def help_out(sim: Simulation) -> None:
-    """Operators mend what only a person can: the program says so, and waits for it."""
-    sim.note("world", "operators help out")
+def resolve_findings(sim: Simulation) -> None:
+    """Resolve every situation in which rotator reports a finding and waits for an operator."""
+    sim.log("world", "operators intervene")
     for target in sim.targets:
-        document = sim.judge.document(target.name)
-        book = sim.judge.book(target.name)
-        if document is not None and book is None:
-            with sim.judge.hand():
-                sim.judge.touch_ledger(target.name)
-                sim.vault.forget(_ledger(target))
+        document = sim.checker.ledger_document(target.name)
+        ledger = sim.checker.readable_ledger(target.name)
+        if document is not None and ledger is None:
+            with sim.checker.operator_action():
+                sim.checker.record_ledger_change(target.name)
+                sim.vault.forget(_ledger_path(target))
             continue
-        if book is None:
+        if ledger is None:
             continue
-        if book.hold is not None:
+        if ledger.hold is not None:
             _command(sim, target, "release")
-        if book.unexplained:  # somebody has put an older ledger back
+        if ledger.unexplained:  # an older ledger was restored
             sim.adopt_all()
         if target.access is not AccessState.ACTIVE:
-            if book.foreign is not None:
-                with sim.judge.hand():
+            if ledger.foreign is not None:
+                with sim.checker.operator_action():
                     _put(sim, target.secret.path, **{FIELD: None})
             continue
-        if book.foreign is not None:
-            sim.judge.overwritten(target.name)
+        if ledger.foreign is not None:
+            sim.checker.allow_overwrite(target.name)
             sim.rotate(target, foreign=True)
-        served = sim.judge.serving[target.name]
+        served = sim.checker.serving[target.name]
         key = sim.account.keys.get(served or "")
-        shared = list(sim.judge.serving.values()).count(served) > 1
-        if key is not None and (key.disabled or (shared and book.failure is not None)):
+        shared = list(sim.checker.serving.values()).count(served) > 1
+        if key is not None and (key.disabled or (shared and ledger.failure is not None)):
             sim.rotate(target)
-        if served is not None and key is None and _limit_unknown(target, book):
-            with sim.judge.hand():
+        if served is not None and key is None and _limit_unknown(target, ledger):
+            with sim.checker.operator_action():
                 _put(sim, target.secret.path, **{FIELD: console_key(sim).secret.reveal()})
-        if any(each.disabled_at is None or each.enabled_by_hand for each in book.retiring):
+        if any(entry.disabled_at is None or entry.enabled_by_hand for entry in ledger.retiring):
             _command(sim, target, "retire")
 
 
-def _limit_unknown(target: Target, book: Ledger) -> bool:
-    """Tell whether what a deleted key had left to spend is unknown, so that no key is made."""
-    terms = book.served.terms if book.served is not None else None
+def _limit_unknown(target: Target, ledger: Ledger) -> bool:
+    """Return whether a deleted key's remaining limit is unknown, which blocks its replacement."""
+    terms = ledger.served.terms if ledger.served is not None else None
     lifetime = terms is not None and terms.limit is not None and terms.limit_reset is None
     return target.key.limit is None and (terms is None or lifetime)

@@ -1,8 +1,8 @@
-"""The fakes' choke point, where processes are switched and everything goes wrong.
+"""The simulator's ports, where processes are switched and faults are injected.
 
-Every port call of every process passes through `SimulatedFaults.call`: it takes time, in
-which others go on; one fault, or the conditions that last, may befall it; and the judge
-sees what was sent before its effect comes to pass.
+Every port call of every process passes through `SimulatedFaults.call`. The call takes virtual time,
+during which other processes run. A single-call fault or a service degradation may affect it. The
+invariant checker learns what was sent before the call takes effect.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from rotator.errors import (
 from rotator.ports import MintedKey, SecretVersion, WrittenVersion
 from rotator.secret import Secret
 from tests.simulation.invariants import Sent
-from tests.simulation.scenario import ODD
+from tests.simulation.scenario import EXTRA_FAULTS
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath
 from tests.support.fakes.issuer import FakeAccount, FakeIssuer
-from tests.support.fakes.vault import Entry, FakeSecrets, FakeVault
+from tests.support.fakes.vault import FakeSecrets, FakeVault, StoredVersion
 
 if TYPE_CHECKING:
     from tests.simulation.run import Process, Simulation
@@ -38,26 +38,27 @@ REMOVALS = ("openrouter.disable", "openrouter.delete")
 STALE_BY = timedelta(seconds=4)
 
 _AS_KINDS = {"malformed": Kind.ANSWER_LOST, "cut": Kind.NO_EFFECT_LOST}
-# What an answer that cannot be understood comes to, where the call changes something: the
-# adapters settle it by a read, and the create's is unknown.
+"""To a write, an unparsable response is a lost one: it is read back, or its outcome is unknown."""
 
 
 class SimulatedFaults(Faults):
-    """The calls of one thread of a process: each takes time, in which others go on.
+    """The fault injector of one process, from one start to its next crash.
 
     Attributes:
-        boot: which start of the process it belongs to; a later one knows nothing of it.
+        boot: the number of that start. A call that outlives a restart raises `ProcessDeath`.
+        next_kind: the fault of the fakes to inject into the current call, or None.
+        extra_fault: the entry of `EXTRA_FAULTS` to inject into the current call, or None.
     """
 
     def __init__(self, sim: Simulation, process: Process, boot: int) -> None:
-        super().__init__(sim.hub.now, sim.hub.wait, late=sim.hub.late)
+        super().__init__(sim.scheduler.now, sim.scheduler.wait, late=sim.scheduler.late)
         self.sim = sim
         self.process = process
         self.boot = boot
         self.next_kind: Kind | None = None
-        self.odd: str | None = None
+        self.extra_fault: str | None = None
         self.choose = lambda *_: self.next_kind
-        self.after_each = self._answered
+        self.after_each = self._after_effect
 
     def call(
         self,
@@ -65,114 +66,122 @@ class SimulatedFaults(Faults):
         name: str,
         effect: Callable[[], T],
         *,
-        acts: bool,
-        settle: Callable[[], tuple[T] | None] = lambda: None,
+        is_write: bool,
+        read_back: Callable[[], tuple[T] | None] = lambda: None,
     ) -> T:
         sim, process = self.sim, self.process
         label = f"{service}.{name}"
-        sim.judge.begun(process.holder, service, name)
-        sent = self._sent(label)
-        sim.hub.wait(sim.latency())
-        self._die_if_doomed()
-        self.odd = self.next_kind = None
-        fault = sim.comes_to(self, label)
-        if fault in ODD:
-            self.odd = fault
-            self.next_kind = _AS_KINDS.get(fault) if acts else None
+        sim.checker.before_call(process.holder, service, name)
+        sent = self._capture_sent(label)
+        sim.scheduler.wait(sim.latency())
+        self._crash_if_killed()
+        self.extra_fault = self.next_kind = None
+        fault = sim.before_call(self, label)
+        if fault in EXTRA_FAULTS:
+            self.extra_fault = fault
+            self.next_kind = _AS_KINDS.get(fault) if is_write else None
         elif fault is not None:
             self.next_kind = Kind(fault)
 
-        def through() -> T:
-            if self.odd is not None:
-                self._oddly(service, name, acts=acts)
-            if sim.weather:
-                self._weathered(service, name, acts=acts)
-            sim.judge.sent = sent
-            if service == "openrouter" and not acts:
-                sim.judge.time_passed()
+        def execute() -> T:
+            if self.extra_fault is not None:
+                self._inject_extra_fault(service, name, is_write=is_write)
+            if sim.degradations:
+                self._apply_degradations(service, name, is_write=is_write)
+            sim.checker.sent = sent
+            if service == "openrouter" and not is_write:
+                sim.checker.simulate_usage()
                 if name == "list":
-                    sim.judge.blind.discard(process.holder)
+                    sim.checker.saw_wrong_account.discard(process.holder)
             return effect()
 
-        def settled() -> tuple[T] | None:
-            if sim.weather:
+        def read_back_unless_degraded() -> tuple[T] | None:
+            if sim.degradations:
                 try:
-                    self._weathered(service, "get" if service == "openrouter" else "read")
+                    self._apply_degradations(service, "get" if service == "openrouter" else "read")
                 except RotatorError:
                     return None
-            return settle()
+            return read_back()
 
         try:
-            return super().call(service, name, through, acts=acts, settle=settled)
-        except NotThereError as answer:
-            self._answered()
-            return cast("T", answer.answer)
+            return super().call(
+                service, name, execute, is_write=is_write, read_back=read_back_unless_degraded
+            )
+        except NotFoundResponse as not_found:
+            self._after_effect()
+            return cast("T", not_found.response)
         except TransientError as error:
-            until = sim.hub.elapsed + (error.retry_after or 0.0)
-            sim.told_to_wait_until = max(sim.told_to_wait_until, until)
+            until = sim.scheduler.elapsed + (error.retry_after or 0.0)
+            sim.retry_after_until = max(sim.retry_after_until, until)
             raise
 
-    def _sent(self, label: str) -> Sent:
+    def _capture_sent(self, label: str) -> Sent:
+        """Capture what the process knows when it sends a call, for the invariant checker."""
         sim, process = self.sim, self.process
         read_at = sim.last_read(process.holder) if label in {*REMOVALS, "vault.write"} else None
-        last = sim.trail.last_by.get(process.holder)
-        named = last.target if last is not None else None
-        target = next((each for each in process.targets if each.name == named), None)
-        now, file = sim.hub.now(), frozenset(each.name for each in process.targets)
-        recorded = sim.judge.recorded(named) if named is not None else None
-        return Sent(process.holder, now, process.clock.now(), read_at, last, target, file, recorded)
+        intent = sim.trail.last_event_by_writer.get(process.holder)
+        target_name = intent.target if intent is not None else None
+        target = next((target for target in process.targets if target.name == target_name), None)
+        now, file = sim.scheduler.now(), frozenset(target.name for target in process.targets)
+        recorded = (
+            sim.checker.recorded_served_hash(target_name) if target_name is not None else None
+        )
+        return Sent(
+            process.holder, now, process.clock.now(), read_at, intent, target, file, recorded
+        )
 
-    def _answered(self) -> None:
-        self.sim.judge.check()
-        self.sim.hub.wait(self.sim.latency())
-        self._die_if_doomed()
+    def _after_effect(self) -> None:
+        """Check the invariants, and let other processes run while the response is in transit."""
+        self.sim.checker.check()
+        self.sim.scheduler.wait(self.sim.latency())
+        self._crash_if_killed()
 
-    def _die_if_doomed(self) -> None:
-        if self.process.doomed or self.process.boots != self.boot:
+    def _crash_if_killed(self) -> None:
+        if self.process.killed or self.process.boots != self.boot:
             raise ProcessDeath
 
-    def _oddly(self, service: str, name: str, *, acts: bool) -> None:
-        """Fail or disturb this one call, as only the simulator does."""
-        match self.odd:
-            case "malformed" | "cut" if not acts:
-                status = 200 if self.odd == "malformed" else 403
+    def _inject_extra_fault(self, service: str, name: str, *, is_write: bool) -> None:
+        """Inject the current call's entry of `EXTRA_FAULTS`."""
+        match self.extra_fault:
+            case "malformed" | "cut" if not is_write:
+                status = 200 if self.extra_fault == "malformed" else 403
                 raise TransientError(
                     service, name, "the answer cannot be understood", status=status
                 )
             case "unsaid":
-                raise _slower(service, name, None)
+                raise _rate_limited(service, name, None)
             case "daily":
-                raise _slower(service, name, _until_midnight(self.now()))
+                raise _rate_limited(service, name, _until_midnight(self.now()))
             case "not_there" if name in ("disable", "enable"):
                 raise RejectedError(service, name, "not found", status=404)
             case "not_there":
-                raise NotThereError(None)
+                raise NotFoundResponse(None)
             case "conflict":
-                self.sim.stranger_writes(self.process)
+                self.sim.cause_write_conflict(self.process)
 
-    def _weathered(self, service: str, name: str, *, acts: bool = False) -> None:
-        """Fail a call where a condition that lasts says so."""
-        for what, _ in self.sim.current_weather():
-            error = _ill(what, service, name, self.now(), acts=acts)
-            if isinstance(error, NotThereError) and name == "list":
-                self.sim.judge.blind.add(self.process.holder)
+    def _apply_degradations(self, service: str, name: str, *, is_write: bool = False) -> None:
+        """Fail the call if an active service degradation affects it."""
+        for degradation, _ in self.sim.active_degradations():
+            error = _degradation_error(degradation, service, name, self.now(), is_write=is_write)
+            if isinstance(error, NotFoundResponse) and name == "list":
+                self.sim.checker.saw_wrong_account.add(self.process.holder)
             if error is not None:
-                self.sim.felt(what)
+                self.sim.count_affected_call(degradation)
                 raise error
 
 
-class NotThereError(RotatorError):
-    """A call that is answered as if nothing were there."""
+class NotFoundResponse(RotatorError):
+    """Makes a call return `response`, as if the requested object did not exist."""
 
-    def __init__(self, answer: object) -> None:
+    def __init__(self, response: object) -> None:
         super().__init__("nothing is there")
-        self.answer = answer
+        self.response = response
 
 
-def _slower(service: str, name: str, wait: float | None) -> TransientError:
+def _rate_limited(service: str, name: str, retry_after: float | None) -> TransientError:
     pauses = service == "openrouter"
     return TransientError(
-        service, name, "slower", status=429, retry_after=wait, pauses_writes=pauses
+        service, name, "slower", status=429, retry_after=retry_after, pauses_writes=pauses
     )
 
 
@@ -181,54 +190,56 @@ def _until_midnight(now: datetime) -> float:
     return (midnight - now).total_seconds()
 
 
-def _ill(what: str, service: str, name: str, now: datetime, *, acts: bool) -> RotatorError | None:
-    """Return what a call raises under a condition, or None where that does not concern it."""
+def _degradation_error(
+    degradation: str, service: str, name: str, now: datetime, *, is_write: bool
+) -> RotatorError | None:
+    """Return the error that a degradation causes in a call, or None if the call is unaffected."""
     if service == "audit":
-        return AuditUnavailableError(f"{name}: disk full") if what == "audit_down" else None
+        return AuditUnavailableError(f"{name}: disk full") if degradation == "audit_down" else None
     if service == "vault":
-        return _ill_vault(what, name, acts=acts)
-    managing = name != "whoami"
-    match what:
-        case "401" if managing:
+        return _vault_degradation_error(degradation, name, is_write=is_write)
+    uses_management_key = name != "whoami"
+    match degradation:
+        case "401" if uses_management_key:
             return UnauthorizedError(service, name, "refused", status=401)
         case "403" if name == "whoami_management":
             return UnauthorizedError(service, name, "refused", status=403)
-        case "403" if managing:
+        case "403" if uses_management_key:
             return RejectedError(service, name, "forbidden", status=403)
-        case "403_writes" if acts:
+        case "403_writes" if is_write:
             return RejectedError(service, name, "forbidden", status=403)
         case "404" if name in ("get", "list", "delete"):
-            return NotThereError(() if name == "list" else None)
-        case "404" if acts:
+            return NotFoundResponse(() if name == "list" else None)
+        case "404" if is_write:
             return RejectedError(service, name, "not found", status=404)
         case "429_daily":
-            return _slower(service, name, _until_midnight(now))
-        case "429" | "429_long" | "429_unsaid" if acts:
-            return _slower(service, name, {"429": 7.0, "429_long": 3600.0}.get(what))
+            return _rate_limited(service, name, _until_midnight(now))
+        case "429" | "429_long" | "429_unsaid" if is_write:
+            return _rate_limited(service, name, {"429": 7.0, "429_long": 3600.0}.get(degradation))
         case "openrouter_down":
             return TransientError(service, name, "bad gateway", status=502)
         case "list_fails" if name == "list":
             return TransientError(service, name, "the listing repeats itself")
         case "nobody_let_in" if name == "whoami":
-            return NotThereError(None)
+            return NotFoundResponse(None)
     return None
 
 
-def _ill_vault(what: str, name: str, *, acts: bool) -> RotatorError | None:
-    match what:
+def _vault_degradation_error(degradation: str, name: str, *, is_write: bool) -> RotatorError | None:
+    match degradation:
         case "vault_sealed":
             return TransientError("vault", name, "sealed", status=503)
-        case "vault_standby" if acts:
+        case "vault_standby" if is_write:
             return TransientError("vault", name, "standby", status=473)
-        case "vault_read_only" if acts:
+        case "vault_read_only" if is_write:
             return TransientError("vault", name, "read-only", status=500)
-        case "vault_forbids" if acts:
+        case "vault_forbids" if is_write:
             return RejectedError("vault", name, "permission denied", status=403)
     return None
 
 
 class SimulatedAccount(FakeAccount):
-    """An account that remembers for some seconds how its keys were, for stale looks."""
+    """An account that records recent changes to its keys, so that it can serve stale reads."""
 
     def __init__(self, now: Callable[[], datetime]) -> None:
         super().__init__(now)
@@ -237,7 +248,7 @@ class SimulatedAccount(FakeAccount):
 
     def make(self, new: NewKeySpec) -> MintedKey:
         minted = super().make(new)
-        # Of a limit that starts afresh each day nobody says what was spent.
+        # Only lifetime spending is simulated: the daily, weekly and monthly counters are unknown.
         super().change(
             minted.key.hash, credits=SpendCounters(total=0.0), byok=SpendCounters(total=0.0)
         )
@@ -261,7 +272,7 @@ class SimulatedAccount(FakeAccount):
             self._undo.append((self.now(), key_hash, before))
 
     def as_of(self, at: datetime) -> dict[str, IssuedKey]:
-        """Return the keys as they were some seconds ago; of their use the newest is told."""
+        """Return the keys as they were at a recent time. Changes in usage alone are not undone."""
         keys = dict(self.keys)
         for changed_at, key_hash, before in reversed(self._undo):
             if changed_at <= at:
@@ -274,26 +285,26 @@ class SimulatedAccount(FakeAccount):
 
 
 class SimulatedIssuer(FakeIssuer):
-    """OpenRouter as one process sees it: a look may be some seconds old."""
+    """OpenRouter as one process sees it: a read may be a few seconds out of date."""
 
     def __init__(self, sim: Simulation, faults: SimulatedFaults) -> None:
         super().__init__(sim.account, faults)
         self._sim = sim
-        self._shown = faults
+        self._simulated_faults = faults
 
     def list_keys(self, workspace: str | None) -> tuple[IssuedKey, ...]:
-        return self._call("list", lambda: self._listed(workspace))
+        return self._call("list", lambda: self._list_visible_keys(workspace))
 
     def whoami(self, secret: Secret) -> KeySelfInfo | None:
-        tried_at = self._sim.hub.now()
+        tried_at = self._sim.scheduler.now()
         caller = super().whoami(secret)
         if caller is not None:
-            self._sim.judge.tried_at[secret.sha256()] = tried_at
+            self._sim.checker.verified_at[secret.sha256()] = tried_at
         return caller
 
-    def _listed(self, workspace: str | None) -> tuple[IssuedKey, ...]:
+    def _list_visible_keys(self, workspace: str | None) -> tuple[IssuedKey, ...]:
         shown_at = self._shown_at()
-        self._sim.judge.listed_at[self._shown.process.holder] = shown_at
+        self._sim.checker.listed_at[self._simulated_faults.process.holder] = shown_at
         keys = self._sim.account.as_of(shown_at).values()
         return tuple(self._reported(key) for key in keys if key.workspace_id == workspace)
 
@@ -308,17 +319,17 @@ class SimulatedIssuer(FakeIssuer):
         return key
 
     def _shown_at(self) -> datetime:
-        """Return as of when a look shows the account."""
+        """Return the time whose account state the current read shows."""
         sim = self._sim
-        weather = sim.is_on("stale_account")
-        if weather:
-            sim.felt("stale_account")
-        stale = weather or self._shown.odd == "stale"
-        return sim.hub.now() - STALE_BY if stale else sim.hub.now()
+        degraded = sim.is_degraded("stale_account")
+        if degraded:
+            sim.count_affected_call("stale_account")
+        stale = degraded or self._simulated_faults.extra_fault == "stale"
+        return sim.scheduler.now() - STALE_BY if stale else sim.scheduler.now()
 
 
-class View:
-    """Vault as one process reads it: a standby may lag behind."""
+class VaultView:
+    """Vault as one process sees it: a standby node may lag behind."""
 
     def __init__(self, sim: Simulation, process: Process, faults: SimulatedFaults) -> None:
         self._sim = sim
@@ -328,40 +339,44 @@ class View:
         self.paths = sim.vault.paths
         self.reading: str | None = None
 
-    def versions(self, path: str) -> list[Entry]:
-        """Return the versions that a read shows."""
+    def versions(self, path: str) -> list[StoredVersion]:
+        """Return the versions that the current read shows."""
         sim = self._sim
-        versions, as_of = self._vault.versions(path), sim.hub.now()
-        if sim.weather or self._faults.odd is not None:
-            lagging = [each for each in ("stale_reads", "vault_standby") if sim.is_on(each)]
-            for each in lagging:
-                sim.felt(each)
-            if lagging or self._faults.odd == "stale":
+        versions, as_of = self._vault.versions(path), sim.scheduler.now()
+        if sim.degradations or self._faults.extra_fault is not None:
+            lagging = [
+                degradation
+                for degradation in ("stale_reads", "vault_standby")
+                if sim.is_degraded(degradation)
+            ]
+            for degradation in lagging:
+                sim.count_affected_call(degradation)
+            if lagging or self._faults.extra_fault == "stale":
                 as_of -= STALE_BY
-                versions = [each for each in versions if each.created_time <= as_of]
+                versions = [version for version in versions if version.created_time <= as_of]
         if self.reading == path:
-            sim.judge.seen[self._process.holder, path] = as_of
+            sim.checker.secret_read_at[self._process.holder, path] = as_of
         return versions
 
     def date(self) -> datetime:
-        """Return the time as the ``Date`` header gives it."""
+        """Return the time in whole seconds, as in the ``Date`` header."""
         return self._vault.date()
 
     def put(self, path: str, data: dict[str, Any], cas: int | None = None) -> WrittenVersion:
         """Write a version."""
         return self._vault.put(path, data, cas)
 
-    def written(
+    def read_back(
         self, path: str, data: dict[str, Any], version: int
     ) -> tuple[WrittenVersion] | None:
-        """Return what a write whose answer was lost did."""
-        return self._vault.written(path, data, version)
+        """Read back a write whose response was lost."""
+        return self._vault.read_back(path, data, version)
 
 
 class SimulatedSecrets(FakeSecrets):
-    """Secrets as one process reads them; each read is noted."""
+    """The secret store of one process. It reports reads of current versions to the checker."""
 
-    def __init__(self, view: View, faults: Faults) -> None:
+    def __init__(self, view: VaultView, faults: Faults) -> None:
         super().__init__(cast("FakeVault", view), faults)
         self._view = view
 

@@ -1,8 +1,8 @@
-"""One seeded life: replicas of the real program over the fakes, and all that goes wrong.
+"""One simulation run: replicas of the real engine on the fakes, with injected faults.
 
-`Simulation` holds the truth and lets troubles come; a `Replica` is the daemon's loop, a
-`Process` also one command of an operator. After a time nothing new goes wrong, and all
-must come to rest.
+`Simulation` holds the true state and injects the scenario's faults. A `Replica` models the daemon's
+loop, and a plain `Process` runs one operator command. After the scenario's duration, fault
+injection stops and every target must converge.
 """
 
 from __future__ import annotations
@@ -38,43 +38,45 @@ from rotator.errors import AuditUnavailableError, RotatorError, ServiceError, Un
 from rotator.events import Phase, Result
 from rotator.ports import UnsettledIntent
 from tests.simulation import operator_actions
-from tests.simulation.invariants import COMMAND_TRIES, OTHER, Judge
+from tests.simulation.invariants import COMMAND_TIMEOUT_SECONDS, OTHER, SimulationChecker
 from tests.simulation.ports import (
     SimulatedAccount,
     SimulatedFaults,
     SimulatedIssuer,
     SimulatedSecrets,
-    View,
+    VaultView,
 )
-from tests.simulation.scenario import Scenario, Trouble
-from tests.simulation.scheduler import Hub, SkewedClock
+from tests.simulation.scenario import Injection, Scenario
+from tests.simulation.scheduler import Scheduler, SkewedClock
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.faults import Kind, ProcessDeath
 from tests.support.fakes.vault import FakeLedgers, FakeVault
-from tests.unit.engine.invariants import BrokenPromiseError
+from tests.unit.engine.invariants import BrokenInvariantError
 
 INSTALLATION = "00112233445566aa"
 HEARTBEAT = 15.0
-MOST_HOURS = 96
-MOST_PASSES = 600
-"""How many reconciliations one target may need, beside those of its resyncs, to come to rest."""
+MAX_CONVERGENCE_HOURS = 96
+MAX_RECONCILES = 600
+"""The most reconciles that a target may need to converge after the faults have stopped."""
 
-WATCH = 1800.0
-"""Seconds between two listings of the account's keys. In truth there are more of them."""
+POLL_SECONDS = 1800.0
+"""The interval between key listings. The real daemon polls more often."""
 
-CALM = BACKOFF_CAP.total_seconds() + 900.0
-"""Seconds without any trouble after which no key of a suspended or ended target may work."""
+QUIET_SECONDS = BACKOFF_CAP.total_seconds() + 900.0
+"""After this long without faults, no key of a suspended or ended target may work."""
 
-RELOADS = (0.0, 0.0, 20.0, 90.0)
-"""After how many seconds a replica goes by a changed configuration."""
+RELOAD_DELAYS = (0.0, 0.0, 20.0, 90.0)
+"""The possible delays, in seconds, before a replica loads a changed configuration."""
 
 
 class Process:
-    """One running program, or one command; started anew each time that it dies.
+    """A simulated daemon or command, with its own clock and caches.
 
     Attributes:
-        file: names of the targets that its configuration has, while they are configured; None for all.
-        read: what was configured when it last read that.
+        file: the names of the targets in its configuration file, or None for all targets.
+        loaded_targets: the simulation's targets at the time when it last loaded its configuration.
+        killed: whether it is down, or will crash at its next call.
+        down_for: the seconds between a crash and the restart.
     """
 
     def __init__(
@@ -83,22 +85,22 @@ class Process:
         self.sim = sim
         self.name = name
         self.file = file
-        self.clock = SkewedClock(sim.hub)
+        self.clock = SkewedClock(sim.scheduler)
         self.clock.skew = timedelta(seconds=skew)
         self.usual_skew = self.clock.skew
-        self.doomed = False
+        self.killed = False
         self.down_for = 60.0
         self.boots = 0
         self.boot()
 
     def boot(self) -> None:
-        """Start anew: it remembers nothing, and claims under a name of its own."""
+        """Restart the process, with empty caches and a new name as claim holder."""
         self.boots += 1
-        self.doomed = False
-        self.read_file()
+        self.killed = False
+        self.load_config()
         sim, self.holder = self.sim, f"{self.name}-{self.boots}"
         self.faults = faults = SimulatedFaults(sim, self, self.boots)
-        view = View(sim, self, faults)
+        view = VaultView(sim, self, faults)
         self.context = Context(
             clock=self.clock,
             issuer=SimulatedIssuer(sim, faults),
@@ -113,35 +115,37 @@ class Process:
                 timedelta(seconds=sim.scenario.resync),
             ),
             rate_limiter=RateLimiter(self.clock, 60),
-            new_id=sim.draw,
+            new_id=sim.new_id,
             refresh_target=self.current,
             fleet=Fleet.for_targets(self.targets),
         )
 
-    def read_file(self) -> None:
-        """Go by what is configured now."""
-        self.read = self.sim.targets
+    def load_config(self) -> None:
+        """Load the current configuration."""
+        self.loaded_targets = self.sim.targets
         self.targets = tuple(
-            each for each in self.read if self.file is None or each.name in self.file
+            target
+            for target in self.loaded_targets
+            if self.file is None or target.name in self.file
         )
 
     def current(self, target: Target) -> Target:
-        """Ask Vault whether a target's keys may work now, as it is asked about a customer."""
+        """Read a target's current access state, as rotator reads a customer list from Vault."""
 
-        def seen() -> Target:
-            judge, name = self.sim.judge, target.name
-            judge.asked_settings[self.holder, name] = self.sim.hub.now()
-            return replace(target, access=judge.named[name].access)
+        def fetch() -> Target:
+            checker, name = self.sim.checker, target.name
+            checker.settings_read_at[self.holder, name] = self.sim.scheduler.now()
+            return replace(target, access=checker.all_targets[name].access)
 
-        return self.faults.call("vault", "members", seen, acts=False)
+        return self.faults.call("vault", "members", fetch, is_write=False)
 
 
 class Replica(Process):
-    """The daemon's loop: a resync from time to time, and each target when it wants to wake."""
+    """A model of the daemon's loop: periodic resyncs and polls, and a timer for each target."""
 
     def __init__(self, sim: Simulation, number: int, skew: float) -> None:
-        names = [each.name for each in sim.scenario.targets]
-        file = frozenset(names[each] for each in sim.scenario.files[number])
+        names = [target.name for target in sim.scenario.targets]
+        file = frozenset(names[index] for index in sim.scenario.files[number])
         super().__init__(sim, f"replica{number}", skew, file)
         self.token = 0
         self.idle = False
@@ -149,46 +153,47 @@ class Replica(Process):
         self.wakes: dict[str, datetime | None] = {}
         self.failures: dict[str, FailureRecord] = {}
         self.snapshots: dict[str, Snapshot] = {}
-        self.greenlet = sim.hub.process(self.main)
+        self.greenlet = sim.scheduler.spawn(self.main)
 
     def main(self) -> None:
-        """Live, die, and start again, for ever."""
+        """Run the loop forever, and restart it after each crash."""
         while True:
             try:
-                self._live()
+                self._run_loop()
             except ProcessDeath:
-                self.sim.note(self.name, "died")
-                self.doomed = True
+                self.sim.log(self.name, "died")
+                self.killed = True
                 self.sleep(self.down_for)
                 self.boot()
 
     def sleep(self, seconds: float) -> None:
-        """Sleep until the time is over or `wake` is called."""
+        """Sleep until the time has passed or `wake` is called."""
         self.token += 1
         token = self.token
         self.idle = True
-        self.sim.hub.at(seconds, lambda: self.wake(token))
-        self.sim.hub.leave()
+        self.sim.scheduler.schedule(seconds, lambda: self.wake(token))
+        self.sim.scheduler.suspend()
         self.idle = False
 
     def wake(self, token: int | None = None) -> None:
-        """Wake up, if it still sleeps the sleep that was meant."""
+        """Resume the replica if it is sleeping. A `token` identifies one particular sleep."""
         if self.idle and token in (None, self.token):
             self.greenlet.switch()
 
     def wake_soon(self) -> None:
-        """Wake up as soon as the running process lets others go on."""
-        self.sim.hub.at(0.0, self.wake)
+        """Wake the replica as soon as the running process yields."""
+        self.sim.scheduler.schedule(0.0, self.wake)
 
-    def _live(self) -> None:
+    def _run_loop(self) -> None:
+        """Run the daemon's loop until the process crashes."""
         self.wakes.clear()
         self.failures.clear()
         self.snapshots.clear()
         self.secrets = SecretChangeDetector()
         self.resync_at = self.clock.monotonic()
-        self.list_at = self.clock.monotonic() + WATCH
+        self.poll_at = self.clock.monotonic() + POLL_SECONDS
         while True:
-            if self.doomed:
+            if self.killed:
                 raise ProcessDeath
             self._reload()
             if self.clock.monotonic() >= self.resync_at:
@@ -196,26 +201,26 @@ class Replica(Process):
             for target in self.targets:
                 wake = self.wakes.get(target.name)
                 if wake is not None and wake <= self.clock.now():
-                    earlier = self.failures.get(target.name)
-                    self._noted(reconcile(self.context, target, previous_failure=earlier))
-            self._watch()
-            wakes = [each for each in self.wakes.values() if each is not None]
-            left = self.resync_at - self.clock.monotonic()
+                    failure = self.failures.get(target.name)
+                    self._record_report(reconcile(self.context, target, previous_failure=failure))
+            self._poll()
+            wakes = [wake_at for wake_at in self.wakes.values() if wake_at is not None]
+            sleep_seconds = self.resync_at - self.clock.monotonic()
             if wakes:
-                left = min(left, (min(wakes) - self.clock.now()).total_seconds())
+                sleep_seconds = min(sleep_seconds, (min(wakes) - self.clock.now()).total_seconds())
             if self.context.rate_limiter.blocked_reason() is not None:
-                self.list_at = min(self.list_at, self.clock.monotonic() + 60.0)
-            if self.read is not self.sim.targets:
-                left = min(left, self.reload_at - self.clock.monotonic())
-            self.sleep(max(min(left, self.list_at - self.clock.monotonic()), 0.05))
+                self.poll_at = min(self.poll_at, self.clock.monotonic() + 60.0)
+            if self.loaded_targets is not self.sim.targets:
+                sleep_seconds = min(sleep_seconds, self.reload_at - self.clock.monotonic())
+            self.sleep(max(min(sleep_seconds, self.poll_at - self.clock.monotonic()), 0.05))
 
     def _reload(self) -> None:
-        """Go by a changed configuration, which calls for a resync."""
-        if self.read is self.sim.targets or self.clock.monotonic() < self.reload_at:
+        """Load a changed configuration once its delay has passed, and schedule a resync."""
+        if self.loaded_targets is self.sim.targets or self.clock.monotonic() < self.reload_at:
             return
-        before = {each.name for each in self.targets}
-        self.read_file()
-        for name in before - {each.name for each in self.targets}:
+        before = {target.name for target in self.targets}
+        self.load_config()
+        for name in before - {target.name for target in self.targets}:
             self.wakes.pop(name, None)
             self.failures.pop(name, None)
             self.snapshots.pop(name, None)
@@ -223,102 +228,107 @@ class Replica(Process):
         self.resync_at = self.clock.monotonic()
 
     def reload(self, seconds: float) -> None:
-        """Let the replica know of a changed configuration after some seconds."""
+        """Make the replica load the changed configuration after a delay."""
         self.reload_at = self.clock.monotonic() + seconds
-        self.sim.hub.at(seconds + 0.001, self.wake)
+        self.sim.scheduler.schedule(seconds + 0.001, self.wake)
 
     def _resync(self) -> None:
         with contextlib.suppress(ServiceError, AuditUnavailableError):
             close_interrupted_intents(self.context, self.targets)
         outcome = resync(self.context, self.targets, previous_failures=self.failures)
-        again = self.sim.scenario.resync if outcome.listing_error is None else 30.0
-        self.resync_at = self.clock.monotonic() + again
+        interval = self.sim.scenario.resync if outcome.listing_error is None else 30.0
+        self.resync_at = self.clock.monotonic() + interval
         for report in outcome.reports:
-            self._noted(report)
+            self._record_report(report)
 
-    def _noted(self, report: ReconcileReport) -> None:
-        self.sim.passes[report.target.name] += 1
+    def _record_report(self, report: ReconcileReport) -> None:
+        """Store a reconcile's failure, snapshot and wake time. An internal error fails the run."""
+        self.sim.reconciles[report.target.name] += 1
         self.failures.pop(report.target.name, None)
         if report.failure is not None:
             self.failures[report.target.name] = report.failure
         wake = report.wake_at
         if wake is not None and wake <= report.finished_at:
             wake = report.finished_at + timedelta(seconds=HEARTBEAT)
-        if any(each.name == report.target.name for each in self.targets):
+        if any(target.name == report.target.name for target in self.targets):
             self.snapshots.pop(report.target.name, None)
             if report.snapshot is not None:
                 self.snapshots[report.target.name] = report.snapshot
-            self.wakes[report.target.name] = wake  # one that was let go is looked at by the resync
+            self.wakes[report.target.name] = wake  # only the resync visits removed targets
         if report.failure is not None and report.failure.reason is Reason.DEFECT:
-            raise BrokenPromiseError(f"a plan would break a promise: {report.failure.detail}")
+            raise BrokenInvariantError(
+                f"a plan would violate an invariant: {report.failure.detail}"
+            )
 
-    def _watch(self) -> None:
-        """List the account's keys from time to time, and look at each target with news."""
+    def _poll(self) -> None:
+        """If a poll is due, poll the keys and secrets, and reconcile the targets that changed."""
         now = self.clock.monotonic()
-        if now < self.list_at:
+        if now < self.poll_at:
             return
-        refused = self.context.rate_limiter.blocked_reason()
-        self.list_at = now + (60.0 if refused is not None else WATCH)
+        blocked_reason = self.context.rate_limiter.blocked_reason()
+        self.poll_at = now + (60.0 if blocked_reason is not None else POLL_SECONDS)
         try:
-            seen = tuple(self.snapshots.values())
-            account, news = poll_key_listing(self.context, seen)
-            update_usage(self.context, seen, account)
+            snapshots = tuple(self.snapshots.values())
+            listing, changed_keys = poll_key_listing(self.context, snapshots)
+            update_usage(self.context, snapshots, listing)
         except UnauthorizedError as error:
             self.context.rate_limiter.block_writes(str(error))
             return
         except ServiceError:
             return
-        if refused is not None:
+        if blocked_reason is not None:
             self.context.rate_limiter.unblock_writes()
             self.resync_at = now
             return
-        changed = {*news, *self._changed_secrets()}
+        changed = {*changed_keys, *self._changed_secrets()}
         for target in self.targets:
             if target.name in changed:
-                observation = observe_with_listing(self.context, target, None, account)
-                earlier = self.failures.get(target.name)
-                self._noted(
+                observation = observe_with_listing(self.context, target, None, listing)
+                failure = self.failures.get(target.name)
+                self._record_report(
                     reconcile(
-                        self.context, target, observation=observation, previous_failure=earlier
+                        self.context, target, observation=observation, previous_failure=failure
                     )
                 )
 
     def _changed_secrets(self) -> Iterator[str]:
-        """Yield the targets in whose secrets somebody else wrote."""
+        """Yield the names of targets whose secrets were written by another client."""
         for snapshot in tuple(self.snapshots.values()):
             with contextlib.suppress(ServiceError):
                 yield from self.secrets.find_changed_targets(
                     self.context, snapshot.target.secret.path, [snapshot]
                 )
 
-    def look_again(self) -> None:
-        """After a step of its clock, look at every target at the next heartbeat."""
+    def reconcile_all_soon(self) -> None:
+        """Reconcile every target at the next heartbeat, as the daemon does after a clock change."""
         for name in self.wakes:
             self.wakes[name] = self.clock.now()
-        self.sim.hub.at(HEARTBEAT, self.wake)
+        self.sim.scheduler.schedule(HEARTBEAT, self.wake)
 
 
 class Simulation:
-    """The truth, the processes, and the troubles that come.
+    """The true state of the services, the processes, and the scenario's pending injections.
 
     Attributes:
-        targets: what is configured now.
-        hits: by step and fault, how often that came to pass.
-        conditions: by name, how often a condition was felt, or a person or clock did something.
-        counts: by call and step, how often it was made.
-        passes: by target, how many reconciliations were made.
-        most_passes: how many one target needed to come to rest.
-        history: what happened, each with its time and process.
+        targets: the currently configured targets.
+        hits: how often each fault was injected at each step.
+        conditions: how often each degradation, operator action or clock change had an effect.
+        counts: how often each call and step occurred. "" counts all calls.
+        injected: the number of injections that were triggered.
+        reconciles: the number of reconciles, by target.
+        max_reconciles: the most reconciles that any target needed to converge.
+        degradations: the active service degradations, each with its end.
+        history: the log of the run, as (elapsed seconds, actor, event, detail).
     """
 
     def __init__(self, scenario: Scenario) -> None:
         self.scenario = scenario
         self.rng = random.Random(f"{scenario.seed}/schedule")
-        self.hub = Hub(scenario.start, self.rng)
-        now = self.hub.now
+        self.scheduler = Scheduler(scenario.start, self.rng)
+        now = self.scheduler.now
         self.targets = scenario.targets
         self.account, self.vault, self.trail = SimulatedAccount(now), FakeVault(now), FakeTrail(now)
-        self.judge = Judge(
+        self.checker = SimulationChecker(
             self.account,
             self.vault,
             self.trail,
@@ -327,133 +337,133 @@ class Simulation:
             targets=scenario.targets,
             caches=scenario.caches,
         )
-        self.hub.late.after_each = self.judge.check
+        self.scheduler.late.after_each = self.checker.check
         self.counts: Counter[str] = Counter()
         self.calls = 0
         self.hits: Counter[tuple[str, str]] = Counter()
-        self.struck = 0
+        self.injected = 0
         self.conditions: Counter[str] = Counter()
-        self.passes: Counter[str] = Counter()
-        self.most_passes = 0
-        self.paused_until = self.told_to_wait_until = 0.0
+        self.reconciles: Counter[str] = Counter()
+        self.max_reconciles = 0
+        self.stalled_until = self.retry_after_until = 0.0
         self.history: list[tuple[float, str, str, str]] = []
-        self.weather: list[tuple[str, datetime]] = []
+        self.degradations: list[tuple[str, datetime]] = []
         self.adopted_until: datetime | None = None
-        self._drawn = 0
+        self._last_id = 0
         self._commands = 0
-        self._moments: dict[tuple[str, int], list[Trouble]] = {}
-        for each in scenario.troubles:
-            self._moments.setdefault((each.call, each.number), []).append(each)
+        self._pending: dict[tuple[str, int], list[Injection]] = {}
+        for injection in scenario.injections:
+            self._pending.setdefault((injection.call, injection.number), []).append(injection)
         for target in scenario.targets:
             self.vault.put(target.secret.path, {OTHER: "stays"})
-        self.account.on_make = self._made(self.account.on_make)
-        with self.judge.hand():
-            self.judge.strangers.add(operator_actions.console_key(self).key.hash)
-        self.replicas = [Replica(self, n, skew) for n, skew in enumerate(scenario.skews)]
+        self.account.on_make = self._with_degradations(self.account.on_make)
+        with self.checker.operator_action():
+            self.checker.console_keys.add(operator_actions.console_key(self).key.hash)
+        self.replicas = [Replica(self, number, skew) for number, skew in enumerate(scenario.skews)]
 
     def adopt_all(self) -> None:
-        """Let a person say that all keys are ours, whatever the ledgers know."""
-        self.adopted_until = self.hub.now()
-        for each in self.replicas:
-            identity = replace(each.context.identity, adopted_until=self.adopted_until)
-            each.context = replace(each.context, identity=identity)
+        """Simulate an operator who adopts all existing keys, including untracked ones."""
+        self.adopted_until = self.scheduler.now()
+        for replica in self.replicas:
+            identity = replace(replica.context.identity, adopted_until=self.adopted_until)
+            replica.context = replace(replica.context, identity=identity)
 
-    def draw(self) -> str:
-        """Return 16 hex digits that no process drew before."""
-        self._drawn += 1
-        return f"{self._drawn:016x}"
+    def new_id(self) -> str:
+        """Return a unique ID of 16 hex digits."""
+        self._last_id += 1
+        return f"{self._last_id:016x}"
 
     def latency(self) -> float:
-        """Return for how many seconds half of a call is under way."""
+        """Return a random one-way latency in seconds: usually below 0.1, occasionally up to 3."""
         drawn = self.rng.random()
         return drawn * 0.1 if drawn < 0.95 else (drawn - 0.95) * 60
 
-    def note(self, who: str, what: str, more: str = "") -> None:
-        """Write a line of history."""
-        self.history.append((self.hub.elapsed, who, what, more))
+    def log(self, actor: str, event: str, detail: str = "") -> None:
+        """Append an entry to the history."""
+        self.history.append((self.scheduler.elapsed, actor, event, detail))
 
     def rotations(self) -> int:
-        """Return how many keys were published after the first of each target."""
+        """Return the number of published keys, not counting each target's first key."""
         published = self.trail.events("secret.publish")
-        done = [each.target for each in published if each.result is Result.DONE]
+        done = [event.target for event in published if event.result is Result.DONE]
         return len(done) - len(set(done))
 
     def digest(self) -> str:
-        """Return one value that two runs share only where they were the same."""
+        """Return a hash of the history, which is equal only for identical runs."""
         text = "\n".join(map(repr, self.history))
         return hashlib.sha256(text.encode()).hexdigest()
 
-    # Troubles.
+    # Fault injection.
 
-    def comes_to(self, faults: SimulatedFaults, label: str) -> str | None:
-        """Count a call, let happen what happens before it, and return its fault."""
+    def before_call(self, faults: SimulatedFaults, label: str) -> str | None:
+        """Count a call and trigger the injections that are due. Return the call's fault or None."""
         self.calls += 1
         step = self._step(faults, label)
-        found: list[Trouble] = []
-        for each in dict.fromkeys((label, step, "")):
-            self.counts[each] += 1
-            if (each, self.counts[each]) in self._moments:
-                found += self._moments.pop((each, self.counts[each]))
+        due: list[Injection] = []
+        for counter in dict.fromkeys((label, step, "")):
+            self.counts[counter] += 1
+            if (counter, self.counts[counter]) in self._pending:
+                due += self._pending.pop((counter, self.counts[counter]))
         fault = None
-        for trouble in found:
-            self.struck += 1
-            if trouble.sort == "fault":
-                fault = trouble.what
-                self._strike(faults, trouble)
+        for injection in due:
+            self.injected += 1
+            if injection.category == "fault":
+                fault = injection.name
+                self._configure_fault(faults, injection)
                 self.hits[step, fault] += 1
             else:
-                self.happens(trouble)
-        self.note(faults.process.holder, label, fault or "")
+                self.inject_condition(injection)
+        self.log(faults.process.holder, label, fault or "")
         return fault
 
-    def _strike(self, faults: SimulatedFaults, trouble: Trouble) -> None:
-        """Set how late or slow a fault makes its call."""
-        span = timedelta(seconds=trouble.seconds)
-        faults.late_by = faults.slow_by = span
-        faults.very_late_by = span + self.scenario.claim_timeout
-        faults.process.down_for = trouble.seconds
-        if trouble.what in (Kind.SLOW, Kind.SLOW_AFTER):
-            self.paused_until = max(self.paused_until, self.hub.elapsed + trouble.seconds)
+    def _configure_fault(self, faults: SimulatedFaults, injection: Injection) -> None:
+        """Configure the delay, stall or downtime of a single-call fault."""
+        duration = timedelta(seconds=injection.seconds)
+        faults.late_by = faults.slow_by = duration
+        faults.very_late_by = duration + self.scenario.claim_timeout
+        faults.process.down_for = injection.seconds
+        if injection.name in (Kind.SLOW, Kind.SLOW_AFTER):
+            self.stalled_until = max(self.stalled_until, self.scheduler.elapsed + injection.seconds)
 
     def _step(self, faults: SimulatedFaults, label: str) -> str:
-        """Return the row of the table: writes are told apart by what is written."""
+        """Return a call's row in the coverage table. Vault writes are named after their intent."""
         if label not in ("vault.write", "vault.write_ledger"):
             return label
-        last = self.trail.last_by.get(faults.process.holder)
+        last = self.trail.last_event_by_writer.get(faults.process.holder)
         if last is None or last.phase is not Phase.INTENT:
             return label
-        what = last.name if label == "vault.write" else getattr(last, "change", "")
-        return f"{label} ({what})"
+        detail = last.name if label == "vault.write" else getattr(last, "change", "")
+        return f"{label} ({detail})"
 
-    def happens(self, trouble: Trouble) -> None:
-        """Let a condition begin, a clock step, or a person do something."""
-        self.note("world", str(trouble))
-        if trouble.sort == "weather":
-            until = self.hub.now() + timedelta(seconds=trouble.seconds)
-            self.weather.append((trouble.what, until))
+    def inject_condition(self, injection: Injection) -> None:
+        """Start a service degradation, change a clock, or perform an operator action."""
+        self.log("world", str(injection))
+        if injection.category == "weather":
+            until = self.scheduler.now() + timedelta(seconds=injection.seconds)
+            self.degradations.append((injection.name, until))
             return
-        if trouble.sort == "clock":
-            self._set_clock(self.replicas[trouble.replica], trouble)
-        elif not operator_actions.act(self, trouble):
+        if injection.category == "clock":
+            self._set_clock(self.replicas[injection.replica], injection)
+        elif not operator_actions.perform(self, injection):
             return
-        self.conditions[trouble.what] += 1
+        self.conditions[injection.name] += 1
 
-    def _set_clock(self, replica: Replica, trouble: Trouble) -> None:
-        replica.clock.skew += timedelta(seconds=trouble.seconds)
-        if trouble.what == "restart":
-            replica.doomed, replica.down_for = True, 60.0
+    def _set_clock(self, replica: Replica, injection: Injection) -> None:
+        replica.clock.skew += timedelta(seconds=injection.seconds)
+        if injection.name == "restart":
+            replica.killed, replica.down_for = True, 60.0
             replica.wake_soon()
         else:
-            replica.look_again()
+            replica.reconcile_all_soon()
 
-    def felt(self, what: str) -> None:
-        """Count a condition that made a difference to a call."""
-        self.conditions[what] += 1
+    def count_affected_call(self, name: str) -> None:
+        """Count a call that a service degradation affected."""
+        self.conditions[name] += 1
 
-    def stranger_writes(self, process: Process) -> None:
-        """Somebody writes what a process is about to write, and changes nothing by it."""
-        last = self.trail.last_by.get(process.holder)
-        target = self.judge.named.get((last.target if last is not None else None) or "")
+    def cause_write_conflict(self, process: Process) -> None:
+        """Cause a check-and-set conflict by rewriting the document that a process will write."""
+        last = self.trail.last_event_by_writer.get(process.holder)
+        target = self.checker.all_targets.get((last.target if last is not None else None) or "")
         if last is None or target is None:
             return
         if last.name == "ledger.change":
@@ -462,154 +472,164 @@ class Simulation:
             operator_actions.rewrite_secret(self, target)
 
     def configure(self, targets: tuple[Target, ...]) -> None:
-        """Change the configuration; each replica goes by it after a while."""
+        """Change the configuration. Each replica loads it after a random delay."""
         self.targets = targets
         for replica in self.replicas:
-            replica.reload(self.rng.choice(RELOADS))
+            replica.reload(self.rng.choice(RELOAD_DELAYS))
 
-    def expect_keys_off(self, name: str) -> None:
-        """Check that no key of a target works any more, once nothing went wrong for a while."""
-        target, troubles, calm = self.judge.named[name], self.struck, self._is_calm()
+    def expect_no_working_key(self, name: str) -> None:
+        """Schedule a check that no key of a target works after a period without faults."""
+        target, injected_before, was_quiet = (
+            self.checker.all_targets[name],
+            self.injected,
+            self._is_quiet(),
+        )
 
-        def look() -> None:
-            if self.judge.named[name] is not target or target.access is AccessState.ACTIVE:
+        def check() -> None:
+            if self.checker.all_targets[name] is not target or target.access is AccessState.ACTIVE:
                 return
-            quiet = calm and self.struck == troubles and self._is_calm()
+            quiet = was_quiet and self.injected == injected_before and self._is_quiet()
             if quiet and target in self.targets:
-                self.judge.check_off(name)
+                self.checker.check_no_working_key(name)
             else:
-                self.expect_keys_off(name)
+                self.expect_no_working_key(name)
 
-        self.hub.at(CALM, look)
+        self.scheduler.schedule(QUIET_SECONDS, check)
 
-    def _is_calm(self) -> bool:
-        """Tell whether all processes are up, and nothing that went wrong lasts."""
-        down = any(each.doomed for each in self.replicas)
-        waits = max(self.paused_until, self.told_to_wait_until) > self.hub.elapsed
-        late = self.hub.late.effects or waits
-        return not (down or late or self.current_weather())
+    def _is_quiet(self) -> bool:
+        """Return whether all replicas are up, and no fault or degradation is still in effect."""
+        down = any(replica.killed for replica in self.replicas)
+        waits = max(self.stalled_until, self.retry_after_until) > self.scheduler.elapsed
+        late = self.scheduler.late.effects or waits
+        return not (down or late or self.active_degradations())
 
-    def current_weather(self) -> list[tuple[str, datetime]]:
-        """Return the conditions that last."""
-        now = self.hub.now()
-        self.weather = [each for each in self.weather if each[1] > now]
-        return self.weather
+    def active_degradations(self) -> list[tuple[str, datetime]]:
+        """Return the active service degradations."""
+        now = self.scheduler.now()
+        self.degradations = [entry for entry in self.degradations if entry[1] > now]
+        return self.degradations
 
-    def is_on(self, what: str) -> bool:
-        """Tell whether a condition lasts."""
-        return any(each == what for each, _ in self.current_weather())
+    def is_degraded(self, name: str) -> bool:
+        """Return whether a service degradation is active."""
+        return any(active == name for active, _ in self.active_degradations())
 
-    def _made(self, judged: Callable[..., None]) -> Callable[..., None]:
-        """Under some conditions a new key is not accepted, for a while or ever."""
+    def _with_degradations(self, check: Callable[..., None]) -> Callable[..., None]:
+        """Wrap the create callback so that degradations can make new keys be rejected."""
 
-        def made(new: object) -> None:
-            judged(new)
+        def on_create(new: object) -> None:
+            check(new)
             lag = None
-            for what, seconds in (("new_keys_lag", 40.0), ("new_keys_refused", 1e9)):
-                if self.is_on(what):
-                    self.felt(what)
+            for name, seconds in (("new_keys_lag", 40.0), ("new_keys_refused", 1e9)):
+                if self.is_degraded(name):
+                    self.count_affected_call(name)
                     lag = seconds
             if lag is not None:
                 plaintext = f"sk-or-v1-{self.account.minted + 1:064x}"
                 key_hash = hashlib.sha256(plaintext.encode()).hexdigest()
-                self.account.refuses.add(key_hash)
-                self.hub.at(lag, lambda: self.account.refuses.discard(key_hash))
+                self.account.rejected_keys.add(key_hash)
+                self.scheduler.schedule(lag, lambda: self.account.rejected_keys.discard(key_hash))
 
-        return made
+        return on_create
 
     def last_read(self, holder: str) -> datetime | None:
-        """Return when a process last read the secret of the target that it acts on."""
-        intent = self.trail.last_by.get(holder)
-        target = self.judge.named.get(intent.target or "") if intent is not None else None
-        return self.judge.seen.get((holder, target.secret.path)) if target is not None else None
+        """Return when a process last read the secret of the target in its latest audit event."""
+        intent = self.trail.last_event_by_writer.get(holder)
+        target = self.checker.all_targets.get(intent.target or "") if intent is not None else None
+        return (
+            self.checker.secret_read_at.get((holder, target.secret.path))
+            if target is not None
+            else None
+        )
 
     # Commands.
 
     def command(self, target: Target, work: Callable[[Operation], object]) -> Process:
-        """Let an operator's command run as a process of its own, beside the daemons."""
+        """Run an operator's command in a new process, concurrently with the replicas."""
         self._commands += 1
         process = Process(self, f"operator{self._commands}")
 
         def run() -> None:
             command = Operation.start(
-                process.context, target, operator="somebody", timeout=COMMAND_TRIES
+                process.context, target, operator="somebody", timeout=COMMAND_TIMEOUT_SECONDS
             )
             try:
                 with contextlib.suppress(RotatorError, ServiceError):
                     work(command)
             except ProcessDeath:
-                self.note(process.name, "died")
+                self.log(process.name, "died")
 
-        self.hub.at(0.0, self.hub.process(run))
+        self.scheduler.schedule(0.0, self.scheduler.spawn(run))
         return process
 
     def rotate(self, target: Target, *, compromised: bool = False, foreign: bool = False) -> None:
-        """Let an operator rotate one target now."""
-        demand = OperatorRequest(compromised=compromised, overwrite_foreign=foreign)
-        self.judge.asked[target.name] += 1
-        process = self.command(target, lambda command: rotate_key(command, demand))
+        """Run the rotate command for one target."""
+        request = OperatorRequest(compromised=compromised, overwrite_foreign=foreign)
+        self.checker.rotation_requests[target.name] += 1
+        process = self.command(target, lambda command: rotate_key(command, request))
         if compromised:
-            self.judge.emergencies[process.holder] = frozenset(self.judge.keys_of(target.name))
+            self.checker.emergencies[process.holder] = frozenset(self.checker.keys_of(target.name))
 
     def stop_leak(self, target: Target, key: str) -> None:
-        """Let an operator stop one key that leaked."""
-        self.judge.asked[target.name] += 1
-        self.judge.compromised(target.name)
+        """Run the leak response for one key."""
+        self.checker.rotation_requests[target.name] += 1
+        self.checker.record_leak(target.name)
         process = self.command(target, lambda command: stop_leak(command, key))
-        self.judge.emergencies[process.holder] = frozenset({key})
+        self.checker.emergencies[process.holder] = frozenset({key})
 
-    # The life.
+    # The run.
 
-    def live(self) -> None:
-        """Live with everything that goes wrong, then without, until all is at rest.
+    def run(self) -> None:
+        """Run the scenario with its faults, and then without faults until it converges.
 
         Raises:
-            BrokenPromiseError: a promise was broken.
+            BrokenInvariantError: an invariant is violated.
         """
         for replica in self.replicas:
-            self.hub.at(self.rng.random() * 20, replica.greenlet)
-        self.hub.run(self.scenario.lasts)
-        self._calm_down()
-        self._come_to_rest()
-        self.judge.check_no_plaintext()
+            self.scheduler.schedule(self.rng.random() * 20, replica.greenlet)
+        self.scheduler.run(self.scenario.duration)
+        self._stop_injecting()
+        self._converge()
+        self.checker.check_no_plaintext()
 
-    def _calm_down(self) -> None:
-        """Nothing new goes wrong any more, and every target is configured."""
-        self.note("world", "troubles end")
-        self._moments.clear()
-        self.weather.clear()
-        self.account.refuses.clear()
+    def _stop_injecting(self) -> None:
+        """Stop injecting faults, restore removed targets and undo the clock changes."""
+        self.log("world", "fault injection ends")
+        self._pending.clear()
+        self.degradations.clear()
+        self.account.rejected_keys.clear()
         if len(self.targets) < len(self.scenario.targets):
-            self.configure(tuple(self.judge.named.values()))
+            self.configure(tuple(self.checker.all_targets.values()))
         for replica in self.replicas:
             replica.clock.skew = replica.usual_skew
-            replica.look_again()
-        self.judge.check()
+            replica.reconcile_all_soon()
+        self.checker.check()
 
-    def _come_to_rest(self) -> None:
-        stopped = self.hub.now()
-        serving = set(self.judge.serving.values())
+    def _converge(self) -> None:
+        """Run until every target has converged, with an operator stepping in every six hours."""
+        stopped = self.scheduler.now()
+        serving = set(self.checker.serving.values())
         leftover = frozenset(
             key.hash
             for key in self.account.keys.values()
             if parse_marker(key.name) is not None and key.hash not in serving
         )
-        before = self.passes.copy()
-        waits: dict[str, str | None] = {}
+        before = self.reconciles.copy()
+        pending: dict[str, str | None] = {}
         open_intents: list[UnsettledIntent] = []
-        for hour in range(MOST_HOURS):
-            self.hub.run(3600.0)
-            waits = {
-                name: self.judge.unsettled(name, stopped, leftover) for name in self.judge.named
+        for hour in range(MAX_CONVERGENCE_HOURS):
+            self.scheduler.run(3600.0)
+            pending = {
+                name: self.checker.why_not_converged(name, stopped, leftover)
+                for name in self.checker.all_targets
             }
-            self.most_passes = max((self.passes - before).values(), default=0)
-            under_way = self.hub.late.effects or self.paused_until > self.hub.elapsed
-            open_intents = self.judge.open_intents()
-            if not any(waits.values()) and not under_way and not open_intents:
+            self.max_reconciles = max((self.reconciles - before).values(), default=0)
+            in_flight = self.scheduler.late.effects or self.stalled_until > self.scheduler.elapsed
+            open_intents = self.checker.open_intents()
+            if not any(pending.values()) and not in_flight and not open_intents:
                 return
             if hour >= 2 and hour % 6 == 2:
-                operator_actions.help_out(self)
-                before = self.passes.copy()  # until then, it may look at keys that stay blocked
-            elif self.most_passes > MOST_PASSES:
+                operator_actions.resolve_findings(self)
+                before = self.reconciles.copy()  # polls of blocked keys until now do not count
+            elif self.max_reconciles > MAX_RECONCILES:
                 break
-        raise BrokenPromiseError(f"it does not come to rest: {waits} {open_intents}")
+        raise BrokenInvariantError(f"the run does not converge: {pending} {open_intents}")

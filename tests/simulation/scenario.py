@@ -1,4 +1,8 @@
-"""What one seed decides: targets, policies, replicas, consumers, and all that goes wrong."""
+"""Generates a scenario from a seed: targets, policies, replicas, applications and faults.
+
+The names of faults and conditions, and the text of `Injection.__str__`, seed random generators.
+Changing them, or the order of random draws, changes what existing seeds reproduce.
+"""
 
 from __future__ import annotations
 
@@ -59,15 +63,15 @@ STEPS = {
     "vault.write_ledger (hold)": 1,
     "vault.write_ledger (paused)": 1,
 }
-"""The rows of the table: every port call, with about how often it is made in a short life.
+"""The rows of the coverage table: each port call, with its approximate count in a short run.
 
-Writes are told apart by what is written. Each seed aims at one cell, the next seed at the next.
+Writes are distinguished by what they write. Consecutive seeds aim at consecutive cells.
 """
 
-RARE = tuple(step for step, often in STEPS.items() if often <= 9)
-"""Steps in which most can be lost."""
+RARE_STEPS = tuple(step for step, frequency in STEPS.items() if frequency <= 9)
+"""The infrequent steps, which are those where a fault can do the most damage."""
 
-ACTS = frozenset(
+WRITE_CALLS = frozenset(
     {
         "openrouter.create",
         "openrouter.disable",
@@ -78,23 +82,24 @@ ACTS = frozenset(
     }
 )
 
-ODD = ("malformed", "cut", "unsaid", "daily", "stale", "not_there", "conflict")
-"""Faults of one call that only the simulator has, each as the adapters hand it on.
+EXTRA_FAULTS = ("malformed", "cut", "unsaid", "daily", "stale", "not_there", "conflict")
+"""Single-call faults that only the simulator has. Each is modeled as the adapters report it.
 
-* malformed: HTML, or JSON that is cut. Of a change it is known only that it was answered.
-* cut: a 4xx cut half way. Nothing happened, but nobody can know that.
-* unsaid, daily: a 429 without ``Retry-After``, and one that lasts until 00:00 UTC.
-* stale: what was true some seconds ago.
-* not_there: a 404 that is not true.
-* conflict: a stranger writes right before the write.
+* malformed: HTML or truncated JSON. The outcome of a write is unknown.
+* cut: a truncated 4xx response. The call had no effect, but the caller cannot know that.
+* unsaid: a 429 without ``Retry-After``.
+* daily: a 429 that lasts until 00:00 UTC.
+* stale: data that is a few seconds old.
+* not_there: a spurious 404.
+* conflict: another client writes just before the write.
 """
 
-FAULTS = (*map(str, Kind), *ODD)
+FAULTS = (*map(str, Kind), *EXTRA_FAULTS)
 
 _ERRORS = frozenset(map(str, (Kind.LIMITED, Kind.REFUSED, Kind.FORBIDDEN, Kind.UNAUTHORISED)))
 _UNKNOWNS = frozenset(map(str, (Kind.UNSETTLED, Kind.NO_EFFECT_LOST)))
 _DELAYS = frozenset(map(str, (Kind.LATE, Kind.VERY_LATE)))
-_OTHERS = {
+_EXTRA_FAULT_CALLS = {
     "daily": "openrouter.",
     "stale": "openrouter.get openrouter.list vault.read vault.metadata vault.read_ledger",
     "not_there": "openrouter.get openrouter.disable openrouter.enable openrouter.delete "
@@ -103,26 +108,26 @@ _OTHERS = {
 }
 
 
-def possible(step: str, fault: str) -> bool:
-    """Tell whether a fault differs at a step from every other."""
+def is_applicable(step: str, fault: str) -> bool:
+    """Return whether a fault can occur at a step, and differs there from all other faults."""
     call = step.split(" ", maxsplit=1)[0]
     if call == "audit.append":
-        return fault not in _ERRORS | _DELAYS | {*ODD} | {Kind.UNSETTLED}
+        return fault not in _ERRORS | _DELAYS | {*EXTRA_FAULTS} | {Kind.UNSETTLED}
     if fault in _DELAYS:
-        return call in ACTS
-    if call not in ACTS and fault in _UNKNOWNS:
+        return call in WRITE_CALLS
+    if call not in WRITE_CALLS and fault in _UNKNOWNS:
         return False
     if fault == "daily":
         return call.startswith("openrouter.")
-    if step.endswith("(create)") and fault == "conflict":  # there is nothing yet to write anew
+    if step.endswith("(create)") and fault == "conflict":  # no ledger exists yet to rewrite
         return False
-    return call in _OTHERS[fault].split() if fault in _OTHERS else True
+    return call in _EXTRA_FAULT_CALLS[fault].split() if fault in _EXTRA_FAULT_CALLS else True
 
 
-CELLS = tuple((step, fault) for step in STEPS for fault in FAULTS if possible(step, fault))
-"""The cells of the table."""
+CELLS = tuple((step, fault) for step in STEPS for fault in FAULTS if is_applicable(step, fault))
+"""The cells of the coverage table."""
 
-LEADS: dict[str, tuple[tuple[Literal["fault", "weather", "hand"], str, str], ...]] = {
+PREREQUISITES: dict[str, tuple[tuple[Literal["fault", "weather", "hand"], str, str], ...]] = {
     "openrouter.enable": (("hand", "paste_back", "vault.write_ledger (disabled)"),),
     "openrouter.whoami_management": (("weather", "401", "openrouter.create"),),
     "vault.write (secret.fence)": (("fault", Kind.DIE_AFTER, "openrouter.create"),),
@@ -145,9 +150,9 @@ LEADS: dict[str, tuple[tuple[Literal["fault", "weather", "hand"], str, str], ...
     ),
     "vault.write_ledger (paused)": (("hand", "suspend_target", "vault.write_ledger (claim)"),),
 }
-"""What leads to a step that an undisturbed life never comes to."""
+"""For steps that a fault-free run never reaches, the injections that lead to them."""
 
-WHERE = {
+PREFERRED_STEPS = {
     "new_keys_lag": ("openrouter.create",),
     "new_keys_refused": ("openrouter.create",),
     "nobody_let_in": ("openrouter.create", "openrouter.whoami"),
@@ -175,9 +180,9 @@ WHERE = {
     "suspend_target": ("openrouter.create", "openrouter.enable", "vault.write (secret.publish)"),
     "end_target": ("openrouter.create", "openrouter.disable", "vault.write_ledger (promote)"),
 }
-"""Where some conditions and hands matter most."""
+"""The steps at which certain degradations and operator actions matter most."""
 
-WEATHERS = (
+DEGRADATIONS = (
     "401",
     "403",
     "403_writes",
@@ -199,8 +204,10 @@ WEATHERS = (
     "audit_down",
     "stale_reads",
 )
+"""Service degradations, which affect every call for a period of time."""
 
-HANDS = (
+
+OPERATOR_ACTIONS = (
     "paste_back",
     "paste_foreign",
     "paste_console_key",
@@ -240,11 +247,21 @@ HANDS = (
     "suspend_target",
     "end_target",
 )
+"""The actions that `tests.simulation.operator_actions` implements."""
 
-OFTEN = ("paste_back", "paste_back", "other_field", "other_field", "rotate", "rollback", "kill")
-"""Hands that come more often than the rest."""
 
-LEAKS = (
+FREQUENT_ACTIONS = (
+    "paste_back",
+    "paste_back",
+    "other_field",
+    "other_field",
+    "rotate",
+    "rollback",
+    "kill",
+)
+"""Operator actions that are drawn more often than the others."""
+
+LEAK_ACTIONS = (
     "compromised",
     "leaked",
     "paste_back",
@@ -254,7 +271,7 @@ LEAKS = (
     "rollback",
     "disable_served",
 )
-SHARES = (
+SHARING_ACTIONS = (
     "share_key",
     "share_key",
     "share_key",
@@ -269,25 +286,27 @@ SHARES = (
     "delete_served",
     "suspend_target",
 )
-HABITS = {0: LEAKS, 4: SHARES}
-"""What people do again and again in two of eight lives: keys leak and come back, or are shared."""
+RECURRING_ACTIONS = {0: LEAK_ACTIONS, 4: SHARING_ACTIONS}
+"""Actions that recur throughout a run, by seed modulo 8: keys leak and return, or are shared."""
 
-CLOCKS = ("step", "restart")
-"""A clock that is set anew while its process runs, or before the process is started again."""
+CLOCK_CHANGES = ("step", "restart")
+"""Clock changes: while the process runs, or together with a restart."""
 
 CONDITIONS = (
-    *(("weather", what) for what in WEATHERS),
-    *(("hand", what) for what in HANDS),
-    *(("clock", what) for what in CLOCKS),
+    *(("weather", name) for name in DEGRADATIONS),
+    *(("hand", name) for name in OPERATOR_ACTIONS),
+    *(("clock", name) for name in CLOCK_CHANGES),
 )
-"""What is no fault of one call; each seed has one of them at least, the next seed the next."""
+"""All injections other than single-call faults. Consecutive seeds include consecutive entries."""
 
-SPANS = (3, 5, 30, 120, 200, 240, 290, 310, 600, 1800, 3600, 18000)
-_FOR_GOOD = (0, 0, 0, 0)
-_SPANS_OF = {
+DURATIONS = (3, 5, 30, 120, 200, 240, 290, 310, 600, 1800, 3600, 18000)
+_PERMANENT = (0, 0, 0, 0)
+"""A duration of 0 means permanent. It is repeated to make it more likely to be drawn."""
+
+_DURATIONS_BY_ACTION = {
     "suspend": (18000, 40000, 90000),
-    "suspend_target": SPANS + _FOR_GOOD,
-    "end_target": SPANS + _FOR_GOOD,
+    "suspend_target": DURATIONS + _PERMANENT,
+    "end_target": DURATIONS + _PERMANENT,
 }
 CLOCK_STEPS = (3600, -3600, 86400, -86400, 240, -240, 7200, 400, -400)
 STARTS = (
@@ -299,26 +318,27 @@ STARTS = (
 )
 ZONES = ("UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe")
 EVERY_DAY = frozenset(range(7))
-_LONG_ENOUGH = timedelta(hours=30)
-"""A key that expires is rotated before it does, were all replicas away for a day."""
+_EXPIRY_MARGIN = timedelta(hours=30)
+"""Ensures that a key is rotated before it expires, even if all replicas are down for a day."""
 
 
 @dataclass(frozen=True, slots=True)
-class Trouble:
-    """One thing that goes wrong, or that somebody does.
+class Injection:
+    """One event that the simulator injects into a run.
 
     Attributes:
-        sort: a fault of one call, a condition that lasts, a person's hand, a clock's step.
-        what: which fault, condition or hand.
-        call: before which call it happens ("" for any call).
-        number: the how-manieth such call.
-        seconds: how long, how late or how far.
-        target: the number of the target that it is about.
-        replica: the number of the replica that it is about.
+        category: "fault" for a single-call fault, "weather" for a service degradation, "hand" for
+            an operator action, or "clock" for a clock change.
+        name: which fault, degradation, action or clock change.
+        call: the step before which it happens, or "" for any call.
+        number: at which occurrence of that step, starting at 1.
+        seconds: its duration, delay or clock offset.
+        target: the index of the affected target.
+        replica: the index of the affected replica.
     """
 
-    sort: Literal["fault", "weather", "hand", "clock"]
-    what: str
+    category: Literal["fault", "weather", "hand", "clock"]
+    name: str
     call: str
     number: int
     seconds: float = 0.0
@@ -328,24 +348,24 @@ class Trouble:
     def __str__(self) -> str:
         where = f"before {self.call or 'call'} number {self.number}"
         extra = f" {self.seconds:g} s" if self.seconds else ""
-        return f"{self.sort} {self.what}{extra} {where} (target {self.target})"
+        return f"{self.category} {self.name}{extra} {where} (target {self.target})"
 
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """One seeded life, before anything happened.
+    """The input of one simulation run.
 
     Attributes:
-        seed: the number that decided everything.
-        start: the true time at which it begins.
-        targets: what is configured.
-        caches: by target, for how long its consumers go on with a value that they read.
-        skews: by replica, how wrong its clock is, in seconds.
-        files: by replica, the numbers of the targets that its configuration names.
-        resync: seconds between two full comparisons.
-        claim_timeout: for how long a claim stands.
-        lasts: seconds for which things go wrong.
-        troubles: what goes wrong.
+        seed: the seed that generated the scenario.
+        start: the true time at which the run begins.
+        targets: the configured targets.
+        caches: for each target, how long its applications keep using a value that they have read.
+        skews: for each replica, the offset of its clock in seconds.
+        files: for each replica, the indexes of the targets in its configuration file.
+        resync: the resync interval in seconds.
+        claim_timeout: how long a claim is valid.
+        duration: the seconds during which faults are injected.
+        injections: the faults, degradations, operator actions and clock changes.
     """
 
     seed: int
@@ -356,45 +376,56 @@ class Scenario:
     files: tuple[frozenset[int], ...]
     resync: float
     claim_timeout: timedelta
-    lasts: float
-    troubles: tuple[Trouble, ...]
+    duration: float
+    injections: tuple[Injection, ...]
 
     @property
     def last_used_is_frozen(self) -> bool:
         """Whether OpenRouter stops updating `last_used_at`, so that only spending shows use."""
         return self.seed % 5 == 2
 
-    def without(self, troubles: frozenset[int]) -> Scenario:
-        """Return the same life without some of its troubles, by their numbers."""
-        kept = tuple(each for n, each in enumerate(self.troubles) if n not in troubles)
-        return replace(self, troubles=kept)
+    def without(self, indexes: frozenset[int]) -> Scenario:
+        """Return the same scenario without the injections at the given indexes."""
+        kept = tuple(
+            injection for index, injection in enumerate(self.injections) if index not in indexes
+        )
+        return replace(self, injections=kept)
 
 
-def scenario(seed: int) -> Scenario:
-    """Return the life that a seed decides."""
+def generate_scenario(seed: int) -> Scenario:
+    """Return the scenario for a seed."""
     rng = random.Random(f"{seed}/scenario")
     start = rng.choice(STARTS)
     replicas = rng.choice((1, 1, 1, 2, 2, 3))
     count = rng.choice((1, 1, 1, 1, 2, 2, 3))
-    if shares := HABITS.get(seed % 8) is SHARES:
+    if shares_keys := RECURRING_ACTIONS.get(seed % 8) is SHARING_ACTIONS:
         replicas, count = max(replicas, 2), max(count, 2)
-    shared = policy_for(rng, start)
+    shared = random_policy(rng, start)
     targets = []
     for number in range(count):
-        policy = shared if rng.random() < 0.5 else policy_for(rng, start)
+        policy = shared if rng.random() < 0.5 else random_policy(rng, start)
         targets.append(_target(rng, number, policy))
-    caches = tuple(_cache(rng, each.policy) for each in targets)
-    periods = max(_period(each.policy) for each in targets)
-    lasts = (3.2 if count == 1 else 2.4) * periods.total_seconds()
+    caches = tuple(_cache(rng, target.policy) for target in targets)
+    periods = max(_period(target.policy) for target in targets)
+    duration = (3.2 if count == 1 else 2.4) * periods.total_seconds()
     skews = tuple(rng.choice((0.0, 0.0, 2.0, -30.0, 150.0, -149.0)) for _ in range(replicas))
-    troubles = _troubles(rng, seed, count, replicas)
+    injections = _injections(rng, seed, count, replicas)
     files = (frozenset(range(count)),) * replicas
-    if shares:
+    if shares_keys:
         files = random.Random(f"{seed}/files").choice((files, _two_files(count, replicas)))
     resync = rng.choice((3600.0, 7200.0, 10800.0))
     timeout = timedelta(seconds=rng.choice((120, 300)))
     return Scenario(
-        seed, start, tuple(targets), caches, skews, files, resync, timeout, lasts, tuple(troubles)
+        seed,
+        start,
+        tuple(targets),
+        caches,
+        skews,
+        files,
+        resync,
+        timeout,
+        duration,
+        tuple(injections),
     )
 
 
@@ -402,8 +433,8 @@ def _period(policy: RotationPolicy) -> timedelta:
     return policy.every or timedelta(hours=6)
 
 
-def policy_for(rng: random.Random, start: datetime) -> RotationPolicy:
-    """Return a policy with short waits."""
+def random_policy(rng: random.Random, start: datetime) -> RotationPolicy:
+    """Return a random policy with short waiting periods."""
     minute = timedelta(minutes=1)
     quiet = rng.choice((4, 10, 20)) * minute
     drain = DrainPolicy(
@@ -445,89 +476,97 @@ def _target(rng: random.Random, number: int, policy: RotationPolicy) -> Target:
             KeySettings(),
             KeySettings(limit=50.0, limit_reset="daily"),
             KeySettings(limit=20.0),
-            KeySettings(expires_in=_LONG_ENOUGH + _period(policy) + policy.grace),
+            KeySettings(expires_in=_EXPIRY_MARGIN + _period(policy) + policy.grace),
         )
     )
     return Target(f"app{number}", SecretRef(f"secret/app{number}", FIELD), policy, key)
 
 
 def _cache(rng: random.Random, policy: RotationPolicy) -> timedelta:
+    """Return how long applications cache a key: within or beyond the grace period."""
     grace = policy.grace
     deadline = policy.drain.deadline
     return rng.choice((timedelta(), grace / 2, grace / 2, grace * 2, grace + deadline * 2))
 
 
-def _troubles(rng: random.Random, seed: int, targets: int, replicas: int) -> list[Trouble]:
-    """Return what goes wrong: one cell of the table and one condition by the seed's number."""
+def _injections(rng: random.Random, seed: int, targets: int, replicas: int) -> list[Injection]:
+    """Return a seed's injections: the cell and the condition that it aims at, and random others."""
     aimed, fault = CELLS[seed % len(CELLS)]
-    often = STEPS[aimed]
-    number = rng.randint(1, often if often > 9 else min(2, often))
-    troubles = _fault(rng, aimed, fault, number)
+    frequency = STEPS[aimed]
+    number = rng.randint(1, frequency if frequency > 9 else min(2, frequency))
+    injections = _fault(rng, aimed, fault, number)
     for _ in range(rng.choice((0, 1, 2, 3, 4))):
-        step = rng.choice(RARE) if rng.random() < 0.5 else rng.choice(tuple(STEPS))
-        fault = rng.choice([each for each in FAULTS if possible(step, each)])
-        troubles += _fault(rng, step, fault, rng.randint(1, STEPS[step]))
-    chosen = [CONDITIONS[seed % len(CONDITIONS)]]
+        step = rng.choice(RARE_STEPS) if rng.random() < 0.5 else rng.choice(tuple(STEPS))
+        fault = rng.choice([candidate for candidate in FAULTS if is_applicable(step, candidate)])
+        injections += _fault(rng, step, fault, rng.randint(1, STEPS[step]))
+    conditions = [CONDITIONS[seed % len(CONDITIONS)]]
     for _ in range(rng.choice((0, 0, 1, 1, 2, 3))):
         drawn = rng.random()
         if drawn < 0.25:
-            chosen.append(("weather", rng.choice(WEATHERS)))
+            conditions.append(("weather", rng.choice(DEGRADATIONS)))
         elif drawn < 0.95:
-            chosen.append(("hand", rng.choice(HANDS + OFTEN)))
+            conditions.append(("hand", rng.choice(OPERATOR_ACTIONS + FREQUENT_ACTIONS)))
         else:
-            chosen.append(("clock", rng.choice(CLOCKS)))
-    if ("hand", "add_target") in chosen:
-        chosen.append(("hand", "remove_target"))
-    for sort, what in chosen:
-        troubles.append(
-            _condition(rng, sort, what, rng.randrange(targets), rng.randrange(replicas))
+            conditions.append(("clock", rng.choice(CLOCK_CHANGES)))
+    if ("hand", "add_target") in conditions:
+        conditions.append(("hand", "remove_target"))
+    for category, name in conditions:
+        injections.append(
+            _condition(rng, category, name, rng.randrange(targets), rng.randrange(replicas))
         )
-    rng.shuffle(troubles)
-    return [*troubles, *_habits(seed, targets)]
+    rng.shuffle(injections)
+    return [*injections, *_recurring_actions(seed, targets)]
 
 
-def _habits(seed: int, targets: int) -> Iterator[Trouble]:
-    """Yield what people do again and again."""
-    rng, habits = random.Random(f"{seed}/habits"), HABITS.get(seed % 8, ())
-    for _ in range(12 if habits else 0):
-        what, number, seconds = rng.choice(habits), rng.randint(20, 600), rng.choice(SPANS[:-1])
-        yield Trouble("hand", what, "", number, seconds, rng.randrange(targets))
+def _recurring_actions(seed: int, targets: int) -> Iterator[Injection]:
+    """Yield the seed's recurring operator actions, if it has any."""
+    rng, actions = random.Random(f"{seed}/habits"), RECURRING_ACTIONS.get(seed % 8, ())
+    for _ in range(12 if actions else 0):
+        name, number, seconds = (
+            rng.choice(actions),
+            rng.randint(20, 600),
+            rng.choice(DURATIONS[:-1]),
+        )
+        yield Injection("hand", name, "", number, seconds, rng.randrange(targets))
 
 
 def _two_files(targets: int, replicas: int) -> tuple[frozenset[int], ...]:
-    """Let the first replica run another file than the rest, with the same state."""
+    """Give the first replica a different configuration file from the others, with shared state."""
     return (frozenset({0}), *(frozenset(range(1, targets)),) * (replicas - 1))
 
 
-def _condition(rng: random.Random, sort: str, what: str, target: int, replica: int) -> Trouble:
-    call, number = _moment(rng, what)
-    match sort:
+def _condition(
+    rng: random.Random, category: str, name: str, target: int, replica: int
+) -> Injection:
+    call, number = _injection_point(rng, name)
+    match category:
         case "weather":
-            seconds = rng.choice((10, 60, 300, 900, 3600 if what.startswith("429") else 900))
-            return Trouble("weather", what, call, number, seconds)
+            seconds = rng.choice((10, 60, 300, 900, 3600 if name.startswith("429") else 900))
+            return Injection("weather", name, call, number, seconds)
         case "clock":
-            return Trouble("clock", what, call, number, rng.choice(CLOCK_STEPS), 0, replica)
+            return Injection("clock", name, call, number, rng.choice(CLOCK_STEPS), 0, replica)
         case _:
-            spans = _SPANS_OF.get(what, SPANS)
-            return Trouble("hand", what, call, number, rng.choice(spans), target, replica)
+            durations = _DURATIONS_BY_ACTION.get(name, DURATIONS)
+            return Injection("hand", name, call, number, rng.choice(durations), target, replica)
 
 
-def _moment(rng: random.Random, what: str = "") -> tuple[str, int]:
-    if what in WHERE and rng.random() < 0.7:
-        call = rng.choice(WHERE[what])
+def _injection_point(rng: random.Random, name: str = "") -> tuple[str, int]:
+    """Return a random step and occurrence at which to inject a condition."""
+    if name in PREFERRED_STEPS and rng.random() < 0.7:
+        call = rng.choice(PREFERRED_STEPS[name])
         return call, rng.randint(1, STEPS[call])
     drawn = rng.random()
     if drawn < 0.3:
         return "", rng.randint(1, 400)
-    call = rng.choice(tuple(STEPS) if drawn < 0.5 else RARE)
+    call = rng.choice(tuple(STEPS) if drawn < 0.5 else RARE_STEPS)
     return call, rng.randint(1, STEPS[call])
 
 
-def _fault(rng: random.Random, step: str, fault: str, number: int) -> list[Trouble]:
-    """Return a fault, and where its step needs one, the trouble that leads to it."""
-    found = [Trouble("fault", fault, step, number, rng.choice(SPANS))]
-    which = rng.choice((1, 2, 2))
-    for sort, what, where in LEADS.get(step, ()):
-        spans = _FOR_GOOD if what in ("suspend_target", "end_target") else SPANS[:-1]
-        found.append(Trouble(sort, what, where, which, rng.choice(spans)))
-    return found
+def _fault(rng: random.Random, step: str, fault: str, number: int) -> list[Injection]:
+    """Return a single-call fault, and the injections that are needed to reach its step."""
+    injections = [Injection("fault", fault, step, number, rng.choice(DURATIONS))]
+    occurrence = rng.choice((1, 2, 2))
+    for category, name, where in PREREQUISITES.get(step, ()):
+        durations = _PERMANENT if name in ("suspend_target", "end_target") else DURATIONS[:-1]
+        injections.append(Injection(category, name, where, occurrence, rng.choice(durations)))
+    return injections

@@ -1,4 +1,7 @@
-"""Virtual time, and processes as greenlets: one runs at a time, and the seed says which is next."""
+"""A deterministic scheduler in virtual time.
+
+Simulated processes are greenlets. Only one runs at a time, and the seed determines their order.
+"""
 
 from __future__ import annotations
 
@@ -10,28 +13,28 @@ from datetime import datetime, timedelta
 
 from greenlet import GreenletExit, getcurrent, greenlet
 
-from tests.support.fakes.faults import Late
+from tests.support.fakes.faults import DelayedEffects
 
 NEVER = float("inf")
 
 
-class Hub:
-    """Lets time pass, wakes greenlets and lands late effects in the order of their times.
+class Scheduler:
+    """Advances virtual time, and runs greenlets, callbacks and delayed writes when they are due.
 
     Attributes:
         start: the true time at which the simulation began.
-        elapsed: seconds since then.
-        late: effects under way.
+        elapsed: the seconds since `start`.
+        late: the writes that are still in flight.
     """
 
     def __init__(self, start: datetime, rng: random.Random) -> None:
         self.start = start
         self.elapsed = 0.0
-        self.late = Late()
+        self.late = DelayedEffects()
         self._rng = rng
-        self._numbers = itertools.count()
+        self._sequence = itertools.count()
         self._queue: list[tuple[float, float, int, greenlet | Callable[[], None]]] = []
-        self._ends = 0.0
+        self._deadline = 0.0
         self._loop: greenlet | None = None
         self._greenlets: list[greenlet] = []
         self._now = start
@@ -41,68 +44,69 @@ class Hub:
         """Return the true time."""
         return self._now
 
-    def process(self, run: Callable[[], None]) -> greenlet:
-        """Return a greenlet that waits to be woken, and that `end` ends."""
-        new = greenlet(run, self._main)  # its creator may be gone when it ends
+    def spawn(self, run: Callable[[], None]) -> greenlet:
+        """Return a greenlet that starts when it is first scheduled. `shutdown` terminates it."""
+        new = greenlet(run, self._main)  # its creator may have exited by the time it ends
         self._greenlets.append(new)
         return new
 
-    def end(self) -> None:
-        """End every greenlet: one that still waits would keep its simulation in memory for ever."""
-        for each in self._greenlets:
-            if not each.dead:
-                each.throw(GreenletExit)
+    def shutdown(self) -> None:
+        """Terminate all greenlets, because a suspended one keeps its simulation in memory."""
+        for process in self._greenlets:
+            if not process.dead:
+                process.throw(GreenletExit)
         self._greenlets.clear()
         self._queue.clear()
 
-    def at(self, seconds: float, what: greenlet | Callable[[], None]) -> None:
-        """Wake a greenlet, or call a function, after some seconds."""
-        entry = (self.elapsed + seconds, self._rng.random(), next(self._numbers), what)
+    def schedule(self, seconds: float, task: greenlet | Callable[[], None]) -> None:
+        """Resume a greenlet or call a function after a delay. Ties are broken at random."""
+        entry = (self.elapsed + seconds, self._rng.random(), next(self._sequence), task)
         heapq.heappush(self._queue, entry)
 
     def wait(self, seconds: float) -> None:
-        """Let the calling greenlet sleep, and others go on meanwhile."""
+        """Put the calling greenlet to sleep, and run whatever is due in the meantime."""
         until = self.elapsed + seconds
         first = self._queue[0][0] if self._queue else NEVER
-        if until < min(first, self._ends, self._late_at()):
-            self._set(until)
+        if until < min(first, self._deadline, self._next_effect_at()):
+            self._set_time(until)
             return
-        self.at(seconds, getcurrent())
-        self.leave()
+        self.schedule(seconds, getcurrent())
+        self.suspend()
 
-    def leave(self) -> None:
-        """Let others go on until somebody switches back."""
+    def suspend(self) -> None:
+        """Suspend the calling greenlet until something switches back to it."""
         assert self._loop is not None
         self._loop.switch()
 
     def run(self, seconds: float) -> None:
-        """Let everything go on for some seconds."""
+        """Run the event loop for the given number of virtual seconds."""
         self._loop = getcurrent()
-        self._ends = self.elapsed + seconds
+        self._deadline = self.elapsed + seconds
         while True:
             first = self._queue[0][0] if self._queue else NEVER
-            late = self._late_at()
-            if min(first, late) >= self._ends:
+            late = self._next_effect_at()
+            if min(first, late) >= self._deadline:
                 break
             if late <= first:
-                self._set(max(late, self.elapsed))
+                self._set_time(max(late, self.elapsed))
                 self.late.land(self._now)
                 continue
-            at, _, _, what = heapq.heappop(self._queue)
-            self._set(max(at, self.elapsed))
-            if isinstance(what, greenlet):
-                what.switch()
+            at, _, _, task = heapq.heappop(self._queue)
+            self._set_time(max(at, self.elapsed))
+            if isinstance(task, greenlet):
+                task.switch()
             else:
-                what()
-        self._set(self._ends)
+                task()
+        self._set_time(self._deadline)
 
-    def _late_at(self) -> float:
+    def _next_effect_at(self) -> float:
+        """Return when the next delayed write is due, in seconds since the start."""
         if not self.late.effects:
             return NEVER
         at = self.late.next_at()
         return (at - self.start).total_seconds() if at is not None else NEVER
 
-    def _set(self, elapsed: float) -> None:
+    def _set_time(self, elapsed: float) -> None:
         self.elapsed = elapsed
         self._now = self.start + timedelta(seconds=elapsed)
 
@@ -110,15 +114,15 @@ class Hub:
 class SkewedClock:
     """Implements `rotator.ports.Clock` for one machine, whose wall clock may be wrong."""
 
-    def __init__(self, hub: Hub) -> None:
-        self._hub = hub
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
         self.skew = timedelta()
 
     def now(self) -> datetime:
-        return self._hub.now() + self.skew
+        return self._scheduler.now() + self.skew
 
     def monotonic(self) -> float:
-        return self._hub.elapsed
+        return self._scheduler.elapsed
 
     def sleep(self, seconds: float) -> None:
-        self._hub.wait(max(seconds, 0.0))
+        self._scheduler.wait(max(seconds, 0.0))

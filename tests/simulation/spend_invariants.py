@@ -1,6 +1,6 @@
-"""Reports of spending add up to what the account spent with the keys that rotator knew.
+"""The invariant that usage reports add up to what rotator's keys really spent.
 
-Checked whenever the books are written, against the account's own figures.
+It is checked against the account's own figures whenever the usage document is written.
 """
 
 from __future__ import annotations
@@ -11,20 +11,20 @@ from math import fsum
 from rotator.core.spending.usage import UsageSnapshot
 from tests.support.fakes.issuer import FakeAccount
 from tests.support.fakes.vault import FakeLedgers, FakeVault
-from tests.unit.engine.invariants import BrokenPromiseError
+from tests.unit.engine.invariants import BrokenInvariantError
 
-BOOKS = f"{FakeLedgers.prefix}spend/keys"
+USAGE_PATH = f"{FakeLedgers.prefix}spend/keys"
 _CENT = 0.01
-_CLOCKS = timedelta(minutes=15)
-"""By how much the listings of two machines may seem to be in another order, and more."""
+_MAX_REORDERING = timedelta(minutes=15)
+"""An upper bound on how far the key listings of two processes can appear out of order."""
 
 
-class Money:
-    """What was ever spent, and what the books said of it last.
+class SpendChecker:
+    """Compares the stored usage with the true spending.
 
     Attributes:
-        spent: by the beginning of its hash, what each key has spent that there ever was.
-        reported: by the same, what the books said last.
+        spent: the true spending of every key that ever existed, by hash prefix.
+        reported: the spending in the latest usage document, by hash prefix.
     """
 
     def __init__(self, account: FakeAccount, vault: FakeVault) -> None:
@@ -35,37 +35,39 @@ class Money:
         self._earlier: dict[str, float] = {}
         self._earlier_at = account.now()
 
-    def note(self) -> None:
-        """Note what was spent. It must be called before a key is deleted."""
-        for each in self._account.keys.values():
-            self.spent[each.hash[:16]] = each.credits.total or 0.0
+    def record_spending(self) -> None:
+        """Record the true spending. This must be called before a key is deleted."""
+        for key in self._account.keys.values():
+            self.spent[key.hash[:16]] = key.credits.total or 0.0
 
     def check(self, path: str) -> None:
-        """Check the books if they were written.
+        """Check the usage document, if `path` is its path.
 
         Raises:
-            BrokenPromiseError: a key's spending was forgotten, or counts twice, or not at all.
+            BrokenInvariantError: a key's spending was lost, counted twice or never counted.
         """
-        if path != BOOKS:
+        if path != USAGE_PATH:
             return
-        self.note()
-        books = UsageSnapshot.from_json(self._vault.current(path) or {})
-        found = {name: each.spent.credits.total or 0.0 for name, each in books.keys.items()}
-        living = {key_hash[:16] for key_hash in self._account.keys}
-        if self._account.now() - self._earlier_at > _CLOCKS:
+        self.record_spending()
+        usage = UsageSnapshot.from_json(self._vault.current(path) or {})
+        stored = {
+            name: key_usage.spent.credits.total or 0.0 for name, key_usage in usage.keys.items()
+        }
+        existing = {key_hash[:16] for key_hash in self._account.keys}
+        if self._account.now() - self._earlier_at > _MAX_REORDERING:
             self._earlier, self._earlier_at = self.reported, self._account.now()
         for name, last in self.reported.items():
-            # Of a working key, the next listing mends what a slower machine wrote.
-            before = self._earlier.get(name, 0.0) if name in living else last
-            if found.get(name, 0.0) < before - _CENT:
-                raise BrokenPromiseError(f"{name[:8]} spent ${before:.2f}, which is forgotten")
-        for name, spent in found.items():
+            # A slower process may write an older figure. If the key exists, the next poll fixes it.
+            before = self._earlier.get(name, 0.0) if name in existing else last
+            if stored.get(name, 0.0) < before - _CENT:
+                raise BrokenInvariantError(f"{name[:8]} spent ${before:.2f}, which is forgotten")
+        for name, spent in stored.items():
             if spent > self.spent[name] + _CENT:
-                raise BrokenPromiseError(f"{name[:8]} did not spend ${spent:.2f}")
-        total = fsum(each.credits.total or 0.0 for each in books.targets.values())
-        least, most = fsum(found.values()), fsum(self.spent.values())
+                raise BrokenInvariantError(f"{name[:8]} did not spend ${spent:.2f}")
+        total = fsum(reading.credits.total or 0.0 for reading in usage.targets.values())
+        least, most = fsum(stored.values()), fsum(self.spent.values())
         if not least - _CENT <= total <= most + _CENT:
-            raise BrokenPromiseError(
+            raise BrokenInvariantError(
                 f"the report has ${total:.2f}, its keys spent ${least:.2f}, and all keys ${most:.2f}"
             )
-        self.reported = found
+        self.reported = stored

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.customers import events, failure, shrunk
+from tests.simulation.customers import find_failure, generate_events, shrink
 from tests.support.tiers import FULL
 
 
 def _live(seeds: range) -> None:
-    failed = [seed for seed in seeds if failure(events(seed))]
-    told = [(seed, shrunk(events(seed))) for seed in failed[:3]]
+    failed = [seed for seed in seeds if find_failure(generate_events(seed))]
+    told = [(seed, shrink(generate_events(seed))) for seed in failed[:3]]
     lives = (
-        f"seed {seed}: {failure(life)}\n  " + "\n  ".join(map(str, life)) for seed, life in told
+        f"seed {seed}: {find_failure(life)}\n  " + "\n  ".join(map(str, life))
+        for seed, life in told
     )
     assert not failed, f"seeds {failed}\n" + "\n".join(lives)
 

@@ -1,6 +1,6 @@
-"""Seeded lives of the whole program: several replicas, faults at port calls, people's hands.
+"""Seeded simulation runs of the engine, with several replicas, faults and operator actions.
 
-`make simulate SEEDS=… FIRST=…` runs more of them.
+`make simulate SEEDS=… FIRST=…` runs more seeds.
 """
 
 from __future__ import annotations
@@ -15,26 +15,26 @@ import pytest
 from rotator.core.planner import plan as planning
 from rotator.core.target import KeySettings
 from rotator.events import KeyCreate, Result
-from tests.simulation.campaign import ENOUGH_FOR_ALL, Totals, lived, run
-from tests.simulation.scenario import CELLS, CONDITIONS, Trouble, scenario
+from tests.simulation.campaign import FULL_COVERAGE_SEEDS, Totals, run, run_scenario
+from tests.simulation.scenario import CELLS, CONDITIONS, Injection, generate_scenario
 from tests.support.paths import ROOT
 from tests.support.tiers import FULL
-from tests.unit.engine.invariants import BrokenPromiseError
-from tests.unit.engine.mutants import BUGS
+from tests.unit.engine.invariants import BrokenInvariantError
+from tests.unit.engine.mutants import MUTANTS
 
 pytestmark = pytest.mark.slow
 
 SEEDS = 1000 if FULL else 100
 
-FEW = 25
-"""How many of some 570 combinations of step and fault chance may leave out in 1,000 runs."""
+MAX_EMPTY_CELLS = 25
+"""How many of the roughly 570 combinations of step and fault 1,000 runs may miss by chance."""
 
 DIGESTS = """
 import logging
-from tests.simulation.campaign import lived
-from tests.simulation.scenario import scenario
+from tests.simulation.campaign import run_scenario
+from tests.simulation.scenario import generate_scenario
 logging.disable(logging.CRITICAL)
-print([lived(scenario(seed))[0].digest() for seed in range(3)])
+print([run_scenario(generate_scenario(seed))[0].digest() for seed in range(3)])
 """
 
 
@@ -53,23 +53,23 @@ def test_no_seed_breaks_a_promise_and_all_come_to_rest(totals: Totals) -> None:
 def test_lives_are_full_of_calls_rotations_and_faults(totals: Totals) -> None:
     assert totals.calls / totals.seeds >= 150
     assert totals.rotations / totals.seeds >= 3
-    assert totals.struck / totals.seeds >= 2
+    assert totals.injected / totals.seeds >= 2
 
 
 @pytest.mark.full
 def test_a_thousand_runs_inject_nearly_every_fault_at_every_step(totals: Totals) -> None:
-    assert len(totals.empty()) <= FEW
+    assert len(totals.empty_cells()) <= MAX_EMPTY_CELLS
 
 
 def test_a_run_fails_where_a_seed_failed_or_enough_seeds_left_a_cell_empty() -> None:
-    full = Totals(seeds=ENOUGH_FOR_ALL)
+    full = Totals(seeds=FULL_COVERAGE_SEEDS)
     full.hits.update(CELLS)
     full.conditions.update(what for _, what in CONDITIONS)
     assert full.passed()
-    full.failures.append("seed 7: a promise was broken")
+    full.failures.append("seed 7: an invariant was violated")
     assert not full.passed()
-    assert not Totals(seeds=ENOUGH_FOR_ALL).passed()
-    assert Totals(seeds=ENOUGH_FOR_ALL - 1).passed()
+    assert not Totals(seeds=FULL_COVERAGE_SEEDS).passed()
+    assert Totals(seeds=FULL_COVERAGE_SEEDS - 1).passed()
 
 
 def test_one_seed_gives_one_history_whatever_the_hash_seed() -> None:
@@ -88,53 +88,57 @@ def test_one_seed_gives_one_history_whatever_the_hash_seed() -> None:
 
 
 def test_two_seeds_give_two_histories() -> None:
-    assert lived(scenario(1))[0].digest() != lived(scenario(2))[0].digest()
+    assert (
+        run_scenario(generate_scenario(1))[0].digest()
+        != run_scenario(generate_scenario(2))[0].digest()
+    )
 
 
 def test_consumers_may_spend_more_than_once_after_the_look_that_a_new_limit_comes_from() -> None:
-    spends = Trouble("hand", "spend", "openrouter.create", 2)
-    life = scenario(1)
+    spends = Injection("hand", "spend", "openrouter.create", 2)
+    life = generate_scenario(1)
     key = KeySettings(limit=20.0)
     targets = tuple(replace(each, key=key) for each in life.targets)
     for times in (1, 2, 3):
-        sim, broken = lived(replace(life, targets=targets, troubles=(spends,) * times))
+        sim, broken = run_scenario(replace(life, targets=targets, injections=(spends,) * times))
         assert broken is None
-        assert sum(map(len, sim.judge.spent.values())) == times
+        assert sum(map(len, sim.checker.spent.values())) == times
 
 
-SEEN = {
+FIRST_SEEDS = {
     "publish without check-and-set": 27,
     "ledger write without check-and-set": 0,
     "promote before publish": 0,
     "delete without disable": 0,
-    "create sent again on an unknown answer": 0,
-    "grace counted from the mint": 0,
-    "intent after the act": 0,
+    "create retried after a lost response": 0,
+    "grace period counted from key creation": 0,
+    "intent audited after the call": 0,
     "no read before a disable": 92,
     "no quarantine": 0,
     "no adoption of orphans": 0,
-    "no proof that a new key works": 96,
-    "resumed without a look at the settings": 20,
+    "no verification of a new key": 96,
+    "resumed without re-reading the settings": 20,
 }
-"""Planted bugs that the simulator finds by itself, each with a seed that is tried first.
+"""Mutants that the simulator catches without a tailored scenario, each with a seed to try first.
 
-If a change makes that seed miss the bug, the test searches for another one, which only takes longer.
+If a change makes that seed miss the bug, the test searches for another one, which only takes
+longer.
 """
 
 
-@pytest.mark.parametrize("name", SEEN)
+@pytest.mark.parametrize("name", FIRST_SEEDS)
 def test_some_seed_comes_upon_a_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(planning, "assert_invariants", lambda *_: None)
-    BUGS[name].plant(monkeypatch)
-    errors = (lived(scenario(seed))[1] for seed in (SEEN[name], *range(200)))
-    assert any(isinstance(each, BrokenPromiseError) for each in errors)
+    MUTANTS[name].apply(monkeypatch)
+    errors = (run_scenario(generate_scenario(seed))[1] for seed in (FIRST_SEEDS[name], *range(200)))
+    assert any(isinstance(each, BrokenInvariantError) for each in errors)
 
 
 def test_a_late_create_is_not_compared_with_a_key_that_was_pasted_after_the_secret_was_read() -> (
     None
 ):
     """The new key has no limit, but it is deleted without ever replacing the pasted key."""
-    sim, broken = lived(scenario(1798279251922))
+    sim, broken = run_scenario(generate_scenario(1798279251922))
     assert broken is None
     (created,) = [
         event
@@ -143,4 +147,4 @@ def test_a_late_create_is_not_compared_with_a_key_that_was_pasted_after_the_secr
     ]
     assert sim.account.deleted
     assert created.key_name not in {key.name for key in sim.account.keys.values()}
-    assert sim.judge.serving["app0"] in sim.judge.strangers
+    assert sim.checker.serving["app0"] in sim.checker.console_keys

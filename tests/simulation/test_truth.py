@@ -24,7 +24,7 @@ from rotator.engine.rate_limiter import RateLimiter
 from rotator.services.health_check.served_keys import check_served_keys
 from rotator.services.status_query import observe_targets
 from tests.simulation.run import INSTALLATION, Simulation
-from tests.simulation.scenario import scenario
+from tests.simulation.scenario import generate_scenario
 from tests.support.fakes.audit import FakeAudit
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.issuer import FakeIssuer
@@ -58,7 +58,7 @@ class Still:
 
 def onlooker(sim: Simulation) -> Context:
     """The ports of a command that only looks, beside all that goes wrong for others."""
-    clock = Still(sim.hub.now())
+    clock = Still(sim.scheduler.now())
     faults = Faults(clock.now, clock.sleep)
     return Context(
         clock=clock,
@@ -81,7 +81,7 @@ def compare(sim: Simulation) -> str:
     failed = [each for each in check_served_keys(context, seen) if not each.ok]
     refused = []
     for row in seen.rows:
-        name, served = row.target.name, sim.judge.served_hash(row.target.secret.path)
+        name, served = row.target.name, sim.checker.served_hash(row.target.secret.path)
         if row.target.access is not AccessState.ACTIVE or row.state is TargetState.NEW:
             continue
         if (
@@ -93,7 +93,7 @@ def compare(sim: Simulation) -> str:
         if served is None or not sim.account.accepts(served):
             refused.append(name)
     assert bool(failed) is bool(refused), (
-        f"seed {sim.scenario.seed}, {sim.hub.elapsed:.0f} s: refused: {refused}, check: {failed}, "
+        f"seed {sim.scenario.seed}, {sim.scheduler.elapsed:.0f} s: refused: {refused}, check: {failed}, "
         f"{[(each.target.name, str(each.state)) for each in seen.rows]}"
     )
     return "red" if refused else "well"
@@ -102,15 +102,15 @@ def compare(sim: Simulation) -> str:
 def test_the_check_is_red_exactly_if_an_application_is_refused() -> None:
     found: Counter[str] = Counter()
     for seed in range(1, LIVES + 1):
-        life = scenario(seed)
+        life = generate_scenario(seed)
         sim = Simulation(life)
         for number in range(MOMENTS):
-            at = life.lasts * (number + 1) / (MOMENTS + 1)
-            sim.hub.at(at, lambda sim=sim: found.update([compare(sim)]))  # type: ignore[misc]
+            at = life.duration * (number + 1) / (MOMENTS + 1)
+            sim.scheduler.schedule(at, lambda sim=sim: found.update([compare(sim)]))  # type: ignore[misc]
         try:
-            sim.live()
+            sim.run()
         finally:
-            sim.hub.end()
+            sim.scheduler.shutdown()
     print(found)
     assert found.total() == LIVES * MOMENTS
     assert found["red"] > LIVES / 10

@@ -18,7 +18,13 @@ from rotator.core.reasons import Reason, TargetState
 from rotator.engine.observation.observe import observe
 from rotator.services.status_query import StatusReport, StatusRow
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.faults import for_a_while, forbidden, new_keys_refused, nobody_let_in, sealed
+from tests.unit.engine.faults import (
+    all_keys_rejected,
+    for_a_while,
+    forbidden,
+    new_keys_rejected,
+    sealed,
+)
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, target
 
 
@@ -136,7 +142,7 @@ def test_an_expired_served_key_is_not_called_safe() -> None:
 
 def test_an_outage_says_that_the_served_key_was_rejected_too() -> None:
     lab = due(Lab())
-    for_a_while(nobody_let_in)(lab, len(lab.faults.calls) + 1)
+    for_a_while(all_keys_rejected)(lab, len(lab.faults.calls) + 1)
     lab.run()
     seen = shown(lab)
     assert seen.failure is not None
@@ -146,7 +152,7 @@ def test_an_outage_says_that_the_served_key_was_rejected_too() -> None:
 
 def test_a_new_key_that_is_rejected_leaves_the_old_one_working() -> None:
     lab = due(Lab())
-    for_a_while(new_keys_refused(timedelta(hours=1)))(lab, len(lab.faults.calls) + 1)
+    for_a_while(new_keys_rejected(timedelta(hours=1)))(lab, len(lab.faults.calls) + 1)
     lab.run()
     seen = shown(lab)
     assert seen.failure is not None

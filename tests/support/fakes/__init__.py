@@ -1,1 +1,1 @@
-"""In-memory fakes, one for each port, with faults at every call."""
+"""In-memory fakes of the ports, with fault injection at every call."""

@@ -1,4 +1,4 @@
-"""An audit trail in memory that outlives the processes that write to it."""
+"""An in-memory audit trail that outlives the simulated processes that write to it."""
 
 from __future__ import annotations
 
@@ -15,42 +15,42 @@ from tests.support.fakes.faults import Faults
 
 @dataclass
 class FakeTrail:
-    """The lines of a trail: the truth, without faults.
+    """The contents of the audit trail. Direct access bypasses fault injection.
 
     Attributes:
-        now: the trail's clock.
-        lines: every event with its time.
-        last_by: by writer, the last event that it wrote.
+        now: the clock that timestamps events.
+        lines: every event with its timestamp.
+        last_event_by_writer: the most recent event of each writing process.
         on_append: called with each event after it was written.
     """
 
     now: Callable[[], datetime]
     lines: list[tuple[datetime, Event]] = field(default_factory=list)
-    last_by: dict[str, Event] = field(default_factory=dict)
+    last_event_by_writer: dict[str, Event] = field(default_factory=dict)
     on_append: Callable[[Event], None] = lambda _: None
 
     def add(self, event: Event, writer: str = "") -> None:
-        """Write one event."""
+        """Append one event."""
         self.lines.append((self.now(), event))
-        self.last_by[writer] = event
+        self.last_event_by_writer[writer] = event
         self.on_append(event)
 
     def events(self, name: str, phase: Phase = Phase.OUTCOME) -> list[Event]:
-        """Return all events of a name and phase."""
-        return [each for _, each in self.lines if (each.name, each.phase) == (name, phase)]
+        """Return all events with the given name and phase."""
+        return [event for _, event in self.lines if (event.name, event.phase) == (name, phase)]
 
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
-        """Return intents that no outcome of the same op followed."""
-        closed = {each.op for _, each in self.lines if each.phase is Phase.OUTCOME}
+        """Return the intents that have no outcome with the same `op`."""
+        closed = {event.op for _, event in self.lines if event.phase is Phase.OUTCOME}
         return tuple(
-            UnsettledIntent(each.op, each.target, each.key_hash, at)
-            for at, each in self.lines
-            if each.phase is Phase.INTENT and each.op not in closed
+            UnsettledIntent(event.op, event.target, event.key_hash, at)
+            for at, event in self.lines
+            if event.phase is Phase.INTENT and event.op not in closed
         )
 
 
 class FakeAudit:
-    """Implements `rotator.ports.AuditSink` over a `FakeTrail`, with faults."""
+    """Implements `rotator.ports.AuditSink` over a `FakeTrail`, with fault injection."""
 
     def __init__(self, trail: FakeTrail, faults: Faults, writer: str = "") -> None:
         self.trail = trail
@@ -58,14 +58,14 @@ class FakeAudit:
         self._writer = writer
 
     def append(self, event: Event) -> str:
-        def written() -> str:
+        def write() -> str:
             self.trail.add(event, self._writer)
             return self.head().digest
 
-        return self._faults.call("audit", "append", written, acts=True)
+        return self._faults.call("audit", "append", write, is_write=True)
 
     def check(self) -> None:
-        self._faults.call("audit", "check", lambda: None, acts=False)
+        self._faults.call("audit", "check", lambda: None, is_write=False)
 
     def head(self) -> AuditHead:
         digest = hashlib.sha256(str(len(self.trail.lines)).encode()).hexdigest()

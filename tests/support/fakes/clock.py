@@ -1,4 +1,4 @@
-"""A clock that stands still until it is told to go on."""
+"""A clock that advances only when a test advances it or the code under test sleeps."""
 
 from __future__ import annotations
 
@@ -9,10 +9,12 @@ START = datetime(2026, 3, 1, 12, 0, tzinfo=UTC)
 
 
 class FakeClock:
-    """Implements `rotator.ports.Clock`; sleeping moves it on at once.
+    """Implements `rotator.ports.Clock`. Sleeping advances the time and returns immediately.
 
-    `on_advance` is called after each move, so that what happens "meanwhile" can happen;
-    a move stops on its way wherever `next_stop` says that something happens.
+    Attributes:
+        on_advance: called after each advance, so that a test can simulate concurrent activity.
+        next_stop: returns the time of the next scheduled event, or None. An advance that would pass
+            that time stops there first and calls `on_advance`.
     """
 
     def __init__(self, start: datetime = START) -> None:
@@ -28,12 +30,12 @@ class FakeClock:
         return self._elapsed
 
     def sleep(self, seconds: float) -> None:
-        """Move on, by a microsecond at least: who waits for less would else wait for ever."""
+        """Advance by at least a microsecond, so that a loop with shorter waits terminates."""
         self.advance(max(timedelta(seconds=seconds), timedelta(microseconds=1)))
 
-    def advance(self, by: timedelta) -> None:
-        """Move on by a duration."""
-        until = self._elapsed + max(0.0, by.total_seconds())
+    def advance(self, duration: timedelta) -> None:
+        """Advance the time, and call `on_advance` at each stop on the way and at the end."""
+        until = self._elapsed + max(0.0, duration.total_seconds())
         while (stop := self.next_stop()) is not None:
             elapsed = (stop - self._start).total_seconds()
             if elapsed >= until:

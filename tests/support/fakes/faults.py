@@ -1,4 +1,4 @@
-"""Faults at port calls: every call of every fake passes through one `Faults`."""
+"""Fault injection: every port call of a simulated process passes through one `Faults`."""
 
 from __future__ import annotations
 
@@ -22,11 +22,26 @@ T = TypeVar("T")
 
 
 class Kind(StrEnum):
-    """What goes wrong at one call.
+    """A fault that affects one call. The values are also seeds of the simulator.
 
-    Where a port promises that a lost answer is settled by a read, `ANSWER_LOST` and
-    `NO_EFFECT_LOST` are settled so, and `UNSETTLED` is the harder case: the call took
-    effect, its answer is lost, and the read that would settle it is lost too.
+    Some ports read the state back after a lost response, to find out whether the write took effect.
+    That read succeeds unless the fault is `UNSETTLED`.
+
+    Attributes:
+        DIE_BEFORE: the process is killed before the call takes effect.
+        DIE_AFTER: the process is killed after the call took effect.
+        ERROR: HTTP 503.
+        LIMITED: HTTP 429.
+        REFUSED: HTTP 400.
+        FORBIDDEN: HTTP 403.
+        UNAUTHORISED: HTTP 401.
+        ANSWER_LOST: the call takes effect, but its response is lost.
+        UNSETTLED: the call takes effect, but both its response and the read-back are lost.
+        NO_EFFECT_LOST: the call has no effect and gets no response.
+        LATE: the write gets no response, and takes effect after `Faults.late_by`.
+        VERY_LATE: like `LATE`, but after `Faults.very_late_by`.
+        SLOW: the process stalls for `Faults.slow_by` before the call takes effect.
+        SLOW_AFTER: the process stalls between the effect and the response.
     """
 
     DIE_BEFORE = "die_before"
@@ -50,19 +65,19 @@ _DELAYED = frozenset({Kind.LATE, Kind.VERY_LATE})
 
 
 def next_write(kind: Kind) -> Callable[[str, str, bool], Kind | None]:
-    """Return a choice for `Faults.choose`: the next call that changes something, and no other."""
-    left = [kind]
-    return lambda _service, _name, acts: left.pop() if acts and left else None
+    """Return a `Faults.choose` callback that injects a fault into the next write only."""
+    pending = [kind]
+    return lambda _service, _name, is_write: pending.pop() if is_write and pending else None
 
 
 def nth(call: str, number: int, kind: Kind) -> Callable[[str, str, bool], Kind | None]:
-    """Return a choice for `Faults.choose`: one kind of call, the given time it is made."""
-    seen = []
+    """Return a `Faults.choose` callback that injects a fault into the nth call with a name."""
+    matches = []
 
-    def choose(service: str, name: str, acts: bool) -> Kind | None:
+    def choose(service: str, name: str, is_write: bool) -> Kind | None:
         if f"{service}.{name}" == call:
-            seen.append(call)
-            if len(seen) == number:
+            matches.append(call)
+            if len(matches) == number:
                 return kind
         return None
 
@@ -70,24 +85,29 @@ def nth(call: str, number: int, kind: Kind) -> Callable[[str, str, bool], Kind |
 
 
 class ProcessDeath(BaseException):
-    """The process is killed here; nothing of it runs any more."""
+    """Simulates a killed process. It is a `BaseException`, so no error handler catches it."""
 
 
 @dataclass
-class Late:
-    """Effects under way, shared by all processes: each with the time at which it lands."""
+class DelayedEffects:
+    """Writes that are still in flight, shared by all simulated processes.
+
+    Attributes:
+        effects: each pending effect, with the time at which it is applied.
+        after_each: called after each effect was applied.
+    """
 
     effects: list[tuple[datetime, Callable[[], object]]] = field(default_factory=list)
     after_each: Callable[[], None] = lambda: None
 
     def next_at(self) -> datetime | None:
-        """Return when the next one lands, or None."""
+        """Return when the next effect is due, or None."""
         return min((at for at, _ in self.effects), default=None)
 
     def land(self, now: datetime) -> None:
-        """Let effects whose time has come have their effect."""
-        due = [each for each in self.effects if each[0] <= now]
-        self.effects = [each for each in self.effects if each[0] > now]
+        """Apply the effects that are due. Errors are dropped, because no caller is waiting."""
+        due = [entry for entry in self.effects if entry[0] <= now]
+        self.effects = [entry for entry in self.effects if entry[0] > now]
         for _, effect in due:
             with contextlib.suppress(RotatorError):
                 effect()
@@ -96,24 +116,24 @@ class Late:
 
 @dataclass
 class Faults:
-    """Counts the calls of one process and makes chosen ones fail.
+    """Records the port calls of one process, and injects faults into selected calls.
 
     Attributes:
-        now: the true time.
-        sleep: lets time pass during a slow call.
-        plan: by the call's number (from 1), what goes wrong.
-        choose: what goes wrong by a call's service, name and whether it acts, where
-            the plan says nothing.
+        now: returns the true time.
+        sleep: advances the time during a slow call.
+        plan: the fault to inject, by call number (starting at 1).
+        choose: selects the fault for a call that is not in `plan`. It receives the service, the
+            call's name and whether the call is a write.
         calls: the names of all calls so far.
-        hit: the faults that came to pass, as (call's name, kind).
-        late: effects under way.
-        before_each: called before every call, with service, name and whether it acts.
-        instead: makes every call that gets through, by its service and name, whether it
-            acts, and what has its effect: it may answer something else.
-        after_each: called after every call that had its effect.
-        late_by: how late a late effect lands.
-        very_late_by: how late a very late effect lands.
-        slow_by: how long a slow call takes.
+        hit: the faults that were injected, as (call name, kind).
+        late: the writes that are still in flight.
+        before_each: called before every call, with the same arguments as `choose`.
+        intercept: executes every call that reaches the service, and may return another response. It
+            receives the arguments of `choose`, followed by the call's effect.
+        after_each: called after every call that took effect.
+        late_by: the delay of a `Kind.LATE` write.
+        very_late_by: the delay of a `Kind.VERY_LATE` write.
+        slow_by: the duration of a slow call.
     """
 
     now: Callable[[], datetime]
@@ -122,9 +142,9 @@ class Faults:
     choose: Callable[[str, str, bool], Kind | None] = lambda *_: None
     calls: list[str] = field(default_factory=list)
     hit: list[tuple[str, Kind]] = field(default_factory=list)
-    late: Late = field(default_factory=Late)
+    late: DelayedEffects = field(default_factory=DelayedEffects)
     before_each: Callable[[str, str, bool], None] = lambda *_: None
-    instead: Callable[[str, str, bool, Callable[[], Any]], Any] = lambda *call: call[-1]()
+    intercept: Callable[[str, str, bool, Callable[[], Any]], Any] = lambda *call: call[-1]()
     after_each: Callable[[], None] = lambda: None
     late_by: timedelta = timedelta(seconds=5)
     very_late_by: timedelta = timedelta(minutes=15)
@@ -136,22 +156,22 @@ class Faults:
         name: str,
         effect: Callable[[], T],
         *,
-        acts: bool,
-        settle: Callable[[], tuple[T] | None] = lambda: None,
+        is_write: bool,
+        read_back: Callable[[], tuple[T] | None] = lambda: None,
     ) -> T:
-        """Make one call, unless a fault befalls it.
+        """Execute one port call, and inject the fault that was selected for it, if any.
 
         Args:
-            service: which service.
-            name: the call's name.
-            effect: has its effect and returns its answer.
-            acts: whether it changes something.
-            settle: the read that settles a lost answer: the answer in a tuple, or None
-                where the effect does not show.
+            service: the name of the service.
+            name: the name of the call.
+            effect: performs the call and returns its response.
+            is_write: whether the call changes state.
+            read_back: checks the state after a lost response. It returns the response in a tuple if
+                the write took effect, and None otherwise.
         """
-        self.before_each(service, name, acts)
+        self.before_each(service, name, is_write)
         self.calls.append(f"{service}.{name}")
-        kind = self.plan.get(len(self.calls)) or self.choose(service, name, acts)
+        kind = self.plan.get(len(self.calls)) or self.choose(service, name, is_write)
         if kind is not None:
             self.hit.append((f"{service}.{name}", kind))
         if kind is Kind.DIE_BEFORE:
@@ -165,24 +185,25 @@ class Faults:
             Kind.FORBIDDEN,
             Kind.UNAUTHORISED,
         ):
-            raise self._error(service, name, kind)
-        if kind in _DELAYED and acts and service != "audit":
+            raise self._build_error(service, name, kind)
+        if kind in _DELAYED and is_write and service != "audit":
             delay = self.late_by if kind is Kind.LATE else self.very_late_by
             self.late.effects.append((self.now() + delay, effect))
-            return self._settled(service, name, settle)
+            return self._confirm_or_raise(service, name, read_back)
         if kind is Kind.NO_EFFECT_LOST:
-            return self._lost(service, name, kind, settle, acts=acts)
-        done: T = self.instead(service, name, acts, effect)
+            return self._handle_lost_response(service, name, kind, read_back, is_write=is_write)
+        response: T = self.intercept(service, name, is_write, effect)
         self.after_each()
         if kind is Kind.DIE_AFTER:
             raise ProcessDeath
         if kind is Kind.SLOW_AFTER:
             self.sleep(self.slow_by.total_seconds())
         if kind in _LOST:
-            return self._lost(service, name, kind, settle, acts=acts)
-        return done
+            return self._handle_lost_response(service, name, kind, read_back, is_write=is_write)
+        return response
 
-    def _error(self, service: str, name: str, kind: Kind) -> RotatorError:
+    def _build_error(self, service: str, name: str, kind: Kind) -> RotatorError:
+        """Return the error that an adapter raises for a fault that has no effect on the service."""
         if service == "audit":
             return AuditUnavailableError(f"{name}: disk full")
         if kind in (Kind.REFUSED, Kind.FORBIDDEN):
@@ -200,23 +221,29 @@ class Faults:
             pauses_writes=limited and service == "openrouter",
         )
 
-    def _lost(
+    def _handle_lost_response(
         self,
         service: str,
         name: str,
         kind: Kind,
-        settle: Callable[[], tuple[T] | None],
+        read_back: Callable[[], tuple[T] | None],
         *,
-        acts: bool,
+        is_write: bool,
     ) -> T:
+        """Handle a lost response as an adapter does: a read fails, and a write is read back."""
         if service == "audit":
             raise AuditUnavailableError(f"{name}: written, but not acknowledged")
-        if not acts:
+        if not is_write:
             raise TransientError(service, name, "no answer")
-        return self._settled(service, name, settle if kind is not Kind.UNSETTLED else lambda: None)
+        return self._confirm_or_raise(
+            service, name, read_back if kind is not Kind.UNSETTLED else lambda: None
+        )
 
-    def _settled(self, service: str, name: str, settle: Callable[[], tuple[T] | None]) -> T:
-        found = settle()
-        if found is None:
+    def _confirm_or_raise(
+        self, service: str, name: str, read_back: Callable[[], tuple[T] | None]
+    ) -> T:
+        """Return the response of a write if the read-back confirms it, and raise otherwise."""
+        confirmed = read_back()
+        if confirmed is None:
             raise OutcomeUnknownError(service, name, "no answer")
-        return found[0]
+        return confirmed[0]

@@ -1,4 +1,4 @@
-"""OpenRouter in memory, as far as the engine needs it."""
+"""An in-memory OpenRouter account, limited to what the engine uses."""
 
 from __future__ import annotations
 
@@ -22,37 +22,37 @@ T = TypeVar("T")
 
 @dataclass
 class FakeAccount:
-    """The keys of an account: the truth, without faults.
+    """The state of an OpenRouter account. Direct access bypasses fault injection.
 
     Attributes:
         now: the account's clock.
-        keys: by hash.
-        deleted: hashes of keys that are gone.
-        refuses: hashes that are not accepted on use, though enabled.
-        minted: how many keys were ever made.
-        workspaces: ids of the workspaces beside the default one; None for any.
-        has_default: whether there is a default workspace.
-        max_lifetime: keys that live on for longer, or have no end, are refused on use.
+        keys: the existing keys, by hash.
+        deleted: the hashes of deleted keys.
+        rejected_keys: the hashes of keys that are rejected although they are enabled.
+        minted: the number of keys created so far.
+        workspaces: the IDs of the non-default workspaces. None accepts any ID.
+        has_default: whether a default workspace exists.
+        max_lifetime: keys that expire later than this from now, or never, are rejected.
         manages: whether the management key is accepted.
-        guardrails: ids by the hashes of the keys that have one.
-        lists: the keys on the lists of provider keys and log destinations.
+        guardrails: guardrail IDs, by key hash.
+        lists: the key hashes on the allowlist of each provider key and log destination.
         policies: the keys that each guardrail policy is assigned to.
-        mirrors: by guardrail id, the policies that a key gets with that guardrail.
+        mirrors: by guardrail ID, the policies that a key gets with that guardrail.
         opted_out: by policy type, the keys that are exempt from the default policy.
-        withheld: what the management key may not see or change.
-        hangs: whether calls about attachments get no answer.
-        credit: what is left of the bought credits.
-        limited_at: by hash, when a key's limit was last set.
-        on_make: called with what is asked for before a key is made.
-        on_disable: called with a hash when a key is disabled.
-        on_enable: called with a hash when a key is enabled.
-        on_delete: called with a hash when a key is deleted.
+        withheld: the attachment kinds that the management key has no permission for.
+        hangs: whether calls about attachments time out.
+        credit: the remaining credits.
+        limited_at: when each key's limit was last set, by hash.
+        on_make: called with the specification before a key is created.
+        on_disable: called with the hash before a key is disabled.
+        on_enable: called with the hash before a key is enabled.
+        on_delete: called with the hash before a key is deleted.
     """
 
     now: Callable[[], datetime]
     keys: dict[str, IssuedKey] = field(default_factory=dict)
     deleted: list[str] = field(default_factory=list)
-    refuses: set[str] = field(default_factory=set)
+    rejected_keys: set[str] = field(default_factory=set)
     minted: int = 0
     workspaces: set[str] | None = None
     has_default: bool = True
@@ -74,7 +74,7 @@ class FakeAccount:
 
     def make(self, new: NewKeySpec) -> MintedKey:
         """Create a key."""
-        if not self.has(new.workspace_id):
+        if not self.has_workspace(new.workspace_id):
             raise RejectedError("openrouter", "create key", "no such workspace", status=400)
         if not 1 <= len(new.name) <= 256:
             raise RejectedError("openrouter", "create key", "name: 1 to 256 characters", status=400)
@@ -102,7 +102,7 @@ class FakeAccount:
         return MintedKey(key, Secret(plaintext))
 
     def change(self, key_hash: str, **fields: object) -> IssuedKey:
-        """Change a key's facts, as the console or use does."""
+        """Set fields of a key directly, without validation or callbacks."""
         self.keys[key_hash] = replace(self.keys[key_hash], **fields)  # type: ignore[arg-type]
         return self.keys[key_hash]
 
@@ -114,7 +114,7 @@ class FakeAccount:
         return self.change(key_hash, disabled=disabled)
 
     def set_limit(self, key_hash: str, limit: KeyLimit) -> IssuedKey:
-        """Change what a key may spend."""
+        """Set a key's spending limit, and recalculate the remaining amount."""
         if key_hash not in self.keys:
             raise RejectedError("openrouter", "update key", "no such key", status=404)
         _check_limit("update key", limit.amount)
@@ -129,7 +129,7 @@ class FakeAccount:
         )
 
     def remove(self, key_hash: str) -> None:
-        """Delete a key; a key that is gone counts as deleted."""
+        """Delete a key. Deleting a key that does not exist succeeds."""
         if key_hash in self.keys:
             self.on_delete(key_hash)
             del self.keys[key_hash]
@@ -137,56 +137,63 @@ class FakeAccount:
             self.deleted.append(key_hash)
 
     def attached(self, kind: AttachmentKind) -> dict[str, frozenset[Attachment]]:
-        """Return what keys are attached to."""
-        self._check_right(kind)
-        found = {
-            each: frozenset(place for place, keys in self.lists.items() if each in keys)
-            for each in self.keys
+        """Return the attachments of one kind, by key hash."""
+        self._require_permission(kind)
+        by_key = {
+            key: frozenset(attachment for attachment, keys in self.lists.items() if key in keys)
+            for key in self.keys
         }
         if not kind.is_allowlist:
-            found = {
-                key: frozenset({Attachment(kind, each)}) for key, each in self.guardrails.items()
+            by_key = {
+                key: frozenset({Attachment(kind, guardrail_id)})
+                for key, guardrail_id in self.guardrails.items()
             }
         return {
-            key: frozenset(each for each in places if each.kind is kind)
-            for key, places in found.items()
-            if any(each.kind is kind for each in places)
+            key: frozenset(attachment for attachment in attachments if attachment.kind is kind)
+            for key, attachments in by_key.items()
+            if any(attachment.kind is kind for attachment in attachments)
         }
 
-    def attach(self, key_hash: str, place: Attachment) -> None:
-        """Attach a key, which leaves any other guardrail."""
-        self._check_right(place.kind)
+    def attach(self, key_hash: str, attachment: Attachment) -> None:
+        """Attach a key. A guardrail replaces the key's previous one.
+
+        An empty allowlist permits all keys, so it stays empty.
+        """
+        self._require_permission(attachment.kind)
         if key_hash not in self.keys:
             raise TransientError("openrouter", "attach a key", "the key is not known there yet")
-        if place.kind.is_allowlist and place not in self.lists:
+        if attachment.kind.is_allowlist and attachment not in self.lists:
             raise RejectedError("openrouter", "attach a key", "there is no such thing", status=404)
-        if not place.kind.is_allowlist:
-            is_repeat = self.guardrails.get(key_hash) == place.id
-            self.guardrails[key_hash] = place.id
-            for policy in () if is_repeat else self.mirrors.get(place.id, ()):
+        if not attachment.kind.is_allowlist:
+            is_repeat = self.guardrails.get(key_hash) == attachment.id
+            self.guardrails[key_hash] = attachment.id
+            for policy in () if is_repeat else self.mirrors.get(attachment.id, ()):
                 self.assign_policy(key_hash, policy)
-        elif listed := self.lists[place]:
-            self._write(place, listed | {key_hash})
+        elif listed := self.lists[attachment]:
+            self._store_allowlist(attachment, listed | {key_hash})
 
-    def detach(self, key_hash: str, place: Attachment, new: str | None) -> None:
-        """Take a key out of a guardrail, or off a list, where another one gets its place."""
-        self._check_right(place.kind)
-        if not place.kind.is_allowlist:
-            if self.guardrails.get(key_hash) == place.id:
+    def detach(self, key_hash: str, attachment: Attachment, new: str | None) -> None:
+        """Remove a key from a guardrail, or from an allowlist, where `new` replaces it.
+
+        The last key stays on an allowlist, because an empty allowlist permits all keys.
+        """
+        self._require_permission(attachment.kind)
+        if not attachment.kind.is_allowlist:
+            if self.guardrails.get(key_hash) == attachment.id:
                 del self.guardrails[key_hash]
-                for policy in self.mirrors.get(place.id, ()):
+                for policy in self.mirrors.get(attachment.id, ()):
                     self.policies[policy] -= {key_hash}
             return
-        if place not in self.lists:
+        if attachment not in self.lists:
             raise RejectedError("openrouter", "detach a key", "there is no such thing", status=404)
-        listed = self.lists[place]
-        rest = (listed - {key_hash}) | ({new} if new is not None else set())
-        if key_hash in listed and rest:
-            self._write(place, rest)
+        listed = self.lists[attachment]
+        remaining = (listed - {key_hash}) | ({new} if new is not None else set())
+        if key_hash in listed and remaining:
+            self._store_allowlist(attachment, remaining)
 
     def list_policies(self) -> tuple[PolicySummary, ...]:
         """Return all guardrail policies."""
-        self._check_right(AttachmentKind.GUARDRAIL)
+        self._require_permission(AttachmentKind.GUARDRAIL)
         return tuple(
             PolicySummary(
                 policy,
@@ -205,15 +212,15 @@ class FakeAccount:
 
     def policy_assignment(self, key_hash: str, kind: AttachmentKind) -> PolicyAssignment:
         """Return a key's assignment for one policy type."""
-        self._check_right(AttachmentKind.GUARDRAIL)
-        self._check_right(kind)
+        self._require_permission(AttachmentKind.GUARDRAIL)
+        self._require_permission(kind)
         own = frozenset(policy for policy in self.policies_of(key_hash) if policy.kind is kind)
         return PolicyAssignment(own, opted_out=key_hash in self.opted_out.get(kind, ()))
 
     def assign_policy(self, key_hash: str, policy: Attachment) -> None:
         """Assign a policy to a key, in place of any other of that type."""
-        self._check_right(AttachmentKind.GUARDRAIL)
-        self._check_right(policy.kind)
+        self._require_permission(AttachmentKind.GUARDRAIL)
+        self._require_permission(policy.kind)
         if key_hash not in self.keys:
             raise RejectedError("openrouter", "assign a policy", "unknown key", status=400)
         if policy not in self.policies:
@@ -222,52 +229,53 @@ class FakeAccount:
             self.policies[other] -= {key_hash}
         self.policies[policy] |= {key_hash}
 
-    def _write(self, place: Attachment, hashes: frozenset[str]) -> None:
-        live = hashes & self.keys.keys()
-        if len(live) > MAX_ALLOWLIST_KEYS:
+    def _store_allowlist(self, attachment: Attachment, hashes: frozenset[str]) -> None:
+        """Store an allowlist without the hashes of deleted keys."""
+        existing = hashes & self.keys.keys()
+        if len(existing) > MAX_ALLOWLIST_KEYS:
             raise TooLargeError("openrouter", "change a list", "it is full", status=400)
-        self.lists[place] = live
+        self.lists[attachment] = existing
 
-    def _check_right(self, kind: AttachmentKind) -> None:
+    def _require_permission(self, kind: AttachmentKind) -> None:
         if kind in self.withheld:
             raise RejectedError("openrouter", f"list {kind}s", "no permission", status=403)
 
     def use(self, key_hash: str, spent: float = 0.25) -> IssuedKey:
-        """Let a consumer use a key."""
+        """Simulate a request by an application: update the key's usage and `last_used_at`."""
         usage = (self.keys[key_hash].usage or 0.0) + spent
         return self.change(key_hash, last_used_at=self.now(), usage=usage)
 
-    def has(self, workspace: str | None) -> bool:
-        """Tell whether there is such a workspace; None is the default one."""
+    def has_workspace(self, workspace: str | None) -> bool:
+        """Return whether a workspace exists. None stands for the default workspace."""
         if workspace is None:
             return self.has_default
         return self.workspaces is None or workspace in self.workspaces
 
     def list_workspaces(self) -> dict[str, Workspace]:
-        """Return the workspaces beside the default one."""
-        found = self.workspaces
-        if found is None:
-            found = {each.workspace_id for each in self.keys.values() if each.workspace_id}
-        return {each: Workspace(f"name of {each}") for each in found}
+        """Return the non-default workspaces."""
+        ids = self.workspaces
+        if ids is None:
+            ids = {key.workspace_id for key in self.keys.values() if key.workspace_id}
+        return {workspace_id: Workspace(f"name of {workspace_id}") for workspace_id in ids}
 
-    def listed(self, workspace: str | None) -> tuple[IssuedKey, ...]:
+    def list_keys(self, workspace: str | None) -> tuple[IssuedKey, ...]:
         """Return the keys of one workspace."""
-        if not self.has(workspace):
+        if not self.has_workspace(workspace):
             operation = f"list keys of workspace {workspace or ''}".rstrip()
             status = 404 if workspace else 400
             raise RejectedError("openrouter", operation, "no such workspace", status=status)
         return tuple(key for key in self.keys.values() if key.workspace_id == workspace)
 
     def accepts(self, key_hash: str) -> bool:
-        """Tell whether a call with that key would be let in."""
+        """Return whether a request with the key would be accepted."""
         key = self.keys.get(key_hash)
-        if key is None or key.disabled or key_hash in self.refuses:
+        if key is None or key.disabled or key_hash in self.rejected_keys:
             return False
-        ended = key.expires_at is not None and key.expires_at <= self.now()
-        return not (ended or self.lives_too_long(key))
+        expired = key.expires_at is not None and key.expires_at <= self.now()
+        return not (expired or self.exceeds_max_lifetime(key))
 
-    def lives_too_long(self, key: IssuedKey) -> bool:
-        """Tell whether the account refuses a key for its lifetime."""
+    def exceeds_max_lifetime(self, key: IssuedKey) -> bool:
+        """Return whether the key is rejected because it exceeds the account's maximum lifetime."""
         if self.max_lifetime is None:
             return False
         return key.expires_at is None or key.expires_at > self.now() + self.max_lifetime
@@ -281,17 +289,17 @@ def _check_limit(operation: str, limit: float | None) -> None:
 
 
 class FakeIssuer:
-    """Implements `rotator.ports.KeyIssuer` over a `FakeAccount`, with faults."""
+    """Implements `rotator.ports.KeyIssuer` over a `FakeAccount`, with fault injection."""
 
     def __init__(self, account: FakeAccount, faults: Faults) -> None:
         self.account = account
         self._faults = faults
 
     def create(self, new: NewKeySpec) -> MintedKey:
-        return self._call("create", lambda: self.account.make(new), acts=True)
+        return self._call("create", lambda: self.account.make(new), is_write=True)
 
     def list_keys(self, workspace: str | None) -> tuple[IssuedKey, ...]:
-        return self._call("list", lambda: self.account.listed(workspace))
+        return self._call("list", lambda: self.account.list_keys(workspace))
 
     def list_workspaces(self) -> dict[str, Workspace]:
         return self._call("workspaces", self.account.list_workspaces)
@@ -300,37 +308,42 @@ class FakeIssuer:
         return self._call("get", lambda: self.account.keys.get(key_hash))
 
     def set_disabled(self, key_hash: str, disabled: bool) -> IssuedKey:
-        def settled() -> tuple[IssuedKey] | None:
+        def read_back() -> tuple[IssuedKey] | None:
             key = self.account.keys.get(key_hash)
             return (key,) if key is not None and key.disabled is disabled else None
 
         return self._call(
             "disable" if disabled else "enable",
             lambda: self.account.set_disabled(key_hash, disabled),
-            acts=True,
-            settle=settled,
+            is_write=True,
+            read_back=read_back,
         )
 
     def set_limit(self, key_hash: str, limit: KeyLimit) -> IssuedKey:
-        def settled() -> tuple[IssuedKey] | None:
+        def read_back() -> tuple[IssuedKey] | None:
             key = self.account.keys.get(key_hash)
             return (key,) if key is not None and limit.matches_key(key) else None
 
         return self._call(
-            "limit", lambda: self.account.set_limit(key_hash, limit), acts=True, settle=settled
+            "limit",
+            lambda: self.account.set_limit(key_hash, limit),
+            is_write=True,
+            read_back=read_back,
         )
 
     def delete(self, key_hash: str) -> None:
-        def settled() -> tuple[None] | None:
+        def read_back() -> tuple[None] | None:
             return (None,) if key_hash not in self.account.keys else None
 
-        self._call("delete", lambda: self.account.remove(key_hash), acts=True, settle=settled)
+        self._call(
+            "delete", lambda: self.account.remove(key_hash), is_write=True, read_back=read_back
+        )
 
     def whoami(self, secret: Secret) -> KeySelfInfo | None:
-        def asked() -> KeySelfInfo | None:
+        def identify() -> KeySelfInfo | None:
             key_hash = secret.sha256()
             key = self.account.keys.get(key_hash)
-            if key is not None and self.account.lives_too_long(key):
+            if key is not None and self.account.exceeds_max_lifetime(key):
                 raise RejectedError(
                     "openrouter", "check key", "exceeds the maximum lifetime", status=403
                 )
@@ -343,7 +356,7 @@ class FakeIssuer:
                 is_management_key=False, expires_at=expires_at, has_guardrail_budget=guarded
             )
 
-        return self._faults.call("openrouter", "whoami", asked, acts=False)
+        return self._faults.call("openrouter", "whoami", identify, is_write=False)
 
     def whoami_management(self) -> KeySelfInfo:
         return self._call("whoami_management", lambda: KeySelfInfo(is_management_key=True))
@@ -359,13 +372,15 @@ class FakeIssuer:
         del workspace, glance
         return self._attachments(f"{kind}s", lambda: self.account.attached(kind), seconds)
 
-    def attach(self, key_hash: str, place: Attachment, seconds: float) -> None:
-        effect = lambda: self.account.attach(key_hash, place)  # noqa: E731
-        self._attachments("attach", effect, seconds, acts=True)
+    def attach(self, key_hash: str, attachment: Attachment, seconds: float) -> None:
+        effect = lambda: self.account.attach(key_hash, attachment)  # noqa: E731
+        self._attachments("attach", effect, seconds, is_write=True)
 
-    def detach(self, key_hash: str, place: Attachment, new: str | None, seconds: float) -> None:
-        effect = lambda: self.account.detach(key_hash, place, new)  # noqa: E731
-        self._attachments("detach", effect, seconds, acts=True)
+    def detach(
+        self, key_hash: str, attachment: Attachment, new: str | None, seconds: float
+    ) -> None:
+        effect = lambda: self.account.detach(key_hash, attachment, new)  # noqa: E731
+        self._attachments("detach", effect, seconds, is_write=True)
 
     def list_policies(self, workspace: str | None, seconds: float) -> tuple[PolicySummary, ...]:
         del workspace
@@ -383,20 +398,20 @@ class FakeIssuer:
     ) -> None:
         del workspace
         effect = partial(self.account.assign_policy, key_hash, policy)
-        self._attachments("attach", effect, seconds, acts=True)
+        self._attachments("attach", effect, seconds, is_write=True)
 
     def _attachments(
-        self, name: str, effect: Callable[[], T], seconds: float, *, acts: bool = False
+        self, name: str, effect: Callable[[], T], seconds: float, *, is_write: bool = False
     ) -> T:
-        """Make a call about attachments, unless the service for them hangs."""
+        """Execute a call about attachments. It times out after `seconds` if the service hangs."""
 
-        def answered() -> T:
+        def execute() -> T:
             if self.account.hangs:
                 self._faults.sleep(seconds)
                 raise TransientError("openrouter", name, "no answer")
             return effect()
 
-        return self._call(name, answered, acts=acts, settle=lambda: None)
+        return self._call(name, execute, is_write=is_write, read_back=lambda: None)
 
     def credit(self) -> float | None:
         return self._call("credit", lambda: self.account.credit)
@@ -406,16 +421,18 @@ class FakeIssuer:
         name: str,
         effect: Callable[[], T],
         *,
-        acts: bool = False,
-        settle: Callable[[], tuple[T] | None] = lambda: None,
+        is_write: bool = False,
+        read_back: Callable[[], tuple[T] | None] = lambda: None,
     ) -> T:
-        """Make a call with the management key."""
+        """Execute a call that requires the management key."""
 
-        def let_in() -> T:
+        def execute() -> T:
             if not self.account.manages:
                 raise UnauthorizedError(
                     "openrouter", name, "the management key is refused", status=401
                 )
             return effect()
 
-        return self._faults.call("openrouter", name, let_in, acts=acts, settle=settle)
+        return self._faults.call(
+            "openrouter", name, execute, is_write=is_write, read_back=read_back
+        )

@@ -1,4 +1,4 @@
-"""The simulated OpenRouter account behind the engine's port, without HTTP."""
+"""A `KeyIssuer` over the sandbox's simulated OpenRouter account, without HTTP."""
 
 from __future__ import annotations
 
@@ -19,39 +19,39 @@ T = TypeVar("T")
 
 
 class SandboxIssuer:
-    """Implements `rotator.ports.KeyIssuer` over a simulated account, with faults.
+    """Implements `rotator.ports.KeyIssuer` over a simulated account, with fault injection.
 
     Attributes:
-        shown: changes what the account says of a key before it is read.
+        transform_entry: modifies each key entry in a response before the entry is parsed.
     """
 
     def __init__(self, account: OpenRouterAccount, management_key: str, faults: Faults) -> None:
         self.account = account
-        self.shown: Callable[[dict[str, Any]], dict[str, Any]] = lambda entry: entry
+        self.transform_entry: Callable[[dict[str, Any]], dict[str, Any]] = lambda entry: entry
         self._authorization = f"Bearer {management_key}"
         self._faults = faults
-        self._reader = KeyParser()
+        self._parser = KeyParser()
 
     def create(self, new: NewKeySpec) -> MintedKey:
         def create() -> MintedKey:
             body = build_create_body(new)
-            made = self.account.create_key(self._authorization, body)
-            return MintedKey(self._key(made["data"]), Secret(made["key"]))
+            response = self.account.create_key(self._authorization, body)
+            return MintedKey(self._parse_key(response["data"]), Secret(response["key"]))
 
-        return self._call("create", create, acts=True)
+        return self._call("create", create, is_write=True)
 
     def list_keys(self, workspace: str | None) -> tuple[IssuedKey, ...]:
-        def gather() -> tuple[IssuedKey, ...]:
-            found: list[IssuedKey] = []
+        def read_all_pages() -> tuple[IssuedKey, ...]:
+            keys: list[IssuedKey] = []
             query = {"include_disabled": True, "include_expired": True, "workspace_id": workspace}
             while True:
-                asked = {**query, "offset": len(found)}
-                page = self.account.list_keys(self._authorization, asked)["data"]
-                found += map(self._key, page)
+                page_query = {**query, "offset": len(keys)}
+                page = self.account.list_keys(self._authorization, page_query)["data"]
+                keys += map(self._parse_key, page)
                 if len(page) < PAGE_SIZE:
-                    return tuple(found)
+                    return tuple(keys)
 
-        return self._call("list", gather)
+        return self._call("list", read_all_pages)
 
     def list_workspaces(self) -> dict[str, Workspace]:
         return {}
@@ -59,7 +59,7 @@ class SandboxIssuer:
     def get(self, key_hash: str) -> IssuedKey | None:
         def get() -> IssuedKey | None:
             try:
-                return self._key(self.account.get_key(self._authorization, key_hash)["data"])
+                return self._parse_key(self.account.get_key(self._authorization, key_hash)["data"])
             except ApiError:
                 return None
 
@@ -67,7 +67,7 @@ class SandboxIssuer:
 
     def set_disabled(self, key_hash: str, disabled: bool) -> IssuedKey:
         name = "disable" if disabled else "enable"
-        return self._call(name, lambda: self._update(key_hash, disabled=disabled), acts=True)
+        return self._call(name, lambda: self._update(key_hash, disabled=disabled), is_write=True)
 
     def set_limit(self, key_hash: str, limit: KeyLimit) -> IssuedKey:
         def update() -> IssuedKey:
@@ -78,22 +78,22 @@ class SandboxIssuer:
                 include_byok_in_limit=limit.include_byok,
             )
 
-        return self._call("limit", update, acts=True)
+        return self._call("limit", update, is_write=True)
 
     def delete(self, key_hash: str) -> None:
         self._call(
-            "delete", lambda: self.account.delete_key(self._authorization, key_hash), acts=True
+            "delete", lambda: self.account.delete_key(self._authorization, key_hash), is_write=True
         )
 
     def whoami(self, secret: Secret) -> KeySelfInfo | None:
-        def ask() -> KeySelfInfo | None:
+        def identify() -> KeySelfInfo | None:
             try:
                 self.account.current_key(f"Bearer {secret.reveal()}")
             except ApiError:
                 return None
             return KeySelfInfo(is_management_key=False)
 
-        return self._call("whoami", ask)
+        return self._call("whoami", identify)
 
     def whoami_management(self) -> KeySelfInfo:
         return KeySelfInfo(is_management_key=True)
@@ -105,16 +105,18 @@ class SandboxIssuer:
         if kind.is_allowlist:
             return {}
         page = self.account.list_assignments(self._authorization, {"limit": 100})
-        found = (
-            (each["key_hash"], Attachment(kind, each["guardrail_id"])) for each in page["data"]
+        assignments = (
+            (item["key_hash"], Attachment(kind, item["guardrail_id"])) for item in page["data"]
         )
-        return {key: frozenset({place}) for key, place in found}
+        return {key: frozenset({attachment}) for key, attachment in assignments}
 
-    def attach(self, key_hash: str, place: Attachment, seconds: float) -> None:
+    def attach(self, key_hash: str, attachment: Attachment, seconds: float) -> None:
         del seconds
-        self.account.assign(self._authorization, place.id, {"key_hashes": [key_hash]})
+        self.account.assign(self._authorization, attachment.id, {"key_hashes": [key_hash]})
 
-    def detach(self, key_hash: str, place: Attachment, new: str | None, seconds: float) -> None:
+    def detach(
+        self, key_hash: str, attachment: Attachment, new: str | None, seconds: float
+    ) -> None:
         raise AssertionError("no key of this account is on a list")
 
     def list_policies(self, workspace: str | None, seconds: float) -> tuple[PolicySummary, ...]:
@@ -132,19 +134,23 @@ class SandboxIssuer:
         raise AssertionError("this account has no guardrail policies")
 
     def credit(self) -> float | None:
-        told = self.account.credits(self._authorization)["data"]
-        return float(told["total_credits"] - told["total_usage"])
+        totals = self.account.credits(self._authorization)["data"]
+        return float(totals["total_credits"] - totals["total_usage"])
 
     def _update(self, key_hash: str, **changes: Any) -> IssuedKey:
-        return self._key(self.account.update_key(self._authorization, key_hash, changes)["data"])
+        return self._parse_key(
+            self.account.update_key(self._authorization, key_hash, changes)["data"]
+        )
 
-    def _key(self, entry: dict[str, Any]) -> IssuedKey:
-        key = self._reader.parse_key_entry(self.shown(entry))
+    def _parse_key(self, entry: dict[str, Any]) -> IssuedKey:
+        key = self._parser.parse_key_entry(self.transform_entry(entry))
         assert key is not None
         return key
 
-    def _call(self, name: str, effect: Callable[[], T], *, acts: bool = False) -> T:
-        def answered() -> T:
+    def _call(self, name: str, effect: Callable[[], T], *, is_write: bool = False) -> T:
+        """Execute a call with fault injection, and translate the sandbox's API errors."""
+
+        def execute() -> T:
             try:
                 return effect()
             except ApiError as error:
@@ -152,4 +158,4 @@ class SandboxIssuer:
                     "openrouter", name, error.message, status=error.status
                 ) from None
 
-        return self._faults.call("openrouter", name, answered, acts=acts)
+        return self._faults.call("openrouter", name, execute, is_write=is_write)

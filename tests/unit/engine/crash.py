@@ -1,4 +1,4 @@
-"""The undisturbed life, each of whose calls is disturbed in turn."""
+"""The fault-free baseline run, into whose calls the fault table injects faults."""
 
 from __future__ import annotations
 
@@ -6,46 +6,46 @@ from collections.abc import Iterable
 from datetime import timedelta
 from functools import cache
 
-from tests.unit.engine.faults import rest
+from tests.unit.engine.faults import converge_with_operator
 from tests.unit.engine.harness import Lab
 
-LIFE = timedelta(hours=19)
-"""Long enough for a first key and one rotation, its predecessor deleted, and a fault's delay."""
+BASELINE_DURATION = timedelta(hours=19)
+"""Long enough for a first key, one rotation, the old key's deletion and a fault's delay."""
 
-LONGER = timedelta(hours=9)
-"""After that, long enough for one more rotation and its predecessor's end."""
+SECOND_ROTATION = timedelta(hours=9)
+"""The additional time for one more rotation and the deletion of its old key."""
 
 
 @cache
-def calls() -> tuple[str, ...]:
-    """Return the names of all port calls of an undisturbed life."""
+def baseline_calls() -> tuple[str, ...]:
+    """Return the names of all port calls of the fault-free run."""
     lab = Lab()
-    lab.live(LIFE)
+    lab.live(BASELINE_DURATION)
     lab.check_at_rest()
     return tuple(lab.faults.calls)
 
 
 def history(lab: Lab) -> list[object]:
-    """Return all that a life left behind by which it can be told from another."""
+    """Return a run's calls and audit events, which show whether two runs differed."""
     return [*lab.faults.calls, *((at, event.name) for at, event in lab.trail.lines)]
 
 
 @cache
-def undisturbed(span: timedelta) -> list[object]:
-    """Return the history of a life in which nothing goes wrong."""
+def baseline_history(duration: timedelta) -> list[object]:
+    """Return the history of a fault-free run of the given duration."""
     lab = Lab()
-    lab.live(LIFE)
-    lab.live(span - LIFE)
+    lab.live(BASELINE_DURATION)
+    lab.live(duration - BASELINE_DURATION)
     lab.come_to_rest()
     return history(lab)
 
 
-def broken_by(lab: Lab, spans: Iterable[timedelta]) -> str | None:
-    """Live through some spans and come to rest; return the promise that was broken, or None."""
+def run_and_check(lab: Lab, durations: Iterable[timedelta]) -> str | None:
+    """Run for each duration, then until steady state. Return the first failure, or None."""
     try:
-        for span in spans:
-            lab.live(span)
-        rest(lab)
-    except Exception as error:  # noqa: BLE001 - whatever comes out of the engine is told
+        for duration in durations:
+            lab.live(duration)
+        converge_with_operator(lab)
+    except Exception as error:  # noqa: BLE001 - any exception from the engine is a test failure
         return f"{type(error).__name__}: {error}"
     return None

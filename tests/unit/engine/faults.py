@@ -1,8 +1,8 @@
-"""What can go wrong at one call of a life, beyond that call itself: the rows of the crash table.
+"""The rows of the fault table: everything that can go wrong at one call of a run.
 
-A `Kind` of `tests.support.fakes.faults` befalls one call and is over. A trouble may also last
-(a sealed Vault), answer wrongly (the keys of another account), or be a person's hand at
-that very moment (the ledger deleted, the field overwritten).
+A `tests.support.fakes.faults.Kind` affects a single call. A `Fault` may also persist (a sealed
+Vault), return wrong data (the keys of another account), or be an out-of-band change at that moment
+(an operator deletes the ledger or overwrites the field).
 """
 
 from __future__ import annotations
@@ -24,260 +24,264 @@ from rotator.errors import (
     TransientError,
 )
 from tests.support.fakes.faults import Kind
-from tests.support.fakes.vault import Entry
+from tests.support.fakes.vault import StoredVersion
 from tests.unit.engine.harness import PATH, Lab, operation
-from tests.unit.engine.invariants import FIELD, BrokenPromiseError
+from tests.unit.engine.invariants import FIELD, BrokenInvariantError
 
 LEDGER = "state/targets/app"
 REMOVALS = frozenset({"openrouter.disable", "openrouter.delete"})
 
-WHILE = timedelta(minutes=20)
-"""For how long a condition lasts: four times a claim."""
+OUTAGE_DURATION = timedelta(minutes=20)
+"""The default duration of a persistent fault: four times the claim timeout."""
 
 HOUR = timedelta(hours=1)
 STALE_BY = timedelta(minutes=5)
-"""How far behind a stale read may be at most."""
+"""The maximum age of the data that a stale read returns."""
 
 _CALLS_BACK = 8
-# A stale look shows an account as it was this many calls ago, within `STALE_BY`.
+"""A stale read shows the account as it was this many calls ago, within `STALE_BY`."""
 
 Effect = Callable[[], Any]
-Alter = Callable[[str, bool, Effect], Any]
+Interceptor = Callable[[str, bool, Effect], Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Trouble:
-    """One thing that goes wrong.
+class Fault:
+    """One row of the fault table.
 
     Attributes:
-        name: of the row.
-        begin: brings it about in a life, at the call of the given number.
-        calls: at which calls it can make a difference.
-        lasts: how much longer than any other life this one takes to come to rest.
+        name: the row's name. It is part of the seed that selects the sampled calls.
+        inject: schedules the fault in a lab, at the call with the given number.
+        applies_to: returns whether the fault can make a difference at a call with the given name.
+        extra_time: how much longer than usual a run with this fault needs to converge.
     """
 
     name: str
-    begin: Callable[[Lab, int], None]
-    calls: Callable[[str], bool] = lambda _: True
-    lasts: timedelta = timedelta()
+    inject: Callable[[Lab, int], None]
+    applies_to: Callable[[str], bool] = lambda _: True
+    extra_time: timedelta = timedelta()
 
 
-def of_kind(kind: Kind, calls: Callable[[str], bool] = lambda _: True) -> Trouble:
-    """Return the trouble that is one fault of the fakes."""
+def of_kind(kind: Kind, applies_to: Callable[[str], bool] = lambda _: True) -> Fault:
+    """Return the table row for a fault that the fakes implement."""
 
-    def begin(lab: Lab, number: int) -> None:
+    def inject(lab: Lab, number: int) -> None:
         lab.faults.plan[number] = kind
 
-    return Trouble(str(kind), begin, calls)
+    return Fault(str(kind), inject, applies_to)
 
 
-# How a trouble gets hold of a call.
+# Ways to inject a fault.
 
 
 def before(lab: Lab, number: int, action: Callable[[], None]) -> None:
-    """Do something right before the call of a number."""
-    earlier = lab.faults.before_each
+    """Run an action just before the call with the given number."""
+    previous = lab.faults.before_each
 
-    def before_each(service: str, name: str, acts: bool) -> None:
+    def before_each(service: str, name: str, is_write: bool) -> None:
         if len(lab.faults.calls) + 1 == number:
             action()
-        earlier(service, name, acts)
+        previous(service, name, is_write)
 
     lab.faults.before_each = before_each
 
 
-def altered(lab: Lab, alter: Alter) -> None:
-    """Let every call that gets through be made by a function: by name, whether it acts, effect."""
-    earlier = lab.faults.instead
+def intercept_calls(lab: Lab, interceptor: Interceptor) -> None:
+    """Route every call that reaches a service through `interceptor(call, is_write, effect)`."""
+    previous = lab.faults.intercept
 
-    def instead(service: str, name: str, acts: bool, effect: Effect) -> Any:
-        return earlier(service, name, acts, lambda: alter(f"{service}.{name}", acts, effect))
+    def intercept(service: str, name: str, is_write: bool, effect: Effect) -> Any:
+        return previous(
+            service, name, is_write, lambda: interceptor(f"{service}.{name}", is_write, effect)
+        )
 
-    lab.faults.instead = instead
+    lab.faults.intercept = intercept
 
 
-def once(alter: Callable[[Lab, str, bool, Effect], Any]) -> Callable[[Lab, int], None]:
-    """Alter one call."""
+def once(interceptor: Callable[[Lab, str, bool, Effect], Any]) -> Callable[[Lab, int], None]:
+    """Return an injector that intercepts a single call."""
 
-    def begin(lab: Lab, number: int) -> None:
-        def at_that_call(call: str, acts: bool, effect: Effect) -> Any:
+    def inject(lab: Lab, number: int) -> None:
+        def at_that_call(call: str, is_write: bool, effect: Effect) -> Any:
             if len(lab.faults.calls) == number:
-                return alter(lab, call, acts, effect)
+                return interceptor(lab, call, is_write, effect)
             return effect()
 
-        altered(lab, at_that_call)
+        intercept_calls(lab, at_that_call)
 
-    return begin
+    return inject
 
 
 def for_a_while(
-    alter: Callable[[Lab, str, bool, Effect], Any], span: timedelta = WHILE
+    interceptor: Callable[[Lab, str, bool, Effect], Any], duration: timedelta = OUTAGE_DURATION
 ) -> Callable[[Lab, int], None]:
-    """Alter all calls from one on, for a while."""
+    """Return an injector that intercepts all calls for a duration, starting at the given call."""
 
-    def begin(lab: Lab, number: int) -> None:
-        ends: list[datetime] = []
+    def inject(lab: Lab, number: int) -> None:
+        deadline: list[datetime] = []
 
-        def meanwhile(call: str, acts: bool, effect: Effect) -> Any:
-            if ends and lab.clock.now() < ends[0]:
-                return alter(lab, call, acts, effect)
+        def until_deadline(call: str, is_write: bool, effect: Effect) -> Any:
+            if deadline and lab.clock.now() < deadline[0]:
+                return interceptor(lab, call, is_write, effect)
             return effect()
 
-        altered(lab, meanwhile)
-        before(lab, number, lambda: ends.append(lab.clock.now() + span))
+        intercept_calls(lab, until_deadline)
+        before(lab, number, lambda: deadline.append(lab.clock.now() + duration))
 
-    return begin
+    return inject
 
 
-def by_hand(act: Callable[[Lab], None]) -> Callable[[Lab, int], None]:
-    """Let a person do something right before one call."""
-    return lambda lab, number: before(lab, number, lambda: act(lab))
+def out_of_band(action: Callable[[Lab], None]) -> Callable[[Lab, int], None]:
+    """Return an injector that runs an out-of-band change just before the given call."""
+    return lambda lab, number: before(lab, number, lambda: action(lab))
 
 
 def later(lab: Lab, after: timedelta, action: Callable[[], None]) -> None:
-    """Let a person do something after a while."""
+    """Schedule an out-of-band change after a delay."""
     lab.late.effects.append((lab.clock.now() + after, action))
 
 
 def service_of(*services: str) -> Callable[[str], bool]:
-    """Return whether a call goes to one of the services."""
+    """Return a predicate for calls to any of the services."""
     return lambda call: call.split(".")[0] in services
 
 
-# Answers.
+# Faulty responses.
 
 
-def limited(wait: Callable[[Lab], float | None]) -> Callable[[Lab, str, bool, Effect], Any]:
-    """Answer 429, with what it says of a delay."""
+def rate_limited(
+    retry_after: Callable[[Lab], float | None],
+) -> Callable[[Lab, str, bool, Effect], Any]:
+    """Return an interceptor that responds with HTTP 429 and the given ``Retry-After``."""
 
-    def alter(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
-        del acts, effect
+    def intercept(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+        del is_write, effect
         service, name = call.split(".")
         raise TransientError(
             service,
             name,
             "too many requests",
             status=429,
-            retry_after=wait(lab),
+            retry_after=retry_after(lab),
             pauses_writes=service == "openrouter",
         )
 
-    return alter
+    return intercept
 
 
 def until_midnight(lab: Lab) -> float:
-    """Return the seconds until the next midnight in UTC, at which a daily quota starts afresh."""
+    """Return the seconds until midnight UTC, when a daily quota resets."""
     now = lab.clock.now()
     midnight = now.replace(hour=0, minute=0, second=0, microsecond=0) + timedelta(days=1)
     return (midnight - now).total_seconds()
 
 
-def another_account(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
-    """Answer as if the management key belonged to another account: nothing of ours is there."""
+def another_account(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+    """Respond as if the management key belonged to another account, which has none of our keys."""
     del lab
     match call:
         case "openrouter.list":
             return ()
         case "openrouter.get" | "openrouter.delete":
             return None
-        case _ if acts and call.startswith("openrouter"):
+        case _ if is_write and call.startswith("openrouter"):
             raise RejectedError("openrouter", call, "not found", status=404)
     return effect()
 
 
-def listing_repeats(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
-    """Fail as the adapter does on a listing that repeats, skips or cuts a page."""
-    del lab, acts
+def listing_repeats(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+    """Fail a key listing as the adapter does if a page is repeated, skipped or truncated."""
+    del lab, is_write
     if call == "openrouter.list":
         raise TransientError("openrouter", "list keys", "a page repeats keys of an earlier one")
     return effect()
 
 
-def sealed(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
-    """Answer as a sealed or standby Vault."""
-    del lab, acts
+def sealed(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+    """Respond as a sealed or standby Vault."""
+    del lab, is_write
     if call.startswith("vault"):
         raise TransientError("vault", call, "Vault is sealed", status=503)
     return effect()
 
 
-def read_only(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
-    """Answer as a Vault that cannot write: a 500, after which nobody knows."""
+def read_only(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+    """Respond as a Vault with read-only storage: HTTP 500, so a write's outcome is unknown."""
     del lab
-    if acts and call.startswith("vault"):
+    if is_write and call.startswith("vault"):
         raise OutcomeUnknownError("vault", call, "cannot write to readonly storage", status=500)
     return effect()
 
 
-def forbidden(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
-    """Answer as a Vault whose policy no longer allows writes."""
+def forbidden(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+    """Respond as a Vault whose policy no longer allows writes."""
     del lab
-    if acts and call.startswith("vault"):
+    if is_write and call.startswith("vault"):
         raise RejectedError("vault", call, "permission denied", status=403)
     return effect()
 
 
-def disk_full(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
-    """Fail every append before it is written."""
-    del lab, acts
+def disk_full(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+    """Fail every audit append before it is written."""
+    del lab, is_write
     if call == "audit.append":
         raise AuditUnavailableError("append: no space left on device")
     return effect()
 
 
-def not_acknowledged(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
-    """Write every append, and fail to say so."""
-    del lab, acts
-    done = effect()
+def not_acknowledged(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+    """Write every audit append, but report it as failed."""
+    del lab, is_write
+    response = effect()
     if call == "audit.append":
         raise AuditUnavailableError("append: written, but not acknowledged")
-    return done
+    return response
 
 
-def nobody_let_in(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
-    """Accept no key on use."""
-    del lab, acts
+def all_keys_rejected(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+    """Reject every key that is verified."""
+    del lab, is_write
     return None if call == "openrouter.whoami" else effect()
 
 
-def new_keys_refused(younger_than: timedelta) -> Callable[[Lab, str, bool, Effect], Any]:
-    """Accept no key that was made less than a while ago."""
+def new_keys_rejected(younger_than: timedelta) -> Callable[[Lab, str, bool, Effect], Any]:
+    """Return an interceptor that rejects keys until they reach a minimum age."""
 
-    def alter(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
-        del acts
+    def intercept(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+        del is_write
         if call != "openrouter.whoami":
             return effect()
-        now, refused = lab.clock.now(), lab.account.refuses
+        now, rejected = lab.clock.now(), lab.account.rejected_keys
         young = {
-            each.hash
-            for each in lab.account.keys.values()
-            if each.created_at is not None and now - each.created_at < younger_than
+            key.hash
+            for key in lab.account.keys.values()
+            if key.created_at is not None and now - key.created_at < younger_than
         }
-        lab.account.refuses = refused | young
+        lab.account.rejected_keys = rejected | young
         try:
             return effect()
         finally:
-            lab.account.refuses = refused
+            lab.account.rejected_keys = rejected
 
-    return alter
+    return intercept
 
 
-def stale(lab: Lab, number: int) -> None:
-    """Answer one read with what stood there a little earlier."""
-    seen: list[tuple[datetime, dict[str, Any]]] = []
-    earlier = lab.faults.before_each
+def stale_read(lab: Lab, number: int) -> None:
+    """Make one read return slightly outdated data."""
+    history: list[tuple[datetime, dict[str, Any]]] = []
+    previous = lab.faults.before_each
 
-    def noted(service: str, name: str, acts: bool) -> None:
-        seen.append((lab.clock.now(), dict(lab.account.keys)))
-        earlier(service, name, acts)
+    def record_keys(service: str, name: str, is_write: bool) -> None:
+        history.append((lab.clock.now(), dict(lab.account.keys)))
+        previous(service, name, is_write)
 
-    lab.faults.before_each = noted
+    lab.faults.before_each = record_keys
 
-    def alter(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
-        if acts:
+    def intercept(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+        if is_write:
             return effect()
         since = lab.clock.now() - STALE_BY
-        recent = [keys for at, keys in seen[-_CALLS_BACK:] if at >= since]
+        recent = [keys for at, keys in history[-_CALLS_BACK:] if at >= since]
         keys, paths = lab.account.keys, lab.vault.paths
         behind = {
             path: versions[:-1] if versions and versions[-1].created_time > since else versions
@@ -289,12 +293,12 @@ def stale(lab: Lab, number: int) -> None:
         finally:
             lab.account.keys, lab.vault.paths = keys, paths
 
-    once(alter)(lab, number)
+    once(intercept)(lab, number)
 
 
-def one_version_behind(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
-    """Answer a read of Vault with the version before the current one, however old that is."""
-    if acts or not call.startswith("vault"):
+def one_version_behind(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+    """Make a Vault read return the previous version, regardless of its age."""
+    if is_write or not call.startswith("vault"):
         return effect()
     paths = lab.vault.paths
     lab.vault.paths = {path: versions[:-1] for path, versions in paths.items()}
@@ -304,29 +308,29 @@ def one_version_behind(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
         lab.vault.paths = paths
 
 
-def a_day_late(lab: Lab, number: int) -> None:
-    """Let the call's effect land long after its claim was settled."""
+def hours_late(lab: Lab, number: int) -> None:
+    """Apply the call's effect seven hours late, long after its claim was recovered."""
     lab.faults.very_late_by = 7 * HOUR
     lab.faults.plan[number] = Kind.VERY_LATE
 
 
 def slow_within_the_claim(lab: Lab, number: int) -> None:
-    """Let the call take until the last quarter of a claim, not beyond it."""
+    """Stall the call until the last quarter of the claim timeout, but not beyond it."""
     lab.faults.slow_by = timedelta(minutes=4)
     lab.faults.plan[number] = Kind.SLOW
 
 
-def management_key_refused(lab: Lab) -> None:
-    """The management key is withdrawn, and given back after a while."""
+def management_key_rejected(lab: Lab) -> None:
+    """Reject the management key temporarily."""
     lab.account.manages = False
 
-    def again() -> None:
+    def restore() -> None:
         lab.account.manages = True
 
-    later(lab, WHILE, again)
+    later(lab, OUTAGE_DURATION, restore)
 
 
-# Hands on the secret.
+# Out-of-band changes to the secret.
 
 
 def _put(lab: Lab, **fields: object) -> None:
@@ -334,13 +338,13 @@ def _put(lab: Lab, **fields: object) -> None:
 
 
 def other_field_written(lab: Lab) -> None:
-    """A person changes another field of the secret."""
-    lab.promises.other = f"written at call {len(lab.faults.calls) + 1}"
-    _put(lab, OTHER=lab.promises.other)
+    """An operator changes another field of the secret."""
+    lab.checker.other_field_value = f"written at call {len(lab.faults.calls) + 1}"
+    _put(lab, OTHER=lab.checker.other_field_value)
 
 
 def foreign_value_pasted(lab: Lab) -> None:
-    """A person pastes a value of his own over ours, and an hour later what was there before."""
+    """An operator pastes a foreign value over the key, and restores the key an hour later."""
     data = lab.vault.current(PATH) or {}
     value = data.get(FIELD)
     if value == "pasted by hand":
@@ -348,93 +352,96 @@ def foreign_value_pasted(lab: Lab) -> None:
     _put(lab, **{FIELD: "pasted by hand"})
     lab.excused.add(lab.served_hash() or "")
 
-    def back() -> None:
-        now = dict(lab.vault.current(PATH) or {})
-        if now.pop(FIELD) != "pasted by hand":
-            raise BrokenPromiseError("a foreign value was overwritten")
+    def restore() -> None:
+        fields = dict(lab.vault.current(PATH) or {})
+        if fields.pop(FIELD) != "pasted by hand":
+            raise BrokenInvariantError("a foreign value was overwritten")
         lab.began.discard("app")
-        lab.vault.put(PATH, now | ({FIELD: value} if value is not None else {}))
+        lab.vault.put(PATH, fields | ({FIELD: value} if value is not None else {}))
 
-    later(lab, HOUR, back)
+    later(lab, HOUR, restore)
 
 
 def console_key_pasted(lab: Lab) -> None:
-    """A person makes a key in the console and pastes it over ours."""
-    made = lab.account.make(NewKeySpec("made by hand", limit=50.0, limit_reset="daily"))
-    _put(lab, **{FIELD: made.secret.reveal()})
+    """An operator creates a key in the console and pastes it over the served key."""
+    minted = lab.account.make(NewKeySpec("made by hand", limit=50.0, limit_reset="daily"))
+    _put(lab, **{FIELD: minted.secret.reveal()})
 
 
 def old_value_pasted(lab: Lab) -> None:
-    """A person puts the value of the version before back, if its key is still there."""
-    values = [(each.data or {}).get(FIELD) for each in lab.vault.paths[PATH]]
+    """An operator restores the previous value, provided that its key still exists."""
+    values = [(version.data or {}).get(FIELD) for version in lab.vault.paths[PATH]]
     served = values[-1]
-    old = next((each for each in reversed(values) if each not in (None, served)), None)
+    old = next((value for value in reversed(values) if value not in (None, served)), None)
     key = hashlib.sha256(old.encode()).hexdigest() if old is not None else None
     if served is None or key not in lab.account.keys:
         return
-    book, made = lab.ledger(), lab.faults.calls
-    removing = book is not None and book.claim is not None and book.claim.key == key
-    if removing and "vault.read" in (made[-1], made[-2]):
-        lab.promises.too_late.add(key)
+    ledger, calls = lab.ledger(), lab.faults.calls
+    removing = ledger is not None and ledger.claim is not None and ledger.claim.key == key
+    if removing and "vault.read" in (calls[-1], calls[-2]):
+        lab.checker.restored_too_late.add(key)
     lab.excused.add(key)
     _put(lab, **{FIELD: old})
-    # A key that was disabled by then is enabled at the next look, at the latest a resync.
-    later(lab, HOUR + WHILE, lambda: lab.excused.discard(key))
+    # If the key was already disabled, the next reconcile enables it: at the latest, the resync.
+    later(lab, HOUR + OUTAGE_DURATION, lambda: lab.excused.discard(key))
 
 
 def secret_recreated(lab: Lab) -> None:
-    """A person deletes the secret with its history and writes it again up to the same version."""
+    """An operator deletes the secret with its history, and rewrites it up to the same version."""
     versions = lab.vault.paths[PATH]
-    lab.vault.paths[PATH] = [Entry(each.data, lab.vault._new_instant()) for each in versions]
+    lab.vault.paths[PATH] = [
+        StoredVersion(version.data, lab.vault._next_timestamp()) for version in versions
+    ]
 
 
-# Hands on the ledger.
+# Out-of-band changes to the ledger.
 
 
-def _touched(lab: Lab) -> list[Entry]:
-    lab.promises.ledger_taken()
+def _before_ledger_change(lab: Lab) -> list[StoredVersion]:
+    """Warn the invariant checker of an out-of-band ledger change, and return the versions."""
+    lab.checker.record_lost_claim()
     return lab.vault.paths.get(LEDGER) or []
 
 
 def ledger_removed(lab: Lab) -> None:
     """The ledger is deleted with all its versions."""
-    _touched(lab)
+    _before_ledger_change(lab)
     lab.vault.paths.pop(LEDGER, None)
 
 
 def ledger_deleted(lab: Lab) -> None:
-    """The ledger's current version is deleted; its number stays taken."""
-    versions = _touched(lab)
+    """The ledger's current version is deleted. Its version number is not reused."""
+    versions = _before_ledger_change(lab)
     if versions:
-        versions[-1] = Entry(None, versions[-1].created_time)
+        versions[-1] = StoredVersion(None, versions[-1].created_time)
 
 
 def ledger_rolled_back(lab: Lab) -> None:
-    """A person makes an older version the current one, as ``vault kv rollback`` does."""
-    versions = _touched(lab)
+    """An operator makes an older version current, as ``vault kv rollback`` does."""
+    versions = _before_ledger_change(lab)
     if versions:
         older = versions[max(0, len(versions) - 4)]
-        versions.append(Entry(older.data, lab.vault._new_instant()))
+        versions.append(StoredVersion(older.data, lab.vault._next_timestamp()))
 
 
 def ledger_restored(lab: Lab) -> None:
-    """Vault's storage is restored from before the ledger's last two versions."""
-    versions = _touched(lab)
+    """Vault is restored from a backup that lacks the ledger's last two versions."""
+    versions = _before_ledger_change(lab)
     del versions[max(1, len(versions) - 2) :]
 
 
 def ledger_corrupted(lab: Lab) -> None:
-    """Something overwrites the ledger; after half an hour its last version is put back."""
-    versions = _touched(lab)
+    """The ledger is overwritten with garbage, and repaired half an hour later."""
+    versions = _before_ledger_change(lab)
     if not versions or versions[-1].data == {"garbage": True}:
         return
     good = versions[-1].data
-    versions.append(Entry({"garbage": True}, lab.vault._new_instant()))
+    versions.append(StoredVersion({"garbage": True}, lab.vault._next_timestamp()))
 
-    def mended() -> None:
-        lab.vault.paths[LEDGER].append(Entry(good, lab.vault._new_instant()))
+    def repair() -> None:
+        lab.vault.paths[LEDGER].append(StoredVersion(good, lab.vault._next_timestamp()))
 
-    later(lab, HOUR / 2, mended)
+    later(lab, HOUR / 2, repair)
 
 
 _openrouter = service_of("openrouter")
@@ -443,8 +450,8 @@ _audit = service_of("audit")
 _both = service_of("openrouter", "vault")
 
 
-def acting(call: str) -> bool:
-    """Tell whether a call changes something at a service."""
+def is_write_call(call: str) -> bool:
+    """Return whether a call changes state in OpenRouter or Vault."""
     return call in REMOVALS or call in (
         "openrouter.create",
         "openrouter.attach",
@@ -454,68 +461,72 @@ def acting(call: str) -> bool:
     )
 
 
-def _reading(call: str) -> bool:
-    return not _audit(call) and not acting(call)
+def _is_read_call(call: str) -> bool:
+    return not _audit(call) and not is_write_call(call)
 
 
-TROUBLES: tuple[Trouble, ...] = (
-    *(of_kind(each) for each in Kind),
-    Trouble("429 without a delay", once(limited(lambda _: None)), _both),
-    Trouble("429 until midnight", once(limited(until_midnight)), _openrouter, 24 * HOUR),
-    Trouble("another account, once", once(another_account), _openrouter),
-    Trouble("another account", for_a_while(another_account, 2 * HOUR), lasts=6 * HOUR),
-    Trouble("management key refused", by_hand(management_key_refused)),
-    Trouble(
+FAULTS: tuple[Fault, ...] = (
+    *(of_kind(kind) for kind in Kind),
+    Fault("429 without a delay", once(rate_limited(lambda _: None)), _both),
+    Fault("429 until midnight", once(rate_limited(until_midnight)), _openrouter, 24 * HOUR),
+    Fault("another account, once", once(another_account), _openrouter),
+    Fault("another account", for_a_while(another_account, 2 * HOUR), extra_time=6 * HOUR),
+    Fault("management key refused", out_of_band(management_key_rejected)),
+    Fault(
         "listing repeats a page",
         for_a_while(listing_repeats, 2 * HOUR),
-        lambda call: call == "openrouter.list" or acting(call),
+        lambda call: call == "openrouter.list" or is_write_call(call),
     ),
-    Trouble("Vault sealed", for_a_while(sealed)),
-    Trouble("Vault read-only", for_a_while(read_only)),
-    Trouble("Vault forbids writes", for_a_while(forbidden)),
-    Trouble("disk full", for_a_while(disk_full)),
-    Trouble("appends not acknowledged", for_a_while(not_acknowledged)),
-    Trouble("no key accepted", for_a_while(nobody_let_in)),
-    Trouble("new keys lag", for_a_while(new_keys_refused(timedelta(seconds=60)))),
-    Trouble("new keys refused", for_a_while(new_keys_refused(HOUR))),
-    Trouble("stale read", stale, _reading),
-    Trouble("one version behind", once(one_version_behind), lambda call: call.startswith("vault")),
-    Trouble("hours late", a_day_late, acting),
-    Trouble("slow within the claim", slow_within_the_claim),
-    Trouble("other field written", by_hand(other_field_written)),
-    Trouble("foreign value pasted", by_hand(foreign_value_pasted)),
-    Trouble("console key pasted", by_hand(console_key_pasted), lasts=12 * HOUR),
-    Trouble("old value pasted", by_hand(old_value_pasted)),
-    Trouble("secret recreated", by_hand(secret_recreated)),
-    Trouble("ledger removed", by_hand(ledger_removed)),
-    Trouble("ledger deleted", by_hand(ledger_deleted)),
-    Trouble("ledger rolled back", by_hand(ledger_rolled_back)),
-    Trouble("ledger restored", by_hand(ledger_restored)),
-    Trouble("ledger corrupted", by_hand(ledger_corrupted)),
+    Fault("Vault sealed", for_a_while(sealed)),
+    Fault("Vault read-only", for_a_while(read_only)),
+    Fault("Vault forbids writes", for_a_while(forbidden)),
+    Fault("disk full", for_a_while(disk_full)),
+    Fault("appends not acknowledged", for_a_while(not_acknowledged)),
+    Fault("no key accepted", for_a_while(all_keys_rejected)),
+    Fault("new keys lag", for_a_while(new_keys_rejected(timedelta(seconds=60)))),
+    Fault("new keys refused", for_a_while(new_keys_rejected(HOUR))),
+    Fault("stale read", stale_read, _is_read_call),
+    Fault("one version behind", once(one_version_behind), lambda call: call.startswith("vault")),
+    Fault("hours late", hours_late, is_write_call),
+    Fault("slow within the claim", slow_within_the_claim),
+    Fault("other field written", out_of_band(other_field_written)),
+    Fault("foreign value pasted", out_of_band(foreign_value_pasted)),
+    Fault("console key pasted", out_of_band(console_key_pasted), extra_time=12 * HOUR),
+    Fault("old value pasted", out_of_band(old_value_pasted)),
+    Fault("secret recreated", out_of_band(secret_recreated)),
+    Fault("ledger removed", out_of_band(ledger_removed)),
+    Fault("ledger deleted", out_of_band(ledger_deleted)),
+    Fault("ledger rolled back", out_of_band(ledger_rolled_back)),
+    Fault("ledger restored", out_of_band(ledger_restored)),
+    Fault("ledger corrupted", out_of_band(ledger_corrupted)),
 )
-"""Every row of the crash table."""
+"""Every row of the fault table."""
 
 
-def rest(lab: Lab) -> None:
-    """Check that all comes to rest, with what only an operator can do where that is called for.
+def converge_with_operator(lab: Lab) -> None:
+    """Run until steady state, and act as the operator where rotator waits for one.
 
-    No evidence is not quiet: a key that nobody ever used is kept until it is retired by
-    hand. A value put back twice within one period is contested until a release. What an older
-    ledger that was put back does not know is taken over only by a person.
+    Three situations need an operator. A key that was never used has no evidence of being drained,
+    so it must be retired manually. A value that was restored twice within one period is contested
+    until the hold is released. Keys that a restored ledger does not track must be adopted.
     """
     try:
         return lab.come_to_rest()
-    except BrokenPromiseError:
-        book = lab.ledger()
-        if book is not None and book.hold is not None and book.hold.reason is Reason.CONTESTED:
+    except BrokenInvariantError:
+        ledger = lab.ledger()
+        if (
+            ledger is not None
+            and ledger.hold is not None
+            and ledger.hold.reason is Reason.CONTESTED
+        ):
             release_hold(operation(lab.context, lab.targets[0]))
             lab.live(HOUR)
-            book = lab.ledger()
-        if book is not None and book.unexplained:
+            ledger = lab.ledger()
+        if ledger is not None and ledger.unexplained:
             lab.adopt_all()
             lab.live(12 * HOUR)
-            book = lab.ledger()
-        for entry in book.retiring if book is not None else ():
-            if entry.hash not in lab.promises.last_served and entry.disabled_at is None:
+            ledger = lab.ledger()
+        for entry in ledger.retiring if ledger is not None else ():
+            if entry.hash not in lab.checker.last_served and entry.disabled_at is None:
                 retire_keys(operation(lab.context, lab.targets[0]), entry.hash)
     return lab.come_to_rest()

@@ -1,8 +1,8 @@
-"""A target, an account, a Vault and processes that die: the engine under faults.
+"""The engine's test harness: fake services, an invariant checker and processes that can crash.
 
-`Lab` holds the truth, which no fault hides, and checks the promises against it before
-and after every port call. One process lives in it; while that one is paused, another
-may live beside it.
+`Lab` holds the true state of the services, and checks the invariants against it before and after
+every port call. It runs one main process. Further processes can run while the main process is
+stalled in a slow call.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from rotator.engine.resync import ResyncReport, close_interrupted_intents, resyn
 from rotator.errors import AuditUnavailableError, ServiceError
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.clock import FakeClock
-from tests.support.fakes.faults import Faults, Late, ProcessDeath
+from tests.support.fakes.faults import DelayedEffects, Faults, ProcessDeath
 from tests.support.fakes.issuer import FakeAccount, FakeIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
-from tests.unit.engine.invariants import FIELD, BrokenPromiseError, Promises
+from tests.unit.engine.invariants import FIELD, BrokenInvariantError, InvariantChecker
 
 INSTALLATION = "00112233445566aa"
 PATH = "secret/app"
 CLAIM_TIMEOUT = timedelta(minutes=5)
 
-_RESYNC = timedelta(hours=1)
-_MOST_PASSES = 3000
+_RESYNC_INTERVAL = timedelta(hours=1)
+_MAX_RECONCILES = 3000
 
 POLICY = RotationPolicy(
     every=timedelta(hours=12),
@@ -52,7 +52,7 @@ def target(
     policy: RotationPolicy = POLICY,
     key: KeySettings | None = None,
 ) -> Target:
-    """Return a target with short waits."""
+    """Return a target, by default with short waiting periods and a limit of $50/day."""
     key = key or KeySettings(limit=50.0, limit_reset="daily")
     return Target(name, SecretRef(path, FIELD), policy, key)
 
@@ -63,21 +63,24 @@ def operation(context: Context, target: Target, timeout: float = 600.0) -> Opera
 
 
 class Process:
-    """The program, started anew each time that it dies; its ports share one `Faults`."""
+    """A simulated rotator process, which restarts after each crash.
+
+    All of its ports share one `Faults`, which is kept across restarts.
+    """
 
     def __init__(self, lab: Lab, name: str) -> None:
         self.lab = lab
         self.name = name
         self.faults = Faults(lab.clock.now, lab.clock.sleep, late=lab.late)
-        self.faults.before_each = lambda service, name, _: lab.promises.begun(
+        self.faults.before_each = lambda service, name, _: lab.checker.before_call(
             self.context.identity.holder, service, name
         )
-        self.faults.after_each = lab.promises.check
+        self.faults.after_each = lab.checker.check
         self._boots = itertools.count(1)
         self.boot()
 
     def boot(self) -> None:
-        """Start anew: it remembers nothing, and claims under a name of its own."""
+        """Restart the process, with empty caches and a new name as claim holder."""
         lab, holder = self.lab, f"{self.name}-{next(self._boots)}"
         self.context = Context(
             clock=lab.clock,
@@ -96,25 +99,33 @@ class Process:
         self.booted = False
 
     def run(self, *, demand: OperatorRequest | None = None, full: bool = False) -> ReconcileReport:
-        """Make one pass over the first target, or over all, and die if it must."""
+        """Reconcile the first target once, and return its report.
+
+        The first run after a start, and every run with `full`, resyncs all targets instead. If an
+        injected fault kills the process, it restarts and the report is empty.
+        """
         first = self.lab.targets[0]
         try:
             if full or not self.booted:
-                outcome = self._resync(demand)
-                self.booted = self.booted or outcome.listing_error is None
-                report = next(each for each in outcome.reports if each.target.name == first.name)
+                resync_report = self._resync(demand)
+                self.booted = self.booted or resync_report.listing_error is None
+                report = next(
+                    report for report in resync_report.reports if report.target.name == first.name
+                )
             else:
-                earlier = self._failure(first.name)
-                report = reconcile(self.context, first, request=demand, previous_failure=earlier)
+                previous_failure = self._previous_failure(first.name)
+                report = reconcile(
+                    self.context, first, request=demand, previous_failure=previous_failure
+                )
         except ProcessDeath:
             self.boot()
             report = ReconcileReport(first, self.lab.clock.now(), None, None)
-        self._ask_about_management_key()
+        self._recheck_management_key()
         self.reports[first.name] = report
         return report
 
-    def _ask_about_management_key(self) -> None:
-        """Allow changes again once the management key is accepted, as the daemon's loop does."""
+    def _recheck_management_key(self) -> None:
+        """Unblock writes once the management key is accepted again, as the daemon does."""
         if self.context.rate_limiter.blocked_reason() is None:
             return
         try:
@@ -123,55 +134,56 @@ class Process:
             return
         self.context.rate_limiter.unblock_writes()
 
-    def _resync(self, demand: OperatorRequest | None) -> ResyncReport:
+    def _resync(self, request: OperatorRequest | None) -> ResyncReport:
         with contextlib.suppress(ServiceError, AuditUnavailableError):
             close_interrupted_intents(self.context, self.lab.targets)
-        earlier = {
+        failures = {
             name: report.failure
             for name, report in self.reports.items()
             if report.failure is not None
         }
-        wanted = self.lab.targets[0].name
+        first_name = self.lab.targets[0].name
         return resync(
             self.context,
             self.lab.targets,
-            previous_failures=earlier,
-            get_request=lambda each: demand if each.name == wanted else None,
+            previous_failures=failures,
+            get_request=lambda target: request if target.name == first_name else None,
         )
 
-    def _failure(self, name: str) -> FailureRecord | None:
+    def _previous_failure(self, name: str) -> FailureRecord | None:
         report = self.reports.get(name)
         return report.failure if report is not None else None
 
     def live(self, until: timedelta, *, demand: OperatorRequest | None = None) -> None:
-        """Live for a while: passes when they are due, a resync each hour."""
+        """Run for the duration `until`: reconcile whenever that is due, and resync hourly."""
         clock = self.lab.clock
-        ends = clock.now() + until
+        deadline = clock.now() + until
         next_resync = clock.now()
-        passes = 0
-        while clock.now() < ends:
+        reconciles = 0
+        while clock.now() < deadline:
             full = clock.now() >= next_resync
             if full:
-                next_resync = clock.now() + _RESYNC
+                next_resync = clock.now() + _RESYNC_INTERVAL
             report = self.run(demand=demand, full=full)
-            passes += 1
-            if passes > _MOST_PASSES:
-                raise BrokenPromiseError("it never comes to rest")
-            wakes = [ends, next_resync]
+            reconciles += 1
+            if reconciles > _MAX_RECONCILES:
+                raise BrokenInvariantError("the process does not converge")
+            wake_times = [deadline, next_resync]
             if report.wake_at is not None:
-                wakes.append(report.wake_at)
+                wake_times.append(report.wake_at)
             if report.plan is None or not self.booted:
-                wakes.append(clock.now() + timedelta(seconds=15))
-            clock.advance(max(min(wakes) - clock.now(), timedelta(seconds=1)))
+                wake_times.append(clock.now() + timedelta(seconds=15))
+            clock.advance(max(min(wake_times) - clock.now(), timedelta(seconds=1)))
 
 
 @dataclass
 class Lab:
-    """The truth, and the process that runs at the moment.
+    """The fake services, their invariant checker and the main process.
 
     Attributes:
-        targets: what is configured.
-        cache: for how long consumers go on using a value that they have read.
+        targets: the configured targets.
+        cache: how long applications keep using a value that they have read.
+        adopted_until: when `adopt_all` was last called.
     """
 
     targets: tuple[Target, ...] = field(default_factory=lambda: (target(),))
@@ -183,10 +195,12 @@ class Lab:
         self.account = FakeAccount(self.clock.now)
         self.vault = FakeVault(self.clock.now)
         self.trail = FakeTrail(self.clock.now)
-        self.late = Late()
-        self.promises = Promises(self.account, self.vault, self.trail, self.targets, self.cache)
-        self.promises.installation = INSTALLATION
-        self.late.after_each = self.promises.check
+        self.late = DelayedEffects()
+        self.checker = InvariantChecker(
+            self.account, self.vault, self.trail, self.targets, self.cache
+        )
+        self.checker.installation = INSTALLATION
+        self.late.after_each = self.checker.check
         self.clock.on_advance = self._time_passed
         self.clock.next_stop = self.late.next_at
         self._ids = itertools.count(1)
@@ -194,105 +208,110 @@ class Lab:
         self.process = Process(self, "process")
 
     def __setattr__(self, name: str, value: object) -> None:
-        """Let the promises know of a changed configuration."""
+        """Pass a changed configuration on to the invariant checker and the main process."""
         object.__setattr__(self, name, value)
-        if name == "targets" and "promises" in vars(self):
-            self.promises.targets = self.targets
+        if name == "targets" and "checker" in vars(self):
+            self.checker.targets = self.targets
             self.context.fleet.configure(self.targets)
 
     def draw(self) -> str:
-        """Return 16 hex digits that no process drew before."""
+        """Return a unique ID of 16 hex digits."""
         return f"{next(self._ids):016x}"
 
     def current(self, target: Target) -> Target:
-        """Return a target as it is configured now."""
-        return next((each for each in self.targets if each.name == target.name), target)
+        """Return the current configuration of a target."""
+        return next(
+            (configured for configured in self.targets if configured.name == target.name), target
+        )
 
     def adopt_all(self) -> None:
-        """Let a person say that all keys are ours, whatever the ledger knows."""
+        """Simulate an operator who adopts all existing keys, including untracked ones."""
         self.adopted_until = self.clock.now()
         identity = replace(self.context.identity, adopted_until=self.adopted_until)
         self.process.context = replace(self.context, identity=identity)
 
-    # The process.
+    # The main process.
 
     @property
     def context(self) -> Context:
-        """The process's ports."""
+        """The main process's context."""
         return self.process.context
 
     @property
     def faults(self) -> Faults:
-        """The process's faults."""
+        """The main process's fault injector."""
         return self.process.faults
 
     @property
     def reports(self) -> dict[str, ReconcileReport]:
-        """The process's last reports."""
+        """The main process's latest reports, by target name."""
         return self.process.reports
 
     def run(self, *, demand: OperatorRequest | None = None, full: bool = False) -> ReconcileReport:
-        """Let the process make one pass."""
+        """Reconcile once in the main process. See `Process.run`."""
         return self.process.run(demand=demand, full=full)
 
     def live(self, until: timedelta, *, demand: OperatorRequest | None = None) -> None:
-        """Let the process live for a while."""
+        """Run the main process for the duration `until`. See `Process.live`."""
         self.process.live(until, demand=demand)
 
     def another(self, name: str = "rival") -> Process:
-        """Start another process beside the first."""
+        """Start an additional process."""
         return Process(self, name)
 
     def let_another_live_in_pauses(self) -> Process:
-        """While the first process is paused in a slow call, another one lives."""
+        """Return a second process, which runs whenever the main one stalls in a slow call."""
         rival = self.another()
 
-        def paused(seconds: float) -> None:
+        def run_rival(seconds: float) -> None:
             rival.live(timedelta(seconds=seconds))
             rival.run()
 
-        self.faults.sleep = paused
+        self.faults.sleep = run_rival
         return rival
 
-    # The truth.
+    # The true state.
 
     @property
     def excused(self) -> set[str]:
-        """Hashes of keys that a person did something to."""
-        return self.promises.excused
+        """The hashes of keys that a test has exempted from the availability checks."""
+        return self.checker.excused
 
     @property
     def began(self) -> set[str]:
-        """Names of targets that served something once."""
-        return self.promises.began
+        """The names of targets that have served a key, and must therefore keep serving one."""
+        return self.checker.began
 
     def ledger(self, name: str = "app") -> Ledger | None:
-        """Return a ledger as it stands."""
-        return self.promises.ledger(name)
+        """Return the current ledger of a target."""
+        return self.checker.ledger(name)
 
     def served_hash(self, path: str = PATH) -> str | None:
-        """Return the hash of the value that consumers are served now."""
-        return self.promises.served_hash(path)
+        """Return the hash of the key that applications currently read from a secret."""
+        return self.checker.served_hash(path)
 
     def next_wake(self) -> datetime | None:
-        """Return when the process wants to look again."""
+        """Return when the main process will next reconcile the first target."""
         report = self.reports.get(self.targets[0].name)
         return report.wake_at if report is not None else None
 
     def _time_passed(self) -> None:
-        """Late effects land, and consumers use what they have read."""
+        """Apply the delayed writes that are due, and simulate applications using their keys."""
         self.late.land(self.clock.now())
-        self.promises.time_passed()
+        self.checker.simulate_usage()
 
     def check_at_rest(self) -> None:
-        """Check what must hold once faults stopped and time has passed."""
-        self.promises.check_at_rest()
+        """Check the steady-state invariants."""
+        self.checker.check_at_rest()
 
     def come_to_rest(self) -> None:
-        """Live on until everything is at rest, which a life without faults is every few hours."""
+        """Run for up to seven more hours, until the steady-state invariants hold.
+
+        Without faults, they hold between the deletion of an old key and the next rotation.
+        """
         for _ in range(7):
             try:
                 return self.check_at_rest()
-            except BrokenPromiseError:
+            except BrokenInvariantError:
                 self.live(timedelta(hours=1))
         return self.check_at_rest()

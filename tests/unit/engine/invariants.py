@@ -1,4 +1,8 @@
-"""The promises, checked against the truth that no fault hides and no process remembers."""
+"""The invariant checker of the engine tests.
+
+It reads the state of the fakes directly, so it is independent of injected faults and of what any
+process has cached.
+"""
 
 from __future__ import annotations
 
@@ -23,15 +27,15 @@ FIELD = "OPENROUTER_API_KEY"
 
 _KEY = re.compile("sk-or-v1-[0-9a-f]{64}")
 
-NEEDS_CLAIM = {
+REQUIRED_CLAIMS = {
     "openrouter.create": {ClaimKind.ROTATE},
     "openrouter.disable": {ClaimKind.DISABLE},
     "openrouter.delete": {ClaimKind.DELETE},
     "vault.write": {ClaimKind.ROTATE, ClaimKind.FENCE, ClaimKind.ROLLBACK},
 }
-"""By call, the kinds of claim under which it may be begun."""
+"""For each call that requires a claim, the kinds of claim that permit it."""
 
-INTENTS = {
+REQUIRED_INTENTS = {
     "openrouter.create": {"key.create"},
     "openrouter.disable": {"key.disable"},
     "openrouter.enable": {"key.enable"},
@@ -42,73 +46,77 @@ INTENTS = {
     "vault.write": {"secret.publish", "secret.fence", "secret.withdraw"},
     "vault.write_ledger": {"ledger.change"},
 }
-"""By call, the intents of which one must be the last thing its process wrote before it."""
+"""For each write, the audit intents of which one must be the process's most recent event."""
 
 
-def key_in(value: Any) -> str:
-    """Return the key that a consumer finds in a field, or all of it."""
+def extract_key(value: Any) -> str:
+    """Return the OpenRouter key within a field's value, or the whole value if it contains none."""
     text = value if isinstance(value, str) else json.dumps(value)
-    found = _KEY.search(text)
-    return found[0] if found else text
+    match = _KEY.search(text)
+    return match[0] if match else text
 
 
-def around_key(value: Any) -> str:
-    """Return what a field has beside its key."""
-    return json.dumps(value).replace(key_in(value), "")
+def text_around_key(value: Any) -> str:
+    """Return a field's value as JSON, with the key removed."""
+    return json.dumps(value).replace(extract_key(value), "")
 
 
 @dataclass
-class BrokenPromiseError(AssertionError):
-    """A promise was broken."""
+class BrokenInvariantError(AssertionError):
+    """An invariant checker found a violation."""
 
-    what: str
+    message: str
 
     def __str__(self) -> str:
-        return self.what
+        return self.message
 
 
-def _claim_in(document: dict[str, Any] | None) -> dict[str, Any] | None:
+def _raw_claim(document: dict[str, Any] | None) -> dict[str, Any] | None:
     claim = (document or {}).get("claim")
     return claim if isinstance(claim, dict) else None
 
 
-def _calls_leaked(document: dict[str, Any] | None, key_hash: str) -> bool:
-    """Tell whether a ledger, as JSON, calls a key compromised."""
-    book = document or {}
-    known = [each for each in (book.get("served"), *(book.get("retiring") or ())) if each]
-    return any(each["hash"] == key_hash and each["compromised"] for each in known)
+def _marks_compromised(document: dict[str, Any] | None, key_hash: str) -> bool:
+    """Return whether a ledger document marks a key as compromised."""
+    raw_ledger = document or {}
+    entries = [
+        entry for entry in (raw_ledger.get("served"), *(raw_ledger.get("retiring") or ())) if entry
+    ]
+    return any(entry["hash"] == key_hash and entry["compromised"] for entry in entries)
 
 
-def claim_ends(created_time: datetime, claim: dict[str, Any]) -> datetime:
-    """Return until when a claim stands that a ledger of a given time holds, as JSON."""
+def raw_claim_expiry(created_time: datetime, claim: dict[str, Any]) -> datetime:
+    """Return when a claim document expires, given the creation time of its ledger version."""
     written_at = datetime.fromisoformat(claim["written_at"]) if claim["written_at"] else None
     return (written_at or created_time) + timedelta(seconds=claim["timeout"])
 
 
-def _ends(created_time: datetime, claim: Claim) -> datetime:
+def _claim_expiry(created_time: datetime, claim: Claim) -> datetime:
     return (claim.written_at or created_time) + claim.timeout
 
 
 @dataclass
-class Promises:
-    """What must hold, whatever goes wrong.
+class InvariantChecker:
+    """Checks the invariants that must hold regardless of faults.
 
     Attributes:
-        account: OpenRouter's truth.
-        vault: Vault's truth.
+        account: the true state of OpenRouter.
+        vault: the true state of Vault.
         trail: the audit trail.
-        targets: what is configured.
-        cache: for how long consumers go on using a value that they have read.
-        excused: hashes of keys that a person did something to.
-        began: names of targets that served something once.
-        other: the foreign field's value in the first target's secret.
-        last_served: by hash, when it was last served.
-        robbed: claims that a person took away with the ledger, each with its end: its
-            holder cannot know before it next writes there.
-        too_late: hashes of keys that a person put back between the read that allowed their
-            removal and its effect: the provider has no conditional request.
-        installation: whose markers are ours.
-        paused: names of targets none of whose keys has to work.
+        targets: the configured targets.
+        cache: how long applications keep using a value that they have read.
+        excused: the hashes of keys that may be served while invalid and be removed early, for
+            example because the test changed them out of band or reported them as leaked.
+        began: the names of targets that have served a key, and must therefore keep serving one.
+        other_field_value: the expected value of the field "OTHER" in the first target's secret.
+        last_served: when each key was last served, by hash.
+        lost_claims: claims that an out-of-band ledger change removed, each with its expiry. The
+            holder cannot notice the loss before its next ledger write.
+        restored_too_late: the hashes of keys that an operator restored between the read that
+            permitted their removal and the removal itself. OpenRouter has no conditional requests,
+            so rotator cannot prevent that race.
+        installation: the installation ID in our key markers.
+        deactivated: the names of targets that do not need a working key.
     """
 
     account: FakeAccount
@@ -118,48 +126,48 @@ class Promises:
     cache: timedelta
     excused: set[str] = field(default_factory=set)
     began: set[str] = field(default_factory=set)
-    other: str | None = "stays"
+    other_field_value: str | None = "stays"
     last_served: dict[str, datetime] = field(default_factory=dict)
-    robbed: list[tuple[Claim, datetime]] = field(default_factory=list)
-    too_late: set[str] = field(default_factory=set)
+    lost_claims: list[tuple[Claim, datetime]] = field(default_factory=list)
+    restored_too_late: set[str] = field(default_factory=set)
     installation: str = "00112233445566aa"
-    paused: set[str] = field(default_factory=set)
+    deactivated: set[str] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         self._disabled_since: dict[str, datetime] = {}
-        self._names: set[str] = set()
-        self._looked_at: dict[tuple[str, str], datetime] = {}
+        self._created_names: set[str] = set()
+        self._last_call_at: dict[tuple[str, str], datetime] = {}
         self._decoded: dict[str, tuple[object, Ledger]] = {}
-        self.account.on_make = self._before_make
+        self.account.on_make = self._before_create
         self.account.on_disable = self._before_disable
         self.account.on_delete = self._before_delete
         self.account.on_enable = self.before_enable
-        self.trail.on_append = self._appended
-        self.vault.on_write = self._written
+        self.trail.on_append = self._after_audit_append
+        self.vault.on_write = self._after_vault_write
 
-    # The truth.
+    # The true state.
 
     def ledger(self, name: str = "app") -> Ledger | None:
-        """Return a ledger as it stands."""
+        """Return the current ledger of a target."""
         document = self.vault.current(f"{FakeLedgers.prefix}targets/{name}")
         if document is None:
             return None
-        known = self._decoded.get(name)
-        if known is None or known[0] is not document:
-            known = self._decoded[name] = (document, decode_ledger(document, lenient=True))
-        return known[1]
+        cached = self._decoded.get(name)
+        if cached is None or cached[0] is not document:
+            cached = self._decoded[name] = (document, decode_ledger(document, lenient=True))
+        return cached[1]
 
     def served_hash(self, path: str) -> str | None:
-        """Return the hash of the value that consumers are served now."""
+        """Return the hash of the key that applications currently read from a secret."""
         value = (self.vault.current(path) or {}).get(FIELD)
-        return hashlib.sha256(key_in(value).encode()).hexdigest() if value else None
+        return hashlib.sha256(extract_key(value).encode()).hexdigest() if value else None
 
     def served_now(self) -> dict[str, str | None]:
-        """Return by target the hash of the value that consumers are served now."""
-        return {each.name: self.served_hash(each.secret.path) for each in self.targets}
+        """Return the hash of each target's served key, by target name."""
+        return {target.name: self.served_hash(target.secret.path) for target in self.targets}
 
-    def time_passed(self) -> None:
-        """Consumers use what they have read, and what they read before until they forget it."""
+    def simulate_usage(self) -> None:
+        """Update `last_used_at`: applications use a key while it is served or still cached."""
         now = self.account.now()
         for served in self.served_now().values():
             if served is not None:
@@ -170,266 +178,311 @@ class Promises:
             if key is not None and (key.last_used_at is None or key.last_used_at < used):
                 self.account.change(key_hash, last_used_at=used)
 
-    # At every instant.
+    # Invariants that hold at all times.
 
     def check(self) -> None:
-        """Check what must hold at every instant.
+        """Check that every target serves a working key, and that other fields are unchanged.
 
         Raises:
-            BrokenPromiseError: it does not.
+            BrokenInvariantError: an invariant is violated.
         """
-        for each in self.targets:
-            served = self.served_hash(each.secret.path)
-            if self._is_paused(each, served):
+        for target in self.targets:
+            served = self.served_hash(target.secret.path)
+            if self._is_deactivated(target, served):
                 continue
             if served is None:
-                if each.name in self.began:
-                    raise BrokenPromiseError(f"{each.name} serves nothing any more")
+                if target.name in self.began:
+                    raise BrokenInvariantError(f"{target.name} no longer serves a key")
                 continue
-            self.began.add(each.name)
+            self.began.add(target.name)
             self.last_served[served] = self.account.now()
             if served in self.excused:
                 continue
             if not self.account.accepts(served):
-                raise BrokenPromiseError(f"{each.name} serves a dead key")
-            book = self._usable(each.name)
-            entry = book.find_retiring_key(served) if book is not None else None
+                raise BrokenInvariantError(f"{target.name} serves an invalid key")
+            ledger = self._readable_ledger(target.name)
+            entry = ledger.find_retiring_key(served) if ledger is not None else None
             if entry is not None and entry.never_served:
-                raise BrokenPromiseError(f"{each.name} serves a key that was given up")
-        if (self.vault.current(self.targets[0].secret.path) or {}).get("OTHER") != self.other:
-            raise BrokenPromiseError("a foreign field was changed")
+                raise BrokenInvariantError(f"{target.name} serves an abandoned key")
+        if (self.vault.current(self.targets[0].secret.path) or {}).get(
+            "OTHER"
+        ) != self.other_field_value:
+            raise BrokenInvariantError("a foreign field was changed")
 
-    def _is_paused(self, target: Target, served: str | None) -> bool:
-        """Tell whether no key of a target has to work: it is not active, or was so just now."""
-        book = self._usable(target.name)
-        by_hand = book is not None and book.paused is not None and book.paused.by
-        if target.access is not AccessState.ACTIVE or by_hand:
-            self.paused.add(target.name)
+    def _is_deactivated(self, target: Target, served: str | None) -> bool:
+        """Update and return whether a target is exempt from having a working key.
+
+        The exemption lasts from a suspension or end of access until the served key works again.
+        """
+        ledger = self._readable_ledger(target.name)
+        manually_suspended = ledger is not None and ledger.paused is not None and ledger.paused.by
+        if target.access is not AccessState.ACTIVE or manually_suspended:
+            self.deactivated.add(target.name)
         elif self.account.accepts(served or ""):
-            self.paused.discard(target.name)
-        return target.name in self.paused
+            self.deactivated.discard(target.name)
+        return target.name in self.deactivated
 
-    def _usable(self, name: str) -> Ledger | None:
+    def _readable_ledger(self, name: str) -> Ledger | None:
+        """Return a target's ledger, or None if it is missing or cannot be decoded."""
         try:
             return self.ledger(name)
         except ValueError:
             return None
 
-    # Before each call of a process.
+    # Checks before each call of a process.
 
-    def begun(self, holder: str, service: str, name: str) -> None:
-        """Check that a process may begin a call: its intent is written, its claim stands.
+    def before_call(self, holder: str, service: str, name: str) -> None:
+        """Check that a process has audited its intent and holds a claim before it starts a call.
 
         Raises:
-            BrokenPromiseError: it does not.
+            BrokenInvariantError: the intent or the claim is missing.
         """
         call = f"{service}.{name}"
-        self._looked_at[holder, call] = self.vault.now()
-        intents = INTENTS.get(call)
+        self._last_call_at[holder, call] = self.vault.now()
+        intents = REQUIRED_INTENTS.get(call)
         if intents is None:
             return
-        last = self.trail.last_by.get(holder)
+        last = self.trail.last_event_by_writer.get(holder)
         if last is None or last.phase is not Phase.INTENT or last.name not in intents:
-            raise BrokenPromiseError(f"{call} without an intent on disk")
-        kinds = NEEDS_CLAIM.get(call)
-        if kinds is not None and not self._claimed(holder, kinds, last):
-            raise BrokenPromiseError(f"{call} by {holder} without a claim that stands")
+            raise BrokenInvariantError(f"{call} without an intent on disk")
+        kinds = REQUIRED_CLAIMS.get(call)
+        if kinds is not None and not self._holds_claim(holder, kinds, last):
+            raise BrokenInvariantError(f"{call} by {holder} without a valid claim")
 
-    def _claimed(self, holder: str, kinds: set[ClaimKind], intent: Event) -> bool:
+    def _holds_claim(self, holder: str, kinds: set[ClaimKind], intent: Event) -> bool:
+        """Return whether a process holds an unexpired claim, or lost it without a way to notice."""
         if intent.name == "secret.fence":
             kinds = set(ClaimKind)
-        for lost, ends in self.robbed:
-            if lost.holder == holder and lost.kind in kinds and self.vault.now() < ends:
+        for lost, expires_at in self.lost_claims:
+            if lost.holder == holder and lost.kind in kinds and self.vault.now() < expires_at:
                 return True
         versions = self.vault.paths.get(f"{FakeLedgers.prefix}targets/{intent.target}")
-        book = self._usable(intent.target or "")
-        claim = book.claim if book is not None else None
+        ledger = self._readable_ledger(intent.target or "")
+        claim = ledger.claim if ledger is not None else None
         if claim is None or not versions or claim.holder != holder or claim.kind not in kinds:
             return False
-        return self.vault.now() < _ends(versions[-1].created_time, claim)
+        return self.vault.now() < _claim_expiry(versions[-1].created_time, claim)
 
-    def ledger_taken(self, name: str = "app") -> None:
-        """A person is about to change a ledger: remember the claim that stands in it."""
-        book, path = self._usable(name), f"{FakeLedgers.prefix}targets/{name}"
-        if book is not None and book.claim is not None:
-            ends = _ends(self.vault.paths[path][-1].created_time, book.claim)
-            self.robbed.append((book.claim, ends))
+    def record_lost_claim(self, name: str = "app") -> None:
+        """Remember the current claim of a ledger that is about to be changed out of band."""
+        ledger, path = self._readable_ledger(name), f"{FakeLedgers.prefix}targets/{name}"
+        if ledger is not None and ledger.claim is not None:
+            expires_at = _claim_expiry(self.vault.paths[path][-1].created_time, ledger.claim)
+            self.lost_claims.append((ledger.claim, expires_at))
 
-    # Before each effect.
+    # Checks when a call takes effect.
 
-    def _before_make(self, new: NewKeySpec) -> None:
-        """A nonce makes one key, and a cap is never lifted by a rotation."""
-        if new.name in self._names:
-            raise BrokenPromiseError(f"{new.name} is made a second time")
-        self._names.add(new.name)
+    def _before_create(self, new: NewKeySpec) -> None:
+        """Check that each nonce creates only one key, and that a rotation never raises a limit."""
+        if new.name in self._created_names:
+            raise BrokenInvariantError(f"{new.name} is created a second time")
+        self._created_names.add(new.name)
         marker = parse_marker(new.name)
-        found = [each for each in self.targets if marker and each.name == marker.target]
-        served = self.served_hash(found[0].secret.path) if found else None
+        targets = [target for target in self.targets if marker and target.name == marker.target]
+        served = self.served_hash(targets[0].secret.path) if targets else None
         old = self.account.keys.get(served or "")
-        if old is None or old.limit is None or found[0].key.limit is not None:
+        if old is None or old.limit is None or targets[0].key.limit is not None:
             return
-        reset = found[0].key.limit_reset or old.limit_reset
-        most = old.limit if reset is not None else old.limit_remaining or 0.0
-        if new.limit is None or new.limit > most:
-            raise BrokenPromiseError(f"the new key's limit is {new.limit}, not at most {most}")
+        reset = targets[0].key.limit_reset or old.limit_reset
+        max_limit = old.limit if reset is not None else old.limit_remaining or 0.0
+        if new.limit is None or new.limit > max_limit:
+            raise BrokenInvariantError(
+                f"the new key's limit is {new.limit}, not at most {max_limit}"
+            )
 
     def _before_disable(self, key_hash: str) -> None:
-        """A key that consumers may still use is not disabled."""
+        """Check that a key is not disabled while applications may still use it."""
         now, key = self.account.now(), self.account.keys[key_hash]
         if not key.disabled:
             self._disabled_since[key_hash] = now
-        if key_hash in self.excused or key.disabled or self._belongs_to_paused(key_hash):
+        if (
+            key_hash in self.excused
+            or key.disabled
+            or self._belongs_to_deactivated_target(key_hash)
+        ):
             return
         if key_hash in self.served_now().values():
-            raise BrokenPromiseError(f"{key_hash[:8]} disabled while served")
+            raise BrokenInvariantError(f"{key_hash[:8]} disabled while served")
         last = self.last_served.get(key_hash)
         if last is None:
-            if not self._ours(key):
-                raise BrokenPromiseError(f"{key_hash[:8]} disabled, a foreign key")
+            if not self._has_our_marker(key):
+                raise BrokenInvariantError(f"{key_hash[:8]} disabled, a foreign key")
             return
         policy = self.targets[0].policy
         if now - last < policy.grace:
-            raise BrokenPromiseError(f"{key_hash[:8]} disabled within its grace period")
-        used = key.last_used_at
-        if used is None and policy.drain.evidence is DrainEvidence.LAST_USED:
-            raise BrokenPromiseError(f"{key_hash[:8]} disabled without proof that it is quiet")
+            raise BrokenInvariantError(f"{key_hash[:8]} disabled within its grace period")
+        last_used_at = key.last_used_at
+        if last_used_at is None and policy.drain.evidence is DrainEvidence.LAST_USED:
+            raise BrokenInvariantError(
+                f"{key_hash[:8]} disabled without evidence that it is drained"
+            )
         kept = policy.drain.then is DeadlineAction.KEEP
-        over = now - last >= policy.grace + policy.drain.deadline
-        if used is not None and now - used < policy.drain.quiet_for and (kept or not over):
-            raise BrokenPromiseError(f"{key_hash[:8]} disabled while it is used")
+        past_deadline = now - last >= policy.grace + policy.drain.deadline
+        if (
+            last_used_at is not None
+            and now - last_used_at < policy.drain.quiet_for
+            and (kept or not past_deadline)
+        ):
+            raise BrokenInvariantError(f"{key_hash[:8]} disabled while it is used")
 
     def before_enable(self, key_hash: str) -> None:
-        """No process enables a key that a ledger calls leaked, unless a person names it for that."""
-        intents = (each for each in self.trail.last_by.values() if each.phase is Phase.INTENT)
-        if any((each.name, each.key_hash) == ("key.enable", key_hash) for each in intents):
+        """Check that no process enables a compromised key, except in an explicit rollback."""
+        intents = (
+            event
+            for event in self.trail.last_event_by_writer.values()
+            if event.phase is Phase.INTENT
+        )
+        if any((intent.name, intent.key_hash) == ("key.enable", key_hash) for intent in intents):
             for name in self.leaked_from(key_hash):
-                raise BrokenPromiseError(f"{key_hash[:8]} leaked from {name}, and is enabled")
+                raise BrokenInvariantError(f"{key_hash[:8]} leaked from {name}, and is enabled")
 
     def leaked_from(self, key_hash: str, at: datetime | None = None) -> list[str]:
-        """Return the targets whose ledgers call a key leaked now, and did so since an earlier time.
+        """Return the targets whose ledgers mark a key as compromised.
 
-        Not the one that goes back to it, because a person named it.
+        If `at` is given, the mark must have been present ever since that time. A target that is
+        rolling back to the key is excluded, because an operator chose the key explicitly.
         """
-        found, folder = [], f"{FakeLedgers.prefix}targets/"
+        names, folder = [], f"{FakeLedgers.prefix}targets/"
         for path, versions in self.vault.paths.items():
-            stood = [each for each in versions if at is None or each.created_time <= at]
-            if not path.startswith(folder) or not stood:
+            versions_then = [
+                version for version in versions if at is None or version.created_time <= at
+            ]
+            if not path.startswith(folder) or not versions_then:
                 continue
-            claim = _claim_in(versions[-1].data) or {}
-            wanted = (claim.get("kind"), claim.get("key")) == (ClaimKind.ROLLBACK, key_hash)
-            since = versions[len(stood) - 1 :]
-            if not wanted and all(_calls_leaked(each.data, key_hash) for each in since):
-                found.append(path.removeprefix(folder))
-        return found
+            claim = _raw_claim(versions[-1].data) or {}
+            is_rolling_back = (claim.get("kind"), claim.get("key")) == (
+                ClaimKind.ROLLBACK,
+                key_hash,
+            )
+            since = versions[len(versions_then) - 1 :]
+            if not is_rolling_back and all(
+                _marks_compromised(version.data, key_hash) for version in since
+            ):
+                names.append(path.removeprefix(folder))
+        return names
 
-    def _belongs_to_paused(self, key_hash: str) -> bool:
-        """Tell whether the ledger of a paused target knows a key, and no other target serves it."""
-        ledgers = {each: self._usable(each.name) for each in self.targets}
-        served = [each.name for each, key in ledgers.items() if key and key.paused is None]
-        if key_hash in {self.served_now()[name] for name in served}:
+    def _belongs_to_deactivated_target(self, key_hash: str) -> bool:
+        """Return whether a deactivated target tracks a key that no active target serves."""
+        ledgers = {target: self._readable_ledger(target.name) for target in self.targets}
+        active = [target.name for target, key in ledgers.items() if key and key.paused is None]
+        if key_hash in {self.served_now()[name] for name in active}:
             return False
         return any(
             ledger is not None and ledger.paused is not None and ledger.tracks_key(key_hash)
             for ledger in ledgers.values()
         )
 
-    def _ours(self, key: IssuedKey) -> bool:
-        """Tell whether a key that was never served bears the mark of one of our targets."""
+    def _has_our_marker(self, key: IssuedKey) -> bool:
+        """Return whether a key has the marker of one of this installation's targets."""
         marker = parse_marker(key.name)
-        names = {each.name for each in self.targets}
+        names = {target.name for target in self.targets}
         ours = marker is not None and marker.installation == self.installation
         return ours and marker is not None and marker.target in names
 
     def _before_delete(self, key_hash: str) -> None:
-        """Only a disabled key that is not served is deleted, and after its quarantine."""
+        """Check that a deleted key is disabled, not served, and past its quarantine."""
         if not self.account.keys[key_hash].disabled:
-            raise BrokenPromiseError(f"{key_hash[:8]} deleted while enabled")
-        if key_hash in self.served_now().values() and key_hash not in self.too_late:
-            raise BrokenPromiseError(f"{key_hash[:8]} deleted while served")
+            raise BrokenInvariantError(f"{key_hash[:8]} deleted while enabled")
+        if key_hash in self.served_now().values() and key_hash not in self.restored_too_late:
+            raise BrokenInvariantError(f"{key_hash[:8]} deleted while served")
         since = self._disabled_since.get(key_hash)
         if since is None or key_hash not in self.last_served or key_hash in self.excused:
             return
         if self.account.now() - since < self.targets[0].policy.quarantine:
-            raise BrokenPromiseError(f"{key_hash[:8]} deleted within its quarantine")
+            raise BrokenInvariantError(f"{key_hash[:8]} deleted within its quarantine")
 
-    def _written(self, path: str) -> None:
-        """A claim that stands is nobody else's to replace."""
+    def _after_vault_write(self, path: str) -> None:
+        """Check that a ledger write does not replace another unexpired claim."""
         versions = self.vault.paths.get(path) or []
         if not path.startswith(FakeLedgers.prefix) or len(versions) < 2:
             return
         before, after = versions[-2], versions[-1]
-        old, new = _claim_in(before.data), _claim_in(after.data)
+        old, new = _raw_claim(before.data), _raw_claim(after.data)
         if old is None or new is None or (old["op"], old["holder"]) == (new["op"], new["holder"]):
             return
-        ends = claim_ends(before.created_time, old)
-        if after.created_time < ends and not self._fits(path, old, new):
-            raise BrokenPromiseError(f"{new['holder']} replaced the claim of {old['holder']}")
+        expires_at = raw_claim_expiry(before.created_time, old)
+        if after.created_time < expires_at and not self._may_replace_claim(path, old, new):
+            raise BrokenInvariantError(f"{new['holder']} replaced the claim of {old['holder']}")
 
-    def _fits(self, path: str, before: dict[str, Any], claim: dict[str, Any]) -> bool:
-        """Tell whether a claim may be written over another that stands: never, without hands."""
+    def _may_replace_claim(self, path: str, before: dict[str, Any], claim: dict[str, Any]) -> bool:
+        """Return whether `claim` may replace an unexpired claim. This is a hook to override."""
         del path, before, claim
         return False
 
-    def _appended(self, event: Event) -> None:
-        """What is settled later says what was true when its writer looked."""
+    def _after_audit_append(self, event: Event) -> None:
+        """Check that a step recovered as "not found" had no effect when its recoverer read."""
         if not isinstance(event, StepSettled) or event.result is not Result.NOT_FOUND:
             return
-        writer = next(each for each, last in self.trail.last_by.items() if last is event)
-        listed = self._looked_at.get((writer, "openrouter.list"), self.vault.now())
-        read = self._looked_at.get((writer, "vault.read"), self.vault.now())
+        writer = next(
+            holder for holder, last in self.trail.last_event_by_writer.items() if last is event
+        )
+        listed_at = self._last_call_at.get((writer, "openrouter.list"), self.vault.now())
+        read_at = self._last_call_at.get((writer, "vault.read"), self.vault.now())
         for _, intent in self.trail.lines:
             if intent.op != event.op or intent.phase is not Phase.INTENT:
                 continue
             keys = self.account.keys.values()
-            names = {each.name for each in keys if not each.created_at or each.created_at <= listed}
+            names = {key.name for key in keys if not key.created_at or key.created_at <= listed_at}
             if isinstance(intent, KeyCreate) and intent.key_name in names:
-                raise BrokenPromiseError(f"{event.op} was settled as not found, yet its key exists")
-            paths = [each.secret.path for each in self.targets if each.name == event.target]
-            stood = paths and self.vault.paths[paths[0]][-1].created_time <= read
-            served = self.served_hash(paths[0]) if stood else None
+                raise BrokenInvariantError(
+                    f"{event.op} was settled as not found, yet its key exists"
+                )
+            paths = [target.secret.path for target in self.targets if target.name == event.target]
+            unchanged_since_read = paths and self.vault.paths[paths[0]][-1].created_time <= read_at
+            served = self.served_hash(paths[0]) if unchanged_since_read else None
             if isinstance(intent, SecretPublish) and intent.key_hash == served:
-                raise BrokenPromiseError(f"{event.op} was settled as not found, yet it is served")
+                raise BrokenInvariantError(f"{event.op} was settled as not found, yet it is served")
 
-    def _check_off(self, target: Target, ledger: Ledger | None) -> None:
-        marked = {key.hash: parse_marker(key.name) for key in self.account.keys.values()}
-        own = {each for each, marker in marked.items() if marker and marker.target == target.name}
-        if any(self.account.accepts(each) for each in own):
-            raise BrokenPromiseError(f"{target.name} is paused, but a key of it works")
+    def _check_deactivated(self, target: Target, ledger: Ledger | None) -> None:
+        """Check the steady state of a suspended or ended target."""
+        markers = {key.hash: parse_marker(key.name) for key in self.account.keys.values()}
+        own = {
+            key_hash
+            for key_hash, marker in markers.items()
+            if marker and marker.target == target.name
+        }
+        if any(self.account.accepts(key_hash) for key_hash in own):
+            raise BrokenInvariantError(f"{target.name} is deactivated, but has a working key")
         if ledger is None or ledger.claim is not None or ledger.failure is not None:
-            raise BrokenPromiseError(f"{target.name}: it did not come to rest: {ledger}")
+            raise BrokenInvariantError(f"{target.name} did not converge: {ledger}")
         if target.access is AccessState.ENDED and (own or self.served_hash(target.secret.path)):
-            raise BrokenPromiseError(f"{target.name} has ended, but something of it is left")
+            raise BrokenInvariantError(f"{target.name} has ended, but still has a key or a value")
 
-    # In the end.
+    # Steady-state invariants.
 
     def check_at_rest(self) -> None:
-        """Check what must hold once faults stopped and time has passed.
+        """Check the invariants that must hold once faults have stopped and time has passed.
 
         Raises:
-            BrokenPromiseError: it does not.
+            BrokenInvariantError: an invariant is violated.
         """
         served_now = self.served_now()
         for target in self.targets:
-            name, served, book = target.name, served_now[target.name], self.ledger(target.name)
+            name, served, ledger = target.name, served_now[target.name], self.ledger(target.name)
             if target.access is not AccessState.ACTIVE:
-                self._check_off(target, book)
+                self._check_deactivated(target, ledger)
                 continue
-            if name in self.paused:
-                raise BrokenPromiseError(f"{name}: its key does not work again")
-            if book is None or book.served is None or book.served.hash != served:
-                raise BrokenPromiseError(f"{name}: the ledger does not know the served key")
-            if book.claim is not None or book.retiring or book.failure is not None:
-                raise BrokenPromiseError(f"{name}: it did not come to rest: {book}")
+            if name in self.deactivated:
+                raise BrokenInvariantError(f"{name} is active again, but its key does not work")
+            if ledger is None or ledger.served is None or ledger.served.hash != served:
+                raise BrokenInvariantError(f"{name}: the ledger does not know the served key")
+            if ledger.claim is not None or ledger.retiring or ledger.failure is not None:
+                raise BrokenInvariantError(f"{name} did not converge: {ledger}")
         orphans = [
             key.name
             for key in self.account.keys.values()
             if parse_marker(key.name) is not None and key.hash not in served_now.values()
         ]
         if orphans:
-            raise BrokenPromiseError(f"keys are left over: {orphans}")
+            raise BrokenInvariantError(f"keys are left over: {orphans}")
         if open_intents := self.trail.unsettled():
-            raise BrokenPromiseError(f"intents without an outcome: {open_intents}")
-        written = [path for path in self.vault.paths if path.startswith(FakeLedgers.prefix)]
-        documents = [str(each.data) for path in written for each in self.vault.paths[path]]
-        if any("sk-or-" in text for text in (*documents, *(str(e) for _, e in self.trail.lines))):
-            raise BrokenPromiseError("a plaintext stands in a ledger or in the trail")
+            raise BrokenInvariantError(f"intents without an outcome: {open_intents}")
+        ledger_paths = [path for path in self.vault.paths if path.startswith(FakeLedgers.prefix)]
+        documents = [
+            str(version.data) for path in ledger_paths for version in self.vault.paths[path]
+        ]
+        if any(
+            "sk-or-" in text
+            for text in (*documents, *(str(event) for _, event in self.trail.lines))
+        ):
+            raise BrokenInvariantError("a ledger or the audit trail contains a plaintext key")

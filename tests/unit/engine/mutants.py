@@ -1,7 +1,7 @@
-"""Bugs that a test of ours must see, as a list: what is broken, and the life that shows it.
+"""Mutation tests: known bugs, each with a scenario in which an invariant check must catch it.
 
-Each scenario is the smallest life in which the bug does harm, and passes where nothing is
-planted. `tests.unit.engine.test_mutants` runs them, and keeps the table beside it true.
+Each scenario is the smallest run in which its bug does harm, and passes without the bug.
+`tests.unit.engine.test_mutants` runs them, and checks that ``mutants.md`` lists them.
 """
 
 from __future__ import annotations
@@ -52,27 +52,27 @@ from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.issuer import FakeIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine import harness
-from tests.unit.engine.crash import calls
-from tests.unit.engine.faults import TROUBLES, ledger_removed, rest
+from tests.unit.engine.crash import baseline_calls
+from tests.unit.engine.faults import FAULTS, converge_with_operator, ledger_removed
 from tests.unit.engine.harness import INSTALLATION, PATH, POLICY, Lab, target
-from tests.unit.engine.invariants import FIELD, BrokenPromiseError
+from tests.unit.engine.invariants import FIELD, BrokenInvariantError
 
 HOUR = timedelta(hours=1)
 
 Patch = pytest.MonkeyPatch
 
 
-# Scenarios: each lives a life in which at most one thing goes wrong, or one hand acts.
+# Scenarios. Each is a short run with the fault or operator action that exposes a bug.
 
 
-def undisturbed() -> None:
+def no_faults() -> None:
     lab = Lab(cache=HOUR / 2)
     lab.live(19 * HOUR)
     lab.check_at_rest()
 
 
-def an_end_for_old_keys() -> None:
-    """Nothing goes wrong, and the policy disables old keys that are still used."""
+def old_keys_disabled_at_the_deadline() -> None:
+    """No faults, and a policy that disables old keys at the deadline even if they are in use."""
     drain = replace(POLICY.drain, then=DeadlineAction.DISABLE)
     lab = Lab(targets=(target(policy=replace(POLICY, drain=drain)),))
     lab.live(19 * HOUR)
@@ -80,7 +80,7 @@ def an_end_for_old_keys() -> None:
 
 
 def named(name: str, scenario: Callable[[], None]) -> Callable[[], None]:
-    """Give a scenario the name that stands in the table."""
+    """Set the name under which ``mutants.md`` lists a scenario."""
     scenario.__name__ = name
     return scenario
 
@@ -93,7 +93,7 @@ def fault(
     late_by: timedelta = timedelta(minutes=15),
     slow_by: timedelta = timedelta(minutes=10),
 ) -> Callable[[], None]:
-    """Return the life in which one fault befalls the given call, the given time it is made."""
+    """Return a scenario with one fault, at the nth call with the given name."""
 
     def scenario() -> None:
         lab = Lab(cache=HOUR / 2)
@@ -106,14 +106,14 @@ def fault(
     return named(f"{kind} at {call} {number}", scenario)
 
 
-def a_slow_trail_before(call: str) -> Callable[[], None]:
-    """Return the life in which the intent of the first such call takes long to write."""
-    before = calls()[: calls().index(call)]
+def slow_audit_before(call: str) -> Callable[[], None]:
+    """Return a scenario in which the audit intent of the first such call is slow to write."""
+    before = baseline_calls()[: baseline_calls().index(call)]
     return fault("audit.append", before.count("audit.append"), Kind.SLOW)
 
 
-def paused(call: str, number: int, pause: timedelta, kind: Kind) -> Callable[[], None]:
-    """Return the life in which the process is paused at one call while another one lives."""
+def stalled(call: str, number: int, pause: timedelta, kind: Kind) -> Callable[[], None]:
+    """Return a scenario in which the process stalls at one call while another process runs."""
 
     def scenario() -> None:
         lab = Lab()
@@ -124,41 +124,45 @@ def paused(call: str, number: int, pause: timedelta, kind: Kind) -> Callable[[],
         assert lab.faults.hit
         lab.come_to_rest()
 
-    return named(f"{kind} at {call} {number} while another lives", scenario)
+    return named(f"{kind} at {call} {number} while another process runs", scenario)
 
 
-def troubled(name: str, call: str, number: int) -> Callable[[], None]:
-    """Return the life with a row of the crash table at the given call, the given time it is made."""
-    trouble = next(each for each in TROUBLES if each.name == name)
+def fault_table_row(name: str, call: str, number: int) -> Callable[[], None]:
+    """Return a scenario with a row of the fault table, at the nth call with the given name."""
+    row = next(row for row in FAULTS if row.name == name)
 
     def scenario() -> None:
-        found = [at for at, each in enumerate(calls(), start=1) if each == call]
+        positions = [
+            position
+            for position, call_name in enumerate(baseline_calls(), start=1)
+            if call_name == call
+        ]
         lab = Lab()
-        trouble.begin(lab, found[number - 1])
+        row.inject(lab, positions[number - 1])
         lab.live(28 * HOUR)
-        rest(lab)
+        converge_with_operator(lab)
 
     return named(f"{name} at {call} {number}", scenario)
 
 
 def published_late(number: int) -> Callable[[str, str, bool], Kind | None]:
-    """A process dies while its write to the secret is under way, which lands a while later."""
+    """Return a `Faults.choose` callback that delays the nth secret write and then crashes."""
     late = nth("vault.write", number, Kind.VERY_LATE)
-    sent = list[Kind]()
+    pending = list[Kind]()
 
-    def choose(service: str, name: str, acts: bool) -> Kind | None:
-        if sent:
-            return sent.pop()
-        kind = late(service, name, acts)
+    def choose(service: str, name: str, is_write: bool) -> Kind | None:
+        if pending:
+            return pending.pop()
+        kind = late(service, name, is_write)
         if kind is not None:
-            sent.append(Kind.DIE_BEFORE)
+            pending.append(Kind.DIE_BEFORE)
         return kind
 
     return choose
 
 
 def a_publish_lands_late() -> None:
-    """A command dies, and its key is found and removed before its write lands."""
+    """A command crashes, and its new key is removed before its secret write takes effect."""
     lab = Lab()
     lab.run()
     lab.clock.advance(HOUR)
@@ -171,7 +175,7 @@ def a_publish_lands_late() -> None:
 
 
 def an_orphan_whose_publish_lands_late() -> None:
-    """The ledger is lost while a publish is under way that lands a quarter of an hour later."""
+    """The ledger is lost while a publish is in flight, which takes effect 15 minutes later."""
     minute = timedelta(minutes=1)
     drain = DrainPolicy(quiet_for=minute, deadline=minute, then=DeadlineAction.DISABLE)
     quick = replace(POLICY, grace=minute, drain=drain, quarantine=minute)
@@ -191,21 +195,21 @@ def paste_back_when_a_disable_is_claimed() -> None:
     check = lab.faults.after_each
     pasted: list[WrittenVersion] = []
 
-    def claimed() -> None:
+    def paste_once_claimed() -> None:
         check()
-        book = lab.ledger()
-        claim = book.claim if book is not None else None
+        ledger = lab.ledger()
+        claim = ledger.claim if ledger is not None else None
         if claim is not None and claim.kind is ClaimKind.DISABLE and not pasted:
             pasted.append(lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), FIELD: old}))
 
-    lab.faults.after_each = claimed
+    lab.faults.after_each = paste_once_claimed
     lab.live(30 * HOUR)
     assert pasted
     lab.come_to_rest()
 
 
-def paste_back_while_the_trail_is_slow() -> None:
-    """The intent of the disable takes long to write; meanwhile the old value is put back."""
+def paste_back_during_a_slow_audit_write() -> None:
+    """The old value is restored while the audit intent of its key's disable is being written."""
     lab = Lab()
     lab.run()
     old = (lab.vault.current(PATH) or {})[FIELD]
@@ -215,9 +219,9 @@ def paste_back_while_the_trail_is_slow() -> None:
         pasted.append(lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), FIELD: old}))
         lab.clock.sleep(seconds)
 
-    def choose(service: str, name: str, acts: bool) -> Kind | None:
-        book = lab.ledger()
-        claim = book.claim if book is not None else None
+    def choose(service: str, name: str, is_write: bool) -> Kind | None:
+        ledger = lab.ledger()
+        claim = ledger.claim if ledger is not None else None
         claimed = claim is not None and claim.kind is ClaimKind.DISABLE
         read = lab.faults.calls[-2:-1] == ["vault.read"]
         return Kind.SLOW if claimed and service == "audit" and read and not pasted else None
@@ -229,7 +233,7 @@ def paste_back_while_the_trail_is_slow() -> None:
     lab.come_to_rest()
 
 
-def enabled_by_hand_in_quarantine() -> None:
+def enabled_manually_in_quarantine() -> None:
     lab = Lab()
     lab.run()
     old = lab.served_hash() or ""
@@ -248,8 +252,8 @@ def ledger_lost_after_a_rotation() -> None:
     lab.check_at_rest()
 
 
-def claims_beside_each_other() -> None:
-    """While the process is about to claim, another one claims and dies."""
+def concurrent_claims() -> None:
+    """Just before the process writes its claim, another process takes the claim and crashes."""
     lab = Lab()
     lab.run()
     lab.clock.advance(12 * HOUR)
@@ -266,33 +270,35 @@ def claims_beside_each_other() -> None:
     lab.come_to_rest()
 
 
-def nothing_left_of_a_key_made_by_hand() -> None:
+def console_key_with_an_exhausted_limit() -> None:
     lab = Lab(targets=(target(key=KeySettings()),))
-    made = lab.account.make(NewKeySpec("made by hand", limit=10.0))
-    lab.account.change(made.key.hash, limit_remaining=0.0)
-    lab.vault.put(PATH, {"OTHER": "stays", FIELD: made.secret.reveal()})
+    minted = lab.account.make(NewKeySpec("made by hand", limit=10.0))
+    lab.account.change(minted.key.hash, limit_remaining=0.0)
+    lab.vault.put(PATH, {"OTHER": "stays", FIELD: minted.secret.reveal()})
     lab.live(13 * HOUR)
     served = lab.account.keys[lab.served_hash() or ""]
-    assert (served.hash != made.key.hash, served.limit) == (True, 0.0)
+    assert (served.hash != minted.key.hash, served.limit) == (True, 0.0)
 
 
 def new_keys_lag() -> None:
-    """A fresh key is accepted only half a minute after it was made."""
+    """A new key is accepted only 30 seconds after its creation."""
     lab = Lab()
-    make, waiting = lab.account.make, {}
+    make, accepted_at = lab.account.make, {}
 
-    def made(new: NewKeySpec) -> MintedKey:
+    def create_lagging(new: NewKeySpec) -> MintedKey:
         minted = make(new)
-        lab.account.refuses.add(minted.key.hash)
-        waiting[minted.key.hash] = lab.clock.now() + timedelta(seconds=30)
+        lab.account.rejected_keys.add(minted.key.hash)
+        accepted_at[minted.key.hash] = lab.clock.now() + timedelta(seconds=30)
         return minted
 
-    def passed() -> None:
-        lab.account.refuses -= {each for each, at in waiting.items() if at <= lab.clock.now()}
+    def accept_due_keys() -> None:
+        lab.account.rejected_keys -= {
+            key_hash for key_hash, at in accepted_at.items() if at <= lab.clock.now()
+        }
         lab._time_passed()
 
-    lab.account.make = made  # type: ignore[method-assign]
-    lab.clock.on_advance = passed
+    lab.account.make = create_lagging  # type: ignore[method-assign]
+    lab.clock.on_advance = accept_due_keys
     lab.live(19 * HOUR)
     lab.check_at_rest()
 
@@ -331,18 +337,18 @@ def two_rotations_within_one_grace() -> None:
     lab.check_at_rest()
 
 
-def nobody_tells_of_use() -> None:
-    """OpenRouter does not say when a key was last used: the old one is kept, and reported."""
+def last_use_is_never_reported() -> None:
+    """OpenRouter never reports `last_used_at`, so the old key must stay enabled."""
     lab = Lab()
     lab.clock.on_advance = lambda: lab.late.land(lab.clock.now())
     lab.live(18 * HOUR)
-    book = lab.ledger()
-    assert book is not None
-    assert [lab.account.accepts(each.hash) for each in book.retiring] == [True]
+    ledger = lab.ledger()
+    assert ledger is not None
+    assert [lab.account.accepts(entry.hash) for entry in ledger.retiring] == [True]
 
 
 def rollback_while_a_delete_is_under_way() -> None:
-    """A delete is claimed and lands late; an operator goes back to its key meanwhile."""
+    """An operator rolls back to a key while a delayed delete of that key is in flight."""
     lab = Lab()
     lab.run()
     old = lab.served_hash() or ""
@@ -358,24 +364,24 @@ def rollback_while_a_delete_is_under_way() -> None:
     lab.come_to_rest()
 
 
-def somebody_elses_key(name: str) -> Callable[[], None]:
-    """Return the life beside a key that bears nearly our mark."""
+def unmanaged_key(name: str) -> Callable[[], None]:
+    """Return a scenario with an unmanaged key whose name resembles our marker."""
 
     def scenario() -> None:
         lab = Lab()
         lab.run()
-        made = lab.account.make(NewKeySpec(name))
-        lab.account.use(made.key.hash)
+        minted = lab.account.make(NewKeySpec(name))
+        lab.account.use(minted.key.hash)
         lab.live(18 * HOUR)
-        if not lab.account.accepts(made.key.hash):
-            raise BrokenPromiseError("a foreign key was changed")
+        if not lab.account.accepts(minted.key.hash):
+            raise BrokenInvariantError("a foreign key was changed")
 
-    return named(f"a key called {name} beside ours", scenario)
+    return named(f"an unmanaged key named {name}", scenario)
 
 
 @dataclass
-class LeapingClock:
-    """A process's own clock, which may be wrong."""
+class OffsetClock:
+    """A process's wall clock, which is `ahead` of the true time by an adjustable offset."""
 
     true: FakeClock
     ahead: timedelta = timedelta()
@@ -390,10 +396,10 @@ class LeapingClock:
         self.true.sleep(seconds)
 
 
-def the_clock_leaps_after_a_rotation() -> None:
-    """By four minutes: so little that nobody need call the clocks at odds."""
+def the_clock_jumps_after_a_rotation() -> None:
+    """The local clock jumps four minutes ahead, too little to be reported as clock skew."""
     lab = Lab()
-    clock = LeapingClock(lab.clock)
+    clock = OffsetClock(lab.clock)
     lab.process.context = replace(lab.context, clock=clock)
     lab.live(12 * HOUR + timedelta(minutes=5))
     clock.ahead = timedelta(minutes=4)
@@ -403,21 +409,21 @@ def the_clock_leaps_after_a_rotation() -> None:
     lab.come_to_rest()
 
 
-def every_key_is_gone_at_once() -> None:
-    """Five targets, three dead are believed: something larger is wrong, and no key is made."""
+def all_keys_disappear() -> None:
+    """Five served keys disappear. That exceeds `max_dead`, so none may be replaced."""
     names = ("app", "two", "three", "four", "five")
-    lab = Lab(targets=tuple(target(each, path=f"secret/{each}") for each in names))
+    lab = Lab(targets=tuple(target(name, path=f"secret/{name}") for name in names))
     lab.run(full=True)
-    for each in names:
-        lab.excused.add(lab.served_hash(f"secret/{each}") or "")
+    for name in names:
+        lab.excused.add(lab.served_hash(f"secret/{name}") or "")
     lab.account.keys.clear()
     lab.live(3 * HOUR)
     if lab.account.minted > len(names):
-        raise BrokenPromiseError(f"{lab.account.minted - len(names)} keys made in a larger trouble")
+        raise BrokenInvariantError(f"{lab.account.minted - len(names)} keys created in an outage")
 
 
 def another_target_serves_the_key() -> None:
-    """The old key is served by a second target, whose secret a person fills with it."""
+    """An operator pastes the first target's old key into the secret of a second target."""
     drain = replace(POLICY.drain, then=DeadlineAction.DISABLE)
     policy = replace(POLICY, drain=drain)
     lab = Lab(targets=(target(policy=policy), target("two", path="secret/two")))
@@ -432,7 +438,7 @@ def another_target_serves_the_key() -> None:
     assert lab.account.accepts(hashlib.sha256(old.encode()).hexdigest())
 
 
-def suspended_and_another_process_has_not_heard_of_it() -> None:
+def suspended_while_another_process_has_old_settings() -> None:
     lab = Lab()
     lab.run(full=True)
     before = lab.targets[0]
@@ -443,7 +449,7 @@ def suspended_and_another_process_has_not_heard_of_it() -> None:
 
 
 def many_keys_in_the_account() -> None:
-    """The adapter lists two hundred and fifty keys, a hundred a page."""
+    """The adapter lists 250 keys, in pages of 100."""
     account = Account({"": list(range(250))})
     issuer = OpenRouterIssuer(
         OpenRouterSettings(base_url="https://openrouter.invalid/api/v1"),
@@ -451,15 +457,15 @@ def many_keys_in_the_account() -> None:
         FakeClock(),
         transport=httpx.MockTransport(account.handle),
     )
-    found = {each.hash for each in issuer.list_keys(None)}
+    listed = {key.hash for key in issuer.list_keys(None)}
     issuer.close()
-    missed = {hash_of(number) for number in range(250)} - found
+    missed = {hash_of(number) for number in range(250)} - listed
     if missed:
-        raise BrokenPromiseError(f"the listing misses {len(missed)} keys")
+        raise BrokenInvariantError(f"the listing misses {len(missed)} keys")
 
 
-def a_refusal_cut_half_way() -> None:
-    """The adapter's create is answered by a 403 of which only a part arrives."""
+def a_truncated_rejection() -> None:
+    """The adapter's create receives a truncated HTTP 403 response."""
     with RawServer() as server:
         server.will(truncated(403, {"error": {"code": 403, "message": "No."}}))
         issuer = OpenRouterIssuer(
@@ -472,22 +478,24 @@ def a_refusal_cut_half_way() -> None:
         except OutcomeUnknownError:
             return
         except (RejectedError, TransientError):  # both say that no key was created
-            raise BrokenPromiseError("an answer that was cut is taken for a definite no") from None
+            raise BrokenInvariantError("a truncated response is treated as a rejection") from None
         finally:
             issuer.close()
 
 
-# Bugs.
+# Mutations.
 
 
-def nothing(*_: object) -> None:
-    """Do what a line does that was left out."""
+def no_op(*_: object) -> None:
+    """Replace a function, to simulate that its call was omitted."""
 
 
 def publish_without_check_and_set(patch: Patch) -> None:
     def write(self: FakeSecrets, path: str, fields: SecretFields, cas: int) -> WrittenVersion:
         data = fields.reveal()
-        return self._faults.call("vault", "write", lambda: self.vault.put(path, data), acts=True)
+        return self._faults.call(
+            "vault", "write", lambda: self.vault.put(path, data), is_write=True
+        )
 
     patch.setattr(FakeSecrets, "write", write)
 
@@ -496,7 +504,7 @@ def ledger_without_check_and_set(patch: Patch) -> None:
     def write(self: FakeLedgers, name: str, document: dict[str, Any], cas: int) -> WrittenVersion:
         path = self.prefix + name
         return self._faults.call(
-            "vault", "write_ledger", lambda: self.vault.put(path, document), acts=True
+            "vault", "write_ledger", lambda: self.vault.put(path, document), is_write=True
         )
 
     patch.setattr(FakeLedgers, "write", write)
@@ -522,11 +530,11 @@ def delete_without_disable(patch: Patch) -> None:
     original = planning.plan_target
 
     def plan(snapshot: Snapshot) -> Plan:
-        made = original(snapshot)
-        if not isinstance(made.action, DisableOldKey):
-            return made
-        claim = replace(made.action.claim, kind=ClaimKind.DELETE)
-        return replace(made, action=DeleteOldKey(claim, made.action.secret))
+        planned = original(snapshot)
+        if not isinstance(planned.action, DisableOldKey):
+            return planned
+        claim = replace(planned.action.claim, kind=ClaimKind.DELETE)
+        return replace(planned, action=DeleteOldKey(claim, planned.action.secret))
 
     patch.setattr(resolve_plan, "plan_target", plan)
 
@@ -546,15 +554,15 @@ def create_sent_again(patch: Patch) -> None:
 def grace_from_the_mint(patch: Patch) -> None:
     original = edits._retire_served_key
 
-    def retire_served(ledger: Ledger, **named: Any) -> Ledger:
+    def retire_served(ledger: Ledger, **kwargs: Any) -> Ledger:
         if isinstance(ledger.served, ServedKey):
-            named["since"] = ledger.served.minted_at
-        return original(ledger, **named)
+            kwargs["since"] = ledger.served.minted_at
+        return original(ledger, **kwargs)
 
     patch.setattr(edits, "_retire_served_key", retire_served)
 
 
-def null_for_nothing_left(patch: Patch) -> None:
+def zero_limit_as_null(patch: Patch) -> None:
     original = rotation.build_new_key_spec
 
     def new_key(*args: Any) -> NewKeySpec | None:
@@ -564,25 +572,26 @@ def null_for_nothing_left(patch: Patch) -> None:
     patch.setattr(planning, "build_new_key_spec", new_key)
 
 
-def otherwise_audited(patch: Patch, audited: Callable[..., Any]) -> None:
+def replace_run_audited(patch: Patch, audited: Callable[..., Any]) -> None:
+    """Replace `run_audited` in the action modules that rotate and retire keys."""
     for module in (attempts, retire, rotate):
         patch.setattr(module, "run_audited", audited)
 
 
-def intent_after_the_act(patch: Patch) -> None:
-    def audited(context: Context, intent: Any, call: Callable[[], Any], **named: Any) -> Any:
-        done = call()
-        return audit.run_audited(context, intent, lambda: done, **named)
+def intent_after_the_call(patch: Patch) -> None:
+    def audited(context: Context, intent: Any, call: Callable[[], Any], **kwargs: Any) -> Any:
+        response = call()
+        return audit.run_audited(context, intent, lambda: response, **kwargs)
 
-    otherwise_audited(patch, audited)
+    replace_run_audited(patch, audited)
 
 
-def guard_before_the_intent(patch: Patch) -> None:
-    def audited(context: Context, intent: Any, call: Callable[[], Any], **named: Any) -> Any:
-        named.pop("precondition", nothing)()
-        return audit.run_audited(context, intent, call, **named)
+def precondition_before_the_intent(patch: Patch) -> None:
+    def audited(context: Context, intent: Any, call: Callable[[], Any], **kwargs: Any) -> Any:
+        kwargs.pop("precondition", no_op)()
+        return audit.run_audited(context, intent, call, **kwargs)
 
-    otherwise_audited(patch, audited)
+    replace_run_audited(patch, audited)
 
 
 def claim_expired_too_early(patch: Patch) -> None:
@@ -598,26 +607,26 @@ def no_read_before_a_disable(patch: Patch) -> None:
     )
 
 
-def no_look_before_a_delete(patch: Patch) -> None:
-    """A key that the ledger calls disabled is believed to be so."""
+def no_lookup_before_a_delete(patch: Patch) -> None:
+    """Assume that a key is still disabled if the ledger says so."""
     original = observe.look_up_key
 
-    def look(context: Context, observation: Observation, key: str) -> None:
+    def look_up(context: Context, observation: Observation, key: str) -> None:
         entry = observation.snapshot.ledger.find_retiring_key(key)
         if entry is None or entry.disabled_at is None:
             return original(context, observation, key)
-        believed = IssuedKey(key, "", disabled=True, created_at=None)
+        assumed = IssuedKey(key, "", disabled=True, created_at=None)
         observation.lookup_times[key] = context.clock.monotonic()
-        looks = {**observation.snapshot.lookups, key: KeyLookupResult(believed)}
-        observation.snapshot = replace(observation.snapshot, lookups=looks, listing=None)
+        lookups = {**observation.snapshot.lookups, key: KeyLookupResult(assumed)}
+        observation.snapshot = replace(observation.snapshot, lookups=lookups, listing=None)
         return None
 
-    patch.setattr(observe, "look_up_key", look)
-    patch.setattr(retire, "look_up_key", look)
+    patch.setattr(observe, "look_up_key", look_up)
+    patch.setattr(retire, "look_up_key", look_up)
 
 
 def no_adoption_of_orphans(patch: Patch) -> None:
-    patch.setattr(planning, "_plan_orphaned_keys", nothing)
+    patch.setattr(planning, "_plan_orphaned_keys", no_op)
 
 
 def abandoned_nonce_forgotten(patch: Patch) -> None:
@@ -634,44 +643,44 @@ def no_quarantine(patch: Patch) -> None:
     patch.setattr(
         drain,
         "get_retirement_policy",
-        lambda each: replace(original(each), quarantine=timedelta(0)),
+        lambda snapshot: replace(original(snapshot), quarantine=timedelta(0)),
     )
 
 
 def fence_before_takeover(patch: Patch) -> None:
-    """Fence under the claim of the dead, and only then take it over."""
+    """Fence under the crashed process's claim, and only then take the claim over."""
     fence, take_over = recover._rewrite_secret_unchanged, ActionAttempt.take_over_claim
 
     def fence_and_take_over(attempt: ActionAttempt) -> None:
         fence(attempt)
         take_over(attempt)
 
-    # The holder's own check would stop it before the promise sees it.
-    patch.setattr(ActionAttempt, "require_claim_time", nothing)
-    patch.setattr(ActionAttempt, "take_over_claim", nothing)
+    # rotator's own claim check would stop the write before the invariant checker sees it.
+    patch.setattr(ActionAttempt, "require_claim_time", no_op)
+    patch.setattr(ActionAttempt, "take_over_claim", no_op)
     patch.setattr(recover, "_rewrite_secret_unchanged", fence_and_take_over)
 
 
 def orphans_on_the_first_page_only(patch: Patch) -> None:
     patch.setattr(
-        listing, "collect_key_pages", lambda page_at: {each.hash: each for each in page_at(0)}
+        listing, "collect_key_pages", lambda page_at: {key.hash: key for key in page_at(0)}
     )
 
 
-def cut_answer_is_definite(patch: Patch) -> None:
+def truncated_response_is_definite(patch: Patch) -> None:
     def nothing_happened(exchange: Any) -> bool:
         return (exchange.status or 500) // 100 == 4
 
     patch.setattr(errors, "is_known_no_op", nothing_happened)
 
 
-def ledger_believed(patch: Patch) -> None:
-    """Whatever stands in the secret, what the ledger says is served is served."""
+def ledger_trusted(patch: Patch) -> None:
+    """Assume that the ledger's served key is served, regardless of the secret's version."""
     patch.setattr(Snapshot, "has_version_changed", lambda _: False)
 
 
-def claim_dropped_at_once(patch: Patch) -> None:
-    """A create without an answer is forgotten instead of waited for."""
+def claim_released_immediately(patch: Patch) -> None:
+    """Release the claim after a create without a response, instead of letting it expire."""
     original = rotate._create_new_key
 
     def create(attempt: ActionAttempt, new: NewKeySpec, *, emergency: bool) -> None:
@@ -684,15 +693,15 @@ def claim_dropped_at_once(patch: Patch) -> None:
     patch.setattr(rotate, "_create_new_key", create)
 
 
-def one_slot(patch: Patch) -> None:
+def only_one_retiring_key(patch: Patch) -> None:
     patch.setattr(Ledger, "with_retiring_key", lambda self, entry: replace(self, retiring=(entry,)))
 
 
-def no_evidence_is_quiet(patch: Patch) -> None:
+def no_evidence_is_drained(patch: Patch) -> None:
     original = drain.is_drained
 
-    def is_quiet(entry: Any, look: IssuedKey, policy: Any, now: datetime) -> bool:
-        return look.last_used_at is None or original(entry, look, policy, now)
+    def is_quiet(entry: Any, key: IssuedKey, policy: Any, now: datetime) -> bool:
+        return key.last_used_at is None or original(entry, key, policy, now)
 
     patch.setattr(drain, "is_drained", is_quiet)
 
@@ -701,9 +710,9 @@ def claimed_delete_forgotten(patch: Patch) -> None:
     original = edits.AcquireClaim.apply
 
     def apply(self: edits.AcquireClaim, ledger: Ledger) -> Ledger:
-        book = original(self, ledger)
-        kept = tuple(replace(each, delete_claimed=False) for each in book.retiring)
-        return replace(book, retiring=kept)
+        claimed = original(self, ledger)
+        kept = tuple(replace(entry, delete_claimed=False) for entry in claimed.retiring)
+        return replace(claimed, retiring=kept)
 
     patch.setattr(edits.AcquireClaim, "apply", apply)
 
@@ -720,7 +729,7 @@ def quarantine_from_the_claim(patch: Patch) -> None:
 
 
 def field_overwritten(patch: Patch) -> None:
-    """A field that somebody changed meanwhile is overwritten, on the version that is there now."""
+    """Rebase the claim on the current version, even if an operator has changed the field."""
 
     def check(attempt: ActionAttempt, secret: Any, read: Any) -> None:
         if not attempt.held_claim.is_based_on(read.version, read.created_time):
@@ -729,30 +738,33 @@ def field_overwritten(patch: Patch) -> None:
     patch.setattr(rotate, "_rebase_claim_or_abandon", check)
 
 
-def misread(patch: Patch, mistake: Callable[[KeyMarker], KeyMarker]) -> None:
-    """Read every marker with a mistake."""
+def distort_markers(patch: Patch, distort: Callable[[KeyMarker], KeyMarker]) -> None:
+    """Distort every key marker that is parsed."""
 
     def parse(name: str) -> KeyMarker | None:
-        found = parse_marker(name)
-        return mistake(found) if found is not None else None
+        marker = parse_marker(name)
+        return distort(marker) if marker is not None else None
 
     for module in (key_listing, snapshots):
         patch.setattr(module, "parse_marker", parse)
 
 
 def marker_by_prefix(patch: Patch) -> None:
-    misread(patch, lambda it: replace(it, target="app") if it.target.startswith("app") else it)
+    distort_markers(
+        patch,
+        lambda marker: replace(marker, target="app") if marker.target.startswith("app") else marker,
+    )
 
 
 def any_installation_is_ours(patch: Patch) -> None:
-    misread(patch, lambda it: replace(it, installation=INSTALLATION))
+    distort_markers(patch, lambda marker: replace(marker, installation=INSTALLATION))
 
 
 def local_clock_alone(patch: Patch) -> None:
     patch.setattr(Snapshot, "earliest_now", property(lambda self: self.now))
 
 
-def all_dead_believed(patch: Patch) -> None:
+def no_limit_on_invalid_keys(patch: Patch) -> None:
     patch.setattr(drift, "check_too_many_invalid_keys", lambda *_: None)
 
 
@@ -769,9 +781,9 @@ def other_targets_ignored(patch: Patch) -> None:
     patch.setattr(KeyIndex, "other_targets_serving", lambda *_: frozenset())
 
 
-def nothing_settled(patch: Patch) -> None:
-    patch.setattr(harness, "close_interrupted_intents", nothing)
-    patch.setattr(recover, "append_audit_event", nothing)
+def intents_left_open(patch: Patch) -> None:
+    patch.setattr(harness, "close_interrupted_intents", no_op)
+    patch.setattr(recover, "append_audit_event", no_op)
 
 
 def settings_ignored(patch: Patch) -> None:
@@ -779,27 +791,27 @@ def settings_ignored(patch: Patch) -> None:
 
 
 @dataclass(frozen=True)
-class Bug:
-    """A bug, and what shows it.
+class Mutant:
+    """A bug, and the scenario that exposes it.
 
     Attributes:
-        plant: puts it into the program.
-        scenario: the life (or, for an adapter, the calls) in which it does harm.
-        seen_as: what the broken promise says.
+        apply: patches the bug into rotator.
+        scenario: the run (for an adapter, the calls) in which the bug does harm.
+        expected_violation: a regular expression for the message of the violated invariant.
     """
 
-    plant: Callable[[Patch], None]
+    apply: Callable[[Patch], None]
     scenario: Callable[[], None]
-    seen_as: str
+    expected_violation: str
 
 
-def nobody_asked_whether_a_key_leaked(patch: Patch) -> None:
+def compromised_flag_ignored(patch: Patch) -> None:
     for module in (desired_state, retire):
         patch.setattr(module, "is_compromised", lambda *_: False)
 
 
 def a_leaked_key_is_put_back() -> None:
-    """A pipeline writes the value of a key that leaked into the field again."""
+    """A deployment pipeline writes a leaked key back into the field."""
     lab = Lab()
     lab.run(full=True)
     data = lab.vault.current(PATH) or {}
@@ -810,134 +822,140 @@ def a_leaked_key_is_put_back() -> None:
     lab.run(full=True)
 
 
-BUGS = {
-    "publish without check-and-set": Bug(
+MUTANTS = {
+    "publish without check-and-set": Mutant(
         publish_without_check_and_set,
         a_publish_lands_late,
         "serves a",
     ),
-    "ledger write without check-and-set": Bug(
-        ledger_without_check_and_set, claims_beside_each_other, "replaced the claim"
+    "ledger write without check-and-set": Mutant(
+        ledger_without_check_and_set, concurrent_claims, "replaced the claim"
     ),
-    "promote before publish": Bug(promote_before_publish, undisturbed, "without a claim"),
-    "delete without disable": Bug(delete_without_disable, undisturbed, "deleted while enabled"),
-    "no fence before an orphan is removed": Bug(
-        lambda patch: patch.setattr(recover, "_rewrite_secret_unchanged", nothing),
+    "promote before publish": Mutant(promote_before_publish, no_faults, "without a valid claim"),
+    "delete without disable": Mutant(delete_without_disable, no_faults, "deleted while enabled"),
+    "no fence before an orphan is removed": Mutant(
+        lambda patch: patch.setattr(recover, "_rewrite_secret_unchanged", no_op),
         a_publish_lands_late,
         "serves a",
     ),
-    "no fence before an orphan is adopted": Bug(
-        lambda patch: patch.setattr(recover, "_rewrite_secret_unchanged", nothing),
+    "no fence before an orphan is adopted": Mutant(
+        lambda patch: patch.setattr(recover, "_rewrite_secret_unchanged", no_op),
         an_orphan_whose_publish_lands_late,
         "serves a",
     ),
-    "create sent again on an unknown answer": Bug(
+    "create retried after a lost response": Mutant(
         create_sent_again, fault("openrouter.create", 2, Kind.ANSWER_LOST), "second time"
     ),
-    "grace counted from the mint": Bug(grace_from_the_mint, an_end_for_old_keys, "grace period"),
-    "null for nothing left": Bug(
-        null_for_nothing_left, nothing_left_of_a_key_made_by_hand, "limit is None"
+    "grace period counted from key creation": Mutant(
+        grace_from_the_mint, old_keys_disabled_at_the_deadline, "grace period"
     ),
-    "intent after the act": Bug(intent_after_the_act, undisturbed, "without an intent"),
-    "claim asked for before the intent, not after": Bug(
-        guard_before_the_intent,
-        a_slow_trail_before("openrouter.create"),
-        "without a claim",
+    "a limit of zero sent as null": Mutant(
+        zero_limit_as_null, console_key_with_an_exhausted_limit, "limit is None"
     ),
-    "claim expired too early": Bug(
+    "intent audited after the call": Mutant(intent_after_the_call, no_faults, "without an intent"),
+    "claim checked before the intent, not after": Mutant(
+        precondition_before_the_intent,
+        slow_audit_before("openrouter.create"),
+        "without a valid claim",
+    ),
+    "claim expired too early": Mutant(
         claim_expired_too_early,
-        paused("openrouter.whoami", 2, timedelta(minutes=2), Kind.SLOW),
+        stalled("openrouter.whoami", 2, timedelta(minutes=2), Kind.SLOW),
         "replaced the claim",
     ),
-    "no read before a disable": Bug(
+    "no read before a disable": Mutant(
         no_read_before_a_disable, paste_back_when_a_disable_is_claimed, "disabled while served"
     ),
-    "an old read before a disable": Bug(
+    "a stale read before a disable": Mutant(
         lambda patch: patch.setattr(retire, "_freshness_window_seconds", lambda _: 1e9),
-        paste_back_while_the_trail_is_slow,
+        paste_back_during_a_slow_audit_write,
         "disabled while served",
     ),
-    "no look before a delete": Bug(
-        no_look_before_a_delete, enabled_by_hand_in_quarantine, "deleted while enabled"
+    "no lookup before a delete": Mutant(
+        no_lookup_before_a_delete, enabled_manually_in_quarantine, "deleted while enabled"
     ),
-    "no quarantine": Bug(no_quarantine, undisturbed, "within its quarantine"),
-    "no adoption of orphans": Bug(
+    "no quarantine": Mutant(no_quarantine, no_faults, "within its quarantine"),
+    "no adoption of orphans": Mutant(
         no_adoption_of_orphans, ledger_lost_after_a_rotation, "left over"
     ),
-    "abandoned nonce forgotten while its key may be born": Bug(
+    "abandoned nonce forgotten while its create is in flight": Mutant(
         abandoned_nonce_forgotten,
         fault("openrouter.create", 2, Kind.VERY_LATE),
-        "did not come to rest",
+        "did not converge",
     ),
-    "no proof that a new key works": Bug(
-        lambda patch: patch.setattr(rotate, "_verify_key", nothing), new_keys_lag, "dead key"
+    "no verification of a new key": Mutant(
+        lambda patch: patch.setattr(rotate, "_verify_key", no_op), new_keys_lag, "invalid key"
     ),
-    "fence before the takeover": Bug(
-        fence_before_takeover, fault("openrouter.create", 2, Kind.DIE_AFTER), "without a claim"
+    "fence before the takeover": Mutant(
+        fence_before_takeover,
+        fault("openrouter.create", 2, Kind.DIE_AFTER),
+        "without a valid claim",
     ),
-    "orphans looked for on the first page only": Bug(
+    "only the first page of keys listed": Mutant(
         orphans_on_the_first_page_only, many_keys_in_the_account, "the listing misses 150 keys"
     ),
-    "a refusal that was cut taken for a whole one": Bug(
-        cut_answer_is_definite, a_refusal_cut_half_way, "taken for a definite no"
+    "a truncated rejection treated as complete": Mutant(
+        truncated_response_is_definite, a_truncated_rejection, "treated as a rejection"
     ),
-    "a ledger believed without checking": Bug(
-        ledger_believed, paste_back_in_grace, "does not know the served key"
+    "ledger trusted without checking the secret": Mutant(
+        ledger_trusted, paste_back_in_grace, "does not know the served key"
     ),
-    "a claim dropped before its expiry": Bug(
-        claim_dropped_at_once, fault("openrouter.create", 2, Kind.VERY_LATE), "did not come to rest"
+    "a claim dropped before its expiry": Mutant(
+        claim_released_immediately,
+        fault("openrouter.create", 2, Kind.VERY_LATE),
+        "did not converge",
     ),
-    "one slot for predecessors": Bug(
-        one_slot, two_rotations_within_one_grace, "come to rest|left over"
+    "only one retiring key tracked": Mutant(
+        only_one_retiring_key, two_rotations_within_one_grace, "did not converge|left over"
     ),
-    "no evidence of use taken for quiet": Bug(
-        no_evidence_is_quiet, nobody_tells_of_use, "without proof"
+    "missing usage data treated as drained": Mutant(
+        no_evidence_is_drained, last_use_is_never_reported, "without evidence"
     ),
-    "a claimed delete forgotten": Bug(
+    "a claimed delete forgotten": Mutant(
         claimed_delete_forgotten, rollback_while_a_delete_is_under_way, "deleted while enabled"
     ),
-    "quarantine counted from the claim": Bug(
+    "quarantine counted from the claim": Mutant(
         quarantine_from_the_claim,
         fault("openrouter.disable", 1, Kind.SLOW, slow_by=timedelta(minutes=2)),
         "within its quarantine",
     ),
-    "a foreign value overwritten": Bug(
+    "a foreign value overwritten": Mutant(
         field_overwritten,
-        troubled("foreign value pasted", "openrouter.whoami", 2),
+        fault_table_row("foreign value pasted", "openrouter.whoami", 2),
         "a foreign value was overwritten",
     ),
-    "a marker matched by its beginning": Bug(
+    "a marker matched by prefix": Mutant(
         marker_by_prefix,
-        somebody_elses_key("rotator/test/00112233445566aa/app-two/00000000000000ff"),
+        unmanaged_key("rotator/test/00112233445566aa/app-two/00000000000000ff"),
         "a foreign key",
     ),
-    "another installation's marker taken for ours": Bug(
+    "another installation's marker treated as ours": Mutant(
         any_installation_is_ours,
-        somebody_elses_key("rotator/test/ffffffffffffffff/app/00000000000000ff"),
+        unmanaged_key("rotator/test/ffffffffffffffff/app/00000000000000ff"),
         "a foreign key",
     ),
-    "the local clock alone": Bug(
-        local_clock_alone, the_clock_leaps_after_a_rotation, "grace period"
+    "only the local clock used": Mutant(
+        local_clock_alone, the_clock_jumps_after_a_rotation, "grace period"
     ),
-    "any number of dead keys believed": Bug(
-        all_dead_believed, every_key_is_gone_at_once, "in a larger trouble"
+    "no limit on the number of invalid keys": Mutant(
+        no_limit_on_invalid_keys, all_keys_disappear, "created in an outage"
     ),
-    "a deleted key's value taken for foreign": Bug(
-        deleted_keys_forgotten, paste_back_after_the_delete, "dead key"
+    "a deleted key's value treated as foreign": Mutant(
+        deleted_keys_forgotten, paste_back_after_the_delete, "invalid key"
     ),
-    "other targets' keys not looked at": Bug(
+    "other targets' keys ignored": Mutant(
         other_targets_ignored, another_target_serves_the_key, "disabled while served"
     ),
-    "a dead process's steps left open": Bug(
-        nothing_settled, fault("openrouter.create", 2, Kind.DIE_AFTER), "without an outcome"
+    "a crashed process's intents left open": Mutant(
+        intents_left_open, fault("openrouter.create", 2, Kind.DIE_AFTER), "without an outcome"
     ),
-    "resumed without a look at the settings": Bug(
-        settings_ignored, suspended_and_another_process_has_not_heard_of_it, "a key of it works"
+    "resumed without re-reading the settings": Mutant(
+        settings_ignored, suspended_while_another_process_has_old_settings, "has a working key"
     ),
-    "nobody asked whether a key leaked": Bug(
-        nobody_asked_whether_a_key_leaked,
+    "compromised flag ignored": Mutant(
+        compromised_flag_ignored,
         a_leaked_key_is_put_back,
         "leaked from app, and is enabled",
     ),
 }
-"""By what is broken, every bug that is planted."""
+"""All mutants, by the description of their bug."""

@@ -1,21 +1,21 @@
-"""Two troubles in one rotation, exhaustively: ``make pairs`` runs them all.
+"""Exhaustive test of two faults in one rotation. ``make pairs`` runs all pairs.
 
-The life is that of one rotation, from due to the old key's deletion. The first trouble
-befalls every call of it in turn, the second every later call of the life as the first
-one left it, recovery included, until all is at rest. Ten kinds stand for all:
+A run covers one rotation, from the moment it is due to the deletion of the old key. The first fault
+is injected at each call in turn. The second is injected at each later call of the resulting run,
+including recovery, until steady state. Ten kinds of fault represent all others:
 
-* the process dies before the call (to die after a call is to die before the next);
-* the call fails before its effect;
-* it takes effect, and both its answer and the read that would settle it are lost;
-* it has no effect, and nobody can tell;
-* its effect lands late: within its claim, or long after the claim expired;
-* it takes twice as long as a claim stands;
-* right before it a person writes another field of the secret, pastes a value of his own
-  over ours (and an hour later what was there before), or deletes the ledger.
+* The process crashes before the call. A crash after a call equals a crash before the next one.
+* The call fails without effect.
+* The call takes effect, but both its response and the read-back are lost.
+* The call has no effect and gets no response.
+* The call takes effect late: either before its claim expires, or long afterwards.
+* The call takes twice as long as the claim timeout.
+* Just before the call, an operator writes another field of the secret, pastes a foreign value over
+  the key (and restores the key an hour later), or deletes the ledger.
 
-Left out are only pairs that are the same as another: an effect cannot be late or lost
-where there is none, and a hand right before an append to the trail is one right before
-the next call, since nothing is read in between.
+Only redundant pairs are omitted. A read has no effect that could be late or lost. An operator
+action just before an audit append equals one just before the next call, because nothing is read in
+between.
 """
 
 from __future__ import annotations
@@ -31,57 +31,57 @@ from datetime import timedelta
 from functools import cache
 
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.crash import broken_by
+from tests.unit.engine.crash import run_and_check
 from tests.unit.engine.faults import (
-    Trouble,
-    acting,
-    by_hand,
+    Fault,
     foreign_value_pasted,
+    is_write_call,
     ledger_removed,
     of_kind,
     other_field_written,
+    out_of_band,
 )
 from tests.unit.engine.harness import Lab
 
-LIFE = timedelta(hours=8)
-"""Long enough for a rotation, from due to the old key's deletion, and a delay."""
+DURATION = timedelta(hours=8)
+"""Long enough for a rotation that is due, the old key's deletion and a fault's delay."""
 
 _WORKERS = 2
 
 
-def _appends(call: str) -> bool:
+def _is_append(call: str) -> bool:
     return call == "audit.append"
 
 
-def _not_appends(call: str) -> bool:
-    return not _appends(call)
+def _is_not_append(call: str) -> bool:
+    return not _is_append(call)
 
 
-def _acts_or_appends(call: str) -> bool:
-    return acting(call) or _appends(call)
+def _is_write_or_append(call: str) -> bool:
+    return is_write_call(call) or _is_append(call)
 
 
-KINDS: tuple[Trouble, ...] = (
+KINDS: tuple[Fault, ...] = (
     of_kind(Kind.DIE_BEFORE),
     of_kind(Kind.ERROR),
-    of_kind(Kind.UNSETTLED, _acts_or_appends),
-    of_kind(Kind.NO_EFFECT_LOST, acting),
-    of_kind(Kind.LATE, acting),
-    of_kind(Kind.VERY_LATE, acting),
+    of_kind(Kind.UNSETTLED, _is_write_or_append),
+    of_kind(Kind.NO_EFFECT_LOST, is_write_call),
+    of_kind(Kind.LATE, is_write_call),
+    of_kind(Kind.VERY_LATE, is_write_call),
     of_kind(Kind.SLOW),
-    Trouble("other field written", by_hand(other_field_written), _not_appends),
-    Trouble("foreign value pasted", by_hand(foreign_value_pasted), _not_appends),
-    Trouble("ledger removed", by_hand(ledger_removed), _not_appends),
+    Fault("other field written", out_of_band(other_field_written), _is_not_append),
+    Fault("foreign value pasted", out_of_band(foreign_value_pasted), _is_not_append),
+    Fault("ledger removed", out_of_band(ledger_removed), _is_not_append),
 )
-"""What goes wrong first, and what second."""
+"""The faults that are combined into pairs."""
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
-    """A trouble at one call.
+class Injection:
+    """A fault at one call.
 
     Attributes:
-        number: of the call, from 1, counted from when the rotation is due.
+        number: the call number, starting at 1 when the rotation is due.
         kind: an index into `KINDS`.
     """
 
@@ -89,89 +89,91 @@ class Moment:
     kind: int
 
     def __str__(self) -> str:
-        """Return both in words."""
+        """Describe the injection. `in_slice` hashes this text, so it determines the sample."""
         return f"{KINDS[self.kind].name} at call {self.number}"
 
 
-def life(*moments: Moment) -> Lab:
-    """Return a life at the moment at which a rotation is due, with what will go wrong in it."""
+def prepare_lab(*injections: Injection) -> Lab:
+    """Return a lab whose rotation is due, with the given faults scheduled."""
     lab = Lab()
     lab.run()
     lab.clock.advance(timedelta(hours=12))
     lab.faults.calls.clear()
-    for each in moments:
-        KINDS[each.kind].begin(lab, each.number)
+    for injection in injections:
+        KINDS[injection.kind].inject(lab, injection.number)
     return lab
 
 
-def broken(*moments: Moment) -> str | None:
-    """Return the promise that is broken where these go wrong, or None."""
-    return broken_by(life(*moments), (LIFE,))
+def check_injections(*injections: Injection) -> str | None:
+    """Run a rotation with the given faults. Return the failure, or None."""
+    return run_and_check(prepare_lab(*injections), (DURATION,))
 
 
 @cache
-def _calls(*moments: Moment) -> tuple[str, ...]:
-    """Return the calls of a life until it is at rest, with these going wrong."""
-    lab = life(*moments)
-    promise = broken_by(lab, (LIFE,))
-    assert promise is None, promise
+def _calls(*injections: Injection) -> tuple[str, ...]:
+    """Return all calls of a run with the given faults, until steady state."""
+    lab = prepare_lab(*injections)
+    failure = run_and_check(lab, (DURATION,))
+    assert failure is None, failure
     return tuple(lab.faults.calls)
 
 
-def _at(calls: tuple[str, ...], after: int) -> Iterator[Moment]:
-    """Return everything that can go wrong after the call of a number."""
+def _injections_after(calls: tuple[str, ...], after: int) -> Iterator[Injection]:
+    """Yield every applicable fault at every call whose number is greater than `after`."""
     for number, call in enumerate(calls[after:], start=after + 1):
-        for kind, trouble in enumerate(KINDS):
-            if trouble.calls(call):
-                yield Moment(number, kind)
+        for kind, fault in enumerate(KINDS):
+            if fault.applies_to(call):
+                yield Injection(number, kind)
 
 
-def firsts() -> list[Moment]:
-    """Return every first trouble."""
-    return list(_at(_calls(), 0))
+def first_faults() -> list[Injection]:
+    """Return every possible first fault."""
+    return list(_injections_after(_calls(), 0))
 
 
-def seconds(first: Moment) -> Iterator[Moment]:
-    """Return every second trouble after a first one."""
-    return _at(_calls(first), first.number)
+def second_faults(first: Injection) -> Iterator[Injection]:
+    """Return every possible second fault after a given first one."""
+    return _injections_after(_calls(first), first.number)
 
 
-def in_slice(first: Moment, second: Moment, every: int) -> bool:
-    """Tell whether a pair belongs to the part that is one in `every` of all."""
+def in_slice(first: Injection, second: Injection, every: int) -> bool:
+    """Return whether a pair belongs to the deterministic sample of one in `every` pairs."""
     return zlib.crc32(f"{first} {second}".encode()) % every == 0
 
 
-def run(first: Moment, every: int = 1) -> tuple[int, list[str]]:
-    """Run the pairs that begin with one trouble; return how many there were, and what broke."""
-    count, found = 0, []
-    for second in seconds(first):
+def run(first: Injection, every: int = 1) -> tuple[int, list[str]]:
+    """Run the pairs that start with one fault. Return their number and the failures."""
+    count, failures = 0, []
+    for second in second_faults(first):
         if not in_slice(first, second, every):
             continue
         count += 1
-        if promise := broken(first, second):
-            found.append(f"{first}, {second}: {promise}")
-    return count, found
+        if failure := check_injections(first, second):
+            failures.append(f"{first}, {second}: {failure}")
+    return count, failures
 
 
 def main(skipped: int = 0) -> int:
-    """Run all pairs, but for those that begin with one of the first few troubles; say what broke."""
+    """Run all pairs except those of the first `skipped` faults, and print the failures."""
     logging.disable(logging.CRITICAL)
-    begun, count, found = time.monotonic(), 0, []
-    everything = firsts()[skipped:]
+    started_at, count, failures = time.monotonic(), 0, []
+    pending = first_faults()[skipped:]
     with multiprocessing.Pool(_WORKERS) as pool:
-        for done, (more, wrong) in enumerate(pool.imap_unordered(run, everything), start=1):
-            count += more
-            found += wrong
-            for each in wrong:
-                print(f"\r{each}")
+        for done, (new_count, new_failures) in enumerate(
+            pool.imap_unordered(run, pending), start=1
+        ):
+            count += new_count
+            failures += new_failures
+            for failure in new_failures:
+                print(f"\r{failure}")
             print(
-                f"\r{done}/{len(everything)} first troubles, {count} pairs, {len(found)} broken, "
-                f"{time.monotonic() - begun:.0f} s ",
+                f"\r{done}/{len(pending)} first faults, {count} pairs, {len(failures)} failed, "
+                f"{time.monotonic() - started_at:.0f} s ",
                 end="",
                 flush=True,
             )
     print()
-    return 1 if found else 0
+    return 1 if failures else 0
 
 
 if __name__ == "__main__":

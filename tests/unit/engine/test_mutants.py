@@ -1,7 +1,7 @@
-"""The suite sees bugs: each is planted, and the smallest scenario that shows it is run.
+"""Mutation tests: the invariant checker catches each known bug in its scenario.
 
-The same scenario passes where nothing is planted. What the planner asserts of its own
-plans is switched off here, so that the promises alone must see the bug.
+The same scenario passes without the bug. The planner's own assertions are disabled here, so that
+the invariant checker alone must catch the bug.
 """
 
 from __future__ import annotations
@@ -11,47 +11,47 @@ from pathlib import Path
 import pytest
 
 from rotator.core.planner import plan as planning
-from tests.unit.engine.invariants import BrokenPromiseError
-from tests.unit.engine.mutants import BUGS
+from tests.unit.engine.invariants import BrokenInvariantError
+from tests.unit.engine.mutants import MUTANTS
 
 TABLE = Path(__file__).with_name("mutants.md")
-FEWEST = 28
+MIN_MUTANTS = 28
 
 HEAD = """\
-# Planted bugs
+# Mutants
 
-Each is put into the program by `tests/unit/engine/mutants.py`, and must be seen in the scenario beside it, by the promise that
-it breaks. `tests/unit/engine/test_mutants.py` does so, and keeps this table as it is.
+`tests/unit/engine/mutants.py` patches each of these bugs into rotator. The bug's scenario must then violate an invariant.
+`tests/unit/engine/test_mutants.py` runs the scenarios, and checks that this table is up to date.
 
-| bug | shown by | seen as |
+| bug | scenario | the violation's message contains |
 |---|---|---|
 """
 
 
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize("name", MUTANTS)
 def test_a_planted_bug_is_seen_by_the_promise_that_it_breaks(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bug = BUGS[name]
+    bug = MUTANTS[name]
     bug.scenario()
     monkeypatch.setattr(planning, "assert_invariants", lambda *_: None)
-    bug.plant(monkeypatch)
-    with pytest.raises(BrokenPromiseError, match=bug.seen_as) as seen:
+    bug.apply(monkeypatch)
+    with pytest.raises(BrokenInvariantError, match=bug.expected_violation) as seen:
         bug.scenario()
     print(f"{name}: {bug.scenario.__name__}: {seen.value}")
 
 
 def table() -> str:
-    """Return the table of all planted bugs, as it stands beside this test."""
+    """Return the expected contents of ``mutants.md``."""
     rows = (
-        f"| {name} | {bug.scenario.__name__.replace('_', ' ')} | {bug.seen_as.replace('|', ' or ')} |"
-        for name, bug in BUGS.items()
+        f"| {name} | {bug.scenario.__name__.replace('_', ' ')} | {bug.expected_violation.replace('|', ' or ')} |"
+        for name, bug in MUTANTS.items()
     )
     return HEAD + "\n".join(rows) + "\n"
 
 
 def test_the_table_of_planted_bugs_is_true_and_long_enough() -> None:
-    """Where it is not, this says what it should be."""
+    """If this test fails, its output is the text that ``mutants.md`` should have."""
     print(table())
     assert TABLE.read_text(encoding="utf-8") == table()
-    assert len(BUGS) >= FEWEST
+    assert len(MUTANTS) >= MIN_MUTANTS

@@ -15,7 +15,7 @@ from rotator.engine.operations.suspend import suspend_customer
 from rotator.secret import Secret
 from tests.unit.engine.actions.test_paused import turn, working
 from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
-from tests.unit.engine.invariants import FIELD, key_in
+from tests.unit.engine.invariants import FIELD, extract_key
 from tests.unit.engine.observation.test_shared_keys import configure, shared
 
 
@@ -33,14 +33,14 @@ def test_the_text_around_a_key_outlives_the_end_of_access(text: str) -> None:
     turn(lab, AccessState.ACTIVE)
     lab.run()
     value = (lab.vault.current(PATH) or {})[FIELD]
-    assert value == text.format(key_in(value))
+    assert value == text.format(extract_key(value))
     assert lab.served_hash() in working(lab)
 
 
 def test_a_customer_whose_key_moved_to_another_path_can_be_suspended() -> None:
     lab = Lab()
     lab.run(full=True)
-    lab.promises.other = None
+    lab.checker.other_field_value = None
     lab.vault.put("secret/new", {FIELD: (lab.vault.current(PATH) or {})[FIELD]})
     lab.targets = (replace(lab.targets[0], secret=SecretRef("secret/new", FIELD)),)
     lab.run(full=True)

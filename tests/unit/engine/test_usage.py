@@ -305,7 +305,7 @@ def test_five_thousand_customers_with_limits_take_three_writes() -> None:
 
 def test_on_consul_a_long_list_is_in_parts() -> None:
     lab, written = Lab(), list[str]()
-    lab.vault.largest, lab.vault.on_write = 384 * 1024, written.append
+    lab.vault.max_version_bytes, lab.vault.on_write = 384 * 1024, written.append
     keep(lab.context, *_many(5000, SpendCounters(1234.123456, 1.123456, 12.123456, 123.123456)))
     first = lab.vault.current("state/spend/so-far") or {}
     whole = read_chunked_document(lab.context.ledgers, "spend/so-far").document or {}

@@ -1,4 +1,4 @@
-"""Months in which customers spend, keys are rotated and the daemon dies, on a simulated account."""
+"""Simulates months of spending, rotations and daemon crashes on the sandbox's account."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from tests.unit.engine.harness import Lab, Process
 
 _HOUR = timedelta(hours=1)
 _MINUTE = timedelta(minutes=1)
-_LATE = 10 * _MINUTE
-"""For how long after midnight the account shows the figures of the day before."""
+_USAGE_LAG = 10 * _MINUTE
+"""How long after midnight the account still reports the previous day's usage."""
 
-_FIGURES = [
+_USAGE_FIELDS = [
     f"{kind}_{window}"
     for kind in ("usage", "byok_usage")
     for window in ("daily", "weekly", "monthly")
@@ -34,7 +34,7 @@ _FIGURES = [
 
 
 class Daemon(Process):
-    """The process, over the simulated account."""
+    """A process that uses the simulated account instead of the lab's fake account."""
 
     world: Year
 
@@ -43,24 +43,25 @@ class Daemon(Process):
         self.faults.after_each = lambda: None
         self.faults.choose = self.world.fault
         issuer = SandboxIssuer(self.world.account, self.world.management_key, self.faults)
-        issuer.shown = self.world.shown
+        issuer.transform_entry = self.world.reported_entry
         self.context = replace(self.context, issuer=issuer)
 
 
 class Year:
-    """What happens, and what is true of it.
+    """A long-running simulation, which records what each target really spent.
 
     Attributes:
-        wants: by target, the US dollars that it would spend in an hour.
-        spent: by target and day, what it did spend.
-        gap: how often the account is listed, but for the time around midnight.
-        near: for how long before and after midnight it is listed every five minutes.
-        keeps_books: whether what all keys spent is written down once a day; a daemon does it each hour.
-        blind: the longest time from one listing that was acted on to the next.
-        looked: is called after each of these listings.
-        spends: is called with each target that has just spent something, and how much.
-        refused: is called with each target whose served key has just refused a call.
-        deaths: by call, how often the process died there.
+        wants: by target, the US dollars per hour that its application tries to spend.
+        crash_rate: the probability of a crash at a call; ten times that at an OpenRouter write.
+        spent: what was spent, by target and day.
+        poll_interval: the time between two key listings, except around midnight.
+        midnight_window: how long before and after midnight keys are listed every five minutes.
+        saves_usage: whether usage is saved once a day. The real daemon saves it hourly.
+        longest_poll_gap: the longest time between two polls that were completely processed.
+        on_poll: called after each such poll.
+        on_spend: called with a target and the amount that it has just spent.
+        on_rejection: called with a target whose served key has just been rejected.
+        crashes: the number of crashes, by call name.
     """
 
     def __init__(
@@ -69,28 +70,28 @@ class Year:
         wants: dict[str, float],
         *,
         seed: int = 1,
-        dies: float = 0,
+        crash_rate: float = 0,
     ) -> None:
         self.rng = random.Random(seed)
         self.lab = Lab(targets)
-        self.lab.trail.on_append = lambda _: None  # these promises are about another account
+        self.lab.trail.on_append = lambda _: None  # the lab's checker watches another account
         self.lab.clock.on_advance = lambda: None
         self.wants = wants
-        self.dies = dies
+        self.crash_rate = crash_rate
         self.spent: dict[str, dict[date, float]] = defaultdict(lambda: defaultdict(float))
-        self.gap = _HOUR
-        self.keeps_books = False
-        self.near = 30 * _MINUTE, 30 * _MINUTE
-        self.blind = timedelta()
-        self.looked: Callable[[], None] = lambda: None
-        self.spends: Callable[[Target, float], None] = lambda *_: None
-        self.refused: Callable[[Target], None] = lambda _: None
-        self.deaths: dict[str, int] = defaultdict(int)
+        self.poll_interval = _HOUR
+        self.saves_usage = False
+        self.midnight_window = 30 * _MINUTE, 30 * _MINUTE
+        self.longest_poll_gap = timedelta()
+        self.on_poll: Callable[[], None] = lambda: None
+        self.on_spend: Callable[[Target, float], None] = lambda *_: None
+        self.on_rejection: Callable[[Target], None] = lambda _: None
+        self.crashes: dict[str, int] = defaultdict(int)
         self.account = OpenRouterAccount(now=self.lab.clock.now, rng=self.rng)
         self.management_key = self.account.add_management_key()
-        self._figures: dict[str, dict[str, Any]] = {}
+        self._last_usage: dict[str, dict[str, Any]] = {}
         self._reports: dict[str, ReconcileReport] = {}
-        self._used: dict[str, list[str]] = defaultdict(list)
+        self._keys_in_use: dict[str, list[str]] = defaultdict(list)
         Daemon.world = self
         self.daemon = Daemon(self.lab, "daemon")
 
@@ -99,113 +100,121 @@ class Year:
         return self.lab.clock.now()
 
     def configure(self, *targets: Target) -> None:
-        """Change the configuration. The daemon then looks at what is new in it."""
-        same = {each.name for each in {*self.lab.targets}.intersection(targets)}
+        """Change the configuration. The daemon then reconciles the new and changed targets."""
+        unchanged = {target.name for target in {*self.lab.targets}.intersection(targets)}
         self.lab.targets = targets
         self.daemon.context.fleet.configure(targets)
-        self._reports = {name: each for name, each in self._reports.items() if name in same}
+        self._reports = {
+            name: report for name, report in self._reports.items() if name in unchanged
+        }
 
-    def fault(self, service: str, name: str, acts: bool) -> Kind | None:
-        """Let the process die now and then, before or after a call, and rather in a change."""
-        rare = service != "openrouter" or not acts
-        if self.rng.random() >= (self.dies if rare else 10 * self.dies):
+    def fault(self, service: str, name: str, is_write: bool) -> Kind | None:
+        """Crash the process at random before or after a call, most often at OpenRouter writes."""
+        rare = service != "openrouter" or not is_write
+        if self.rng.random() >= (self.crash_rate if rare else 10 * self.crash_rate):
             return None
-        self.deaths[f"{service}.{name}"] += 1
+        self.crashes[f"{service}.{name}"] += 1
         return self.rng.choice((Kind.DIE_BEFORE, Kind.DIE_AFTER))
 
-    def shown(self, entry: dict[str, Any]) -> dict[str, Any]:
-        """Just after midnight the account still shows yesterday's figures."""
-        if self.now < get_limit_period_start("daily", self.now) + _LATE:
-            return entry | self._figures.get(entry["hash"], {})
-        self._figures[entry["hash"]] = {name: entry[name] for name in _FIGURES}
+    def reported_entry(self, entry: dict[str, Any]) -> dict[str, Any]:
+        """Return a key entry as OpenRouter reports it: outdated just after midnight."""
+        if self.now < get_limit_period_start("daily", self.now) + _USAGE_LAG:
+            return entry | self._last_usage.get(entry["hash"], {})
+        self._last_usage[entry["hash"]] = {name: entry[name] for name in _USAGE_FIELDS}
         return entry
 
     def live(self, until: datetime, *, rotate: float = 0.0) -> None:
-        """Live on. A listing comes after each `gap`, and every five minutes around midnight.
+        """Run the simulation: spend, advance the time and poll the account, repeatedly.
 
         Args:
-            until: when to end.
-            rotate: how probable it is that somebody rotates a target between two listings.
+            until: when to stop.
+            rotate: the probability that an operator rotates a target between two polls.
         """
-        looked_at = self.now
+        polled_at = self.now
         while self.now < until:
             (before, after), since_midnight = (
-                self.near,
+                self.midnight_window,
                 self.now - get_limit_period_start("daily", self.now),
             )
-            to_night = 24 * _HOUR - before - since_midnight
-            is_near = to_night <= timedelta() or since_midnight < after
-            gap = 5 * _MINUTE if is_near else min(self.gap, to_night)
+            until_window = 24 * _HOUR - before - since_midnight
+            is_near_midnight = until_window <= timedelta() or since_midnight < after
+            gap = 5 * _MINUTE if is_near_midnight else min(self.poll_interval, until_window)
             for target in self.lab.targets:
                 self._spend(target, gap / _HOUR)
             self.lab.clock.advance(gap)
             try:
-                self._look_after_all()
-                self.blind, looked_at = max(self.blind, self.now - looked_at), self.now
-                self.looked()
+                self._poll_and_reconcile()
+                self.longest_poll_gap, polled_at = (
+                    max(self.longest_poll_gap, self.now - polled_at),
+                    self.now,
+                )
+                self.on_poll()
                 for target in self.lab.targets:
                     if self.rng.random() < rotate:
-                        self._reconcile(target, demand=OperatorRequest())
+                        self._reconcile(target, request=OperatorRequest())
             except ProcessDeath:
                 self.daemon.boot()
                 self._reports = {}
 
-    def _look_after_all(self) -> None:
+    def _poll_and_reconcile(self) -> None:
+        """Poll the key listing and reconcile what changed or is due. Resync after a restart."""
         context = self.daemon.context
         if not self._reports:
             reports = resync(context, self.lab.targets).reports
-            self._reports = {each.target.name: each for each in reports}
+            self._reports = {report.target.name: report for report in reports}
             return
-        seen = [each.snapshot for each in self._reports.values() if each.snapshot is not None]
-        account, news = poll_key_listing(context, seen)
-        books = context.fleet.usage.latest
-        if self.keeps_books and (
-            books is None or books.observed_at < get_limit_period_start("daily", self.now)
+        snapshots = [
+            report.snapshot for report in self._reports.values() if report.snapshot is not None
+        ]
+        listing, changed = poll_key_listing(context, snapshots)
+        usage = context.fleet.usage.latest
+        if self.saves_usage and (
+            usage is None or usage.observed_at < get_limit_period_start("daily", self.now)
         ):
-            save_usage(context, seen, account)
+            save_usage(context, snapshots, listing)
         for target in self.lab.targets:
             report = self._reports.get(target.name)
             wake_at = report.wake_at if report is not None else self.now
-            if target.name in news:
-                observation = observe_with_listing(context, target, None, account)
+            if target.name in changed:
+                observation = observe_with_listing(context, target, None, listing)
                 report = reconcile(context, target, observation=observation)
                 self._reports[target.name] = report
             elif wake_at is not None and wake_at <= self.now:
                 self._reconcile(target)
 
-    def _reconcile(self, target: Target, demand: OperatorRequest | None = None) -> None:
-        self._reports[target.name] = reconcile(self.daemon.context, target, request=demand)
+    def _reconcile(self, target: Target, request: OperatorRequest | None = None) -> None:
+        self._reports[target.name] = reconcile(self.daemon.context, target, request=request)
 
     def _spend(self, target: Target, hours: float) -> None:
-        """Use the served key, and for a while the one before it, as far as they let calls in."""
+        """Spend with the served key, and for a while with the previous one, within their limits."""
         served = self.lab.served_hash(target.secret.path)
-        used = self._used[target.name]
+        used = self._keys_in_use[target.name]
         if served is not None and served not in used:
             used[:] = [*used, served][-2:]
-        is_refused = served is None
+        is_rejected = served is None
         for key_hash in used:
             key = self.account._keys[key_hash]
-            left = key.remaining(self.now)
+            remaining = key.remaining(self.now)
             wanted = self.wants[target.name] * hours / len(used)
-            amount = wanted if left is None else min(wanted, max(0.0, left))
+            amount = wanted if remaining is None else min(wanted, max(0.0, remaining))
             if key_hash == served:
-                is_refused = amount < wanted or not key.works(self.now)
+                is_rejected = amount < wanted or not key.works(self.now)
             if amount and key.works(self.now):
                 self.account.spend(key_hash, amount)
                 self.spent[target.name][self.now.date()] += amount
-                self.spends(target, amount)
-        if is_refused:
-            self.refused(target)
+                self.on_spend(target, amount)
+        if is_rejected:
+            self.on_rejection(target)
         if len(used) > 1 and self.rng.random() < 0.5:
-            used.pop(0)  # everybody has the new key by now
+            used.pop(0)  # all applications have switched to the new key
 
     def windows(self, target: Target) -> dict[datetime, float]:
-        """Return what a target spent in each day, week or month that its limit knows."""
-        found: dict[datetime, float] = defaultdict(float)
+        """Return what a target spent in each period of its limit, by the start of the period."""
+        totals: dict[datetime, float] = defaultdict(float)
         for day, amount in self.spent[target.name].items():
             noon = datetime.combine(day, time(12), self.now.tzinfo)
-            found[get_limit_period_start(target.key.resolve_limit_reset(None), noon)] += amount
-        return found
+            totals[get_limit_period_start(target.key.resolve_limit_reset(None), noon)] += amount
+        return totals
 
     def limits_set(self) -> int:
         """Return how often a key's limit was changed."""

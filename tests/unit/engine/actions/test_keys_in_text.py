@@ -13,7 +13,7 @@ from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
 from rotator.engine.operations.rollback import roll_back_key
 from tests.unit.engine.harness import PATH, Lab, operation, target
-from tests.unit.engine.invariants import FIELD, around_key, key_in
+from tests.unit.engine.invariants import FIELD, extract_key, text_around_key
 
 TEXTS: dict[str, Any] = {
     "a line break": "{}\n",
@@ -56,7 +56,7 @@ def test_the_key_in_a_text_is_the_served_one_and_only_its_characters_are_ever_re
     assert served not in (None, made.key.hash)
     assert made.key.hash in lab.account.deleted
     assert limit.matches_key(lab.account.keys[served or ""])
-    assert _value(lab) == _filled(form, key_in(_value(lab)))
+    assert _value(lab) == _filled(form, extract_key(_value(lab)))
     lab.check_at_rest()
 
 
@@ -69,7 +69,9 @@ def test_a_rollback_puts_the_old_key_into_the_text_as_it_is_now() -> None:
     _put(lab, f'{{"key": "{_value(lab)}"}}')
     assert roll_back_key(operation(lab.context, lab.targets[0]), None).new == old
     assert lab.served_hash() == old
-    assert around_key(_value(lab)) == around_key(f'{{"key": "{key_in(_value(lab))}"}}')
+    assert text_around_key(_value(lab)) == text_around_key(
+        f'{{"key": "{extract_key(_value(lab))}"}}'
+    )
 
 
 def test_a_text_that_changed_while_its_key_was_replaced_keeps_the_change() -> None:
@@ -82,7 +84,7 @@ def test_a_text_that_changed_while_its_key_was_replaced_keeps_the_change() -> No
     lab.account.on_make = lambda _: _put(lab, f"# new\nKEY={key}")
     lab.run()
     assert lab.served_hash() != key
-    assert _value(lab) == f"# new\nKEY={key_in(_value(lab))}"
+    assert _value(lab) == f"# new\nKEY={extract_key(_value(lab))}"
 
 
 def test_a_text_with_a_key_of_another_account_stays_foreign_and_only_the_key_is_overwritten() -> (
@@ -99,7 +101,7 @@ def test_a_text_with_a_key_of_another_account_stays_foreign_and_only_the_key_is_
     assert _value(lab) == f"KEY=sk-or-v1-{'f' * 64}"
     lab.run(demand=OperatorRequest(overwrite_foreign=True))
     assert lab.account.accepts(lab.served_hash() or "")
-    assert _value(lab) == f"KEY={key_in(_value(lab))}"
+    assert _value(lab) == f"KEY={extract_key(_value(lab))}"
 
 
 def test_an_old_key_that_stands_beside_another_one_in_the_text_is_not_switched_off() -> None:

@@ -318,7 +318,7 @@ def test_a_rollback_tells_the_ledgers_of_other_configurations_too() -> None:
     lab.targets = lab.targets[:1]
     outcome = roll_back_key(operation(lab.another("back").context, lab.targets[0]), leaked)
     assert outcome.verdict is ResultCode.ROLLED_BACK, outcome
-    assert not lab.promises.leaked_from(leaked)
+    assert not lab.checker.leaked_from(leaked)
 
 
 def in_quarantine() -> tuple[Lab, str]:
@@ -387,4 +387,4 @@ def test_a_rollback_that_is_refused_forgives_nothing_in_other_ledgers() -> None:
     )
     outcome = roll_back_key(operation(lab.another("back").context, lab.targets[0]), leaked)
     assert outcome.reason is Reason.NO_OLDER_KEY
-    assert lab.promises.leaked_from(leaked) == ["search"]
+    assert lab.checker.leaked_from(leaked) == ["search"]

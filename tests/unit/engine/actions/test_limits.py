@@ -53,11 +53,11 @@ def overspent(year: Year) -> float:
 
 @pytest.mark.slow
 def test_a_target_spends_its_limit_and_hardly_more_though_keys_and_processes_come_and_go() -> None:
-    year = Year(TARGETS, WANTS, dies=0.006, seed=4)
+    year = Year(TARGETS, WANTS, crash_rate=0.006, seed=4)
     year.live(year.now + timedelta(days=DAYS), rotate=0.03)
-    bound = PER_HOUR * ((year.blind + UNSURE) / timedelta(hours=1))
+    bound = PER_HOUR * ((year.longest_poll_gap + UNSURE) / timedelta(hours=1))
     assert 0 < overspent(year) <= bound
-    assert {"openrouter.limit", "openrouter.delete", "openrouter.create"} <= set(year.deaths)
+    assert {"openrouter.limit", "openrouter.delete", "openrouter.create"} <= set(year.crashes)
     for each in TARGETS:  # and what it may spend, it can
         full = [spent for _, spent in sorted(year.windows(each).items())][1:-1]
         if "busy" in each.name:
@@ -138,7 +138,7 @@ def test_over_the_limit_a_key_is_off_within_a_listing_and_on_after_the_reset() -
     targets = tuple(
         replace(each, key=replace(each.key, over_limit=OverLimitAction.DISABLE)) for each in TARGETS
     )
-    year = Year(targets, WANTS, dies=0.005)
+    year = Year(targets, WANTS, crash_rate=0.005)
     since: dict[str, datetime] = {}
     was_off: set[str] = set()
     waits: dict[bool, list[timedelta]] = {True: [], False: []}
@@ -158,10 +158,10 @@ def test_over_the_limit_a_key_is_off_within_a_listing_and_on_after_the_reset() -
             wrong_since = since.setdefault(each.name, year.now)
             waits[off].append(year.now - wrong_since)
 
-    year.looked = looked
+    year.on_poll = looked
     year.live(year.now + timedelta(days=DAYS), rotate=0.01)
-    assert max(waits[True], default=timedelta()) <= year.blind, "on again"
-    assert max(waits[False], default=timedelta()) <= year.blind + UNSURE, "off"
+    assert max(waits[True], default=timedelta()) <= year.longest_poll_gap, "on again"
+    assert max(waits[False], default=timedelta()) <= year.longest_poll_gap + UNSURE, "off"
     states = {each.reason for _, each in year.lab.trail.lines if each.name == "key.disable"}
     assert Reason.OVER_LIMIT in states
 
@@ -215,7 +215,7 @@ def test_a_limit_that_two_keys_have_spent_begins_anew_with_the_day() -> None:
     """Nothing else calls for a look: a refused application spends nothing."""
     year = Year(TARGETS[:1], WANTS)
     refused: list[datetime] = []
-    year.refused = lambda _: refused.append(year.now)
+    year.on_rejection = lambda _: refused.append(year.now)
     year.live(year.now + timedelta(days=20), rotate=0.05)
     assert any(each.hour > 12 for each in refused), "its limit is spent by noon"
     assert not [each for each in refused if each.hour == 0 and 10 <= each.minute < 30]

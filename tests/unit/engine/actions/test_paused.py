@@ -17,7 +17,7 @@ from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.vault import FakeLedgers
 from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
-from tests.unit.engine.invariants import BrokenPromiseError
+from tests.unit.engine.invariants import BrokenInvariantError
 from tests.unit.engine.observation.test_watch import Watcher
 
 ROTATED = POLICY.every + timedelta(minutes=30) if POLICY.every else timedelta()
@@ -156,7 +156,7 @@ def test_the_keys_of_a_target_that_ended_go_although_somebody_deleted_its_secret
     lab.run(full=True)
     turn(lab, AccessState.ENDED)
     lab.run()
-    lab.promises.other = None
+    lab.checker.other_field_value = None
     lab.vault.delete(PATH)
     lab.live(POLICY.quarantine + timedelta(hours=2))
     assert not lab.account.keys
@@ -239,7 +239,7 @@ def test_a_single_trouble_at_any_call_leaves_no_working_key_and_the_way_back(
         turn(lab, access)
         lab.live(timedelta(hours=1))
         if working(lab):
-            raise BrokenPromiseError("a key of a paused target works")
+            raise BrokenInvariantError("a key of a paused target works")
         turn(lab, AccessState.ACTIVE)
         lab.live(timedelta(hours=1))
         lab.come_to_rest()
@@ -249,7 +249,7 @@ def test_a_single_trouble_at_any_call_leaves_no_working_key_and_the_way_back(
     for number, name in sample(enumerate(life(), start=1), one_in=16):
         try:
             life(number)
-        except BrokenPromiseError as error:
+        except BrokenInvariantError as error:
             broken.append(f"call {number} ({name}): {error}")
     assert not broken, "\n".join(broken)
 

@@ -169,7 +169,7 @@ def just_before(lab: Lab, call: str, deed: Callable[[], object], *, after: str) 
 def test_a_new_key_that_is_not_accepted_is_given_up_and_the_trail_says_so() -> None:
     lab = due_lab()
     old, new = lab.served_hash(), plaintext(2).sha256()
-    lab.account.refuses.add(new)
+    lab.account.rejected_keys.add(new)
     report = lab.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.NEW_KEY_REFUSED
@@ -195,7 +195,7 @@ def test_a_key_that_is_not_as_it_was_ordered_is_given_up_before_anybody_gets_it(
             return MintedKey(lab.account.keys["f" * 64], done.secret)
         return done
 
-    lab.faults.instead = instead
+    lab.faults.intercept = instead
     lab.faults.choose = nth("openrouter.disable", 1, Kind.DIE_BEFORE)
     lab.run()
     book = lab.ledger()
@@ -220,11 +220,11 @@ def test_an_answer_about_somebody_elses_key_does_no_harm_to_that_key() -> None:
         done = effect()
         return replace(done, key=theirs.key) if isinstance(done, MintedKey) else done
 
-    lab.faults.instead = instead
+    lab.faults.intercept = instead
     report = lab.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.MINT_UNKNOWN
-    lab.faults.instead = lambda *call: call[-1]()
+    lab.faults.intercept = lambda *call: call[-1]()
     lab.live(timedelta(hours=30))
     assert lab.served_hash() != old
     assert lab.account.accepts(theirs.key.hash)
@@ -335,7 +335,7 @@ def test_what_reads_back_otherwise_than_it_was_written_is_not_promoted(written_a
         if written_again:
             lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "THEIRS": "new"})
         else:
-            lab.promises.began, lab.promises.other = set(), None  # a person deletes both
+            lab.checker.began, lab.checker.other_field_value = set(), None  # a person deletes both
             lab.vault.delete(PATH)
 
     just_before(lab, "vault.read", meddle, after="vault.write")

@@ -86,7 +86,7 @@ def test_from_the_next_rotation_on_the_target_has_its_limit() -> None:
     life.live(MONTH_ENDS)
     keys = (each for each in life.account.all_keys() if not each["management"])
     later = sum(each["usage"] for each in keys if each["hash"] not in life.old)
-    assert 10.0 <= later <= 10.0 + 1.0 * life.blind / timedelta(hours=1)
+    assert 10.0 <= later <= 10.0 + 1.0 * life.longest_poll_gap / timedelta(hours=1)
 
 
 def test_a_key_that_keeps_its_limit_is_not_switched_off_for_another() -> None:

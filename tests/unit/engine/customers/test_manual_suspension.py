@@ -25,7 +25,7 @@ from tests.unit.engine.invariants import FIELD
 
 def suspended(lab: Lab) -> str:
     """Return who suspended the first target by hand, or ""."""
-    ledger = lab.promises.ledger()
+    ledger = lab.checker.ledger()
     return ledger.paused.by if ledger is not None and ledger.paused is not None else ""
 
 

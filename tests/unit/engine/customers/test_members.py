@@ -158,7 +158,7 @@ def test_customers_for_whom_there_is_no_room_hold_up_no_others(
     """Also if Vault stores its data in Consul."""
     (vault, context), shop = opened(), replace(group("shop"), max_ended=SafetyThreshold(count=9000))
     groups = CustomerRegistry([shop], writable=True)
-    vault.largest = largest
+    vault.max_version_bytes = largest
     vault.put("secret/shop", _customers(known))
     groups.sync(context)
     many = _customers(asked)

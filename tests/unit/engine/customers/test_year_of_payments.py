@@ -67,11 +67,11 @@ class Till(Shop):
         super().__init__(seed)
         names = [f"p{number}" for number in range(customers)]
         pace = random.Random(seed)
-        self.year.dies = 0  # so that the bounds are exact
-        self.year.gap = LATE
-        self.year.keeps_books = True  # they say what is left of credit that is more than max_limit
+        self.year.crash_rate = 0  # so that the bounds are exact
+        self.year.poll_interval = LATE
+        self.year.saves_usage = True  # they say what is left of credit that is more than max_limit
         if CUSTOMERS >= 100:  # each listing takes a second
-            self.year.near = timedelta(minutes=5), timedelta(minutes=20)
+            self.year.midnight_window = timedelta(minutes=5), timedelta(minutes=20)
         self.year.wants = {f"shop/{name}": pace.uniform(0.01, FASTEST) for name in names}
         self.customers = {name: Customer(name, self.year.now) for name in names}
         plans = {name: CustomerPlan(price, "monthly") for name, price in PRICES.items()}
@@ -184,16 +184,16 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
     def spends(target: Target, amount: float) -> None:
         each = who(target)
         over = -shop.left(each)
-        bound = FASTEST * ((year.blind + UNSURE) / timedelta(hours=1))
+        bound = FASTEST * ((year.longest_poll_gap + UNSURE) / timedelta(hours=1))
         if over > bound and is_followed(each):
             wrong.append(f"{year.now} {each} spends {amount:.2f}, {over:.2f} too much")
 
-    year.refused, year.spends, year.looked = refused, spends, shop.follow
+    year.on_rejection, year.on_spend, year.on_poll = refused, spends, shop.follow
     started = year.now
     while year.now < started + DAYS * DAY and not wrong:
         shop.day()
         year.live(year.now + DAY, rotate=0.002)
-    print(shop.done, count, year.blind, year.deaths)
+    print(shop.done, count, year.longest_poll_gap, year.crashes)
     assert not wrong, wrong[:5]
     assert count["refused"]
     assert all(shop.done[each] for some in DECISIONS.values() for each in some)
@@ -217,7 +217,7 @@ def test_a_thousand_changes_at_one_midnight_are_a_thousand_calls_and_nobody_wait
         shop.follow()
 
     write()
-    year.looked = shop.follow
+    year.on_poll = shop.follow
     year.live(month - 2 * LATE)
     later = (
         {"plan": append_schedule_step("pro", month, "free")},

@@ -44,7 +44,7 @@ class Shop:
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
         wants = {f"shop/{name}": PER_HOUR for name in CUSTOMERS}
-        self.year = Year((), wants, seed=seed, dies=0.002)
+        self.year = Year((), wants, seed=seed, crash_rate=0.002)
         self.group: Group = replace(
             group("shop"),
             field="OPENROUTER_API_KEY",
@@ -67,7 +67,7 @@ class Shop:
         lab, account = self.year.lab, self.year.account
         faults = Faults(lab.clock.now, lab.clock.sleep)
         issuer = SandboxIssuer(account, self.year.management_key, faults)
-        issuer.shown = self.year.shown
+        issuer.transform_entry = self.year.reported_entry
         return replace(
             self.year.daemon.context,
             issuer=issuer,
@@ -142,7 +142,7 @@ def test_nobody_spends_more_than_the_limit_that_counts_whatever_is_sold() -> Non
         beyond = spent - (target.key.limit or 0.0)
         over[target.name, target.key, began] += min(amount, max(0.0, beyond))
 
-    year.spends = spends
+    year.on_spend = spends
     changes = [
         "choose_plan",
         "own_limit",
@@ -157,7 +157,9 @@ def test_nobody_spends_more_than_the_limit_that_counts_whatever_is_sold() -> Non
         shop.change(shop.rng.choice(changes))
         year.live(year.now + timedelta(hours=12), rotate=0.01)
         shop.follow()
-    print(shop.done, max(over.values()), year.blind)
-    assert 0 < max(over.values()) <= PER_HOUR * ((year.blind + UNSURE) / timedelta(hours=1))
+    print(shop.done, max(over.values()), year.longest_poll_gap)
+    assert (
+        0 < max(over.values()) <= PER_HOUR * ((year.longest_poll_gap + UNSURE) / timedelta(hours=1))
+    )
     assert all(shop.done[each] for each in changes)
     assert shop.done["release"] > 1

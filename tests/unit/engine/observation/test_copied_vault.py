@@ -26,7 +26,7 @@ def copied(lab: Lab) -> Lab:
     """A copy of Vault beside the first one, with a rotator of its own on the same account."""
     other = Lab()
     other.account, other.clock = lab.account, lab.clock
-    other.promises.account = lab.account
+    other.checker.account = lab.account
     other.vault.paths, other.vault.now = copy.deepcopy(lab.vault.paths), lab.clock.now
     other._ids = itertools.count(2**40)
     other.process.boot()

@@ -331,7 +331,7 @@ def test_a_deleted_secret_gets_a_first_key_again_and_the_former_key_retires() ->
     lab.run()
     former = lab.served_hash()
     lab.began.clear()
-    lab.promises.other = None
+    lab.checker.other_field_value = None
     lab.vault.delete(PATH)
     lab.run(full=True)
     served = lab.served_hash()

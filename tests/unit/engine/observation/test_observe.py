@@ -134,7 +134,7 @@ def test_the_served_value_is_read_before_it_is_asked_about_and_then_not_again() 
     made = lab.faults.calls[calls:]
     assert made == ["vault.read", "openrouter.whoami", "openrouter.whoami"]
     lab.excused.add(lab.served_hash() or "")
-    lab.account.refuses.add(lab.served_hash() or "")
+    lab.account.rejected_keys.add(lab.served_hash() or "")
     satisfy_needs(lab.context, seen, (NeedServedKeyProbe(),))
     assert seen.snapshot.served_key_accepted is False
 

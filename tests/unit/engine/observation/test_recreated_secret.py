@@ -29,7 +29,7 @@ def deleted(*, all_versions=True):
     old = lab.served_hash()
     lab.clock.advance(MINUTE)
     lab.began.clear()
-    lab.promises.other = None
+    lab.checker.other_field_value = None
     (lab.vault.forget if all_versions else lab.vault.delete)(PATH)
     return lab, old
 

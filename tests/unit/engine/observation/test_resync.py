@@ -186,7 +186,7 @@ def test_two_old_keys_that_stay_are_written_down_once_each() -> None:
 def test_every_workspace_that_a_target_names_is_listed() -> None:
     keys = [KeySettings(workspace_id=each) for each in ("w1", "w2", None)]
     lab = Lab(tuple(target(f"t{n}", path=f"secret/t{n}", key=key) for n, key in enumerate(keys)))
-    lab.promises.other = None
+    lab.checker.other_field_value = None
     lab.run(full=True)
     report = resync(lab.context, lab.targets)
     assert (report.key_count, report.foreign_key_count) == (3, 0)
@@ -205,7 +205,7 @@ def test_a_listing_that_is_refused_for_our_credential_stops_all_changes() -> Non
 def test_the_dead_are_those_whose_key_is_gone_disabled_by_others_or_expired() -> None:
     names = ("a_new", "alive", "gone", "disabled", "ours", "expired", "lasting")
     lab = Lab(tuple(target(each, path=f"secret/{each}") for each in names[1:]))
-    lab.promises.other = None
+    lab.checker.other_field_value = None
     lab.run(full=True)
     served = {each: lab.served_hash(f"secret/{each}") or "" for each in names[1:]}
     lab.excused.update(served.values())

@@ -47,7 +47,7 @@ def test_what_others_did_to_a_served_key_is_news_until_it_was_looked_at(how: str
     lab.began.clear()
     if how == "deleted":
         lab.vault.delete(PATH)
-        lab.promises.other = None
+        lab.checker.other_field_value = None
     else:
         lab.vault.put(PATH, {"OTHER": "stays"} | ({FIELD: pasted} if how == "pasted" else {}))
     assert watcher.news() == ("app",)
@@ -61,7 +61,7 @@ def test_a_change_of_other_fields_is_read_once_and_no_news() -> None:
     lab = Lab()
     watcher = Watcher(lab)
     lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "OTHER": "changed"})
-    lab.promises.other = "changed"
+    lab.checker.other_field_value = "changed"
     asked, read = watcher.calls()
     assert watcher.news() == ()
     assert watcher.calls() == (asked + 1, read + 1)

@@ -25,7 +25,7 @@ from rotator.engine.reconcile import ReconcileReport
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, operation, target
 from tests.unit.engine.invariants import FIELD
-from tests.unit.engine.mutants import LeapingClock
+from tests.unit.engine.mutants import OffsetClock
 
 HOUR = timedelta(hours=1)
 
@@ -176,7 +176,7 @@ def test_a_command_that_is_asked_to_stop_ends_after_the_pass_that_is_under_way()
 
 def test_a_clock_that_is_set_back_before_the_claim_has_the_key_rotated_once() -> None:
     lab = living()
-    clock = LeapingClock(lab.clock, ahead=timedelta(minutes=4))
+    clock = OffsetClock(lab.clock, ahead=timedelta(minutes=4))
     lab.process.context = replace(lab.context, clock=clock)
 
     def set_right() -> None:
@@ -470,7 +470,7 @@ def test_an_old_key_that_does_not_work_is_no_way_back() -> None:
     first = lab.served_hash()
     assert first is not None
     rotate(lab)
-    lab.account.refuses.add(first)
+    lab.account.rejected_keys.add(first)
     outcome = roll_back_key(given(lab), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.OLD_KEY_REFUSED)
     assert lab.served_hash() != first
@@ -478,7 +478,7 @@ def test_an_old_key_that_does_not_work_is_no_way_back() -> None:
 
 def test_there_is_no_way_back_for_a_secret_that_a_person_deleted() -> None:
     lab = living(rotated=True)
-    lab.promises.began, lab.promises.other = set(), None  # a person deletes both
+    lab.checker.began, lab.checker.other_field_value = set(), None  # a person deletes both
     lab.vault.delete(PATH)
     outcome = roll_back_key(given(lab), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.NO_LIVE_VERSION)

@@ -99,7 +99,7 @@ def died(call: str, demand: OperatorRequest) -> Callable[[Lab], object]:
         rival.run(demand=demand)
         assert rival.faults.hit
         lab.excused.update(lab.account.keys)
-        lab.promises._fits = lambda *_: True  # type: ignore[method-assign]
+        lab.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
 
     return arrange
 
@@ -157,7 +157,7 @@ def test_a_leaked_key_is_refused_within_ten_seconds(name: str, way: str) -> None
         lab.clock.advance(timedelta(seconds=TAKES[service]))
         return effect()
 
-    lab.faults.instead = slow
+    lab.faults.intercept = slow
     refused_at: list[datetime] = []
     checked = lab.faults.after_each
 
@@ -260,7 +260,7 @@ def test_a_full_disk_and_a_vault_that_hangs_are_waited_for_together(
             lab.clock.sleep(patience.attempt_timeout(2.0))
             raise TransientError("vault", name, "no answer in time")
 
-    lab.faults.instead = hangs
+    lab.faults.intercept = hangs
     outcome = stop_leak(operation(lab.context, lab.targets[0]), leaked)
     assert outcome.verdict is ResultCode.FAILED, outcome  # `rotator leaked` disables the key then
     assert 2 < lab.clock.monotonic() - began < EMERGENCY_WAIT_SECONDS + 1

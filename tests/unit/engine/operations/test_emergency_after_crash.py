@@ -71,7 +71,9 @@ def assert_stopped(lab: Lab, way: str, leaked: str | None = None) -> None:
     lab.excused.update(lab.account.keys)
     lab.process.boot()
     # Only the emergency may take over a claim that has not expired.
-    lab.promises._fits = lambda _path, _old, new: new["holder"] == lab.context.identity.holder  # type: ignore[method-assign]
+    lab.checker._may_replace_claim = lambda _path, _old, new: (
+        new["holder"] == lab.context.identity.holder
+    )  # type: ignore[method-assign]
     began = lab.clock.now()
     outcome = WAYS[way](operation(lab.context, lab.targets[0], timeout=15.0), leaked)
     assert outcome.verdict is ResultCode.ROTATED, outcome

@@ -17,10 +17,10 @@ from rotator.core.keys.model import KeyTag
 from tests.unit.engine.actions.test_attached import ALL as LISTED
 from tests.unit.engine.actions.test_attached import HOUR, NOW, attached
 from tests.unit.engine.actions.test_policies import BUDGET, MIRROR, MODELS, TAGS, with_everything
-from tests.unit.engine.crash import broken_by
-from tests.unit.engine.faults import TROUBLES, Trouble
+from tests.unit.engine.crash import run_and_check
+from tests.unit.engine.faults import FAULTS, Fault
 from tests.unit.engine.harness import Lab
-from tests.unit.engine.invariants import BrokenPromiseError
+from tests.unit.engine.invariants import BrokenInvariantError
 
 ALL = {*LISTED, BUDGET, MODELS, MIRROR}
 
@@ -56,15 +56,15 @@ def watch(lab: Lab) -> None:
         check()
         new = lab.served_hash()
         if not all(lab.account.lists.values()):
-            raise BrokenPromiseError("a list is empty, which means all keys")
+            raise BrokenInvariantError("a list is empty, which means all keys")
         if new not in lab.account.keys:
             return  # a person wrote something else there
         put_there = new in known or parse_marker(lab.account.keys[new].name) is None
         counts = new == key or (lab.account.accepts(key or "") and not put_there)
         if counts and not attached(lab, new) >= has:
-            raise BrokenPromiseError("an application reads a key with less protection")
+            raise BrokenInvariantError("an application reads a key with less protection")
         if counts and new != key and lab.account.keys[new].tags != tags:
-            raise BrokenPromiseError("an application reads a key without the old key's tags")
+            raise BrokenInvariantError("an application reads a key without the old key's tags")
         tags = lab.account.keys[new].tags
         key, has = new, attached(lab, new)
         known.add(new)
@@ -72,19 +72,19 @@ def watch(lab: Lab) -> None:
     lab.faults.after_each = lab.late.after_each = each
 
 
-def broken(trouble: Trouble, number: int) -> str | None:
+def broken(trouble: Fault, number: int) -> str | None:
     """Return the promise that is broken if something goes wrong at the call of a number, or None."""
     lab = due()
     watch(lab)
-    trouble.begin(lab, number)
-    error = broken_by(lab, (LIFE + trouble.lasts,))
+    trouble.inject(lab, number)
+    error = run_and_check(lab, (LIFE + trouble.extra_time,))
     by_hand = trouble.name == "console key pasted"  # such a key is as a person wants it
     return error or (None if by_hand or attached(lab) == ALL else "it lacks some in the end")
 
 
-def cells(trouble: Trouble) -> list[int]:
+def cells(trouble: Fault) -> list[int]:
     """Return the numbers of the calls at which a trouble can make a difference."""
-    return [number for number, call in enumerate(calls(), start=1) if trouble.calls(call)]
+    return [number for number, call in enumerate(calls(), start=1) if trouble.applies_to(call)]
 
 
 def test_the_table_has_every_call_about_attachments() -> None:
@@ -96,12 +96,12 @@ def test_the_table_has_every_call_about_attachments() -> None:
         "openrouter.assignment",
         "openrouter.attach",
     } <= {*calls()}
-    assert sum(len(cells(each)) for each in TROUBLES) >= 1181
+    assert sum(len(cells(each)) for each in FAULTS) >= 1181
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("trouble", TROUBLES, ids=lambda each: each.name)
-def test_no_application_reads_a_key_with_less(trouble: Trouble, sample) -> None:
+@pytest.mark.parametrize("trouble", FAULTS, ids=lambda each: each.name)
+def test_no_application_reads_a_key_with_less(trouble: Fault, sample) -> None:
     tried = sample(cells(trouble), one_in=8)
     found = {f"call {each} ({calls()[each - 1]})": broken(trouble, each) for each in tried}
     assert not {call: error for call, error in found.items() if error}

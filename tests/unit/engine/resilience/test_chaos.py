@@ -21,7 +21,7 @@ from rotator.errors import RotatorError
 from tests.support.fakes.faults import Kind
 from tests.support.tiers import FULL
 from tests.unit.engine.harness import PATH, Lab, Process, operation
-from tests.unit.engine.invariants import FIELD, BrokenPromiseError
+from tests.unit.engine.invariants import FIELD, BrokenInvariantError
 
 SEEDS = range(40 if FULL else 10)
 SPANS = tuple(timedelta(seconds=each) for each in (5, 30, 120, 240, 290, 310, 600, 3600, 18000))
@@ -56,15 +56,15 @@ class Chaos:
         data = self.lab.vault.current(PATH) or {}
         if (value := data.get(FIELD)) is not None:
             self.values[hashlib.sha256(value.encode()).hexdigest()] = value
-        self.lab.promises.check()
+        self.lab.checker.check()
         if data.get("OWN") != self.own_field:
-            raise BrokenPromiseError("a field that a person wrote was changed back")
+            raise BrokenInvariantError("a field that a person wrote was changed back")
 
     def before_disable(self, key_hash: str) -> None:
         """What an operator retired may go at once, unless it is served."""
         served = self.lab.served_hash() == key_hash
         if key_hash not in self.retired or served:
-            self.lab.promises._before_disable(key_hash)
+            self.lab.checker._before_disable(key_hash)
 
     def pause(self, seconds: float) -> None:
         """The first process stands still; the other one lives, or nobody does."""
@@ -160,7 +160,7 @@ class Chaos:
         """No evidence is not quiet: a key that was never used waits for an operator."""
         book = self.lab.ledger()
         for entry in book.retiring if book is not None else ():
-            if entry.hash not in self.lab.promises.last_served:
+            if entry.hash not in self.lab.checker.last_served:
                 self.retired |= set(
                     retire_keys(operation(self.lab.context, self.lab.targets[0]), entry.hash).keys
                 )

@@ -26,7 +26,7 @@ from rotator.errors import ServiceError, TransientError
 from rotator.ports import SecretMetadata
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
 from tests.support.fakes.vault import FakeSecrets
-from tests.unit.engine.faults import new_keys_refused
+from tests.unit.engine.faults import new_keys_rejected
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, Process, operation, target
 from tests.unit.engine.invariants import FIELD
 
@@ -137,7 +137,7 @@ def test_a_compromised_key_is_refused_within_seconds_though_a_dead_process_holds
     old = leaked(lab)
     dies_in_a_rotation(lab, call)
     lab.excused.add(lab.served_hash() or "")
-    lab.promises._fits = lambda *_: True  # type: ignore[method-assign]
+    lab.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
     began = lab.clock.now()
     outcome = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED)
     assert outcome.verdict is ResultCode.ROTATED
@@ -184,8 +184,8 @@ def test_an_emergency_makes_no_more_keys_than_it_needs_if_new_ones_do_not_work_a
     older = leaked(lab)
     lab.run(demand=OperatorRequest())
     old, made = leaked(lab), lab.account.minted
-    slow = new_keys_refused(timedelta(seconds=60))
-    lab.faults.instead = lambda service, name, acts, effect: slow(
+    slow = new_keys_rejected(timedelta(seconds=60))
+    lab.faults.intercept = lambda service, name, acts, effect: slow(
         lab, f"{service}.{name}", acts, effect
     )
     began = lab.clock.now()
@@ -217,11 +217,11 @@ def together(lab: Lab, *commands: Callable[[], Outcome]) -> list[Outcome]:
 @pytest.mark.parametrize("works_after", [2, 40])
 def test_three_people_who_report_one_leak_get_one_new_key(works_after: int) -> None:
     lab = serving()
-    old, slow = leaked(lab), new_keys_refused(timedelta(seconds=works_after))
-    lab.promises._fits = lambda *_: True  # type: ignore[method-assign]
+    old, slow = leaked(lab), new_keys_rejected(timedelta(seconds=works_after))
+    lab.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
     people = [lab.another(name) for name in ("ann", "bob", "eve")]
     for each in people:
-        each.faults.instead = lambda service, name, acts, effect: slow(
+        each.faults.intercept = lambda service, name, acts, effect: slow(
             lab, f"{service}.{name}", acts, effect
         )
     commands = [operation(each.context, lab.targets[0]) for each in people]
@@ -363,7 +363,7 @@ def test_whoever_loses_the_race_for_the_installation_takes_the_other_s_id() -> N
     theirs = replace(lab.another().context, new_id=lambda: "b" * 16)
     found: list[Installation] = []
     raced(lab, "vault.write_ledger", lambda: found.append(open_installation(theirs, WANTED)))
-    lab.promises.begun = lambda *_: None  # type: ignore[method-assign]
+    lab.checker.before_call = lambda *_: None  # type: ignore[method-assign]
     ours = open_installation(replace(lab.context, new_id=lambda: "a" * 16), WANTED)
     assert found == [ours] == [Installation("b" * 16, "test")]
 
@@ -390,7 +390,7 @@ def test_a_leaked_key_is_refused_though_the_late_publish_of_another_process_came
     rival.faults.choose = nth("vault.write", 1, Kind.VERY_LATE)
     rival.run(demand=OperatorRequest())
     lab.excused.update(lab.account.keys)
-    lab.promises._fits = lambda *_: True  # type: ignore[method-assign]
+    lab.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
     landed = lab.clock.now() + timedelta(hours=1)
     raced(lab, "vault.write", lambda: lab.late.land(landed))  # after the take-over
     outcome = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED)

@@ -9,8 +9,15 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.engine.crash import LIFE, LONGER, broken_by, calls, history, undisturbed
-from tests.unit.engine.faults import TROUBLES, Trouble
+from tests.unit.engine.crash import (
+    BASELINE_DURATION,
+    SECOND_ROTATION,
+    baseline_calls,
+    baseline_history,
+    history,
+    run_and_check,
+)
+from tests.unit.engine.faults import FAULTS, Fault
 from tests.unit.engine.harness import Lab
 
 pytestmark = pytest.mark.slow
@@ -21,7 +28,7 @@ MANY = 10
 
 def test_the_undisturbed_life_reaches_every_kind_of_call() -> None:
     """So that the table has no empty column."""
-    assert set(calls()) >= {
+    assert set(baseline_calls()) >= {
         "audit.append",
         "openrouter.create",
         "openrouter.delete",
@@ -37,17 +44,17 @@ def test_the_undisturbed_life_reaches_every_kind_of_call() -> None:
     }
 
 
-@pytest.mark.parametrize("trouble", TROUBLES, ids=lambda each: each.name)
-def test_a_single_trouble_at_any_call_breaks_no_promise(trouble: Trouble, sample) -> None:
-    calm = undisturbed(LIFE + LONGER + trouble.lasts)
-    cells = [cell for cell in enumerate(calls(), start=1) if trouble.calls(cell[1])]
+@pytest.mark.parametrize("trouble", FAULTS, ids=lambda each: each.name)
+def test_a_single_trouble_at_any_call_breaks_no_promise(trouble: Fault, sample) -> None:
+    calm = baseline_history(BASELINE_DURATION + SECOND_ROTATION + trouble.extra_time)
+    cells = [cell for cell in enumerate(baseline_calls(), start=1) if trouble.applies_to(cell[1])]
     sampled = sample(cells, one_in=16) if len(cells) > MANY else cells
     broken: list[str] = []
 
     def has_an_effect(number: int, name: str) -> bool:
         lab = Lab()
-        trouble.begin(lab, number)
-        if error := broken_by(lab, (LIFE, LONGER + trouble.lasts)):
+        trouble.inject(lab, number)
+        if error := run_and_check(lab, (BASELINE_DURATION, SECOND_ROTATION + trouble.extra_time)):
             broken.append(f"call {number} ({name}): {error}")
         return history(lab) != calm
 

@@ -23,7 +23,7 @@ def refuse_new_keys(lab: Lab) -> Make:
 
     def refused(new: NewKeySpec) -> MintedKey:
         minted = make(new)
-        lab.account.refuses.add(minted.key.hash)
+        lab.account.rejected_keys.add(minted.key.hash)
         return minted
 
     lab.account.make = refused  # type: ignore[method-assign]

@@ -329,7 +329,7 @@ def test_a_secret_that_is_deleted_just_before_a_removal_stops_it(stage: str) -> 
         del acts
         if (service, name) == ("vault", "read") and not done:
             done.append(name)
-            lab.promises.began, lab.promises.other = set(), None  # a person deletes both
+            lab.checker.began, lab.checker.other_field_value = set(), None  # a person deletes both
             lab.vault.delete(PATH)
 
     lab.faults.before_each = delete_it

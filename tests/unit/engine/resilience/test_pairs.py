@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.engine.pairs import KINDS, Moment, broken, firsts, run, seconds
+from tests.unit.engine.pairs import (
+    KINDS,
+    Injection,
+    check_injections,
+    first_faults,
+    run,
+    second_faults,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -15,17 +22,17 @@ ONE_IN = 100
 @pytest.mark.full
 def test_the_pairs_are_all_that_can_go_wrong_at_two_calls_of_a_rotation() -> None:
     """The numbers are told in tests/README.md; where the engine's calls change, so do they."""
-    everything = firsts()
+    everything = first_faults()
     assert {each.kind for each in everything} == set(range(len(KINDS)))
     assert len(everything) > 400
-    assert sum(1 for first in everything for _ in seconds(first)) > 100_000
+    assert sum(1 for first in everything for _ in second_faults(first)) > 100_000
 
 
 @pytest.mark.parametrize("kind", range(len(KINDS)), ids=[each.name for each in KINDS])
 def test_two_troubles_in_one_rotation_break_no_promise(kind: int, sample) -> None:
     count = 0
     found: list[str] = []
-    for first in sample((first for first in firsts() if first.kind == kind), one_in=10):
+    for first in sample((first for first in first_faults() if first.kind == kind), one_in=10):
         more, wrong = run(first, ONE_IN)
         count, found = count + more, found + wrong
     assert not found, "\n".join(found)
@@ -33,6 +40,6 @@ def test_two_troubles_in_one_rotation_break_no_promise(kind: int, sample) -> Non
 
 
 def test_a_pair_is_told_by_the_number_of_its_calls() -> None:
-    first = Moment(9, 0)
+    first = Injection(9, 0)
     assert str(first) == "die_before at call 9"
-    assert broken(first, Moment(10, 0)) is None
+    assert check_injections(first, Injection(10, 0)) is None

@@ -17,7 +17,7 @@ from rotator.secret import SecretFields
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, target
 from tests.unit.engine.invariants import FIELD
-from tests.unit.engine.mutants import LeapingClock
+from tests.unit.engine.mutants import OffsetClock
 
 LEDGER = "state/targets/app"
 
@@ -211,7 +211,7 @@ def test_a_secret_that_is_deleted_just_before_its_value_is_read_gets_a_first_key
 
     def delete_it() -> None:
         lab.began.clear()
-        lab.promises.other = None
+        lab.checker.other_field_value = None
         lab.vault.delete(PATH)
 
     done = just_before(lab, "vault.read", delete_it)
@@ -268,7 +268,7 @@ def test_a_key_that_is_found_disabled_has_its_quarantine_from_the_answer() -> No
         lab.account.set_disabled(key, disabled=True)
 
     lab.faults.choose, lab.faults.sleep = nth("openrouter.get", 1, Kind.SLOW), meanwhile
-    behind = LeapingClock(lab.clock, -timedelta(seconds=40))
+    behind = OffsetClock(lab.clock, -timedelta(seconds=40))
     reconcile(replace(lab.context, clock=behind), lab.targets[0])
     book = lab.ledger()
     entry = book.find_retiring_key(key) if book is not None else None

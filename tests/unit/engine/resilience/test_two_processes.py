@@ -13,7 +13,7 @@ import pytest
 
 from rotator.events import LedgerChange
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.crash import LIFE, LONGER, calls
+from tests.unit.engine.crash import BASELINE_DURATION, SECOND_ROTATION, baseline_calls
 from tests.unit.engine.harness import Lab
 
 pytestmark = pytest.mark.slow
@@ -34,14 +34,14 @@ def test_a_process_that_was_paused_at_any_call_breaks_no_promise(
 ) -> None:
     """SLOW pauses before the call's effect, SLOW_AFTER between the effect and the answer."""
     broken: list[str] = []
-    for number, name in sample(enumerate(calls(), start=1), one_in=12):
+    for number, name in sample(enumerate(baseline_calls(), start=1), one_in=12):
         lab = Lab()
         lab.let_another_live_in_pauses()
         lab.faults.slow_by = pause
         lab.faults.plan = {number: kind}
         try:
-            lab.live(LIFE)
-            lab.live(LONGER)
+            lab.live(BASELINE_DURATION)
+            lab.live(SECOND_ROTATION)
             lab.come_to_rest()
         except AssertionError as error:
             broken.append(f"call {number} ({name}): {error}")
