@@ -453,7 +453,8 @@ class CustomerSimulation:
             config=config,
             mode=mode,
             clock=self.clock,
-            vault=None,  # type: ignore[arg-type]
+            vault=None,
+            database=None,
             secrets=FakeSecrets(self.vault, self.faults),  # type: ignore[arg-type]
             ledgers=FakeLedgers(self.vault, self.faults),  # type: ignore[arg-type]
             issuer=FakeIssuer(self.account, self.faults),  # type: ignore[arg-type]
