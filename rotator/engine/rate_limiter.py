@@ -172,10 +172,6 @@ class RateLimiter:
         ticket = priority, next(self._ticket_numbers)
         with self._lock:
             insort(self._queue, ticket, key=_queue_order)
-            wait = self._compute_wait_seconds(ticket)
-            if wait > MAX_WAIT_SECONDS:
-                self._queue.remove(ticket)
-                raise self._build_wait_error(priority, wait)
         try:
             # The wait is recomputed on each poll, because a more urgent ticket or a 429 may arrive.
             while (remaining := self._try_acquire(ticket)) > 0:
@@ -192,7 +188,11 @@ class RateLimiter:
         """Take the permit and return 0 if the ticket is due, or else return the seconds to wait."""
         # One critical section, so that two workers cannot both take the same permit.
         with self._lock:
-            if (wait := self._compute_wait_seconds(ticket)) > 0:
+            wait = self._compute_wait_seconds(ticket)
+            # Checked on every poll, so that a later 429 cannot tie up queued workers for hours.
+            if wait > MAX_WAIT_SECONDS:
+                raise self._build_wait_error(ticket[0], wait)
+            if wait > 0:
                 return wait
             self._queue.remove(ticket)
             self._next_permit_at = (

@@ -239,3 +239,19 @@ def test_writes_of_other_processes_count() -> None:
         "day": (START + timedelta(days=1)).date().isoformat(),
         "count": 1,
     }
+
+
+def test_a_queued_write_gives_up_when_a_long_pause_begins() -> None:
+    clock = FakeClock()
+    limiter = RateLimiter(clock, writes_per_minute=30)
+    limiter.acquire()
+
+    def throttle_once() -> None:
+        clock.on_advance = lambda: None
+        limiter.throttle(7200)
+
+    clock.on_advance = throttle_once
+    with pytest.raises(TransientError) as caught:
+        limiter.acquire()
+    assert clock.monotonic() < MAX_WAIT_SECONDS
+    assert caught.value.retry_after == pytest.approx(7200)
