@@ -95,7 +95,8 @@ class AccountWatcher:
             return context
         if identity.installation != context.identity.installation:
             return context  # never switch installations while running; that takes a restart
-        self._state.context = replace(context, identity=identity)
+        # Start from the current context: a reload may have replaced it while Vault was read.
+        self._state.context = replace(self._state.context or context, identity=identity)
         return self._state.context
 
     def _poll_key_listing(self) -> None:
@@ -172,6 +173,7 @@ class AccountWatcher:
         with log_context(job="resync"):
             # Sync first, so that every key is reconciled against the current limit of its plan.
             self._sync_customers()
+            context = state.context or context  # The sync may have changed the planner's settings.
             try:
                 report = self._resync_all_targets(context)
             except Exception as error:

@@ -1,0 +1,26 @@
+"""The notification thread survives an internal error."""
+
+from __future__ import annotations
+
+import threading
+from datetime import timedelta
+from types import SimpleNamespace
+
+from rotator.daemon.notifications import NotificationLoop
+
+
+def test_notifications_continue_after_an_unexpected_exception(caplog):
+    state = SimpleNamespace(stop=threading.Event(), config=SimpleNamespace(instance="test"))
+    loop, calls = NotificationLoop(state, None, timedelta(), None), []
+
+    def send():
+        calls.append(None)
+        if len(calls) == 1:
+            raise KeyError("unexpected")
+        state.stop.set()
+
+    loop.send = send
+    loop.start()
+    loop.finish()
+    assert len(calls) == 3, "the failed send, the next one, and the final one"
+    assert "KeyError" in caplog.text
