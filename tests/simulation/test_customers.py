@@ -1,4 +1,4 @@
-"""Seeded lives of customers: earlier lists, moves between groups, and commands that die half-way."""
+"""Seeded runs of customer management: stale lists, moves between groups, and crashing commands."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ def _live(seeds: range) -> None:
     assert not failed, f"seeds {failed}\n" + "\n".join(lives)
 
 
-def test_customers_have_what_was_said_last() -> None:
+def test_each_customers_access_matches_the_latest_instruction() -> None:
     _live(range(10))
 
 
 @pytest.mark.slow
-def test_many_more_customer_lists_are_followed() -> None:
+def test_each_customers_access_matches_the_latest_instruction_for_many_more_seeds() -> None:
     _live(range(10, 1040 if FULL else 160))

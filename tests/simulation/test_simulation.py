@@ -45,12 +45,12 @@ def totals() -> Totals:
 
 
 @pytest.mark.timeout(1200)  # the first test waits for all runs
-def test_no_seed_breaks_a_promise_and_all_come_to_rest(totals: Totals) -> None:
+def test_no_seed_violates_an_invariant_and_all_runs_converge(totals: Totals) -> None:
     assert totals.failures == [], "\n\n".join(totals.failures)
     assert totals.seeds == SEEDS
 
 
-def test_lives_are_full_of_calls_rotations_and_faults(totals: Totals) -> None:
+def test_runs_contain_enough_calls_rotations_and_faults(totals: Totals) -> None:
     assert totals.calls / totals.seeds >= 150
     assert totals.rotations / totals.seeds >= 3
     assert totals.injected / totals.seeds >= 2
@@ -61,7 +61,7 @@ def test_a_thousand_runs_inject_nearly_every_fault_at_every_step(totals: Totals)
     assert len(totals.empty_cells()) <= MAX_EMPTY_CELLS
 
 
-def test_a_run_fails_where_a_seed_failed_or_enough_seeds_left_a_cell_empty() -> None:
+def test_a_campaign_fails_if_a_seed_failed_or_enough_seeds_left_a_cell_empty() -> None:
     full = Totals(seeds=FULL_COVERAGE_SEEDS)
     full.hits.update(CELLS)
     full.conditions.update(what for _, what in CONDITIONS)
@@ -94,7 +94,7 @@ def test_two_seeds_give_two_histories() -> None:
     )
 
 
-def test_consumers_may_spend_more_than_once_after_the_look_that_a_new_limit_comes_from() -> None:
+def test_repeated_spending_after_the_lookup_for_a_new_limit_is_not_a_violation() -> None:
     spends = Injection("hand", "spend", "openrouter.create", 2)
     life = generate_scenario(1)
     key = KeySettings(limit=20.0)
@@ -127,7 +127,7 @@ longer.
 
 
 @pytest.mark.parametrize("name", FIRST_SEEDS)
-def test_some_seed_comes_upon_a_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_some_seed_catches_each_mutant(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(planning, "assert_invariants", lambda *_: None)
     MUTANTS[name].apply(monkeypatch)
     errors = (run_scenario(generate_scenario(seed))[1] for seed in (FIRST_SEEDS[name], *range(200)))

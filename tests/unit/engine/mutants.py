@@ -52,7 +52,7 @@ from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.issuer import FakeIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine import harness
-from tests.unit.engine.crash import baseline_calls
+from tests.unit.engine.baseline import baseline_calls
 from tests.unit.engine.faults import FAULTS, converge_with_operator, ledger_removed
 from tests.unit.engine.harness import INSTALLATION, PATH, POLICY, Lab, target
 from tests.unit.engine.invariants import FIELD, BrokenInvariantError

@@ -31,7 +31,7 @@ from datetime import timedelta
 from functools import cache
 
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.crash import run_and_check
+from tests.unit.engine.baseline import run_and_check
 from tests.unit.engine.faults import (
     Fault,
     foreign_value_pasted,

@@ -1,4 +1,4 @@
-"""The wrapper around everything that acts: intent, guard, call, outcome; and what errors do."""
+"""`run_audited`: the order of intent, precondition, call and outcome, and error handling."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def _results(lab: Lab) -> list[tuple[Phase, Result | None]]:
     return [(each.phase, each.result) for _, each in lab.trail.lines if each.name == INTENT.name]
 
 
-def test_a_process_waits_until_what_was_announced_has_its_outcome() -> None:
+def test_an_audited_call_counts_as_active_until_its_outcome_is_written() -> None:
     lab = Lab()
     seen: list[bool] = []
 
@@ -49,7 +49,7 @@ def test_a_process_waits_until_what_was_announced_has_its_outcome() -> None:
     assert not lab.context.fleet.shutdown.has_active_changes()
 
 
-def test_nothing_is_announced_once_the_process_ends() -> None:
+def test_no_intent_is_written_once_shutdown_has_begun() -> None:
     lab = Lab()
     fleet = lab.context.fleet
     assert run_audited(lab.context, INTENT, fleet.shutdown.try_close) is False
@@ -96,7 +96,7 @@ def test_nothing_is_called_where_the_intent_cannot_be_written() -> None:
     assert lab.trail.lines == []
 
 
-def test_nothing_is_called_where_the_guard_refuses_and_the_outcome_says_so() -> None:
+def test_a_failed_precondition_prevents_the_call_and_is_audited_as_the_outcome() -> None:
     lab = Lab()
     refusal = ActionFailedError(Reason.CLAIM_RUNNING_OUT)
     with pytest.raises(ActionFailedError) as caught:
@@ -112,7 +112,7 @@ def test_nothing_is_called_where_the_guard_refuses_and_the_outcome_says_so() -> 
 
 
 @pytest.mark.parametrize("way", ["refused by the guard", "failed", "done"])
-def test_with_patience_every_outcome_is_waited_for(way: str) -> None:
+def test_with_retry_seconds_every_kind_of_outcome_is_retried_until_it_is_written(way: str) -> None:
     lab = Lab()
     asked: list[float] = []
 
@@ -133,14 +133,14 @@ def test_with_patience_every_outcome_is_waited_for(way: str) -> None:
     assert not lab.trail.unsettled()
 
 
-def test_an_audit_trail_is_tried_again_as_long_as_the_next_try_is_within_the_patience() -> None:
+def test_an_audit_write_is_retried_while_the_next_try_is_within_retry_seconds() -> None:
     lab = Lab()
     lab.faults.choose = lambda *_: Kind.ERROR if lab.clock.monotonic() < 2 else None
     run_audited(lab.context, INTENT, lambda: None, retry_seconds=2.0)
     assert lab.clock.monotonic() == 2.0
 
 
-def test_a_429_that_names_no_time_pauses_all_writes_for_a_moment() -> None:
+def test_a_429_without_retry_after_pauses_all_writes_briefly() -> None:
     lab = Lab()
     with pytest.raises(TransientError):
         run_audited(
@@ -151,7 +151,7 @@ def test_a_429_that_names_no_time_pauses_all_writes_for_a_moment() -> None:
     assert lab.context.rate_limiter.throttled_until() == lab.clock.now() + timedelta(seconds=2)
 
 
-def test_what_vault_asks_for_pauses_no_writes_to_openrouter() -> None:
+def test_a_retry_after_from_vault_does_not_pause_writes_to_openrouter() -> None:
     lab = Lab()
     busy = TransientError("vault", "write", "busy", retry_after=12.0, pauses_writes=True)
     with pytest.raises(TransientError):
@@ -160,7 +160,7 @@ def test_what_vault_asks_for_pauses_no_writes_to_openrouter() -> None:
 
 
 @pytest.mark.parametrize("error", [RejectedError("openrouter", "delete", "no", status=404), None])
-def test_only_a_403_of_openrouter_has_the_management_key_asked_about(
+def test_only_a_403_from_openrouter_triggers_a_check_of_the_management_key(
     error: RejectedError | None,
 ) -> None:
     lab = Lab()
@@ -172,7 +172,7 @@ def test_only_a_403_of_openrouter_has_the_management_key_asked_about(
     assert lab.context.rate_limiter.blocked_reason() is None
 
 
-def test_the_guard_is_asked_after_the_intent_took_its_time() -> None:
+def test_the_precondition_is_checked_after_the_intent_was_written() -> None:
     lab = Lab()
     lab.faults.slow_by = timedelta(minutes=10)
     lab.faults.choose = nth("audit.append", 1, Kind.SLOW)
@@ -228,7 +228,7 @@ def test_a_401_of_vault_fails_its_own_change_only() -> None:
 
 
 @pytest.mark.parametrize("revoked", [True, False])
-def test_a_403_stops_all_changes_only_where_the_management_key_itself_is_refused(
+def test_a_403_blocks_all_writes_only_if_the_management_key_itself_is_rejected(
     revoked: bool,
 ) -> None:
     lab = Lab()
@@ -249,7 +249,7 @@ def test_a_403_that_cannot_be_confirmed_fails_its_own_change_only() -> None:
     assert lab.context.rate_limiter.blocked_reason() is None
 
 
-def test_while_the_management_key_is_refused_nothing_is_claimed_and_then_all_goes_on() -> None:
+def test_nothing_is_claimed_while_the_management_key_is_rejected_and_then_work_resumes() -> None:
     lab = Lab()
     lab.run()
     lab.clock.advance(timedelta(hours=12))

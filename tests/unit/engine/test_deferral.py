@@ -1,4 +1,4 @@
-"""What is put off is no failure: a queue for writes, a 429 pause, a stop."""
+"""Work that is deferred by the write queue, a 429 pause or a shutdown does not count as failed."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_a_target_that_waits_for_a_pause_to_end_has_not_failed() -> None:
     assert lab.served_hash() != first
 
 
-def test_a_pause_until_tomorrow_does_not_outlast_a_served_key() -> None:
+def test_a_key_that_is_about_to_expire_is_rotated_despite_a_long_pause() -> None:
     lab = Lab(targets=(target(key=KeySettings(expires_in=timedelta(hours=18))),))
     lab.run()
     first = lab.served_hash()
@@ -63,7 +63,7 @@ def test_a_stop_before_the_claim_is_no_failure() -> None:
     assert not lab.trail.unsettled()
 
 
-def test_a_stop_while_a_place_for_a_write_is_waited_for_is_no_failure() -> None:
+def test_a_stop_while_waiting_for_a_write_permit_is_no_failure() -> None:
     lab = Lab()
     lab.run()
     lab.clock.advance(timedelta(hours=13))
@@ -80,7 +80,7 @@ def test_a_stop_while_a_place_for_a_write_is_waited_for_is_no_failure() -> None:
     assert (book.claim, book.failure) == (None, None)
 
 
-def test_a_target_that_needs_more_plans_than_one_pass_makes_goes_on_a_second_later(
+def test_a_target_that_exceeds_the_plans_per_reconcile_continues_a_second_later(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     lab = Lab()
@@ -94,7 +94,7 @@ def test_a_target_that_needs_more_plans_than_one_pass_makes_goes_on_a_second_lat
     assert report.wake_at == lab.clock.now() + timedelta(seconds=1)
 
 
-def test_a_claim_says_when_it_was_begun_and_not_when_its_write_began_to_queue() -> None:
+def test_a_claim_starts_when_the_write_permit_is_granted_and_not_when_it_is_requested() -> None:
     lab = Lab()
     lab.run()
     lab.clock.advance(timedelta(hours=13))
@@ -109,7 +109,7 @@ def test_a_claim_says_when_it_was_begun_and_not_when_its_write_began_to_queue() 
     assert book.claim.started_at == lab.clock.now() == queued + timedelta(seconds=10)
 
 
-def test_a_served_key_that_is_disabled_is_enabled_before_all_that_queues() -> None:
+def test_enabling_a_served_key_bypasses_the_write_queue() -> None:
     lab = Lab()
     lab.run()
     old, data = lab.served_hash() or "", lab.vault.current(PATH) or {}

@@ -1,7 +1,7 @@
-"""What is done in which order, and what the audit trail tells of it: whole stories, line by line.
+"""Golden traces: the exact order of port calls and audit events in complete scenarios.
 
-Every intent stands before the call that it announces, every outcome after it, and each names its
-change, its reason and its key. The stories stand in ``golden_traces.txt``.
+Every intent precedes its call, every outcome follows it, and each names its operation, reason and
+key. The expected traces are in ``golden_traces.txt``.
 """
 
 from __future__ import annotations
@@ -25,34 +25,34 @@ from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, operation, target
 from tests.unit.engine.invariants import FIELD
 
-STORIES = Path(__file__).with_name("golden_traces.txt").read_text(encoding="utf-8")
+GOLDEN_TRACES = Path(__file__).with_name("golden_traces.txt").read_text(encoding="utf-8")
 
 _SHOWN = ("phase", "name", "op", "reason", "result", "target", "key_name")
 
 
-class Storyteller:
-    """Tells what a lab did since the last time that it was asked, a line for each event and call.
+class TraceRecorder:
+    """Formats a lab's port calls and audit events as a trace, with one line for each.
 
-    The keys are named in the order of their making, and changes in the order of their first event,
-    since hashes and drawn numbers tell a reader nothing.
+    Keys are numbered in the order of their creation, and operations are lettered in the order of
+    their first event, because hashes and generated IDs mean nothing to a reader.
     """
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
         self._calls = self._events = 0
 
-    def tell(self) -> str:
-        """Return the events, and set in, the calls to the other services."""
+    def take_trace(self) -> str:
+        """Return the audit events and, indented, the other calls since the previous trace."""
         calls = self._lab.faults.calls[self._calls :]
         events = iter(self._lab.trail.lines[self._events :])
         self._calls, self._events = len(self._lab.faults.calls), len(self._lab.trail.lines)
         changes: dict[str, str] = {}
-        told = [
+        lines = [
             self._line(next(events)[1], changes) if call == "audit.append" else f"    {call}"
             for call in calls
         ]
         assert not list(events)
-        return "\n".join(told)
+        return "\n".join(lines)
 
     def _line(self, event: Event, changes: dict[str, str]) -> str:
         change, _, step = event.op.partition("/")
@@ -76,12 +76,12 @@ def plaintext(number: int) -> Secret:
     return Secret(f"sk-or-v1-{number:064x}")
 
 
-def story(title: str) -> str:
-    """Return a story of the file."""
-    found = re.search(
-        rf"^== {re.escape(title)}\n(.*?)(?=^== |\Z)", STORIES, re.MULTILINE | re.DOTALL
+def golden_trace(title: str) -> str:
+    """Return the expected trace with the given title."""
+    match = re.search(
+        rf"^== {re.escape(title)}\n(.*?)(?=^== |\Z)", GOLDEN_TRACES, re.MULTILINE | re.DOTALL
     )
-    return found[1].strip("\n") if found is not None else ""
+    return match[1].strip("\n") if match is not None else ""
 
 
 def paste(lab: Lab, value: object) -> None:
@@ -103,7 +103,7 @@ def refusing(call: str) -> Callable[[str, str, bool], Kind | None]:
     return lambda service, name, _: Kind.REFUSED if f"{service}.{name}" == call else None
 
 
-def a_life(lab: Lab) -> Iterator[str]:
+def a_full_rotation(lab: Lab) -> Iterator[str]:
     """A first key, its replacement, its end."""
     lab.run()
     yield "a first key"
@@ -131,7 +131,7 @@ def a_rollback(lab: Lab) -> Iterator[str]:
     yield "back to a disabled key"
 
 
-def deaths(lab: Lab) -> Iterator[str]:
+def crashes(lab: Lab) -> Iterator[str]:
     """A process dies at the calls that matter, and the next one takes its claim over."""
     lab.run()
     for call, kind, told in (
@@ -149,7 +149,7 @@ def deaths(lab: Lab) -> Iterator[str]:
         lab.live(timedelta(hours=9))
 
 
-def deaths_of_a_removal(lab: Lab) -> Iterator[str]:
+def crashes_of_a_removal(lab: Lab) -> Iterator[str]:
     """A process dies while it removes an old key, and the next one finds what came of it."""
     lab.run()
     wait(lab, 12)
@@ -165,7 +165,7 @@ def deaths_of_a_removal(lab: Lab) -> Iterator[str]:
         wait(lab, 2)
 
 
-def hands(lab: Lab) -> Iterator[str]:
+def operator_edits(lab: Lab) -> Iterator[str]:
     """People write the field in the middle of a step, and while nobody looks."""
     lab.run()
     first = value_of(lab)
@@ -199,7 +199,7 @@ def hands(lab: Lab) -> Iterator[str]:
     yield "and is told of once"
 
 
-def hands_in_quarantine(lab: Lab) -> Iterator[str]:
+def operator_edits_in_quarantine(lab: Lab) -> Iterator[str]:
     """The value of a disabled key is pasted back."""
     lab.run()
     first, first_hash = value_of(lab), lab.served_hash()
@@ -225,7 +225,7 @@ def adoption(lab: Lab) -> Iterator[str]:
     yield "and its replacement"
 
 
-def refusals(lab: Lab) -> Iterator[str]:
+def rejections(lab: Lab) -> Iterator[str]:
     """OpenRouter or Vault says no in the middle of a rotation."""
     lab.run()
     for call, told in (
@@ -287,23 +287,23 @@ def leaving(lab: Lab) -> Iterator[str]:
 @pytest.mark.parametrize(
     "life",
     [
-        a_life,
+        a_full_rotation,
         a_rollback,
-        deaths,
-        deaths_of_a_removal,
-        hands,
-        hands_in_quarantine,
+        crashes,
+        crashes_of_a_removal,
+        operator_edits,
+        operator_edits_in_quarantine,
         adoption,
-        refusals,
+        rejections,
         commands,
         leaving,
     ],
     ids=lambda life: life.__name__,
 )
-def test_a_story_goes_as_it_is_written_down(life: Callable[[Lab], Iterator[str]]) -> None:
+def test_a_scenario_matches_its_golden_trace(life: Callable[[Lab], Iterator[str]]) -> None:
     lab = Lab()
-    teller = Storyteller(lab)
+    recorder = TraceRecorder(lab)
     for title in life(lab):
-        told = teller.tell()
-        if title != "-":  # how it comes to that is told elsewhere
-            assert told == story(title)
+        trace = recorder.take_trace()
+        if title != "-":  # "-" ends setup steps, which other traces cover
+            assert trace == golden_trace(title)

@@ -1,4 +1,4 @@
-"""The life of a rotation without faults, and what it costs."""
+"""A key's lifecycle without faults, and the number of calls that it takes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_a_first_key_is_made_for_a_target_without_one() -> None:
     assert (lab.vault.current("secret/app") or {})["OTHER"] == "stays"
 
 
-def test_a_key_is_replaced_when_due_and_its_predecessor_drains_and_goes() -> None:
+def test_a_key_is_replaced_when_due_and_its_predecessor_is_drained_and_deleted() -> None:
     lab = Lab()
     lab.run()
     first = lab.served_hash()
@@ -56,7 +56,7 @@ def test_a_rotation_costs_no_more_calls_than_allowed() -> None:
     assert counts["vault"] <= 20, lab.faults.calls
 
 
-def test_a_demanded_rotation_happens_once() -> None:
+def test_a_requested_rotation_happens_once() -> None:
     lab = Lab()
     lab.run()
     lab.clock.advance(timedelta(minutes=1))

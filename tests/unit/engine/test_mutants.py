@@ -29,7 +29,7 @@ HEAD = """\
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_a_planted_bug_is_seen_by_the_promise_that_it_breaks(
+def test_each_mutant_violates_the_expected_invariant(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bug = MUTANTS[name]
@@ -50,7 +50,7 @@ def table() -> str:
     return HEAD + "\n".join(rows) + "\n"
 
 
-def test_the_table_of_planted_bugs_is_true_and_long_enough() -> None:
+def test_the_table_of_mutants_is_up_to_date_and_long_enough() -> None:
     """If this test fails, its output is the text that ``mutants.md`` should have."""
     print(table())
     assert TABLE.read_text(encoding="utf-8") == table()

@@ -1,4 +1,4 @@
-"""How fast writes go: spaced, paused as a whole, urgent ones first, stopping at once."""
+"""The write rate limiter: spacing, pauses after a 429, priorities, the daily quota and shutdown."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.fakes.clock import START, FakeClock
 from tests.unit.engine.harness import Lab
 
 
-def test_writes_are_spaced_evenly_and_the_first_goes_at_once() -> None:
+def test_writes_are_spaced_evenly_and_the_first_does_not_wait() -> None:
     clock = FakeClock()
     gate = RateLimiter(clock, writes_per_minute=30)
     times = []
@@ -24,7 +24,7 @@ def test_writes_are_spaced_evenly_and_the_first_goes_at_once() -> None:
     assert times == [0.0, 2.0, 4.0, 6.0]
 
 
-def test_a_place_not_used_is_not_saved_up() -> None:
+def test_unused_permits_do_not_accumulate() -> None:
     clock = FakeClock()
     gate = RateLimiter(clock, writes_per_minute=30)
     clock.advance(timedelta(minutes=10))
@@ -33,7 +33,7 @@ def test_a_place_not_used_is_not_saved_up() -> None:
     assert clock.monotonic() == 602.0
 
 
-def test_an_urgent_write_does_not_queue_but_takes_its_place_from_the_others() -> None:
+def test_an_urgent_write_does_not_queue_but_delays_the_others() -> None:
     clock = FakeClock()
     gate = RateLimiter(clock, writes_per_minute=30)
     gate.acquire()
@@ -44,7 +44,7 @@ def test_an_urgent_write_does_not_queue_but_takes_its_place_from_the_others() ->
 
 
 @pytest.mark.parametrize(("urgent", "pause", "waits"), [(False, 7, 7), (True, 3, 3), (True, 7, 0)])
-def test_a_pause_holds_all_writes_but_urgent_ones_not_for_long(
+def test_a_pause_delays_all_writes_but_urgent_ones_ignore_a_long_pause(
     urgent: bool, pause: int, waits: int
 ) -> None:
     clock = FakeClock()
@@ -55,7 +55,7 @@ def test_a_pause_holds_all_writes_but_urgent_ones_not_for_long(
     assert clock.monotonic() == waits
 
 
-def test_the_key_of_a_customer_who_left_queues_but_waits_for_no_long_pause() -> None:
+def test_a_write_that_ends_access_queues_but_ignores_a_long_pause() -> None:
     clock = FakeClock()
     gate = RateLimiter(clock, writes_per_minute=30)
     gate.throttle(3600.0)
@@ -73,7 +73,7 @@ def test_a_shorter_pause_does_not_end_a_longer_one() -> None:
     assert clock.monotonic() == 15.0
 
 
-def test_without_a_time_each_pause_in_a_row_is_twice_as_long() -> None:
+def test_without_retry_after_each_consecutive_pause_is_twice_as_long() -> None:
     clock, waits = FakeClock(), list[float]()
     gate = RateLimiter(clock, writes_per_minute=6000)
     for _ in range(8):
@@ -89,7 +89,7 @@ def test_without_a_time_each_pause_in_a_row_is_twice_as_long() -> None:
     assert gate.throttled_until() == clock.now() + timedelta(seconds=2)
 
 
-def test_a_wait_that_is_too_long_goes_back_to_the_scheduler_and_keeps_no_place() -> None:
+def test_a_wait_that_is_too_long_raises_and_reserves_no_permit() -> None:
     clock = FakeClock()
     gate = RateLimiter(clock, writes_per_minute=60)
     gate.throttle(300.0)
@@ -128,7 +128,7 @@ def test_a_stop_ends_the_wait_within_half_a_second() -> None:
     assert 3.0 <= clock.monotonic() <= 3.5
 
 
-def test_a_first_key_goes_before_scheduled_work_that_waits() -> None:
+def test_a_limit_change_overtakes_scheduled_work_that_is_waiting() -> None:
     clock, order = FakeClock(), list[str]()
     gate = RateLimiter(clock, writes_per_minute=60)
     gate.acquire()
@@ -149,7 +149,7 @@ def test_a_first_key_goes_before_scheduled_work_that_waits() -> None:
     assert clock.monotonic() == 2.0
 
 
-def test_new_limits_do_not_pass_a_first_key_that_came_before() -> None:
+def test_a_limit_change_does_not_overtake_an_earlier_sign_up() -> None:
     """On the first of a month, a thousand customers may change their plans."""
     clock = FakeClock()
     gate = RateLimiter(clock, writes_per_minute=60, stopping=lambda: clock.monotonic() >= 5)
@@ -166,7 +166,7 @@ def test_new_limits_do_not_pass_a_first_key_that_came_before() -> None:
     gate.acquire(WritePriority.SIGN_UP)
 
 
-def test_the_last_writes_of_a_day_are_kept_for_what_is_urgent() -> None:
+def test_the_end_of_the_daily_quota_is_reserved_for_urgent_writes() -> None:
     clock = FakeClock()
     gate = RateLimiter(clock, writes_per_minute=6000, writes_per_day=100)
     for rank, count in ((WritePriority.SCHEDULED, 90), (WritePriority.LIMIT_CHANGE, 8)):
@@ -196,7 +196,7 @@ def test_thousands_of_sign_ups_leave_enough_for_rotations() -> None:
             gate.acquire(rank)
 
 
-def test_sign_ups_do_not_begin_anew_with_each_run_and_own_rotations_take_none_away() -> None:
+def test_the_sign_up_quota_carries_over_between_runs_and_own_rotations_do_not_reduce_it() -> None:
     lab = Lab()
     lab.faults.before_each = lambda *_: None  # a count is no change of a key
     first, second = (
@@ -213,7 +213,7 @@ def test_sign_ups_do_not_begin_anew_with_each_run_and_own_rotations_take_none_aw
         second.rate_limiter.acquire(WritePriority.SIGN_UP)
 
 
-def test_writes_of_other_processes_count() -> None:
+def test_writes_of_other_processes_count_towards_the_daily_quota() -> None:
     lab = Lab()
     lab.faults.before_each = lambda *_: None  # a count is no change of a key
     one, other = (

@@ -1,4 +1,4 @@
-"""How a pass tells what went wrong, and what it hands on to the next one."""
+"""How a reconcile reports failures, and what it passes on to the next reconcile."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ from tests.unit.engine.harness import Lab
     ],
     ids=lambda each: type(each).__name__,
 )
-def test_an_error_is_told_by_its_code_its_words_and_the_wait_that_it_asks_for(
+def test_an_error_is_converted_to_its_reason_message_and_retry_delay(
     error: ServiceError | AuditUnavailableError | InvariantViolationError, cause: FailureCause
 ) -> None:
     assert to_failure_cause(error) == cause
@@ -67,7 +67,7 @@ def due_lab() -> Lab:
 @pytest.mark.parametrize(
     ("call", "refused"), [("openrouter.get", True), ("vault.read_ledger", False)]
 )
-def test_only_where_openrouter_refuses_our_credential_all_changes_stop(
+def test_only_an_unauthorized_error_from_openrouter_blocks_all_writes(
     call: str, refused: bool
 ) -> None:
     lab = due_lab()
@@ -80,7 +80,9 @@ def test_only_where_openrouter_refuses_our_credential_all_changes_stop(
 
 
 @pytest.mark.parametrize(("call", "noted"), [("openrouter.get", True), ("vault.read", False)])
-def test_a_failure_to_look_at_openrouter_is_noted_in_the_ledger(call: str, noted: bool) -> None:
+def test_a_failed_key_lookup_is_recorded_in_the_ledger_but_a_failed_vault_read_is_not(
+    call: str, noted: bool
+) -> None:
     lab = due_lab()
     if call == "vault.read":
         lab.vault.put("secret/app", lab.vault.current("secret/app") or {})
@@ -98,7 +100,7 @@ def test_a_failure_to_look_at_openrouter_is_noted_in_the_ledger(call: str, noted
     assert lab.context.rate_limiter.blocked_reason() is None
 
 
-def test_a_plan_that_stopped_half_way_is_reported_with_the_ledger_as_it_stands_then() -> None:
+def test_an_interrupted_plan_is_reported_with_the_current_ledger() -> None:
     lab = due_lab()
     lab.faults.choose = nth("openrouter.create", 1, Kind.REFUSED)
     report = reconcile(lab.context, lab.targets[0])
@@ -110,7 +112,7 @@ def test_a_plan_that_stopped_half_way_is_reported_with_the_ledger_as_it_stands_t
     )
 
 
-def test_a_ledger_that_others_change_again_and_again_is_observed_anew_three_times() -> None:
+def test_a_ledger_that_keeps_changing_is_observed_again_at_most_three_times() -> None:
     lab = due_lab()
     before_each, calls = lab.faults.before_each, len(lab.faults.calls)
 
@@ -127,7 +129,7 @@ def test_a_ledger_that_others_change_again_and_again_is_observed_anew_three_time
     assert lab.faults.calls[calls:].count("vault.metadata") == 1 + 3
 
 
-def test_a_pass_that_could_not_even_begin_knows_nothing_and_counts_from_the_last_one() -> None:
+def test_a_reconcile_that_cannot_observe_has_no_snapshot_and_continues_the_failure_count() -> None:
     lab = due_lab()
     now = lab.clock.now()
     earlier = FailureRecord(Reason.UNAVAILABLE, "vault was away", now, 3, now)
@@ -139,7 +141,7 @@ def test_a_pass_that_could_not_even_begin_knows_nothing_and_counts_from_the_last
 
 
 @pytest.mark.parametrize(("earlier", "kept", "count"), [(3, 5, 6), (5, 3, 6), (None, 3, 4)])
-def test_of_two_failures_in_a_row_the_longer_one_counts(
+def test_the_higher_of_the_stored_and_the_cached_failure_count_is_continued(
     earlier: int | None, kept: int, count: int
 ) -> None:
     lab = due_lab()
@@ -157,7 +159,7 @@ def test_of_two_failures_in_a_row_the_longer_one_counts(
     assert report.failure.count == count
 
 
-def test_what_was_done_before_a_pass_broke_off_stands_in_its_report() -> None:
+def test_actions_executed_before_a_failure_are_in_the_report() -> None:
     lab = Lab()
     lab.faults.choose = nth("openrouter.get", 1, Kind.ERROR)
     report = lab.run()
@@ -169,7 +171,7 @@ def test_what_was_done_before_a_pass_broke_off_stands_in_its_report() -> None:
     assert report.snapshot.ledger.served is not None
 
 
-def test_a_target_whose_key_is_asked_about_counts_as_dead_until_it_answers() -> None:
+def test_a_missing_key_counts_as_invalid_while_its_probe_fails() -> None:
     lab = Lab()
     lab.run()
     served = lab.served_hash()

@@ -1,4 +1,4 @@
-"""Two rules, each right by itself, that meet in one target."""
+"""Interactions between rules that are each correct on their own."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rotator.engine.operations.customers import resume_customer
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.operations.suspend import suspend_customer
 from rotator.secret import Secret
-from tests.unit.engine.actions.test_paused import turn, working
+from tests.unit.engine.actions.test_deactivation import turn, working
 from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
 from tests.unit.engine.invariants import FIELD, extract_key
 from tests.unit.engine.observation.test_shared_keys import configure, shared
@@ -77,7 +77,7 @@ def test_a_customer_who_is_locked_out_stays_so_in_another_group() -> None:
     assert not working(lab), "although it has a ledger there"
 
 
-def test_a_leaked_key_goes_although_it_stands_beside_another_one_in_a_text() -> None:
+def test_a_leaked_key_is_disabled_even_if_a_text_contains_it_next_to_another_key() -> None:
     lab = Lab()
     lab.run()
     leaked, old = lab.served_hash() or "", (lab.vault.current(PATH) or {})[FIELD]
@@ -94,7 +94,7 @@ def test_a_leaked_key_goes_although_it_stands_beside_another_one_in_a_text() -> 
     assert "`rotator leaked`" in told.detail, "nobody knows which of them leaked"
 
 
-def test_a_key_works_again_after_a_later_end_although_its_ledger_was_lost_meanwhile() -> None:
+def test_a_key_works_again_once_its_end_date_is_lifted_even_if_its_ledger_was_lost() -> None:
     lab = Lab()
     lab.run()
     app, served = lab.targets[0], lab.served_hash() or ""

@@ -1,4 +1,4 @@
-"""What targets spent in weeks and months that are over, against an account's true books."""
+"""Usage reports for completed weeks and months, compared with the account's true spending."""
 
 from __future__ import annotations
 
@@ -188,7 +188,7 @@ def test_every_week_and_month_is_right_to_the_cent(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_the_engine_itself_tells_a_week_to_the_cent() -> None:
+def test_the_full_engine_reports_a_week_to_the_cent() -> None:
     """Keys are made, limited and deleted by it, and it looks at everything once a day."""
     year = Year(TARGETS, WANTS, seed=3)
     for _ in range(10):
@@ -206,7 +206,7 @@ def test_the_engine_itself_tells_a_week_to_the_cent() -> None:
         assert week.targets[each.name].credits == pytest.approx(truth, abs=0.01), each.name
 
 
-def test_what_a_deleted_key_had_spent_is_known_without_the_books_if_its_value_is_put_back() -> None:
+def test_a_deleted_keys_last_spending_comes_from_the_ledger_or_from_newer_stored_usage() -> None:
     lab = Lab()
     now, back = lab.clock.now(), h("B")
     spent = SpendingReading(now, SpendCounters(8.0), SpendCounters(0.0))
@@ -225,7 +225,7 @@ def test_what_a_deleted_key_had_spent_is_known_without_the_books_if_its_value_is
         assert last_spent() == {back: latest}
 
 
-def test_a_month_in_which_nobody_looked_is_not_reported_with_another_ones_spending() -> None:
+def test_a_month_without_any_poll_is_not_reported_with_another_months_spending() -> None:
     life = Life(1)
     life.add("svc")
     for at, usd in (("03-20", 0.0), ("03-25", 1000.0), ("04-10", 7.0)):
@@ -239,7 +239,7 @@ def test_a_month_in_which_nobody_looked_is_not_reported_with_another_ones_spendi
     assert read_period_usage(life.lab.context.ledgers, "2026-04") is None
 
 
-def test_what_a_newer_rotator_wrote_into_the_books_stays() -> None:
+def test_usage_fields_from_a_newer_rotator_are_preserved() -> None:
     life = Life(1)
     life.add("svc")
     life.look(whole=True)
@@ -259,7 +259,7 @@ def test_what_a_newer_rotator_wrote_into_the_books_stays() -> None:
     assert found["currency"] == "USD"
 
 
-def test_the_document_says_what_a_customer_may_see_of_a_limit() -> None:
+def test_the_current_report_has_each_customers_spending_limit_and_reset_time() -> None:
     lab = Lab()
     key = issued(h("key"), credits=SpendCounters(9.0, 0.5, 1.0, 3.25))
     books = {"customers/acme": ledger(served=served(key.hash))}
@@ -303,7 +303,7 @@ def test_five_thousand_customers_with_limits_take_three_writes() -> None:
     assert len(lab.vault.current("state/spend/keys")["parts"]) == 1
 
 
-def test_on_consul_a_long_list_is_in_parts() -> None:
+def test_with_consuls_size_limit_a_long_report_is_split_into_parts() -> None:
     lab, written = Lab(), list[str]()
     lab.vault.max_version_bytes, lab.vault.on_write = 384 * 1024, written.append
     keep(lab.context, *_many(5000, SpendCounters(1234.123456, 1.123456, 12.123456, 123.123456)))
@@ -314,7 +314,7 @@ def test_on_consul_a_long_list_is_in_parts() -> None:
     assert refused == 1, "the size is remembered after one refusal"
 
 
-def test_a_report_into_which_a_newer_rotator_writes_more_can_be_read() -> None:
+def test_a_report_with_additional_fields_from_a_newer_rotator_can_be_read() -> None:
     lab = Lab()
     month = {"from": "2026-01-01T00:00:00Z", "to": "2026-02-01T00:00:00Z", "currency": "USD"}
     lab.vault.put("state/spend/2026-01", {**month, "targets": {"svc": [1.5, 0.5, 7]}})
@@ -330,7 +330,7 @@ def _books_of_many(lab: Lab, spent: float, month: float, limit: float | None = N
 
 
 @pytest.mark.slow
-def test_more_targets_than_vault_takes_at_once_are_reported_whatever_write_fails() -> None:
+def test_a_report_that_needs_several_parts_is_complete_after_a_failed_write_is_retried() -> None:
     lab = Lab()
     _books_of_many(lab, 1.0, 1.0)
     lab.clock.advance(31 * DAY)
@@ -349,7 +349,7 @@ def test_more_targets_than_vault_takes_at_once_are_reported_whatever_write_fails
 
 
 @pytest.mark.slow
-def test_of_a_long_list_each_customers_limit_is_in_one_of_the_parts() -> None:
+def test_each_customers_limit_is_in_exactly_one_part_of_a_split_report() -> None:
     lab = Lab()
     _books_of_many(lab, 3.0, 0.5, limit=20.0)
     path = "state/spend/so-far"

@@ -1,4 +1,4 @@
-"""Services hear of each new key, and an old key stays until a hook agrees."""
+"""Hooks run for each new key, and an old key stays enabled until its hooks succeed."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def published(lab: Lab) -> list[str | None]:
     return [each.key_hash for each in events if each.result is not None]
 
 
-def test_each_new_key_is_announced_once_and_each_old_one_before_it_goes() -> None:
+def test_hooks_run_once_for_each_new_key_and_before_each_old_key_is_disabled() -> None:
     heard = Heard()
     lab = lab_with(heard)
     lab.live(LIFE)
@@ -84,7 +84,7 @@ def test_an_old_key_stays_until_the_hook_succeeds(event: HookEvent) -> None:
     assert heard.calls
 
 
-def test_who_rotates_by_hand_hears_of_a_hook_that_failed() -> None:
+def test_a_manual_rotation_reports_a_failed_hook() -> None:
     lab = lab_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
     outcome = rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(names_target=True))
     assert outcome.verdict is ResultCode.ROTATED
@@ -121,7 +121,7 @@ def test_a_leaked_key_does_not_wait_for_a_hook() -> None:
     assert not lab.account.accepts(leaked)
 
 
-def test_keys_from_before_the_hooks_are_old_news() -> None:
+def test_a_new_hook_does_not_run_for_keys_that_were_already_published() -> None:
     lab = Lab()
     lab.run(full=True)
     heard = Heard()

@@ -1,4 +1,4 @@
-"""Applications read a file, a line or a header from Vault, and the key is somewhere in it."""
+"""Rotation of a key that is embedded in other text, such as JSON or an environment file."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def _value(lab: Lab) -> Any:
 
 
 @pytest.mark.parametrize("form", TEXTS.values(), ids=TEXTS)
-def test_the_key_in_a_text_is_the_served_one_and_only_its_characters_are_ever_replaced(
+def test_a_key_embedded_in_text_is_adopted_and_only_the_key_is_replaced(
     form: Any,
 ) -> None:
     lab = Lab((target(key=KeySettings()),))
@@ -60,7 +60,7 @@ def test_the_key_in_a_text_is_the_served_one_and_only_its_characters_are_ever_re
     lab.check_at_rest()
 
 
-def test_a_rollback_puts_the_old_key_into_the_text_as_it_is_now() -> None:
+def test_a_rollback_puts_the_old_key_into_the_current_text() -> None:
     lab = Lab()
     lab.run()
     old = lab.served_hash()
@@ -104,7 +104,7 @@ def test_a_text_with_a_key_of_another_account_stays_foreign_and_only_the_key_is_
     assert _value(lab) == f"KEY={extract_key(_value(lab))}"
 
 
-def test_an_old_key_that_stands_beside_another_one_in_the_text_is_not_switched_off() -> None:
+def test_an_old_key_is_not_disabled_while_the_text_contains_it_next_to_another_key() -> None:
     lab = Lab()
     lab.run()
     old = _value(lab)

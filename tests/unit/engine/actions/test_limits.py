@@ -1,4 +1,4 @@
-"""What a target spends stays within its limit, whatever happens to its keys."""
+"""A target's spending stays within its limit across rotations, resets and crashes."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def overspent(year: Year) -> float:
 
 
 @pytest.mark.slow
-def test_a_target_spends_its_limit_and_hardly_more_though_keys_and_processes_come_and_go() -> None:
+def test_a_target_can_spend_its_limit_and_barely_more_despite_rotations_and_crashes() -> None:
     year = Year(TARGETS, WANTS, crash_rate=0.006, seed=4)
     year.live(year.now + timedelta(days=DAYS), rotate=0.03)
     bound = PER_HOUR * ((year.longest_poll_gap + UNSURE) / timedelta(hours=1))
@@ -64,7 +64,7 @@ def test_a_target_spends_its_limit_and_hardly_more_though_keys_and_processes_com
             assert all(spent >= (each.key.limit or 0.0) - bound for spent in full)
 
 
-def test_without_the_rule_each_rotation_hands_out_a_limit_of_its_own(
+def test_without_limit_corrections_rotations_let_a_target_overspend(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """So the test above would notice."""
@@ -74,7 +74,7 @@ def test_without_the_rule_each_rotation_hands_out_a_limit_of_its_own(
     assert overspent(year) > 5 * PER_HOUR
 
 
-def test_what_is_spent_right_before_a_new_key_is_made_counts_from_the_next_listing_on() -> None:
+def test_spending_just_before_a_create_is_deducted_at_the_next_listing() -> None:
     """No look is newer than the create itself, so the new key begins with the whole limit."""
     life = next(each for each in TARGETS if each.name == "life-busy")
     year = Year((life,), {life.name: 0.0})
@@ -96,7 +96,7 @@ def test_what_is_spent_right_before_a_new_key_is_made_counts_from_the_next_listi
 
 
 @pytest.mark.slow
-def test_limits_are_changed_as_rarely_as_the_page_on_performance_says() -> None:
+def test_limits_are_changed_as_rarely_as_the_performance_page_states() -> None:
     monthly = KeySettings(limit=300.0, limit_reset="monthly")
     targets = tuple(
         target(f"t{each}", path=f"secret/t{each}", policy=RotationPolicy(), key=monthly)
@@ -107,7 +107,7 @@ def test_limits_are_changed_as_rarely_as_the_page_on_performance_says() -> None:
     assert year.limits_set() / len(targets) / 2 <= 0.2
 
 
-def test_nothing_but_the_listing_is_asked_while_no_target_nears_its_limit() -> None:
+def test_only_the_key_listing_is_polled_while_no_target_nears_its_limit() -> None:
     year = Year(TARGETS, dict.fromkeys(WANTS, 0.1))
     year.live(year.now + timedelta(hours=3))
     year.daemon.faults.calls.clear()
@@ -115,7 +115,7 @@ def test_nothing_but_the_listing_is_asked_while_no_target_nears_its_limit() -> N
     assert set(year.daemon.faults.calls) == {"openrouter.list"}
 
 
-def test_a_limit_that_openrouter_refuses_holds_nothing_else_up() -> None:
+def test_a_rejected_limit_update_does_not_block_rotations() -> None:
     year = Year(TARGETS[:1], WANTS)
     year.live(year.now + timedelta(hours=1))
     year.daemon.faults.choose = lambda _, name, __: Kind.REFUSED if name == "limit" else None
@@ -133,7 +133,7 @@ def test_a_limit_that_openrouter_refuses_holds_nothing_else_up() -> None:
 
 
 @pytest.mark.slow
-def test_over_the_limit_a_key_is_off_within_a_listing_and_on_after_the_reset() -> None:
+def test_a_key_over_its_limit_is_disabled_within_one_poll_and_enabled_after_the_reset() -> None:
     """And never otherwise, whatever the figures say around a reset, and whoever dies."""
     targets = tuple(
         replace(each, key=replace(each.key, over_limit=OverLimitAction.DISABLE)) for each in TARGETS
@@ -166,7 +166,7 @@ def test_over_the_limit_a_key_is_off_within_a_listing_and_on_after_the_reset() -
     assert Reason.OVER_LIMIT in states
 
 
-def test_no_limit_is_corrected_by_settings_that_have_changed_meanwhile() -> None:
+def test_a_limit_is_not_corrected_from_outdated_settings() -> None:
     lab = Lab()
     lab.run()
     old, served = lab.targets[0], lab.served_hash()
@@ -182,7 +182,7 @@ def test_no_limit_is_corrected_by_settings_that_have_changed_meanwhile() -> None
     assert lab.account.keys[served].limit == 100.0
 
 
-def test_two_rotators_with_different_settings_set_no_limit_back_and_forth() -> None:
+def test_two_rotators_with_different_limits_do_not_keep_overwriting_each_other() -> None:
     """The old server was never switched off. Who pays for more keeps it, and people are told."""
     year = Year(TARGETS[:1], {TARGETS[0].name: 0.1})
     year.live(year.now + timedelta(hours=1))
@@ -211,7 +211,7 @@ def test_two_rotators_with_different_settings_set_no_limit_back_and_forth() -> N
     assert "another rotator" in ledger.failure.detail
 
 
-def test_a_limit_that_two_keys_have_spent_begins_anew_with_the_day() -> None:
+def test_a_daily_limit_that_two_keys_have_exhausted_resets_at_midnight() -> None:
     """Nothing else calls for a look: a refused application spends nothing."""
     year = Year(TARGETS[:1], WANTS)
     refused: list[datetime] = []
@@ -222,7 +222,9 @@ def test_a_limit_that_two_keys_have_spent_begins_anew_with_the_day() -> None:
 
 
 @pytest.mark.parametrize("leaked", [False, True])
-def test_a_limit_that_two_keys_have_spent_does_not_come_back_with_a_third(*, leaked: bool) -> None:
+def test_a_limit_that_two_keys_have_exhausted_is_not_restored_by_a_third_key(
+    *, leaked: bool
+) -> None:
     monthly = next(each for each in TARGETS if each.name == "monthly-calm")
     year = Year((monthly,), {monthly.name: 0.0})
 

@@ -1,4 +1,4 @@
-"""A limit from OpenRouter's console that is lost without anyone asking for it is reported once."""
+"""The unintended loss of a limit that was set in OpenRouter's console is reported once."""
 
 from __future__ import annotations
 

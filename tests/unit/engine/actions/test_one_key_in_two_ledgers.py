@@ -1,4 +1,4 @@
-"""Each target has its own claim. What one does with a key that another has, too, must wait for that."""
+"""Operations on a key that two targets track must respect the claims of both targets."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.actions.test_leaked_stays_off import HOUR, let, sharing
+from tests.unit.engine.actions.test_leaked_keys_stay_disabled import HOUR, let, sharing
 from tests.unit.engine.harness import Lab, operation
 
 
@@ -27,7 +27,7 @@ def off_for_both() -> tuple[Lab, str]:
     return lab, key
 
 
-def test_a_suspended_target_does_not_disable_the_key_that_another_goes_back_to() -> None:
+def test_a_suspended_target_does_not_disable_the_key_that_another_target_rolls_back_to() -> None:
     lab, key = off_for_both()
     let(lab, "search", AccessState.SUSPENDED)
     back = lab.another("back")
@@ -43,7 +43,7 @@ def test_a_suspended_target_does_not_disable_the_key_that_another_goes_back_to()
     assert lab.account.accepts(key)
 
 
-def test_a_key_that_another_target_disables_just_now_is_not_deleted() -> None:
+def test_a_key_that_another_target_is_just_disabling_is_not_deleted() -> None:
     """It was served there again, and search's ledger still has the day on which it was first off."""
     lab, key = off_for_both()
     app, search = lab.targets

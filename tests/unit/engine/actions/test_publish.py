@@ -1,4 +1,4 @@
-"""What the publish does when others write the secret, or seem to."""
+"""Publishing a new key: concurrent writes to the secret, lost responses and unexpected keys."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_a_conflict_with_our_own_write_is_a_success(monkeypatch: pytest.MonkeyPa
     assert [each.why for each in book.retiring] == [Reason.SUPERSEDED]
 
 
-def test_a_stranger_who_writes_another_field_costs_one_more_try(
+def test_a_concurrent_write_to_another_field_causes_one_retry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     lab = Lab()
@@ -68,7 +68,7 @@ def test_a_stranger_who_writes_another_field_costs_one_more_try(
     assert (lab.vault.current(PATH) or {})["THEIRS"] == "new"
 
 
-def test_a_stranger_who_writes_our_field_keeps_his_value_and_our_key_goes(
+def test_a_concurrent_write_to_our_field_is_kept_and_the_new_key_is_abandoned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     lab = Lab()
@@ -94,7 +94,7 @@ def test_a_stranger_who_writes_our_field_keeps_his_value_and_our_key_goes(
 
 
 @pytest.mark.parametrize("call", ["vault.write", "vault.read"])
-def test_a_definite_refusal_gives_the_new_key_up_at_once(call: str) -> None:
+def test_a_definite_rejection_by_vault_abandons_the_new_key_immediately(call: str) -> None:
     """A policy that lost the right to the secret: the key can never have been served."""
     lab = Lab()
     lab.run()
@@ -124,7 +124,7 @@ def test_a_definite_refusal_gives_the_new_key_up_at_once(call: str) -> None:
     lab.come_to_rest()
 
 
-def test_a_publish_that_goes_on_being_refused_leaves_no_key_behind() -> None:
+def test_a_publish_that_is_repeatedly_rejected_leaves_no_key_behind() -> None:
     lab = Lab()
     lab.run()
     old = lab.served_hash()
@@ -166,7 +166,7 @@ def just_before(lab: Lab, call: str, deed: Callable[[], object], *, after: str) 
     return done
 
 
-def test_a_new_key_that_is_not_accepted_is_given_up_and_the_trail_says_so() -> None:
+def test_a_new_key_that_fails_verification_is_abandoned_and_audited() -> None:
     lab = due_lab()
     old, new = lab.served_hash(), plaintext(2).sha256()
     lab.account.rejected_keys.add(new)
@@ -181,7 +181,7 @@ def test_a_new_key_that_is_not_accepted_is_given_up_and_the_trail_says_so() -> N
     assert new in lab.account.deleted
 
 
-def test_a_key_that_is_not_as_it_was_ordered_is_given_up_before_anybody_gets_it() -> None:
+def test_a_key_that_differs_from_the_request_is_abandoned_before_it_is_published() -> None:
     lab = due_lab()
     old = lab.served_hash()
 
@@ -211,7 +211,7 @@ def test_a_key_that_is_not_as_it_was_ordered_is_given_up_before_anybody_gets_it(
     assert lab.served_hash() == old
 
 
-def test_an_answer_about_somebody_elses_key_does_no_harm_to_that_key() -> None:
+def test_a_create_response_that_describes_an_unrelated_key_does_not_harm_that_key() -> None:
     lab = due_lab()
     old, theirs = lab.served_hash(), lab.account.make(NewKeySpec("payroll, made by hand"))
 
@@ -238,7 +238,7 @@ def test_a_placeholder_gets_a_first_key() -> None:
     assert lab.account.accepts(lab.served_hash() or "")
 
 
-def test_what_the_field_held_is_not_overwritten_where_it_is_no_text() -> None:
+def test_a_non_string_value_written_during_a_rotation_is_not_overwritten() -> None:
     lab = Lab()
     odd = {"OTHER": "stays", FIELD: 4711}
     lab.excused.add(hashlib.sha256(b"4711").hexdigest())
@@ -252,7 +252,7 @@ def test_what_the_field_held_is_not_overwritten_where_it_is_no_text() -> None:
     assert lab.vault.current(PATH) == odd
 
 
-def test_a_claim_is_based_on_the_version_that_a_stranger_made_before_the_publish() -> None:
+def test_a_claim_is_rebased_on_a_version_written_concurrently_before_the_publish() -> None:
     lab = due_lab()
     theirs: dict[str, object] = {**(lab.vault.current(PATH) or {}), "THEIRS": "new"}
     just_before(lab, "vault.read", lambda: lab.vault.put(PATH, theirs), after="openrouter.create")
@@ -265,7 +265,7 @@ def test_a_claim_is_based_on_the_version_that_a_stranger_made_before_the_publish
 
 
 @pytest.mark.parametrize("dies", [False, True], ids=["lives", "dies before it promotes"])
-def test_an_old_key_that_was_put_back_for_a_while_during_a_rotation_gets_its_grace_afresh(
+def test_an_old_key_briefly_restored_during_a_rotation_gets_a_new_grace_period(
     dies: bool,
 ) -> None:
     lab = due_lab()
@@ -298,7 +298,7 @@ def test_an_old_key_that_was_put_back_for_a_while_during_a_rotation_gets_its_gra
     assert entry.since >= began
 
 
-def test_a_lost_answer_behind_which_our_value_stands_is_read_once_and_once_more_for_proof() -> None:
+def test_a_successful_publish_with_a_lost_response_is_read_back_and_then_confirmed() -> None:
     lab = due_lab()
     lab.faults.choose = nth("vault.write", 1, Kind.UNSETTLED)
     calls = len(lab.faults.calls)
@@ -306,7 +306,7 @@ def test_a_lost_answer_behind_which_our_value_stands_is_read_once_and_once_more_
     assert lab.faults.calls[calls:].count("vault.read") == 3
 
 
-def test_a_lost_answer_behind_which_another_value_stands_lets_the_new_key_retire() -> None:
+def test_the_new_key_retires_if_a_lost_publish_response_is_followed_by_another_value() -> None:
     lab = due_lab()
     theirs: dict[str, object] = {**(lab.vault.current(PATH) or {}), FIELD: "theirs"}
 
@@ -328,7 +328,9 @@ def test_a_lost_answer_behind_which_another_value_stands_lets_the_new_key_retire
 
 
 @pytest.mark.parametrize("written_again", [True, False])
-def test_what_reads_back_otherwise_than_it_was_written_is_not_promoted(written_again: bool) -> None:
+def test_a_publish_is_promoted_after_a_newer_write_but_not_after_a_deletion(
+    written_again: bool,
+) -> None:
     lab = due_lab()
 
     def meddle() -> None:
@@ -348,7 +350,7 @@ def test_what_reads_back_otherwise_than_it_was_written_is_not_promoted(written_a
         assert "does not read back as it was written" in report.failure.detail
 
 
-def test_the_ledger_tells_all_of_a_key_that_was_promoted() -> None:
+def test_the_ledger_records_every_detail_of_a_promoted_key() -> None:
     settings = KeySettings(
         limit=5.0, limit_reset="weekly", expires_in=timedelta(days=30), workspace_id="w1"
     )
@@ -386,7 +388,7 @@ def silent(lab: Lab, **left_out: None) -> None:
     lab.account.make = told  # type: ignore[method-assign]
 
 
-def test_what_the_answer_to_the_create_leaves_out_is_remembered_as_it_was_asked_for() -> None:
+def test_fields_missing_from_the_create_response_are_recorded_as_requested() -> None:
     settings = KeySettings(expires_in=timedelta(days=30), workspace_id="w1")
     lab = Lab((target(key=settings),))
     silent(lab, expires_at=None, workspace_id=None)
@@ -407,7 +409,7 @@ def test_what_the_answer_to_the_create_leaves_out_is_remembered_as_it_was_asked_
         ({"include_byok_in_limit": True}, "requested include_byok_in_limit False, got True"),
     ],
 )
-def test_a_key_that_is_never_as_ordered_costs_one_key_for_each_growing_wait(
+def test_keys_that_always_differ_from_the_request_are_retried_with_backoff(
     otherwise: dict[str, object], told: str
 ) -> None:
     lab = Lab((target(key=KeySettings(limit=50.0, limit_reset="daily", workspace_id="w1")),))
@@ -426,7 +428,7 @@ def test_a_key_that_is_never_as_ordered_costs_one_key_for_each_growing_wait(
     assert set(lab.account.keys) == {old}, "none of them is left"
 
 
-def test_a_limit_that_openrouter_rounds_down_to_cents_is_as_ordered() -> None:
+def test_a_limit_that_openrouter_rounds_down_to_cents_is_accepted() -> None:
     lab = Lab((target(key=KeySettings(limit=500.0)),))
     lab.run()
     old, make = lab.served_hash() or "", lab.account.make

@@ -1,4 +1,4 @@
-"""A person suspends a customer: the ledger says so first, and that counts until the settings say the same."""
+"""A manual suspension is recorded in the ledger first, and holds until the customer list agrees."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from rotator.engine.operations.suspend import suspend_customer
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.support.tiers import sample
-from tests.unit.engine.actions.test_paused import ROTATED, turn, working
-from tests.unit.engine.customers.test_members import group
+from tests.unit.engine.actions.test_deactivation import ROTATED, turn, working
+from tests.unit.engine.customers.test_registry import group
 from tests.unit.engine.harness import POLICY, Lab, operation
 from tests.unit.engine.invariants import FIELD
 
@@ -37,7 +37,7 @@ def customer() -> Lab:
     return lab
 
 
-def test_the_settings_count_again_once_they_say_the_same() -> None:
+def test_the_customer_list_applies_again_once_it_also_says_suspended() -> None:
     lab = customer()
     served = lab.served_hash()
     assert suspend_customer(operation(lab.context, lab.targets[0])).reason is Reason.SUSPENDED
@@ -53,7 +53,7 @@ def test_the_settings_count_again_once_they_say_the_same() -> None:
     lab.come_to_rest()
 
 
-def test_a_lock_ends_only_by_a_person() -> None:
+def test_only_an_operator_can_end_a_lock() -> None:
     lab = customer()
     served = lab.served_hash()
     suspend_customer(operation(lab.context, lab.targets[0]), lock=True)
@@ -73,7 +73,7 @@ def test_a_lock_ends_only_by_a_person() -> None:
     lab.come_to_rest()
 
 
-def test_a_person_ends_it_before_the_settings_ever_said_the_same() -> None:
+def test_an_operator_can_resume_before_the_customer_list_shows_the_suspension() -> None:
     lab = customer()
     served = lab.served_hash()
     suspend_customer(operation(lab.context, lab.targets[0]))
@@ -93,7 +93,7 @@ def calls_of_a_suspension() -> int:
 @pytest.mark.parametrize(
     "number", sample(range(1, 1 + calls_of_a_suspension()), one_in=3, seed="suspension")
 )
-def test_a_suspension_that_has_begun_is_finished_whenever_its_process_dies(
+def test_a_recorded_suspension_is_completed_after_a_crash_at_any_call(
     number: int, kind: Kind
 ) -> None:
     lab = customer()
@@ -108,7 +108,7 @@ def test_a_suspension_that_has_begun_is_finished_whenever_its_process_dies(
     assert (lab.served_hash() in working(lab)) is not bool(begun)
 
 
-def test_a_key_that_another_process_makes_meanwhile_is_off_soon() -> None:
+def test_a_key_that_another_process_creates_during_a_suspension_is_disabled() -> None:
     lab = customer()
     rival = lab.another()
     rival.faults.choose = nth("vault.write_ledger", 1, Kind.DIE_AFTER)
@@ -139,7 +139,7 @@ def own_faults(lab: Lab) -> tuple[Context, Faults]:
 
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER])
 @pytest.mark.parametrize("number", range(1, 6))
-def test_a_process_that_dies_before_the_list_says_it_changes_nobody_else(
+def test_a_crash_while_updating_the_customer_list_affects_no_other_customer(
     number: int, kind: Kind
 ) -> None:
     lab = Lab()
@@ -170,7 +170,7 @@ def test_a_process_that_dies_before_the_list_says_it_changes_nobody_else(
         assert working(lab) == before - {lab.served_hash()}
 
 
-def test_a_key_that_went_off_while_vault_was_away_works_again_after_the_suspension() -> None:
+def test_a_key_disabled_during_a_vault_outage_works_again_after_the_suspension() -> None:
     lab = customer()
     served, until = lab.served_hash() or "", lab.clock.now() + timedelta(seconds=10)
 

@@ -1,4 +1,4 @@
-"""Plans, raises and lists that two groups follow, as several processes see them."""
+"""Plans, temporary limit increases and lists that two groups share, across several processes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from rotator.engine.customers.registry import CustomerRegistry, CustomerValidati
 from rotator.engine.storage.usage_reports import CURRENT_REPORT_NAME, spend_document_name
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core.builders import DAY
-from tests.unit.engine.customers.test_members import by_name, group, opened
+from tests.unit.engine.customers.test_registry import by_name, group, opened
 
 SHOP = replace(group("shop"), plans={"pro": CustomerPlan(limit=50.0, limit_reset="monthly")})
 CUSTOMERS = {f"c{number}": {"plan": "pro"} for number in range(10)}
@@ -36,7 +36,7 @@ def spent(context: Context, amount: float) -> None:
     context.ledgers.write(spend_document_name(CURRENT_REPORT_NAME), books.to_json(), 0)
 
 
-def test_every_process_learns_of_a_raise_and_of_its_end() -> None:
+def test_every_process_sees_a_limit_increase_and_its_end() -> None:
     (vault, context), processes = (
         opened(),
         [CustomerRegistry([SHOP], writable=True) for _ in range(2)],
@@ -56,7 +56,7 @@ def test_every_process_learns_of_a_raise_and_of_its_end() -> None:
     assert [limits(each) for each in processes] == [{50.0}, {50.0}]
 
 
-def test_a_new_price_reaches_everybody_and_whom_it_would_stop_waits() -> None:
+def test_a_new_plan_limit_is_applied_unless_it_would_stop_customers_without_a_release() -> None:
     (vault, context), groups = opened(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", CUSTOMERS)
     groups.sync(context)
@@ -72,7 +72,7 @@ def test_a_new_price_reaches_everybody_and_whom_it_would_stop_waits() -> None:
     assert limits(groups) == {30.0}
 
 
-def test_two_groups_that_follow_one_list_stop_and_go_together() -> None:
+def test_two_groups_that_share_a_list_suspend_and_end_customers_together() -> None:
     (vault, context) = opened()
     second = Group(
         name="background",
@@ -106,7 +106,7 @@ def test_two_groups_that_follow_one_list_stop_and_go_together() -> None:
 
 
 @pytest.mark.slow
-def test_raises_for_which_the_roster_has_no_room_are_refused() -> None:
+def test_limit_increases_that_do_not_fit_in_the_roster_are_rejected() -> None:
     (vault, context) = opened()
     groups = CustomerRegistry([replace(SHOP, plans={})], writable=True)
     settings = {"limit": 10.5, "limit_reset": "monthly", "policy": "standard"}
@@ -124,7 +124,7 @@ def test_raises_for_which_the_roster_has_no_room_are_refused() -> None:
         )
 
 
-def test_when_all_plans_are_gone_people_are_told_how_to_set_a_limit_again() -> None:
+def test_when_all_plans_are_removed_the_warning_explains_how_to_set_a_limit_again() -> None:
     (vault, context), groups = opened(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", {"acme": {"plan": "pro", "limit": 7}})
     groups.sync(context)
@@ -141,7 +141,7 @@ def test_when_all_plans_are_gone_people_are_told_how_to_set_a_limit_again() -> N
     assert limits(groups) == {30.0}
 
 
-def test_a_raise_counts_only_where_the_customer_is_now() -> None:
+def test_a_limit_increase_applies_only_in_the_customers_current_list() -> None:
     (vault, context), paths = opened(), ("secret/one", "secret/two")
     shop = replace(SHOP, members=paths)
     groups = CustomerRegistry([shop], writable=True)
@@ -163,7 +163,7 @@ def test_a_raise_counts_only_where_the_customer_is_now() -> None:
     assert by_name(groups)["shop/acme"].key.limit == 50.0
 
 
-def test_a_machine_with_a_wrong_clock_ends_no_raise() -> None:
+def test_a_process_with_a_wrong_clock_does_not_end_a_limit_increase() -> None:
     (vault, context), groups = opened(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", {"acme": {"plan": "pro"}})
     groups.sync(context)

@@ -1,4 +1,4 @@
-"""A year in which customers try, buy, change and cancel: each can spend what was paid for, and no more."""
+"""A year of trials, purchases and cancellations: each customer can spend what was paid for."""
 
 from __future__ import annotations
 
@@ -201,7 +201,7 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
 
 @pytest.mark.full
 @pytest.mark.timeout(1800)
-def test_a_thousand_changes_at_one_midnight_are_a_thousand_calls_and_nobody_waits() -> None:
+def test_a_thousand_changes_at_one_midnight_take_a_thousand_calls_and_need_no_release() -> None:
     """Half of the customers go down to a limit below what they spent last month, and half end."""
     shop = Till(seed=1, customers=0)
     year, names = shop.year, [f"p{number}" for number in range(1000)]
@@ -241,7 +241,7 @@ def test_a_thousand_changes_at_one_midnight_are_a_thousand_calls_and_nobody_wait
     assert "release" not in shop.done
 
 
-def test_who_comes_back_after_months_has_what_they_pay_on_top_of_what_they_spent() -> None:
+def test_a_customer_who_returns_after_months_can_spend_exactly_the_new_credit() -> None:
     """The sum is more than `max_limit`, and the books have forgotten them by then."""
     shop = Till(seed=1, customers=2)
     year, each = shop.year, shop.customers["p0"]

@@ -1,4 +1,4 @@
-"""A year of upgrades, downgrades, raises, new prices, plans that vanish and lists that are replaced."""
+"""A year of plan changes, limit increases, removed plans and replaced customer lists."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.fakes.sandbox import SandboxIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.support.tiers import FULL
 from tests.unit.engine.actions.test_limits import UNSURE
-from tests.unit.engine.customers.test_members import group
+from tests.unit.engine.customers.test_registry import group
 from tests.unit.engine.harness import POLICY
 from tests.unit.engine.year import Year
 
@@ -129,7 +129,7 @@ class Shop:
 
 
 @pytest.mark.slow
-def test_nobody_spends_more_than_the_limit_that_counts_whatever_is_sold() -> None:
+def test_no_customer_overspends_the_effective_limit_however_plans_change() -> None:
     shop = Shop(seed=3)
     year = shop.year
     over: dict[tuple[str, KeySettings, datetime], float] = defaultdict(float)

@@ -1,4 +1,4 @@
-"""Two rotators with the same state and the same management key: a copy of Vault, or a restored one."""
+"""Two rotators with the same state and management key, after Vault was copied or restored."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_a_copy_of_vault_leaves_the_key_alone_that_the_original_serves() -> None
     assert told(staging) == [served]
 
 
-def test_neither_the_copy_nor_the_original_removes_old_keys_while_both_make_new_ones() -> None:
+def test_neither_the_copy_nor_the_original_removes_old_keys_while_both_create_keys() -> None:
     production = running()
     staging, old = copied(production), production.served_hash() or ""
     ours = rotated(production)
@@ -86,7 +86,7 @@ def test_neither_the_copy_nor_the_original_removes_old_keys_while_both_make_new_
     assert (told(production), told(staging)) == ([theirs], [ours])
 
 
-def test_once_a_person_has_switched_the_strange_key_off_old_keys_are_removed_again() -> None:
+def test_old_keys_are_removed_again_once_an_operator_disables_the_untracked_key() -> None:
     production = running()
     staging, old = copied(production), production.served_hash() or ""
     rotated(production)
@@ -101,7 +101,7 @@ def test_once_a_person_has_switched_the_strange_key_off_old_keys_are_removed_aga
     assert theirs in production.account.keys, "nobody but a person touches it"
 
 
-def test_after_a_restore_a_person_takes_the_keys_over_that_the_backup_does_not_know() -> None:
+def test_after_a_restore_an_operator_can_adopt_the_keys_that_the_backup_does_not_track() -> None:
     lab = running()
     backup = copy.deepcopy(lab.vault.paths)
     newer = rotated(lab)
@@ -115,7 +115,7 @@ def test_after_a_restore_a_person_takes_the_keys_over_that_the_backup_does_not_k
     lab.check_at_rest()
 
 
-def test_a_key_that_another_process_makes_during_a_listing_is_not_strange() -> None:
+def test_a_key_that_another_process_creates_during_a_listing_is_not_untracked() -> None:
     lab = running()
     lab.clock.advance(9 * HOUR + timedelta(minutes=1))
     rival, list_keys = lab.another(), lab.context.issuer.list_keys
@@ -129,7 +129,7 @@ def test_a_key_that_another_process_makes_during_a_listing_is_not_strange() -> N
     assert told(lab) == []
 
 
-def test_a_key_of_an_attempt_that_was_given_up_unseen_is_not_strange_when_it_comes() -> None:
+def test_a_key_from_a_delayed_abandoned_create_is_an_orphan_and_not_untracked() -> None:
     lab = running()
     lab.clock.advance(9 * HOUR + timedelta(minutes=1))
     lab.faults.choose = nth("openrouter.create", 1, Kind.VERY_LATE)

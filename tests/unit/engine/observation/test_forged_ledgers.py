@@ -1,4 +1,4 @@
-"""A ledger that somebody else wrote: the secret, not the ledger, says which key is served."""
+"""The secret determines which key is served, even if a forged ledger says otherwise."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A key whose spending grows is in use, whatever OpenRouter says of its last use."""
+"""A key whose spending grows is in use, regardless of its `last_used_at`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The installation's document where writing it is answered by nothing; the rest is tested in `wiring`."""
+"""Lost responses and invalid schemas of the installation document. See also `tests/unit/wiring`."""
 
 from __future__ import annotations
 
@@ -35,21 +35,21 @@ def losing(choose: Callable[[int], Kind]) -> Context:
     return replace(lab.context, new_id=lambda: ID)
 
 
-def test_an_id_that_is_not_there_after_several_writes_is_given_up() -> None:
+def test_creating_the_id_fails_if_several_writes_have_no_effect() -> None:
     context = losing(lambda _: Kind.NO_EFFECT_LOST)
     with pytest.raises(TransientError, match=rf"^{FAILED}$"):
         open_installation(context, WANTED)
     assert read_installation(context.ledgers) is None
 
 
-def test_an_id_that_the_last_write_has_made_is_found_though_its_answer_was_lost() -> None:
+def test_an_id_from_the_last_write_is_found_although_its_response_was_lost() -> None:
     context = losing(lambda write: Kind.UNSETTLED if write == 3 else Kind.NO_EFFECT_LOST)
     found = open_installation(context, WANTED)
     assert found == read_installation(context.ledgers) == Installation(ID, "prod")
 
 
 @pytest.mark.parametrize("schema", [True, "1", None, 1.0])
-def test_an_id_of_a_schema_that_is_no_whole_number_is_not_understood(schema: object) -> None:
+def test_a_document_whose_schema_is_not_an_integer_is_rejected(schema: object) -> None:
     ledgers = losing(lambda _: Kind.SLOW).ledgers
     ledgers.write("installation", {"id": ID, "schema": schema}, 0)
     text = r"^vault: read installation under the state prefix: the document is invalid"

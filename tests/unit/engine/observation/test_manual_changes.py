@@ -1,4 +1,4 @@
-"""What people do by hand beside the program, and how it answers."""
+"""How the engine responds to out-of-band changes in Vault and in OpenRouter's console."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_an_old_value_pasted_back_in_its_grace_is_served_and_the_newer_key_retir
     lab.check_at_rest()
 
 
-def test_an_old_value_pasted_back_in_quarantine_is_enabled_at_once() -> None:
+def test_an_old_value_pasted_back_in_quarantine_is_enabled_immediately() -> None:
     lab = Lab()
     lab.run()
     old, old_hash = _value(lab), lab.served_hash()
@@ -100,7 +100,7 @@ def _enabled(lab: Lab) -> list[str | None]:
     return [each.key_hash for each in lab.trail.events(KeyEnable.name)]
 
 
-def test_a_compromised_key_pasted_back_makes_room_at_once_for_the_key_that_it_replaced() -> None:
+def test_a_compromised_key_pasted_back_is_immediately_replaced_by_the_key_it_displaced() -> None:
     lab = Lab()
     old, old_hash = _compromised(lab)
     second = lab.served_hash()
@@ -119,7 +119,7 @@ def test_a_compromised_key_pasted_back_makes_room_at_once_for_the_key_that_it_re
 
 
 @pytest.mark.parametrize("end", ["deleted", "compromised"])
-def test_a_dead_key_that_is_written_again_and_again_is_put_right_each_time(end: str) -> None:
+def test_an_invalid_key_that_is_written_repeatedly_is_rolled_back_each_time(end: str) -> None:
     """Terraform, for instance. No new key is made for it, or there would be one with each run."""
     lab = Lab()
     old, old_hash = _compromised(lab) if end == "compromised" else _deleted(lab)
@@ -136,7 +136,7 @@ def test_a_dead_key_that_is_written_again_and_again_is_put_right_each_time(end: 
     assert book.hold.reason is Reason.CONTESTED
 
 
-def test_dead_keys_put_back_into_many_targets_are_no_outage() -> None:
+def test_invalid_keys_restored_into_many_targets_do_not_count_as_an_outage() -> None:
     """A pipeline restores the old values of eight targets at once; `max_dead` allows three."""
     targets = tuple(target(f"t{each}", path=f"secret/t{each}") for each in range(8))
     lab = Lab(targets=targets)
@@ -188,7 +188,7 @@ def test_a_second_paste_back_within_a_period_is_contested_until_a_release() -> N
     assert lab.served_hash() != served
 
 
-def test_the_served_key_written_back_over_a_foreign_value_is_no_quarrel() -> None:
+def test_restoring_the_served_key_over_a_foreign_value_is_not_contested() -> None:
     """`rotator status` advises it, and it undoes nothing that rotator wrote."""
     lab = Lab()
     lab.run()
@@ -223,7 +223,7 @@ def test_a_foreign_value_is_reported_and_never_overwritten_until_allowed() -> No
     lab.check_at_rest()
 
 
-def test_the_value_of_a_deleted_key_put_back_is_a_dead_key_and_is_replaced_at_once() -> None:
+def test_the_restored_value_of_a_deleted_key_is_replaced_immediately() -> None:
     lab = Lab()
     lab.run()
     old, old_hash = _value(lab), lab.served_hash()
@@ -238,7 +238,7 @@ def test_the_value_of_a_deleted_key_put_back_is_a_dead_key_and_is_replaced_at_on
     lab.check_at_rest()
 
 
-def test_a_foreign_value_that_a_key_explains_later_is_taken_up_at_the_next_resync() -> None:
+def test_a_foreign_value_is_adopted_at_the_next_resync_once_its_key_appears() -> None:
     lab = Lab()
     lab.run()
     minted = lab.account.make(NewKeySpec("made by hand"))
@@ -255,7 +255,7 @@ def test_a_foreign_value_that_a_key_explains_later_is_taken_up_at_the_next_resyn
     assert not book.served.minted_by_us
 
 
-def test_a_served_key_disabled_by_hand_is_left_alone_by_default() -> None:
+def test_a_manually_disabled_served_key_is_left_alone_by_default() -> None:
     lab = Lab()
     lab.run()
     served = lab.served_hash()
@@ -269,7 +269,7 @@ def test_a_served_key_disabled_by_hand_is_left_alone_by_default() -> None:
     assert lab.account.accepts(lab.served_hash() or "")
 
 
-def test_a_served_key_disabled_by_hand_is_replaced_where_the_policy_says_so() -> None:
+def test_a_manually_disabled_served_key_is_replaced_if_the_policy_says_so() -> None:
     lab = Lab(targets=(target(policy=replace(POLICY, on_disabled=OnDisabledAction.ROTATE)),))
     lab.run()
     served = lab.served_hash()
@@ -340,7 +340,7 @@ def test_a_deleted_secret_gets_a_first_key_again_and_the_former_key_retires() ->
     assert lab.account.accepts(served)
 
 
-def test_an_unreadable_ledger_stands_still_and_its_bytes_stay() -> None:
+def test_a_ledger_with_a_newer_schema_blocks_its_target_and_is_not_overwritten() -> None:
     lab = Lab()
     lab.run()
     lab.vault.put("state/targets/app", {"schema": 99})
@@ -371,7 +371,7 @@ def test_two_targets_that_serve_one_key_are_both_left_alone() -> None:
     assert lab.account.minted == minted
 
 
-def test_a_target_taken_out_of_the_configuration_still_finishes_its_old_keys() -> None:
+def test_a_removed_target_still_retires_its_old_keys() -> None:
     lab = Lab(targets=(target(), target("other", path="secret/other")))
     lab.vault.put("secret/other", {"OTHER": "stays"})
     lab.run()
@@ -447,7 +447,7 @@ def test_a_held_target_is_not_rotated_and_keeps_its_old_keys() -> None:
     lab.check_at_rest()
 
 
-def test_retiring_by_hand_disables_a_blocked_key_at_once() -> None:
+def test_the_retire_command_disables_a_blocked_key_immediately() -> None:
     lab = Lab(cache=timedelta(days=30))
     lab.run()
     lab.clock.advance(timedelta(hours=12))
@@ -486,7 +486,7 @@ def test_a_retiring_key_that_is_served_at_a_path_left_behind_is_left_alone_and_r
 
 
 @pytest.mark.parametrize("seen", [True, False], ids=["seen there", "not seen"])
-def test_an_old_key_put_back_for_a_target_let_go_still_works_when_it_is_replaced_again(
+def test_an_old_key_restored_for_a_removed_target_still_works_when_it_is_replaced_again(
     *, seen: bool
 ) -> None:
     """rotator does not watch that secret any more. The key may have been served until just now."""
@@ -509,7 +509,7 @@ def test_an_old_key_put_back_for_a_target_let_go_still_works_when_it_is_replaced
     assert old not in lab.account.keys
 
 
-def test_a_vault_from_a_backup_that_serves_a_key_that_rotator_has_disabled_gets_a_new_one() -> None:
+def test_a_restored_vault_that_serves_a_disabled_key_gets_a_new_key() -> None:
     lab = Lab()
     lab.run()
     old, backup = lab.served_hash() or "", copy.deepcopy(lab.vault.paths)
@@ -530,9 +530,7 @@ def test_a_vault_from_a_backup_that_serves_a_key_that_rotator_has_disabled_gets_
     lab.check_at_rest()
 
 
-def test_a_served_key_that_a_person_disabled_is_left_alone_though_a_newer_one_was_put_aside() -> (
-    None
-):
+def test_a_manually_disabled_served_key_is_left_alone_even_if_it_displaced_a_newer_key() -> None:
     lab = Lab()
     lab.run()
     old, value = lab.served_hash() or "", _value(lab)
@@ -548,7 +546,7 @@ def test_a_served_key_that_a_person_disabled_is_left_alone_though_a_newer_one_wa
     assert lab.served_hash() == old
 
 
-def test_nobody_is_told_to_enable_an_old_key_of_another_target_that_was_pasted() -> None:
+def test_the_finding_for_a_pasted_old_key_of_another_target_advises_replacing_it() -> None:
     lab = Lab(targets=(target(), target("other", path="secret/other")))
     lab.vault.put("secret/other", {})
     lab.run(full=True)
@@ -580,7 +578,7 @@ def test_a_leaked_key_that_is_pasted_into_another_target_is_replaced_there() -> 
     assert lab.account.accepts(lab.served_hash("secret/other") or "")
 
 
-def test_a_key_that_two_targets_use_is_replaced_in_both_if_the_emergency_was_cut_off() -> None:
+def test_a_shared_leaked_key_is_replaced_even_if_the_emergency_command_crashed() -> None:
     lab = Lab(targets=(target(), target("other", path="secret/other")))
     lab.vault.put("secret/other", {})
     lab.run(full=True)
@@ -617,7 +615,7 @@ def test_a_deployment_that_replaces_all_fields_each_day_does_not_keep_old_keys_f
     assert first in lab.account.deleted
 
 
-def test_a_key_that_was_served_while_nobody_looked_gets_its_grace_again() -> None:
+def test_a_key_that_was_served_between_two_reconciles_gets_a_new_grace_period() -> None:
     """The field is empty before and after, and only Vault's older versions tell."""
     lab = Lab()
     lab.run()

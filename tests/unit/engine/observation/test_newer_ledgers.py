@@ -53,7 +53,7 @@ def rotate(lab: Lab, demand: OperatorRequest = LEAKED, *, reads_newer: bool = Tr
     )
 
 
-def test_such_a_target_is_left_alone(lab: Lab) -> None:
+def test_a_target_with_a_newer_ledger_is_left_alone(lab: Lab) -> None:
     before = write(lab)
     outcome = rotate(lab, reads_newer=False)
     assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.LEDGER_NEWER)
@@ -61,9 +61,7 @@ def test_such_a_target_is_left_alone(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("schema", [2, 3])
-def test_an_emergency_replaces_the_key_and_keeps_what_it_does_not_know(
-    lab: Lab, schema: int
-) -> None:
+def test_an_emergency_replaces_the_key_and_preserves_unknown_fields(lab: Lab, schema: int) -> None:
     old = set(lab.account.keys)
     write(lab, schema=schema, hold=None)
     outcome = rotate(lab)
@@ -77,7 +75,7 @@ def test_an_emergency_replaces_the_key_and_keeps_what_it_does_not_know(
     assert sorted("region" in each for each in found["retiring"]) == [False, True]
 
 
-def test_it_goes_on_where_another_process_wrote_meanwhile(lab: Lab) -> None:
+def test_an_emergency_preserves_unknown_fields_that_are_written_concurrently(lab: Lab) -> None:
     write(lab)
 
     def meanwhile() -> None:
@@ -99,7 +97,7 @@ def test_a_key_that_a_newer_target_uses_too_is_replaced_there_as_well(lab: Lab) 
     assert not lab.account.accepts(leaked or "")
 
 
-def test_a_change_of_a_kind_that_this_version_does_not_know_is_waited_for(lab: Lab) -> None:
+def test_an_emergency_waits_for_a_claim_of_an_unknown_kind(lab: Lab) -> None:
     claim = {**encode_ledger(ledger(claim=a_claim()))["claim"], "kind": "merge"}
     write(lab, claim=claim)
     ends = lab.clock.now() + timedelta(seconds=20)
@@ -116,7 +114,7 @@ def test_a_change_of_a_kind_that_this_version_does_not_know_is_waited_for(lab: L
     assert lab.clock.now() - ends < timedelta(seconds=10)
 
 
-def test_a_target_that_is_paused_for_an_unknown_reason_gets_no_new_key(lab: Lab) -> None:
+def test_a_target_that_is_deactivated_for_an_unknown_reason_gets_no_new_key(lab: Lab) -> None:
     paused = {"why": "on_trial", "at": "2026-03-02T12:00:00Z"}
     keys = set(lab.account.keys)
     write(lab, paused=paused)

@@ -1,4 +1,4 @@
-"""What a snapshot says: all that was seen, nothing that was not, and no plaintext."""
+"""A snapshot contains everything that was observed, nothing else, and no plaintext key."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_a_snapshot_holds_what_vault_and_this_process_know_of_a_target() -> None
     assert (seen.secret_value, seen.lookup_times) == (None, {})
 
 
-def test_what_a_plan_needs_is_put_into_its_snapshot_the_listing_first() -> None:
+def test_a_plans_needs_are_added_to_the_snapshot_starting_with_the_listing() -> None:
     lab = living()
     seen = observe(lab.context, lab.targets[0])
     served = lab.served_hash() or ""
@@ -117,7 +117,7 @@ def test_what_a_plan_needs_is_put_into_its_snapshot_the_listing_first() -> None:
     assert found.version_digests == {2: older, 99: None}
 
 
-def test_a_version_that_may_not_be_read_is_noted_as_nothing_and_the_next_one_is_read() -> None:
+def test_a_forbidden_version_is_recorded_as_none_and_the_next_one_is_read() -> None:
     lab = living()
     seen = observe(lab.context, lab.targets[0])
     lab.faults.choose = nth("vault.read", 1, Kind.FORBIDDEN)
@@ -125,7 +125,7 @@ def test_a_version_that_may_not_be_read_is_noted_as_nothing_and_the_next_one_is_
     assert seen.snapshot.version_digests == {2: None, 3: lab.served_hash()}
 
 
-def test_the_served_value_is_read_before_it_is_asked_about_and_then_not_again() -> None:
+def test_the_served_value_is_read_only_once_for_repeated_probes() -> None:
     lab = living()
     seen = observe(lab.context, lab.targets[0])
     calls = len(lab.faults.calls)
@@ -139,7 +139,7 @@ def test_the_served_value_is_read_before_it_is_asked_about_and_then_not_again() 
     assert seen.snapshot.served_key_accepted is False
 
 
-def test_a_field_that_is_no_string_holds_something_and_one_that_is_not_there_does_not() -> None:
+def test_a_non_string_field_has_a_digest_and_a_missing_field_has_none() -> None:
     lab = Lab((target(key=KeySettings(workspace_id="w1")),))
     seen = observe(lab.context, lab.targets[0])
     satisfy_needs(lab.context, seen, (NeedSecretValue(),))
@@ -152,7 +152,7 @@ def test_a_field_that_is_no_string_holds_something_and_one_that_is_not_there_doe
     assert seen.snapshot.secret.version == len(lab.vault.paths[PATH])
 
 
-def test_after_a_change_what_was_written_is_known_and_the_rest_is_asked_for_anew() -> None:
+def test_the_observation_after_an_action_keeps_what_was_written_and_drops_the_rest() -> None:
     lab = living()
     seen = observe(lab.context, lab.targets[0])
     served = lab.served_hash() or ""
@@ -186,7 +186,7 @@ def test_after_a_change_what_was_written_is_known_and_the_rest_is_asked_for_anew
     assert (fresh.secret_value, fresh.lookup_times) == (None, {})
 
 
-def test_a_listing_tells_nothing_of_a_key_that_was_changed_since() -> None:
+def test_a_key_that_an_action_changed_is_dropped_from_the_listing() -> None:
     lab = living()
     seen = observe(lab.context, lab.targets[0])
     satisfy_needs(lab.context, seen, (NeedKeyListing(),))
@@ -198,7 +198,7 @@ def test_a_listing_tells_nothing_of_a_key_that_was_changed_since() -> None:
     assert set(fresh.snapshot.listing.keys) == {served}
 
 
-def test_a_newer_version_than_the_ledger_serves_stays_in_what_is_planned_from() -> None:
+def test_the_next_observation_keeps_a_secret_version_that_is_newer_than_the_ledgers() -> None:
     lab = living()
     lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "THEIRS": "new"})
     seen = observe(lab.context, lab.targets[0])
@@ -209,7 +209,7 @@ def test_a_newer_version_than_the_ledger_serves_stays_in_what_is_planned_from() 
 WHEN = datetime(2026, 3, 1, tzinfo=UTC)
 
 
-def test_a_ledger_that_is_not_there_or_not_understood_is_seen_with_its_version_and_why() -> None:
+def test_a_missing_or_undecodable_ledger_is_observed_with_its_version_and_error() -> None:
     def seen_of(document: dict[str, Any] | None) -> ObservedLedger:
         return parse_ledger_record(LedgerRecord(3, WHEN, WHEN, document=document))
 
@@ -224,14 +224,14 @@ def test_a_ledger_that_is_not_there_or_not_understood_is_seen_with_its_version_a
         assert found.error_detail not in ("", "None")
 
 
-def test_a_version_that_was_deleted_is_seen_with_its_number_and_time_and_is_not_live() -> None:
+def test_a_deleted_version_is_observed_with_its_number_and_time_and_is_not_live() -> None:
     found = build_observed_secret(SecretVersion(4, WHEN, WHEN, fields=None), SecretRef(PATH, FIELD))
     assert found == ObservedSecret(4, WHEN, live=False)
 
 
 @pytest.mark.parametrize("call", ["metadata", "read"])
 @pytest.mark.parametrize(("kind", "waits"), [(Kind.ERROR, True), (Kind.REFUSED, False)])
-def test_what_the_ledger_says_is_served_counts_where_the_secret_cannot_be_read(
+def test_the_ledgers_served_key_counts_as_served_if_the_secret_cannot_be_read(
     call: str, kind: Kind, waits: bool
 ) -> None:
     lab = living()
@@ -250,7 +250,7 @@ def test_what_the_ledger_says_is_served_counts_where_the_secret_cannot_be_read(
     assert unseen == (lab.targets if waits else ())
 
 
-def test_of_a_target_whose_secret_moved_it_is_not_known_yet_what_it_serves() -> None:
+def test_a_target_whose_secret_changed_is_unobserved_until_its_value_is_read() -> None:
     lab = living()
     lab.process.context = replace(lab.context, fleet=Fleet.for_targets(lab.targets))
     lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "THEIRS": "new"})
@@ -270,7 +270,7 @@ def test_a_value_without_a_ledger_counts_as_served_by_its_own_hash() -> None:
     assert lab.context.fleet.index.other_targets_serving(digest, "other") == {"app"}
 
 
-def test_a_read_value_brings_vault_s_clock_with_it() -> None:
+def test_reading_a_value_updates_the_vault_time() -> None:
     lab = living()
     seen = observe(lab.context, lab.targets[0])
     before = seen.snapshot.vault_now
@@ -302,7 +302,7 @@ class Workspaces(FakeIssuer):
         return (replace(made, hash=workspace),)
 
 
-def test_a_listing_that_leaves_a_workspace_out_goes_on_with_the_next() -> None:
+def test_a_listing_continues_after_a_workspace_that_cannot_be_listed() -> None:
     lab = Lab()
     context = replace(lab.context, issuer=Workspaces(lab, "w2", "w3"))
     account = list_account_keys(context, frozenset({"w1", "w2"}), frozenset({"w3"}))
@@ -332,7 +332,7 @@ def test_the_default_workspace_is_not_listed_twice_if_a_ledger_names_it() -> Non
     assert issuer.listed == [None, "w2"]
 
 
-def test_a_listing_for_a_plan_is_also_of_the_target_s_own_workspace() -> None:
+def test_a_listing_for_a_plan_includes_the_targets_own_workspace() -> None:
     lab = Lab((target(key=KeySettings(workspace_id="w1")),))
     context = replace(lab.context, issuer=Workspaces(lab, "w1", "w2"))
     seen = observe(context, lab.targets[0])

@@ -15,7 +15,7 @@ from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rotate import rotate_key
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
-from tests.unit.engine.observation.test_restarted_waits import DEADLINE, MINUTE, status
+from tests.unit.engine.observation.test_restarted_grace_periods import DEADLINE, MINUTE, status
 
 DISABLING = replace(
     POLICY, every=timedelta(days=30), drain=replace(POLICY.drain, then=DeadlineAction.DISABLE)
@@ -69,7 +69,7 @@ def test_an_interrupted_publish_does_not_lose_the_finding(kind):
     }
 
 
-def test_a_deleted_version_is_no_recreated_secret():
+def test_a_soft_deleted_version_does_not_count_as_a_recreated_secret():
     lab, old = deleted(all_versions=False)
     lab.live(DEADLINE)
     assert not lab.account.accepts(old)

@@ -1,4 +1,4 @@
-"""The full comparison: what it counts, what it tells, and what cannot be looked at."""
+"""The resync: what it counts and reports, and how it handles what it cannot read."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.unit.engine.harness import INSTALLATION, PATH, Lab, target
 from tests.unit.engine.invariants import FIELD
 
 
-def test_keys_that_are_not_ours_are_counted_and_those_of_a_copied_configuration_are_told_of(
+def test_unmanaged_keys_are_counted_and_those_of_another_installation_are_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     lab = Lab()
@@ -41,7 +41,7 @@ def test_keys_that_are_not_ours_are_counted_and_those_of_a_copied_configuration_
     assert len(lab.account.keys) == 4, "none of them is touched"
 
 
-def test_a_comparison_whose_count_cannot_be_written_down_says_so_and_stands(
+def test_a_resync_that_cannot_be_audited_logs_the_error_and_still_succeeds(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     lab = Lab()
@@ -53,7 +53,7 @@ def test_a_comparison_whose_count_cannot_be_written_down_says_so_and_stands(
     assert "the audit trail cannot be written" in caplog.text
 
 
-def test_a_listing_that_fails_is_no_refusal_and_a_new_target_gets_its_first_key() -> None:
+def test_a_failed_listing_does_not_block_writes_or_a_first_key() -> None:
     lab = Lab()
     lab.faults.choose = lambda _service, name, _acts: Kind.ERROR if name == "list" else None
     report = resync(lab.context, lab.targets)
@@ -63,7 +63,7 @@ def test_a_listing_that_fails_is_no_refusal_and_a_new_target_gets_its_first_key(
     assert lab.account.accepts(lab.served_hash() or "")
 
 
-def test_a_failed_look_that_cannot_be_noted_in_the_ledger_is_remembered_by_the_report(
+def test_a_failed_lookup_that_cannot_be_stored_in_the_ledger_is_kept_in_the_report(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     lab = Lab()
@@ -81,7 +81,7 @@ def test_a_failed_look_that_cannot_be_noted_in_the_ledger_is_remembered_by_the_r
     assert book.failure is None
 
 
-def test_a_finding_that_cannot_be_written_into_the_audit_trail_stops_the_pass() -> None:
+def test_a_finding_that_cannot_be_audited_stops_the_reconcile() -> None:
     lab = Lab()
     lab.run()
     lab.vault.put(PATH, {FIELD: "theirs", "OTHER": "stays"})
@@ -96,7 +96,7 @@ def test_a_finding_that_cannot_be_written_into_the_audit_trail_stops_the_pass() 
     assert lab.account.minted == before
 
 
-def test_a_plan_that_would_break_a_promise_is_a_defect_and_none_of_it_is_carried_out(
+def test_a_plan_that_violates_an_invariant_is_an_internal_error_and_is_not_executed(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     lab = Lab()
@@ -113,7 +113,7 @@ def test_a_plan_that_would_break_a_promise_is_a_defect_and_none_of_it_is_carried
     assert lab.account.accepts(served)
 
 
-def test_a_plan_that_never_has_seen_enough_is_given_up_for_now(
+def test_planning_fails_if_it_exceeds_the_maximum_number_of_observations(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     lab = Lab()
@@ -128,7 +128,7 @@ def test_a_plan_that_never_has_seen_enough_is_given_up_for_now(
 
 
 @pytest.mark.parametrize("meddled", [False, True])
-def test_a_rotation_that_is_asked_for_in_a_comparison_is_made_though_it_is_observed_anew(
+def test_a_rotation_requested_in_a_resync_happens_even_after_a_ledger_conflict(
     meddled: bool,
 ) -> None:
     lab = Lab()
@@ -149,7 +149,7 @@ def test_a_rotation_that_is_asked_for_in_a_comparison_is_made_though_it_is_obser
     assert lab.served_hash() != first
 
 
-def test_a_comparison_goes_on_counting_the_failures_that_no_ledger_could_keep() -> None:
+def test_a_resync_keeps_counting_failures_that_could_not_be_stored_in_the_ledger() -> None:
     lab = Lab()
     lab.run()
     now = lab.clock.now()
@@ -160,7 +160,7 @@ def test_a_comparison_goes_on_counting_the_failures_that_no_ledger_could_keep() 
     assert report.failure.count == 4
 
 
-def test_what_needs_a_person_is_written_down_once_also_where_it_is_about_a_key() -> None:
+def test_a_finding_about_a_key_is_audited_only_once() -> None:
     lab = Lab()
     lab.run()
     lab.vault.put("secret/moved", {"OTHER": "stays"})
@@ -172,7 +172,7 @@ def test_what_needs_a_person_is_written_down_once_also_where_it_is_about_a_key()
     assert (event.reason, event.key_hash) == (Reason.LEFT_BEHIND, lab.served_hash(PATH))
 
 
-def test_two_old_keys_that_stay_are_written_down_once_each() -> None:
+def test_two_blocked_old_keys_are_audited_once_each() -> None:
     lab = Lab()
     lab.run()
     for nonce in ("0" * 16, "1" * 16):
@@ -193,7 +193,7 @@ def test_every_workspace_that_a_target_names_is_listed() -> None:
     assert lab.context.fleet.dead_keys.dead_targets() == frozenset()
 
 
-def test_a_listing_that_is_refused_for_our_credential_stops_all_changes() -> None:
+def test_a_listing_rejected_as_unauthorized_blocks_all_writes() -> None:
     lab = Lab()
     lab.run()
     lab.faults.choose = nth("openrouter.list", 1, Kind.UNAUTHORISED)
@@ -202,7 +202,7 @@ def test_a_listing_that_is_refused_for_our_credential_stops_all_changes() -> Non
     assert lab.context.rate_limiter.blocked_reason() == report.listing_error
 
 
-def test_the_dead_are_those_whose_key_is_gone_disabled_by_others_or_expired() -> None:
+def test_a_served_key_counts_as_invalid_if_deleted_expired_or_disabled_by_others() -> None:
     names = ("a_new", "alive", "gone", "disabled", "ours", "expired", "lasting")
     lab = Lab(tuple(target(each, path=f"secret/{each}") for each in names[1:]))
     lab.checker.other_field_value = None
@@ -241,7 +241,7 @@ def test_the_dead_are_those_whose_key_is_gone_disabled_by_others_or_expired() ->
 
 
 @pytest.mark.parametrize("trouble", ["forgotten", "unreadable"])
-def test_a_target_let_go_of_which_nothing_can_be_told_holds_up_no_other(trouble: str) -> None:
+def test_a_removed_target_with_a_missing_or_unreadable_ledger_blocks_no_other(trouble: str) -> None:
     lab = Lab(tuple(target(each, path=f"secret/{each}") for each in ("app", "one", "two")))
     lab.run(full=True)
     lab.targets = lab.targets[:1]
@@ -272,7 +272,7 @@ def _of(report: ResyncReport, name: str) -> ReconcileReport:
     return next(each for each in report.reports if each.target.name == name)
 
 
-def test_a_workspace_that_openrouter_does_not_know_leaves_the_other_targets_looked_after(
+def test_an_unknown_workspace_does_not_block_the_other_targets(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     lab = _apart(known=False)
@@ -297,7 +297,7 @@ def test_a_workspace_that_openrouter_does_not_know_leaves_the_other_targets_look
     assert "used by two" in caplog.text
 
 
-def test_a_target_is_told_of_its_unknown_workspace_until_the_workspace_is_known() -> None:
+def test_a_target_has_a_finding_for_as_long_as_its_workspace_is_unknown() -> None:
     lab = _apart(known=True)
     lab.run(full=True)
     served = lab.served_hash("secret/two") or ""
@@ -322,7 +322,7 @@ def test_a_target_is_told_of_its_unknown_workspace_until_the_workspace_is_known(
     assert lab.served_hash("secret/two") == served
 
 
-def test_a_key_of_a_workspace_that_is_not_listed_does_not_count_as_dead() -> None:
+def test_a_key_in_a_workspace_that_cannot_be_listed_does_not_count_as_invalid() -> None:
     lab = _apart(known=True)
     lab.run(full=True)
     lab.account.workspaces = set()
@@ -338,7 +338,7 @@ def test_a_key_of_a_workspace_that_is_not_listed_does_not_count_as_dead() -> Non
     assert set(found) == {frozenset()}
 
 
-def test_a_key_that_was_lost_in_a_workspace_goes_once_that_is_listed_again() -> None:
+def test_an_orphaned_key_is_removed_once_its_workspace_can_be_listed_again() -> None:
     lab = _apart(known=True)
     lab.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
     lab.run(full=True)
@@ -357,7 +357,9 @@ def test_a_key_that_was_lost_in_a_workspace_goes_once_that_is_listed_again() -> 
 
 
 @pytest.mark.parametrize("kind", [Kind.ERROR, Kind.UNAUTHORISED])
-def test_a_listing_of_one_workspace_that_fails_for_another_reason_is_none(kind: Kind) -> None:
+def test_a_transient_or_authentication_error_in_one_workspace_fails_the_whole_listing(
+    kind: Kind,
+) -> None:
     lab = _apart(known=True)
     lab.faults.choose = nth("openrouter.list", 2, kind)
     report = resync(lab.context, lab.targets)
@@ -365,7 +367,7 @@ def test_a_listing_of_one_workspace_that_fails_for_another_reason_is_none(kind: 
     assert report.listing_error is not None
 
 
-def test_a_workspace_that_the_management_key_may_not_list_ends_no_listing_of_the_others() -> None:
+def test_a_forbidden_workspace_does_not_fail_the_listing_of_the_others() -> None:
     lab = _apart(known=True)
     lab.faults.choose = nth("openrouter.list", 2, Kind.FORBIDDEN)
     report = resync(lab.context, lab.targets)
@@ -387,7 +389,7 @@ def _let_go_apart() -> tuple[Lab, str]:
     return lab, old
 
 
-def test_a_target_let_go_that_was_alone_in_its_workspace_is_finished() -> None:
+def test_a_removed_target_that_was_alone_in_its_workspace_still_retires_its_old_key() -> None:
     lab, old = _let_go_apart()
     served = lab.served_hash("secret/two") or ""
     lab.live(timedelta(hours=30))
@@ -396,7 +398,7 @@ def test_a_target_let_go_that_was_alone_in_its_workspace_is_finished() -> None:
 
 
 @pytest.mark.parametrize("kind", [Kind.FORBIDDEN, Kind.ERROR])
-def test_where_the_workspaces_cannot_be_asked_for_those_that_targets_name_are_listed(
+def test_if_workspaces_cannot_be_enumerated_only_the_configured_ones_are_listed(
     kind: Kind, caplog: pytest.LogCaptureFixture
 ) -> None:
     lab, old = _let_go_apart()
@@ -409,7 +411,7 @@ def test_where_the_workspaces_cannot_be_asked_for_those_that_targets_name_are_li
 
 
 @pytest.mark.parametrize("kind", [Kind.FORBIDDEN, Kind.ERROR])
-def test_a_workspace_that_no_target_names_is_left_out_where_it_cannot_be_listed(
+def test_an_unconfigured_workspace_is_skipped_if_it_cannot_be_listed(
     kind: Kind, caplog: pytest.LogCaptureFixture
 ) -> None:
     lab, old = _let_go_apart()
@@ -424,7 +426,7 @@ def test_a_workspace_that_no_target_names_is_left_out_where_it_cannot_be_listed(
     assert lab.account.accepts(old), "its grace is not over"
 
 
-def test_a_listing_of_a_workspace_that_is_refused_for_our_credential_is_none() -> None:
+def test_an_unauthorized_listing_of_an_unconfigured_workspace_blocks_all_writes() -> None:
     lab, _ = _let_go_apart()
     lab.faults.choose = nth("openrouter.list", 2, Kind.UNAUTHORISED)
     report = resync(lab.context, lab.targets)
@@ -432,9 +434,7 @@ def test_a_listing_of_a_workspace_that_is_refused_for_our_credential_is_none() -
     assert lab.context.rate_limiter.blocked_reason() == report.listing_error
 
 
-def test_a_claim_of_a_target_let_go_is_settled_by_a_listing_begun_after_its_ledger_was_read() -> (
-    None
-):
+def test_a_removed_targets_claim_is_recovered_with_a_listing_newer_than_its_ledger() -> None:
     lab = _apart(known=True)
     lab.run(full=True)
     lab.clock.advance(timedelta(hours=12, minutes=1))
@@ -458,7 +458,7 @@ def test_a_claim_of_a_target_let_go_is_settled_by_a_listing_begun_after_its_ledg
     assert book.claim is None
 
 
-def test_what_a_comparison_counts_of_keys_that_no_ledger_knows() -> None:
+def test_a_resync_counts_orphaned_and_unmanaged_keys() -> None:
     lab = Lab(targets=(target(), target("b", path="secret/b")))
     for _ in range(2):
         lab.run(full=True)
@@ -474,7 +474,7 @@ def test_what_a_comparison_counts_of_keys_that_no_ledger_knows() -> None:
     assert (told.orphans, told.foreign) == (2, 2)
 
 
-def test_a_rotation_is_made_also_where_the_first_look_at_its_target_failed() -> None:
+def test_a_requested_rotation_happens_even_if_the_first_ledger_read_failed() -> None:
     lab = Lab()
     lab.run()
     lab.clock.advance(timedelta(hours=1))

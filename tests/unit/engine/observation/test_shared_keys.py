@@ -1,4 +1,4 @@
-"""A key is in use while another field in Vault holds it, whatever this configuration names."""
+"""A key is in use while any field in Vault holds it, even a field outside the configuration."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def sentences(report: ReconcileReport) -> str:
     return " ".join(each.sentence for each in report.plan.findings)
 
 
-def test_a_key_stays_on_that_a_target_serves_which_left_the_configuration() -> None:
+def test_a_key_stays_enabled_while_a_removed_target_serves_it() -> None:
     lab, key = shared()
     rotate(lab)
     configure(lab, "app")
@@ -69,7 +69,7 @@ def test_a_key_stays_on_that_a_target_serves_which_left_the_configuration() -> N
     assert key not in lab.account.keys, "nobody holds it any more"
 
 
-def test_a_key_stays_on_that_a_target_of_another_file_with_the_same_state_serves() -> None:
+def test_a_key_stays_enabled_while_a_target_in_another_configuration_serves_it() -> None:
     lab, key = shared("search")
     configure(lab, "app")  # no process ever knows both
     lab.run(full=True)
@@ -79,7 +79,7 @@ def test_a_key_stays_on_that_a_target_of_another_file_with_the_same_state_serves
     assert SEARCH in sentences(lab.run())
 
 
-def test_a_key_that_somebody_else_disabled_is_not_deleted_while_another_file_serves_it() -> None:
+def test_a_manually_disabled_key_is_not_deleted_while_another_configuration_serves_it() -> None:
     lab, key = shared("search")
     configure(lab, "app")
     lab.run(full=True)
@@ -89,7 +89,7 @@ def test_a_key_that_somebody_else_disabled_is_not_deleted_while_another_file_ser
     assert key in lab.account.keys, "whoever disabled it can still enable it"
 
 
-def test_an_old_key_stays_that_somebody_puts_back_where_no_configuration_looks_any_more() -> None:
+def test_an_old_key_stays_enabled_if_it_is_restored_into_an_unconfigured_field() -> None:
     lab, key = shared("search")
     value = lab.vault.current(SEARCH)
     rotate(lab, "search")
@@ -130,7 +130,7 @@ def close(lab: Lab) -> None:
     lab.process.context = replace(lab.context, secrets=secrets)
 
 
-def test_a_field_that_may_not_be_read_keeps_the_key_that_it_held_and_the_right_is_named() -> None:
+def test_a_forbidden_field_protects_its_last_key_and_the_finding_names_the_capability() -> None:
     lab, key = shared()
     rotate(lab)
     configure(lab, "app")
@@ -140,7 +140,7 @@ def test_a_field_that_may_not_be_read_keeps_the_key_that_it_held_and_the_right_i
     assert "needs read on secret/data/search" in sentences(lab.run())
 
 
-def test_a_field_that_is_deleted_uses_nothing() -> None:
+def test_a_deleted_field_no_longer_protects_its_key() -> None:
     lab, key = shared()
     rotate(lab)
     configure(lab, "app")
@@ -149,7 +149,7 @@ def test_a_field_that_is_deleted_uses_nothing() -> None:
     assert key not in lab.account.keys
 
 
-def test_a_leaked_key_goes_whoever_holds_it_outside_of_the_configuration() -> None:
+def test_a_leaked_key_is_disabled_even_if_an_unconfigured_field_holds_it() -> None:
     lab, key = shared()
     configure(lab, "app")
     outcome = rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
@@ -167,7 +167,7 @@ def test_no_rotation_waits_for_a_field_outside_of_the_configuration() -> None:
     assert lab.account.accepts(key)
 
 
-def test_a_target_that_ended_leaves_a_key_on_that_a_field_outside_still_holds() -> None:
+def test_ending_a_target_leaves_a_key_enabled_while_an_unconfigured_field_holds_it() -> None:
     lab, key = shared()
     configure(lab, "app")
     lab.targets = (replace(lab.targets[0], access=AccessState.ENDED),)
@@ -187,7 +187,7 @@ def test_no_suspension_waits_for_a_field_outside_of_the_configuration() -> None:
     assert not lab.account.accepts(key)
 
 
-def test_a_key_is_kept_that_somebody_puts_back_into_another_target_right_before_it_goes() -> None:
+def test_a_key_is_kept_if_it_is_restored_into_another_target_just_before_its_disable() -> None:
     lab, key = shared()
     value = lab.vault.current(SEARCH)
     rotate(lab, "search")
@@ -207,7 +207,7 @@ def test_a_key_is_kept_that_somebody_puts_back_into_another_target_right_before_
     assert lab.account.accepts(key)
 
 
-def test_after_the_deadline_the_advice_is_what_helps() -> None:
+def test_after_the_deadline_the_finding_advises_rotating_the_other_target() -> None:
     lab, key = shared()
     rotate(lab)
     for _ in range(8):

@@ -1,4 +1,4 @@
-"""What a process does not know of the other targets: no key goes while one may serve it."""
+"""No key is removed while a target that the process has not observed might be serving it."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def _findings(report: ReconcileReport) -> set[Reason]:
 
 
 @pytest.mark.parametrize("what", ["metadata", "value"])
-def test_a_key_that_a_target_unread_since_the_start_may_serve_is_kept_until_it_was_read(
+def test_an_old_key_is_kept_until_every_other_target_has_been_read(
     what: str,
 ) -> None:
     lab, old = _old_key_about_to_go()
@@ -113,7 +113,7 @@ def test_a_key_that_a_target_unread_since_the_start_may_serve_is_kept_until_it_w
     assert not _disabled(lab, old)
 
 
-def test_a_key_put_into_another_secret_while_nobody_ran_is_found_before_any_key_goes() -> None:
+def test_a_key_pasted_into_another_secret_during_downtime_is_found_before_any_removal() -> None:
     lab, old = _old_key_about_to_go()
     _put_by_hand(lab, old)
     _boot(lab)
@@ -122,7 +122,7 @@ def test_a_key_put_into_another_secret_while_nobody_ran_is_found_before_any_key_
     assert not _disabled(lab, old)
 
 
-def test_a_secret_that_may_not_be_read_keeps_what_its_ledger_names_and_no_other_key() -> None:
+def test_a_forbidden_secret_protects_only_the_key_that_its_ledger_names() -> None:
     lab, old = _old_key_about_to_go()
     _boot(lab, blind=DENIED)
     lab.run(full=True)
@@ -143,7 +143,7 @@ def test_a_key_of_an_unreadable_secret_is_kept_where_its_ledger_names_it() -> No
     assert not _disabled(lab, old)
 
 
-def test_what_a_target_with_a_ledger_of_a_newer_program_serves_is_read_from_its_secret() -> None:
+def test_the_served_key_of_a_target_with_a_newer_ledger_is_read_from_its_secret() -> None:
     lab, old = _old_key_about_to_go()
     _put_by_hand(lab, old)
     ledger = next(path for path in lab.vault.paths if path.endswith("targets/two"))
@@ -154,7 +154,7 @@ def test_what_a_target_with_a_ledger_of_a_newer_program_serves_is_read_from_its_
     assert not _disabled(lab, old)
 
 
-def test_a_target_that_is_away_holds_up_others_only_once_it_was_last_seen_before_one_resync() -> (
+def test_an_unavailable_target_that_was_observed_within_the_resync_interval_blocks_nothing() -> (
     None
 ):
     lab, old = _old_key_about_to_go(after=timedelta(minutes=30))
@@ -178,9 +178,7 @@ def _passes_under_cron(lab: Lab, passes: int, key_hash: str) -> int:
     return passes
 
 
-def test_a_damaged_path_keeps_others_old_keys_for_one_resync_also_if_no_process_lives_that_long() -> (
-    None
-):
+def test_a_damaged_path_delays_removals_for_one_resync_interval_even_under_cron() -> None:
     lab, old = _old_key_about_to_go()
     assert _passes_under_cron(lab, 12, old) == 4
     ledger, versions = lab.ledger("two"), len(lab.vault.paths["state/targets/two"])
@@ -196,7 +194,7 @@ def test_a_damaged_path_keeps_others_old_keys_for_one_resync_also_if_no_process_
     assert ledger.unread_since is None
 
 
-def test_a_damaged_path_of_a_target_without_a_ledger_holds_others_up_no_longer() -> None:
+def test_a_damaged_path_without_a_ledger_also_delays_removals_for_only_one_interval() -> None:
     lab, old = _old_key_about_to_go()
     lab.vault.forget("state/targets/two")
     assert _passes_under_cron(lab, 12, old) == 4
@@ -210,7 +208,7 @@ def test_the_key_that_a_target_with_a_damaged_path_serves_stays() -> None:
     assert _passes_under_cron(lab, 12, old) == 12
 
 
-def test_an_answer_that_is_lost_once_is_not_noted() -> None:
+def test_a_single_failed_read_does_not_mark_the_target_as_unread() -> None:
     lab, _ = _old_key_about_to_go()
     _boot(lab)
     lab.faults.choose = nth("vault.metadata", 1, Kind.ERROR)
@@ -219,7 +217,7 @@ def test_an_answer_that_is_lost_once_is_not_noted() -> None:
     assert not any("unread_since" in (each.data or {}) for each in ledgers)
 
 
-def test_a_target_let_go_whose_secret_cannot_be_read_holds_up_no_other() -> None:
+def test_a_removed_target_whose_secret_cannot_be_read_blocks_no_other() -> None:
     lab, old = _old_key_about_to_go()
     lab.targets = lab.targets[:1]
     _boot(lab, blind=AWAY)
@@ -229,7 +227,7 @@ def test_a_target_let_go_whose_secret_cannot_be_read_holds_up_no_other() -> None
     assert not lab.context.fleet.index.other_targets_serving(lab.served_hash(OTHER) or "", "app")
 
 
-def test_the_keys_of_a_target_let_go_whose_ledger_is_gone_too_are_left_alone() -> None:
+def test_the_keys_of_a_removed_target_without_a_ledger_are_left_alone() -> None:
     lab, old = _old_key_about_to_go()
     theirs = {each.hash: each for each in lab.account.keys.values() if "/two/" in each.name}
     assert len(theirs) == 2
@@ -244,7 +242,7 @@ def test_the_keys_of_a_target_let_go_whose_ledger_is_gone_too_are_left_alone() -
 @pytest.mark.parametrize(
     "trouble", ["no ledger", "a ledger of a newer version", "a key put by hand"]
 )
-def test_right_before_a_removal_a_command_finds_out_what_the_others_serve(trouble: str) -> None:
+def test_a_command_checks_what_other_targets_serve_just_before_a_removal(trouble: str) -> None:
     lab, old = _old_key_about_to_go()
     _put_by_hand(lab, old)
     if trouble == "no ledger":
@@ -257,7 +255,7 @@ def test_right_before_a_removal_a_command_finds_out_what_the_others_serve(troubl
     assert not _disabled(lab, old)
 
 
-def test_what_was_last_seen_before_one_resync_is_looked_at_again_and_nothing_else() -> None:
+def test_a_peer_is_observed_again_only_after_the_resync_interval() -> None:
     lab, _ = _old_key_about_to_go()
     _boot(lab)
     assert observe_stale_peers(lab.context, "app") == ()
@@ -270,7 +268,7 @@ def test_what_was_last_seen_before_one_resync_is_looked_at_again_and_nothing_els
     assert lab.faults.calls[calls:] == ["vault.read_ledger", "vault.metadata"]
 
 
-def test_a_secret_that_was_deleted_or_never_written_serves_nothing_and_holds_nobody_up() -> None:
+def test_a_deleted_or_never_written_secret_does_not_block_removals() -> None:
     lab, old = _old_key_about_to_go()
     lab.began.discard("two")  # a person takes it away
     lab.vault.delete(OTHER)
@@ -281,7 +279,7 @@ def test_a_secret_that_was_deleted_or_never_written_serves_nothing_and_holds_nob
 
 
 @pytest.mark.parametrize(("timeout", "seconds"), [(300, 15), (40, 10)])
-def test_a_removal_that_others_hold_up_is_tried_again_after_a_short_while_and_says_why(
+def test_a_removal_blocked_by_a_peer_logs_the_reason_and_is_retried_soon(
     timeout: int, seconds: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     lab, old = _old_key_about_to_go()

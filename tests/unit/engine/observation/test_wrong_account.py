@@ -1,4 +1,4 @@
-"""What looks like an answer, and is none: the listing of another account."""
+"""A key listing from another account must not be mistaken for the deletion of our keys."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import CLAIM_TIMEOUT, Lab
 
 
-def test_with_another_account_no_key_is_made_and_the_lost_one_goes_later() -> None:
+def test_no_key_is_created_in_the_wrong_account_and_the_orphan_is_removed_later() -> None:
     lab = Lab()
     lab.run()
     lab.clock.advance(timedelta(hours=12))

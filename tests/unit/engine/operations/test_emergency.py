@@ -1,6 +1,6 @@
-"""A leaked key is refused ten seconds after `rotate NAME --compromised`, whatever the state of things.
+"""A leaked key is rejected within ten seconds of an emergency command, in any initial state.
 
-The clock counts what calls take, and what the command waits for besides.
+The fake clock counts both the latency of calls and the time that the command waits.
 """
 
 from __future__ import annotations
@@ -144,7 +144,7 @@ WAYS: dict[str, Callable[[Operation, str], Outcome]] = {
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("name", STATES)
-def test_a_leaked_key_is_refused_within_ten_seconds(name: str, way: str) -> None:
+def test_a_leaked_key_is_rejected_within_ten_seconds(name: str, way: str) -> None:
     lab = Lab(targets=(target(), target("other", path=OTHER)))
     lab.vault.put(OTHER, {"OTHER": "stays"})
     lab.run(full=True)
@@ -176,7 +176,7 @@ def test_a_leaked_key_is_refused_within_ten_seconds(name: str, way: str) -> None
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_while_it_works_the_others_are_waited_for_only_once(way: str) -> None:
+def test_an_unresponsive_peer_is_waited_for_only_once_while_the_leaked_key_works(way: str) -> None:
     """Two targets use the key, and a third does not answer, whichever of them is replaced."""
     lab = Lab(targets=(target(), target("other", path=OTHER), target("third", path=THIRD)))
     lab.vault.put(OTHER, {"OTHER": "stays"})
@@ -218,7 +218,7 @@ def after_a_full_disk(lab: Lab, path: Path) -> WaitBudget:
     return patience
 
 
-def test_without_any_patience_left_the_target_that_serves_the_key_is_found_all_the_same() -> None:
+def test_the_target_that_serves_a_key_is_found_even_with_an_exhausted_wait_budget() -> None:
     """A full disk may have taken all of it, but Vault answers at once."""
     lab = Lab()
     lab.run(full=True)
@@ -230,7 +230,7 @@ def test_without_any_patience_left_the_target_that_serves_the_key_is_found_all_t
     )
 
 
-def test_a_full_disk_and_another_process_are_waited_for_together(tmp_path: Path) -> None:
+def test_a_full_disk_and_the_claim_of_another_process_share_one_wait_budget(tmp_path: Path) -> None:
     lab = Lab()
     lab.run(full=True)
     leaked = lab.served_hash() or ""
@@ -244,7 +244,7 @@ def test_a_full_disk_and_another_process_are_waited_for_together(tmp_path: Path)
 
 
 @pytest.mark.parametrize("hanging", ["vault", "vault.write_ledger", "vault.write"])
-def test_a_full_disk_and_a_vault_that_hangs_are_waited_for_together(
+def test_a_full_disk_and_a_hanging_vault_share_one_wait_budget(
     tmp_path: Path, hanging: str
 ) -> None:
     lab = Lab()

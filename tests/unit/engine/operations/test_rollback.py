@@ -1,4 +1,4 @@
-"""An operator goes back to an older key: from each of its stages, and with everything going wrong."""
+"""Rollback to an older key: from each retirement stage, and under faults and races."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def test_a_rollback_to_a_blocked_key_serves_it() -> None:
     assert_rolled_back(lab, old, new)
 
 
-def test_a_rollback_in_quarantine_enables_proves_and_then_publishes_the_old_key() -> None:
+def test_a_rollback_in_quarantine_enables_verifies_and_then_publishes_the_old_key() -> None:
     lab = Lab()
     old, new = quarantined(lab)
     begun = len(lab.trail.lines)
@@ -141,7 +141,7 @@ def test_a_rollback_in_quarantine_enables_proves_and_then_publishes_the_old_key(
     lab.check_at_rest()
 
 
-def test_the_same_command_again_changes_nothing() -> None:
+def test_repeating_a_rollback_changes_nothing() -> None:
     lab = Lab()
     old, _ = rotated(lab)
     back(lab, old)
@@ -164,7 +164,7 @@ def test_a_rollback_can_be_rolled_back() -> None:
     lab.check_at_rest()
 
 
-def test_other_fields_stay_as_they_are_now() -> None:
+def test_a_rollback_preserves_the_current_values_of_other_fields() -> None:
     lab = Lab()
     old, _ = rotated(lab)
     lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "THEIRS": "newer than the old value"})
@@ -182,7 +182,7 @@ def test_a_hold_does_not_stop_a_rollback_and_stays() -> None:
     assert book_of(lab).hold is not None
 
 
-def test_a_rollback_goes_before_a_rotation_that_is_due() -> None:
+def test_a_rollback_takes_precedence_over_a_rotation_that_is_due() -> None:
     lab = Lab(cache=timedelta(days=30))
     old, new = rotated(lab)
     lab.clock.advance(timedelta(hours=13))
@@ -211,7 +211,7 @@ def test_rollbacks_are_never_counted_as_paste_backs() -> None:
     assert hold.reason is Reason.CONTESTED
 
 
-def test_a_value_that_is_gone_from_vault_is_refused_before_anything_changes() -> None:
+def test_a_rollback_to_a_destroyed_value_is_rejected_before_any_change() -> None:
     lab = Lab()
     old, new = quarantined(lab)
     for version in range(1, len(lab.vault.paths[PATH])):
@@ -225,7 +225,7 @@ def test_a_value_that_is_gone_from_vault_is_refused_before_anything_changes() ->
     assert lab.account.keys[old].disabled
 
 
-def test_a_value_destroyed_after_it_was_seen_is_refused_before_anything_changes() -> None:
+def test_a_rollback_to_a_value_destroyed_after_it_was_read_is_rejected_before_any_change() -> None:
     lab = Lab()
     old, _ = quarantined(lab)
     read, seen = lab.context.secrets.read, list[int | None]()
@@ -245,7 +245,7 @@ def test_a_value_destroyed_after_it_was_seen_is_refused_before_anything_changes(
     assert len(lab.trail.lines) == written
 
 
-def test_a_key_that_is_deleted_in_the_console_is_refused() -> None:
+def test_a_rollback_to_a_key_that_was_deleted_in_the_console_is_rejected() -> None:
     lab = Lab()
     old, new = rotated(lab)
     lab.account.keys.pop(old)
@@ -273,7 +273,7 @@ def test_an_old_key_that_does_not_work_is_not_published_and_gets_a_full_grace() 
     lab.check_at_rest()
 
 
-def test_while_nothing_works_it_is_an_outage_and_the_newer_key_stays() -> None:
+def test_a_rollback_reports_an_outage_and_keeps_the_newer_key_if_no_key_verifies() -> None:
     lab = Lab()
     old, new = rotated(lab)
     accepts = lab.account.accepts
@@ -302,7 +302,7 @@ def meddle(lab: Lab, fields: dict[str, str]) -> None:
     lab.context.secrets.write = meddling  # type: ignore[method-assign, assignment]
 
 
-def test_a_stranger_who_writes_another_field_costs_one_more_try() -> None:
+def test_a_concurrent_write_to_another_field_causes_one_retry() -> None:
     lab = Lab()
     old, new = quarantined(lab)
     meddle(lab, {"THEIRS": "new"})
@@ -311,9 +311,7 @@ def test_a_stranger_who_writes_another_field_costs_one_more_try() -> None:
     assert (lab.vault.current(PATH) or {})["THEIRS"] == "new"
 
 
-def test_a_third_key_that_was_put_back_for_a_while_during_a_rollback_gets_its_grace_afresh() -> (
-    None
-):
+def test_a_third_key_briefly_restored_during_a_rollback_gets_a_new_grace_period() -> None:
     lab = Lab()
     third, old = rotated(lab)
     lab.clock.advance(timedelta(minutes=50))
@@ -336,7 +334,7 @@ def test_a_third_key_that_was_put_back_for_a_while_during_a_rollback_gets_its_gr
     assert entry_of(lab, third).since >= began
 
 
-def test_a_stranger_who_writes_our_field_keeps_his_value_and_the_old_key_retires_anew() -> None:
+def test_a_concurrent_write_to_our_field_is_kept_and_the_old_key_retires_again() -> None:
     lab = Lab()
     old, _ = quarantined(lab)
     third = lab.account.make(NewKeySpec("made by hand"))
@@ -352,7 +350,7 @@ def test_a_stranger_who_writes_our_field_keeps_his_value_and_the_old_key_retires
     assert old in lab.account.deleted
 
 
-def test_a_stranger_who_puts_the_old_value_back_himself_has_done_the_same() -> None:
+def test_a_concurrent_write_of_the_old_value_completes_the_rollback() -> None:
     lab = Lab()
     old, new = rotated(lab)
     value = (lab.vault.paths[PATH][1].data or {})[FIELD]
@@ -362,7 +360,7 @@ def test_a_stranger_who_puts_the_old_value_back_himself_has_done_the_same() -> N
     assert book_of(lab).put_back is None
 
 
-def test_a_lost_answer_with_another_value_behind_it_lets_the_old_key_retire_anew() -> None:
+def test_the_old_key_retires_again_if_a_lost_response_is_followed_by_another_value() -> None:
     lab = Lab()
     old, _ = quarantined(lab)
     third = lab.account.make(NewKeySpec("made by hand"))
@@ -384,7 +382,7 @@ def test_a_lost_answer_with_another_value_behind_it_lets_the_old_key_retire_anew
     assert lab.clock.now() - entry.since < CLAIM_TIMEOUT
 
 
-def test_a_version_that_was_made_again_with_another_value_is_not_published() -> None:
+def test_a_version_that_was_recreated_with_another_value_is_not_published() -> None:
     lab = Lab()
     old, new = quarantined(lab)
     read, seen = lab.context.secrets.read, list[int | None]()
@@ -404,7 +402,7 @@ def test_a_version_that_was_made_again_with_another_value_is_not_published() -> 
     assert book_of(lab).claim is None
 
 
-def test_what_openrouter_says_of_the_old_key_now_stands_in_the_ledger() -> None:
+def test_a_rollback_records_the_old_keys_current_expiry_in_the_ledger() -> None:
     lab = Lab()
     old, _ = rotated(lab)
     expires_at = lab.clock.now() + timedelta(days=90)
@@ -439,7 +437,7 @@ def test_nothing_is_enabled_once_writing_the_intent_has_used_up_the_claim() -> N
     assert lab.served_hash() == new
 
 
-def test_a_key_that_is_deleted_right_before_it_is_enabled_is_told_as_gone() -> None:
+def test_a_key_that_is_deleted_just_before_it_is_enabled_is_reported_as_gone() -> None:
     lab = Lab()
     old, new = quarantined(lab)
     get = lab.context.issuer.get
@@ -458,7 +456,7 @@ def test_a_key_that_is_deleted_right_before_it_is_enabled_is_told_as_gone() -> N
 
 
 @pytest.mark.parametrize("kind", [Kind.REFUSED, Kind.ERROR, Kind.UNAUTHORISED])
-def test_an_enable_that_did_definitely_not_happen_ends_the_claim(kind: Kind) -> None:
+def test_an_enable_that_definitely_failed_releases_the_claim(kind: Kind) -> None:
     lab = Lab()
     old, _ = quarantined(lab)
     before = entry_of(lab, old)
@@ -468,7 +466,7 @@ def test_an_enable_that_did_definitely_not_happen_ends_the_claim(kind: Kind) -> 
     assert entry_of(lab, old) == before
 
 
-def test_a_place_for_the_write_is_obtained_before_the_claim() -> None:
+def test_the_write_permit_is_acquired_before_the_claim() -> None:
     lab = Lab()
     old, _ = quarantined(lab)
     claimed: list[bool] = []
@@ -479,7 +477,7 @@ def test_a_place_for_the_write_is_obtained_before_the_claim() -> None:
     assert claimed == [False]
 
 
-def test_another_process_that_claims_is_waited_for() -> None:
+def test_a_rollback_waits_for_the_claim_of_another_process() -> None:
     lab = Lab()
     old, new = rotated(lab)
     lab.faults.choose = nth("vault.write", 1, Kind.DIE_BEFORE)
@@ -495,7 +493,7 @@ def test_another_process_that_claims_is_waited_for() -> None:
     assert_rolled_back(lab, old, new)
 
 
-def test_a_process_that_dies_after_the_publish_is_settled_by_a_promotion() -> None:
+def test_a_crash_after_the_publish_is_recovered_by_promoting_the_old_key() -> None:
     lab = Lab()
     old, new = quarantined(lab)
     lab.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
@@ -532,7 +530,7 @@ def test_a_key_that_an_interrupted_rollback_enabled_is_graced_drained_and_delete
     lab.check_at_rest()
 
 
-def test_an_enable_that_lands_hours_late_is_reported_and_a_person_ends_it() -> None:
+def test_an_enable_delayed_by_hours_is_recorded_and_an_operator_can_retire_the_key() -> None:
     """The process stood still between its last check and the call, until the key was disabled."""
     lab = Lab()
     old, new = quarantined(lab)
@@ -561,7 +559,7 @@ def calls(arrange: Callable[[Lab], tuple[str, str]]) -> tuple[str, ...]:
     return tuple(lab.faults.calls[begun:])
 
 
-def test_the_undisturbed_rollback_reaches_every_kind_of_call() -> None:
+def test_a_fault_free_rollback_makes_every_kind_of_call() -> None:
     assert set(calls(quarantined)) >= {
         "audit.append",
         "openrouter.enable",

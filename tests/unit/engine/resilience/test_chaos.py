@@ -1,8 +1,8 @@
-"""Several things go wrong at once: seeded lives of two processes, with people's hands beside.
+"""Seeded runs of two processes, with several simultaneous faults and operator actions.
 
-Each seed chooses faults for both processes, pauses in which the other one lives, and
-what people do between and during them. What people do is chosen so that nothing is
-excused: the promises hold without exception.
+Each seed chooses faults for both processes, stalls during which the other process runs, and
+operator actions between and during those stalls. The actions are chosen so that the invariants must
+hold without any exemption.
 """
 
 from __future__ import annotations
@@ -167,7 +167,7 @@ class Chaos:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_whatever_goes_wrong_together_no_promise_is_broken(seed: int) -> None:
+def test_no_combination_of_faults_and_operator_actions_violates_an_invariant(seed: int) -> None:
     chaos = Chaos(seed)
     chaos.live()
     assert chaos.lab.account.minted > 0

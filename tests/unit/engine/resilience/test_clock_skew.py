@@ -1,4 +1,4 @@
-"""A machine whose clock is behind cuts no wait short."""
+"""A local clock that is behind does not shorten any waiting period."""
 
 from __future__ import annotations
 

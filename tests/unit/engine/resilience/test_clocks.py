@@ -1,4 +1,4 @@
-"""Wrong clocks, at OpenRouter, in Vault or here, cause no rotation that the policy does not name."""
+"""Wrong clocks cause no rotation that the policy does not call for."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_the_clock_of_openrouter_does_not_decide_how_often_keys_are_replaced(
     assert keys_made_in(lab, 6) == keys
 
 
-def test_a_key_whose_age_an_earlier_release_took_from_openrouter_is_not_replaced_at_once() -> None:
+def test_a_key_whose_age_an_earlier_release_took_from_openrouter_is_not_rotated_early() -> None:
     lab = Lab(targets=(target(policy=EVERY),))
     lab.run()
     document = encode_ledger(lab.ledger() or pytest.fail("no ledger"))

@@ -1,4 +1,4 @@
-"""Any number of processes work on the same targets: what keeps them apart, and who need not wait."""
+"""Concurrent processes on the same targets: claims, races, and emergencies that do not wait."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def leaked(lab: Lab) -> str:
 # A claim's age.
 
 
-def test_a_hold_that_cron_repeats_does_not_keep_a_dead_claim_young() -> None:
+def test_a_repeated_hold_does_not_extend_the_claim_of_a_crashed_process() -> None:
     lab = serving()
     dies_in_a_rotation(lab)
     died = lab.clock.now()
@@ -81,7 +81,7 @@ def test_a_hold_that_cron_repeats_does_not_keep_a_dead_claim_young() -> None:
     assert lab.account.accepts(lab.served_hash() or "")
 
 
-def test_what_a_holder_writes_itself_makes_its_claim_young_again() -> None:
+def test_only_a_ledger_write_by_the_holder_renews_its_claim() -> None:
     lab = serving()
     seen: list[Claim | None] = []
     wrote = lab.faults.after_each
@@ -105,7 +105,7 @@ def test_what_a_holder_writes_itself_makes_its_claim_young_again() -> None:
     assert by_holder.written_at is None
 
 
-def test_each_process_judges_a_claim_by_the_time_out_that_it_carries() -> None:
+def test_a_claim_expires_after_its_holders_timeout_and_not_the_readers() -> None:
     lab = serving()
     rival = lab.another()
     limits = replace(rival.context.settings, claim_timeout=timedelta(minutes=30))
@@ -130,7 +130,7 @@ def reconcile_until_death(rival: Process) -> None:
 
 
 @pytest.mark.parametrize("call", ["vault.write_ledger", "openrouter.create", "vault.write"])
-def test_a_compromised_key_is_refused_within_seconds_though_a_dead_process_holds_the_target(
+def test_a_leaked_key_is_rejected_within_seconds_despite_a_crashed_claim_holder(
     call: str,
 ) -> None:
     lab = serving()
@@ -160,7 +160,7 @@ def test_a_compromised_key_is_refused_within_seconds_though_a_dead_process_holds
         ("openrouter.disable", 1),
     ],
 )
-def test_leaked_keys_are_refused_within_two_minutes_though_the_command_was_killed(
+def test_leaked_keys_are_rejected_within_two_minutes_even_if_the_command_was_killed(
     call: str, number: int, held: bool
 ) -> None:
     lab = serving()
@@ -179,7 +179,7 @@ def test_leaked_keys_are_refused_within_two_minutes_though_the_command_was_kille
     assert not lab.account.accepts(older)
 
 
-def test_an_emergency_makes_no_more_keys_than_it_needs_if_new_ones_do_not_work_at_once() -> None:
+def test_an_emergency_creates_only_one_extra_key_if_new_keys_take_a_minute_to_work() -> None:
     lab = serving()
     older = leaked(lab)
     lab.run(demand=OperatorRequest())
@@ -215,7 +215,7 @@ def together(lab: Lab, *commands: Callable[[], Outcome]) -> list[Outcome]:
 
 
 @pytest.mark.parametrize("works_after", [2, 40])
-def test_three_people_who_report_one_leak_get_one_new_key(works_after: int) -> None:
+def test_three_concurrent_reports_of_one_leak_return_the_same_new_key(works_after: int) -> None:
     lab = serving()
     old, slow = leaked(lab), new_keys_rejected(timedelta(seconds=works_after))
     lab.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
@@ -231,7 +231,7 @@ def test_three_people_who_report_one_leak_get_one_new_key(works_after: int) -> N
     assert not lab.account.accepts(old)
 
 
-def test_a_leak_that_is_reported_after_the_new_key_was_served_is_another_one() -> None:
+def test_a_leak_reported_after_the_new_key_was_published_causes_another_rotation() -> None:
     lab = serving()
     leaked(lab)
     first = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED).new
@@ -270,7 +270,7 @@ class Silent(FakeSecrets):
         return super().metadata(path)
 
 
-def test_an_emergency_publishes_first_and_names_the_targets_that_it_could_not_look_at() -> None:
+def test_an_emergency_publishes_first_and_names_the_targets_that_it_could_not_read() -> None:
     names = [target(), target("other", path=OTHER), target("third", path="secret/third")]
     lab = Lab(targets=tuple(names))
     lab.run(full=True)
@@ -324,7 +324,7 @@ def raced(lab: Lab, call: str, meanwhile: Callable[[], object]) -> None:
     lab.faults.before_each = first
 
 
-def test_whoever_loses_the_race_for_a_claim_looks_again_and_leaves_the_work_to_the_other() -> None:
+def test_the_loser_of_a_race_for_a_claim_leaves_the_rotation_to_the_winner() -> None:
     lab = serving()
     lab.clock.advance(timedelta(hours=12))
     rival = lab.another()
@@ -334,7 +334,7 @@ def test_whoever_loses_the_race_for_a_claim_looks_again_and_leaves_the_work_to_t
     assert lab.account.minted == 2
 
 
-def test_whoever_loses_the_race_for_the_first_ledger_looks_again() -> None:
+def test_the_loser_of_a_race_for_the_first_ledger_creates_no_second_key() -> None:
     lab = Lab()
     rival = lab.another()
     raced(lab, "vault.write_ledger", rival.run)
@@ -343,7 +343,7 @@ def test_whoever_loses_the_race_for_the_first_ledger_looks_again() -> None:
     assert lab.account.minted == 1
 
 
-def test_a_key_that_was_put_back_too_late_is_enabled_at_once_though_the_first_try_fails() -> None:
+def test_a_key_restored_just_before_its_disable_is_enabled_again_despite_a_failed_try() -> None:
     lab = serving()
     old, value = leaked(lab), dict(lab.vault.current(PATH) or {})
     lab.run(demand=OperatorRequest())
@@ -358,7 +358,7 @@ def test_a_key_that_was_put_back_too_late_is_enabled_at_once_though_the_first_tr
     assert lab.clock.now() - began < timedelta(minutes=1)
 
 
-def test_whoever_loses_the_race_for_the_installation_takes_the_other_s_id() -> None:
+def test_the_loser_of_a_race_for_the_installation_uses_the_winners_id() -> None:
     lab = Lab()
     theirs = replace(lab.another().context, new_id=lambda: "b" * 16)
     found: list[Installation] = []
@@ -368,7 +368,7 @@ def test_whoever_loses_the_race_for_the_installation_takes_the_other_s_id() -> N
     assert found == [ours] == [Installation("b" * 16, "test")]
 
 
-def test_a_leaked_key_is_refused_though_an_ordinary_rotation_was_faster() -> None:
+def test_a_leaked_key_is_disabled_even_if_an_ordinary_rotation_wins_the_race() -> None:
     lab = serving()
     old = leaked(lab)
     rival = lab.another()
@@ -383,7 +383,7 @@ def served_after_a_rotation(process: Process) -> str:
     return process.lab.served_hash() or ""
 
 
-def test_a_leaked_key_is_refused_though_the_late_publish_of_another_process_came_first() -> None:
+def test_a_leaked_key_is_disabled_even_if_a_delayed_publish_wins_the_race() -> None:
     lab = serving()
     old = leaked(lab)
     rival = lab.another()
@@ -401,7 +401,7 @@ def test_a_leaked_key_is_refused_though_the_late_publish_of_another_process_came
 # What is known of others.
 
 
-def test_what_is_known_of_other_targets_is_looked_at_again_once_it_is_older_than_a_resync() -> None:
+def test_peer_state_older_than_the_resync_interval_is_read_again_before_a_removal() -> None:
     lab = Lab(targets=(target(), target("other", path=OTHER)))
     lab.vault.put(OTHER, {"OTHER": "stays"})
     lab.run(full=True)
@@ -444,7 +444,7 @@ def test_a_key_is_kept_if_a_target_that_serves_it_was_left_out_of_the_configurat
     assert "left out may still use an old key" in outcome.detail
 
 
-def test_a_command_beside_a_silent_vault_says_so_in_the_end() -> None:
+def test_a_command_eventually_fails_if_vault_stays_unavailable() -> None:
     lab = serving()
     lab.faults.choose = lambda service, *_: Kind.ERROR if service == "vault" else None
     with pytest.raises(ServiceError):

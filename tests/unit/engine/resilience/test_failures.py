@@ -1,4 +1,4 @@
-"""What happens between two failures: the wait stands, whatever is tidied up meanwhile."""
+"""Repeated failures: retries back off, and abandoned keys are cleaned up in between."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def give_another_limit(lab: Lab) -> Make:
     return make
 
 
-def test_new_keys_that_never_work_are_made_one_by_one_with_growing_waits_and_cleaned_up() -> None:
+def test_new_keys_that_never_work_are_retried_with_backoff_and_cleaned_up() -> None:
     lab = Lab()
     lab.run()
     make = refuse_new_keys(lab)
@@ -75,7 +75,7 @@ def test_a_request_whose_new_key_never_works_makes_one_key_and_cleans_it_up() ->
     assert not book.retiring
 
 
-def test_a_failure_to_look_waits_no_longer_than_half_of_what_the_served_key_has_left() -> None:
+def test_the_retry_after_a_failed_lookup_waits_at_most_half_the_keys_remaining_lifetime() -> None:
     lab = Lab(targets=(target(key=KeySettings(expires_in=timedelta(hours=17))),))
     lab.run()
     lab.clock.advance(timedelta(hours=17, seconds=-20))
@@ -86,7 +86,7 @@ def test_a_failure_to_look_waits_no_longer_than_half_of_what_the_served_key_has_
     assert report.failure.next_try - report.finished_at <= timedelta(seconds=10)
 
 
-def test_a_vault_that_takes_no_writes_is_tried_again_with_growing_waits() -> None:
+def test_a_rejected_ledger_write_is_retried_with_backoff() -> None:
     lab = Lab()
     lab.run()
     lab.clock.advance(timedelta(hours=12))
@@ -103,7 +103,7 @@ def test_a_vault_that_takes_no_writes_is_tried_again_with_growing_waits() -> Non
     assert waits[-1] > 8 * waits[0]
 
 
-def test_a_first_key_that_is_refused_is_the_keys_own_fault_and_is_cleaned_up() -> None:
+def test_a_rejected_first_key_is_cleaned_up_and_does_not_count_as_an_outage() -> None:
     lab = Lab()
     refuse_new_keys(lab)
     report = lab.run()
@@ -130,7 +130,7 @@ def test_a_key_with_another_limit_than_was_asked_for_is_never_served() -> None:
     lab.come_to_rest()
 
 
-def test_a_request_whose_new_key_is_given_up_at_once_makes_no_second_one_in_its_pass() -> None:
+def test_a_request_whose_new_key_is_abandoned_creates_no_second_key_in_that_reconcile() -> None:
     lab = Lab()
     lab.run()
     first = lab.served_hash()

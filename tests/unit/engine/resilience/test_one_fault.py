@@ -1,7 +1,7 @@
-"""One fault at one call of a rotation or a removal: what is done about it, and what is remembered.
+"""One fault at one call of a rotation or a removal: the response, and what the ledger records.
 
-`test_crash_table.py` tries every fault at every call and asks whether the promises hold; here
-stands what each of the telling ones comes to.
+`test_fault_table.py` checks the invariants for every fault at every call. These tests check the
+exact outcome of the most significant cases.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ CLAIMED, FREE = ClaimKind.ROTATE, None
         ("vault.write_ledger", 2, Kind.REFUSED, Reason.REFUSED, CLAIMED, NEW),
     ],
 )
-def test_a_rotation_meets_one_fault(
+def test_each_fault_in_a_rotation_leaves_the_expected_failure_claim_and_served_key(
     call: str,
     number: int,
     kind: Kind,
@@ -99,7 +99,7 @@ def test_a_rotation_meets_one_fault(
 
 
 @pytest.mark.parametrize("read", ["vault.read", "openrouter.whoami"])
-def test_where_no_key_can_be_asked_a_refusal_says_nothing_about_the_new_one(read: str) -> None:
+def test_a_failed_verification_is_an_outage_if_no_key_can_be_verified(read: str) -> None:
     lab = due_lab()
     first_read = nth("vault.read", 1, Kind.ERROR)
 
@@ -117,7 +117,7 @@ def test_where_no_key_can_be_asked_a_refusal_says_nothing_about_the_new_one(read
     lab.come_to_rest()
 
 
-def test_a_publish_of_which_nothing_can_be_read_afterwards_is_left_to_its_claim() -> None:
+def test_a_publish_that_cannot_be_read_back_keeps_its_claim_for_recovery() -> None:
     lab = due_lab()
     lost: list[bool] = []
 
@@ -139,7 +139,7 @@ def test_a_publish_of_which_nothing_can_be_read_afterwards_is_left_to_its_claim(
     lab.come_to_rest()
 
 
-def test_a_vault_that_stays_away_is_waited_for_no_longer_than_the_claim_lasts() -> None:
+def test_an_unavailable_vault_is_retried_no_longer_than_the_claim_lasts() -> None:
     lab = due_lab()
     lab.faults.choose = lambda service, name, _: (
         Kind.ERROR if (service, name) == ("vault", "read") else None
@@ -164,7 +164,9 @@ def test_a_vault_that_stays_away_is_waited_for_no_longer_than_the_claim_lasts() 
         (Kind.NO_EFFECT_LOST, Reason.UNKNOWN_OUTCOME, True),
     ],
 )
-def test_a_removal_meets_one_fault(stage: str, kind: Kind, failure: Reason, claimed: bool) -> None:
+def test_each_fault_in_a_removal_leaves_the_expected_failure_and_claim(
+    stage: str, kind: Kind, failure: Reason, claimed: bool
+) -> None:
     lab = removing(stage)
     lab.faults.choose = nth(f"openrouter.{stage}", 1, kind)
     report = lab.run()
@@ -194,7 +196,7 @@ def test_a_read_that_took_too_long_is_repeated_before_a_removal(
 
 
 @pytest.mark.parametrize("stage", ["disable", "delete"])
-def test_a_read_that_grew_old_while_the_intent_was_written_allows_no_removal(stage: str) -> None:
+def test_a_read_that_became_stale_while_the_intent_was_written_is_repeated(stage: str) -> None:
     lab = removing(stage)
     lab.faults.slow_by = timedelta(seconds=11)
     slow: list[int] = []
@@ -217,7 +219,7 @@ def test_a_read_that_grew_old_while_the_intent_was_written_allows_no_removal(sta
     ("grace", "quarantine", "seconds"),
     [(3600, 7200, 10.0), (8, 7200, 4.0), (3600, 6, 3.0), (1, 7200, 1.0), (3600, 0, 1.0)],
 )
-def test_a_read_allows_a_removal_for_ten_seconds_and_for_half_of_short_waits(
+def test_a_read_is_fresh_for_ten_seconds_or_half_of_a_short_grace_or_quarantine(
     grace: int, quarantine: int, seconds: float
 ) -> None:
     waits = replace(
@@ -232,7 +234,7 @@ def test_a_read_allows_a_removal_for_ten_seconds_and_for_half_of_short_waits(
 
 
 @pytest.mark.parametrize("stage", ["write_ledger", "create", "disable", "delete"])
-def test_a_service_is_left_alone_for_as_long_as_it_asks_for(stage: str) -> None:
+def test_the_next_try_honors_retry_after(stage: str) -> None:
     lab = removing(stage) if stage in ("disable", "delete") else due_lab()
 
     def busy(service: str, name: str, acts: bool) -> Kind | None:
@@ -282,7 +284,7 @@ def test_a_key_that_is_gone_when_it_is_to_be_removed_is_no_failure(stage: str) -
         ("delete", "enabled", False),
     ],
 )
-def test_a_look_that_grew_old_in_the_queue_for_writes_is_repeated(
+def test_a_lookup_that_became_stale_in_the_write_queue_is_repeated(
     stage: str, deed: str, goes: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lab = removing(stage)
@@ -343,7 +345,7 @@ def test_a_secret_that_is_deleted_just_before_a_removal_stops_it(stage: str) -> 
     assert book.claim is None
 
 
-def test_an_old_value_pasted_back_just_before_its_key_is_disabled_stops_that() -> None:
+def test_an_old_value_pasted_back_just_before_its_disable_prevents_the_disable() -> None:
     lab = Lab()
     lab.run()
     value, old = dict(lab.vault.current(PATH) or {}), lab.served_hash()
@@ -367,7 +369,7 @@ def test_an_old_value_pasted_back_just_before_its_key_is_disabled_stops_that() -
     assert book.claim is None
 
 
-def test_an_old_value_put_where_its_target_has_moved_to_stops_the_removal_of_its_key() -> None:
+def test_an_old_value_pasted_at_the_targets_new_path_prevents_the_disable() -> None:
     lab = Lab()
     lab.run()
     value, old = dict(lab.vault.current(PATH) or {}), lab.served_hash()

@@ -1,4 +1,4 @@
-"""Intents that a process left open: closed where no claim's recovery will settle them."""
+"""Audit intents that a crashed process left open are closed, unless claim recovery handles them."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def settled(lab: Lab) -> list[tuple[str, str | None, str | None, Result | None]]
     return [(each.op, each.target, each.key_hash, each.result) for each in found]
 
 
-def test_intents_that_nobody_will_settle_are_closed_once_they_are_old_enough() -> None:
+def test_open_intents_without_a_claim_are_closed_after_the_claim_timeout() -> None:
     lab = Lab()
     lab.run()
     left_open(lab, "a", "b", "c")
@@ -44,9 +44,7 @@ def test_intents_that_nobody_will_settle_are_closed_once_they_are_old_enough() -
     assert close_interrupted_intents(lab.context, lab.targets) == 0
 
 
-def test_an_intent_under_a_standing_claim_is_left_to_its_recovery_and_the_others_are_closed() -> (
-    None
-):
+def test_an_intent_under_a_claim_is_left_to_recovery_and_the_others_are_closed() -> None:
     lab = Lab()
     lab.run()
     lab.clock.advance(timedelta(hours=1))
@@ -63,7 +61,7 @@ def test_an_intent_under_a_standing_claim_is_left_to_its_recovery_and_the_others
     assert [each.op.split("/")[0] for each in lab.trail.unsettled()] == [book.claim.op]
 
 
-def test_nothing_is_closed_where_a_ledger_cannot_be_asked_for_its_claim() -> None:
+def test_no_intent_is_closed_if_the_ledger_cannot_be_read() -> None:
     lab = Lab()
     lab.run()
     left_open(lab, "a")

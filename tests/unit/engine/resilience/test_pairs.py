@@ -1,4 +1,4 @@
-"""A slice of all pairs of troubles in one rotation; ``make pairs`` runs all of them."""
+"""A sample of all pairs of faults in one rotation. ``make pairs`` runs all of them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ONE_IN = 100
 
 
 @pytest.mark.full
-def test_the_pairs_are_all_that_can_go_wrong_at_two_calls_of_a_rotation() -> None:
+def test_the_pairs_cover_every_kind_of_fault_and_number_over_100000() -> None:
     """The numbers are told in tests/README.md; where the engine's calls change, so do they."""
     everything = first_faults()
     assert {each.kind for each in everything} == set(range(len(KINDS)))
@@ -39,7 +39,7 @@ def test_two_troubles_in_one_rotation_break_no_promise(kind: int, sample) -> Non
     assert count
 
 
-def test_a_pair_is_told_by_the_number_of_its_calls() -> None:
+def test_an_injection_is_described_by_its_fault_and_call_number() -> None:
     first = Injection(9, 0)
     assert str(first) == "die_before at call 9"
     assert check_injections(first, Injection(10, 0)) is None

@@ -1,4 +1,4 @@
-"""What others do in the middle of a change, and a slow call there: the change sees it and stops."""
+"""An action detects concurrent changes and slow calls, and stops or adapts."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def write_other_field(lab: Lab) -> None:
     lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "THEIRS": "new"})
 
 
-def test_an_old_value_pasted_back_while_its_key_is_being_disabled_works_again_at_once() -> None:
+def test_an_old_value_pasted_back_while_its_key_is_being_disabled_works_again_immediately() -> None:
     lab, old, text = removing()
     lab.excused.add(old)
     done = just_before(
@@ -100,7 +100,7 @@ def test_an_old_value_pasted_back_while_its_key_is_being_disabled_works_again_at
     assert book.served.hash == old
 
 
-def test_a_compromised_value_pasted_back_while_its_key_is_being_disabled_works_no_more() -> None:
+def test_a_compromised_value_pasted_back_while_its_key_is_being_disabled_stays_disabled() -> None:
     lab = Lab()
     lab.run()
     text, old = str((lab.vault.current(PATH) or {})[FIELD]), lab.served_hash()
@@ -140,7 +140,7 @@ def test_a_key_that_another_target_begins_to_serve_meanwhile_is_not_disabled() -
 
 
 @pytest.mark.parametrize("call", ["vault.read", "vault.write"])
-def test_a_fence_on_a_secret_that_somebody_writes_meanwhile_is_put_up_on_their_version(
+def test_a_fence_is_written_on_top_of_a_concurrent_write_to_the_secret(
     call: str,
 ) -> None:
     lab = expired_lab()
@@ -180,7 +180,7 @@ def test_a_ledger_that_changes_at_every_try_stops_the_step_and_its_claim_is_reco
     lab.come_to_rest()
 
 
-def test_a_secret_that_changes_at_every_try_costs_the_new_key(
+def test_the_new_key_is_abandoned_if_the_secret_changes_at_every_try(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     lab = due_lab()
@@ -223,7 +223,7 @@ def test_a_secret_that_is_deleted_just_before_its_value_is_read_gets_a_first_key
     assert lab.account.accepts(served or "")
 
 
-def test_a_new_key_that_is_deleted_right_after_its_promotion_is_replaced_in_the_same_pass() -> None:
+def test_a_new_key_deleted_just_after_its_promotion_is_replaced_in_the_same_reconcile() -> None:
     lab = due_lab()
     gone: list[str] = []
 
@@ -242,7 +242,7 @@ def test_a_new_key_that_is_deleted_right_after_its_promotion_is_replaced_in_the_
     assert lab.account.accepts(lab.served_hash() or "")
 
 
-def test_a_refused_management_key_lets_nothing_begin() -> None:
+def test_no_rotation_starts_while_the_management_key_is_rejected() -> None:
     lab = due_lab()
     lab.context.rate_limiter.block_writes("the management key is refused")
     report = lab.run()
@@ -254,7 +254,7 @@ def test_a_refused_management_key_lets_nothing_begin() -> None:
     assert lab.account.minted == 2
 
 
-def test_a_key_that_is_found_disabled_has_its_quarantine_from_the_answer() -> None:
+def test_the_quarantine_of_a_key_found_disabled_starts_when_the_response_arrives() -> None:
     """It may have been disabled while the request was on its way."""
     lab = Lab()
     lab.run(full=True)

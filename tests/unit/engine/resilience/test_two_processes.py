@@ -1,8 +1,8 @@
-"""Two processes of one target: one is paused at a call, and another lives meanwhile.
+"""Two processes on one target: one stalls at a call while the other keeps running.
 
-The paused one wakes up and goes on with its old plan, after the other took over. The
-pauses end before the claim's last quarter, within it, after it, and much later, when
-the other process has removed the old key or has made the next rotation.
+The stalled process resumes with its old plan after the other has taken over. The stalls end before
+the last quarter of the claim timeout, within it, after it, and much later, when the other process
+has removed the old key or performed the next rotation.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import pytest
 
 from rotator.events import LedgerChange
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.crash import BASELINE_DURATION, SECOND_ROTATION, baseline_calls
+from tests.unit.engine.baseline import BASELINE_DURATION, SECOND_ROTATION, baseline_calls
 from tests.unit.engine.harness import Lab
 
 pytestmark = pytest.mark.slow
@@ -48,7 +48,7 @@ def test_a_process_that_was_paused_at_any_call_breaks_no_promise(
     assert not broken, "\n".join(broken)
 
 
-def test_the_other_process_takes_over_what_the_paused_one_claimed() -> None:
+def test_the_other_process_takes_over_the_claim_of_the_stalled_one() -> None:
     """So that the table above pauses beside a process that does something."""
     lab = Lab()
     lab.run()

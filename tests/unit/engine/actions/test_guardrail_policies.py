@@ -16,7 +16,7 @@ from rotator.engine.observation.attachments import describe_missing_permissions
 from rotator.errors import RejectedError
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.actions.test_attached import (
+from tests.unit.engine.actions.test_attachments import (
     ALL,
     GUARDRAIL,
     HOUR,
@@ -212,7 +212,7 @@ def test_without_permission_a_key_that_is_known_to_have_a_policy_is_not_replaced
     assert describe_missing_permissions(lab.context) is not None
 
 
-def test_an_emergency_does_without_tags_that_are_refused() -> None:
+def test_an_emergency_omits_tags_that_are_rejected() -> None:
     lab = with_everything()
     old, check = served(lab), lab.account.on_make
 

@@ -1,4 +1,4 @@
-"""What one look at the members of groups finds is never lost, and one group holds up no other."""
+"""The customer registry loses no change to a customer list, and one group never blocks another."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def by_name(groups: CustomerRegistry) -> dict[str, Target]:
     return {each.name: each for each in groups.targets()}
 
 
-def test_what_a_look_at_one_member_finds_of_another_is_still_news() -> None:
+def test_refreshing_one_customer_does_not_hide_a_change_to_another_from_the_next_sync() -> None:
     (vault, context), groups = opened(), CustomerRegistry([group("shop")], writable=True)
     vault.put("secret/shop", {"first": {}, "second": {}})
     assert groups.sync(context)
@@ -58,7 +58,7 @@ def test_what_a_look_at_one_member_finds_of_another_is_still_news() -> None:
     assert not groups.sync(context)
 
 
-def test_a_group_that_cannot_be_read_holds_up_no_other() -> None:
+def test_an_unreadable_group_does_not_block_other_groups() -> None:
     (vault, context), broken, shop = opened(), group("broken"), group("shop")
     groups = CustomerRegistry([broken, shop], writable=True)
     for each in ("broken", "shop"):
@@ -76,7 +76,7 @@ def test_a_group_that_cannot_be_read_holds_up_no_other() -> None:
     assert groups.refresh_target(context, target) == target
 
 
-def test_a_member_that_moved_to_another_secret_follows_that_one() -> None:
+def test_a_customer_who_moved_to_another_list_gets_the_settings_from_that_list() -> None:
     (vault, context), shop = opened(), replace(group("shop"), members=("secret/one", "secret/two"))
     groups = CustomerRegistry([shop], writable=True)
     vault.put("secret/one", {"acme": {}, "beta": {}})
@@ -94,7 +94,7 @@ def test_a_member_that_moved_to_another_secret_follows_that_one() -> None:
     assert vault.current("secret/one") == {"beta": {}}
 
 
-def test_a_policy_that_is_configured_later_is_no_mistake_any_more() -> None:
+def test_a_customer_with_an_unknown_policy_becomes_valid_once_it_is_configured() -> None:
     (vault, context), shop = opened(), group("shop")
     groups = CustomerRegistry([shop], writable=True)
     vault.put("secret/shop", {"acme": {"policy": "gold"}})
@@ -107,7 +107,7 @@ def test_a_policy_that_is_configured_later_is_no_mistake_any_more() -> None:
     assert set(by_name(groups)) == {"shop/acme"}
 
 
-def test_what_a_newer_rotator_wrote_into_the_roster_stays() -> None:
+def test_roster_fields_from_a_newer_rotator_are_preserved() -> None:
     (vault, context), shop = opened(), group("shop")
     groups = CustomerRegistry([shop], writable=True)
     vault.put("secret/shop", {"acme": {}, "beta": {}})
@@ -152,7 +152,7 @@ def _customers(number: int) -> dict[str, dict[str, object]]:
     ("largest", "known", "asked"), [(1024 * 1024, 7000, 9500), (384 * 1024, 2000, 3600)]
 )
 @pytest.mark.slow
-def test_customers_for_whom_there_is_no_room_hold_up_no_others(
+def test_customers_that_do_not_fit_in_the_roster_do_not_block_the_others(
     largest: int, known: int, asked: int
 ) -> None:
     """Also if Vault stores its data in Consul."""
@@ -177,7 +177,7 @@ def test_customers_for_whom_there_is_no_room_hold_up_no_others(
     [({}, 20_000), ({name: {} for name in _customers(9999)}, 2), (_customers(7500), 900)],
 )
 @pytest.mark.slow
-def test_more_customers_than_vault_takes_are_refused_before_anything_is_changed(
+def test_more_customers_than_vault_can_store_are_rejected_before_any_change(
     before: dict[str, dict[str, object]], new: int
 ) -> None:
     (vault, context), shop = opened(), group("shop")
@@ -217,7 +217,7 @@ def test_a_field_is_not_emptied_once_another_group_has_the_customer() -> None:
     )
 
 
-def test_a_process_that_looks_at_any_moment_of_a_raise_hears_of_it() -> None:
+def test_a_process_that_syncs_at_any_step_of_a_limit_increase_sees_the_increase() -> None:
     (vault, context), shop = opened(), replace(group("shop"), key=KeySettings(limit=20.0))
     vault.put("secret/shop", {"acme": {}})
     daemon, person = (
@@ -242,7 +242,7 @@ def test_a_process_that_looks_at_any_moment_of_a_raise_hears_of_it() -> None:
     assert daemon.refresh_target(context, known).key.limit == 100.0
 
 
-def test_one_list_that_cannot_be_written_holds_up_no_other() -> None:
+def test_a_failed_write_to_one_customer_list_does_not_block_the_others() -> None:
     (vault, context), shop = opened(), replace(group("shop"), members=("secret/one", "secret/two"))
     vault.put("secret/one", {"acme": {}})
     vault.put("secret/two", {"beta": {}})

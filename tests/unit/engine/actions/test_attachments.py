@@ -1,4 +1,4 @@
-"""A new key is attached to what the old one was before anybody reads it."""
+"""A new key gets the old key's guardrail and allowlist entries before it is published."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def rotated() -> Lab:
     return lab
 
 
-def test_while_nobody_knows_what_the_old_key_has_no_key_is_made() -> None:
+def test_no_key_is_created_while_the_old_keys_attachments_are_unknown() -> None:
     lab = adopted(*ALL)
     old = served(lab)
     fail(lab, *READS)
@@ -113,7 +113,7 @@ def test_while_nobody_knows_what_the_old_key_has_no_key_is_made() -> None:
     assert (served(lab), lab.account.minted) == (old, 1)
 
 
-def test_a_key_that_cannot_have_it_goes_and_the_old_one_stays() -> None:
+def test_a_new_key_that_cannot_be_attached_is_abandoned_and_the_old_key_stays() -> None:
     lab = adopted(*ALL)
     old = served(lab)
     fail(lab, "attach", kind=Kind.REFUSED)
@@ -130,7 +130,7 @@ def test_a_key_that_cannot_have_it_goes_and_the_old_one_stays() -> None:
     assert not any(lab.account.accepts(each) for each in lab.account.keys if each != old)
 
 
-def test_a_leaked_key_is_replaced_at_once_and_the_new_one_gets_it_later() -> None:
+def test_a_leaked_key_is_replaced_immediately_and_the_new_key_is_attached_later() -> None:
     lab = adopted(*ALL)
     lab.run(demand=NOW)
     old, began = served(lab), lab.clock.monotonic()
@@ -149,7 +149,7 @@ def test_a_leaked_key_is_replaced_at_once_and_the_new_one_gets_it_later() -> Non
     assert Reason.UNGUARDED not in findings(lab)
 
 
-def test_a_process_that_starts_anew_tries_again_when_it_is_time() -> None:
+def test_a_restarted_process_schedules_the_retry_of_missing_attachments() -> None:
     lab = rotated()
     fail(lab, *READS, "attach")
     leak(lab)
@@ -165,7 +165,7 @@ def test_a_process_that_starts_anew_tries_again_when_it_is_time() -> None:
     assert attached(lab) == ALL
 
 
-def test_what_somebody_deleted_meanwhile_is_not_asked_for_again() -> None:
+def test_an_allowlist_that_was_deleted_in_the_meantime_is_not_retried() -> None:
     lab = rotated()
     fail(lab, *READS, "attach")
     leak(lab)
@@ -198,7 +198,9 @@ def test_a_hanging_service_costs_an_emergency_three_seconds_and_no_other_call() 
 
 
 @pytest.mark.parametrize("hangs", [False, True])
-def test_a_failing_service_holds_up_nobody_who_had_nothing_there(hangs: bool) -> None:
+def test_an_attachment_outage_does_not_block_the_rotation_of_a_key_without_attachments(
+    hangs: bool,
+) -> None:
     lab = adopted()
     lab.run(demand=NOW)
     lab.live(3 * HOUR)
@@ -215,7 +217,7 @@ def test_a_failing_service_holds_up_nobody_who_had_nothing_there(hangs: bool) ->
     assert attached(lab) == ALL, "what came meanwhile is made up for"
 
 
-def test_what_nobody_knew_in_an_emergency_is_made_up_for_as_well() -> None:
+def test_attachments_that_were_unknown_in_an_emergency_are_added_later() -> None:
     lab = adopted(*ALL)
     fail(lab, *READS)
     leak(lab)
@@ -226,7 +228,7 @@ def test_what_nobody_knew_in_an_emergency_is_made_up_for_as_well() -> None:
     assert attached(lab) == ALL
 
 
-def test_a_key_that_was_deleted_leaves_all_that_to_the_next() -> None:
+def test_the_replacement_of_a_deleted_key_gets_its_attachments() -> None:
     lab = adopted(*ALL)
     lab.run(demand=NOW)
     gone = served(lab)
@@ -238,7 +240,7 @@ def test_a_key_that_was_deleted_leaves_all_that_to_the_next() -> None:
     assert attached(lab) == ALL
 
 
-def test_a_rollback_serves_no_key_with_less() -> None:
+def test_a_rollback_restores_the_attachments_of_the_old_key() -> None:
     lab = adopted()
     old = served(lab)
     put(lab, old, *ALL)
@@ -248,7 +250,7 @@ def test_a_rollback_serves_no_key_with_less() -> None:
     assert (served(lab), attached(lab)) == (old, ALL)
 
 
-def test_without_the_right_a_known_attachment_is_not_lost_and_else_all_is_as_before() -> None:
+def test_a_missing_permission_blocks_rotation_only_if_the_key_has_a_known_attachment() -> None:
     known, unknown = adopted(*ALL), adopted(*ALL)
     known.run(demand=NOW)
     for lab in (known, unknown):
@@ -260,7 +262,7 @@ def test_without_the_right_a_known_attachment_is_not_lost_and_else_all_is_as_bef
         assert "lacks a permission" in (describe_missing_permissions(lab.context) or "")
 
 
-def test_a_key_that_says_itself_that_it_has_a_guardrail_is_not_replaced_without() -> None:
+def test_a_key_that_reports_a_guardrail_is_not_replaced_by_a_key_without_it() -> None:
     lab = adopted(GUARDRAIL)
     old = served(lab)
     lab.account.withheld.add(AttachmentKind.GUARDRAIL)
@@ -273,7 +275,7 @@ def test_a_key_that_says_itself_that_it_has_a_guardrail_is_not_replaced_without(
     assert attached(lab) == {GUARDRAIL}
 
 
-def test_an_undisturbed_rotation_needs_one_reading_and_one_after_it() -> None:
+def test_a_rotation_reads_attachments_once_before_and_once_after_the_publish() -> None:
     lab = rotated()
     lab.live(2 * HOUR)
     before = len(lab.faults.calls)
@@ -286,7 +288,7 @@ def test_an_undisturbed_rotation_needs_one_reading_and_one_after_it() -> None:
     assert calls.count("openrouter.guardrails") == 2
 
 
-def test_a_list_that_loses_the_key_each_time_is_written_once_for_each_reading() -> None:
+def test_an_allowlist_that_keeps_losing_the_key_is_written_once_per_read() -> None:
     lab = rotated()
     take_out(lab, served(lab))
     before, lab.account.attach = len(lab.faults.calls), lambda *_: None  # type: ignore[method-assign]
@@ -295,7 +297,7 @@ def test_a_list_that_loses_the_key_each_time_is_written_once_for_each_reading() 
     assert 0 < tries <= 3 * len(LISTS)
 
 
-def test_who_uses_none_pays_one_reading_for_each_minute_with_rotations() -> None:
+def test_an_account_without_attachments_is_read_only_in_minutes_with_a_rotation() -> None:
     lab = adopted()
     lab.live(5 * HOUR)
     assert "openrouter.guardrails" not in lab.faults.calls
@@ -318,7 +320,7 @@ def test_the_first_attachment_of_an_account_is_not_missed() -> None:
     assert attached(lab) == ALL
 
 
-def test_what_was_read_before_a_key_was_there_says_nothing_of_it() -> None:
+def test_attachments_cached_before_a_key_existed_do_not_apply_to_it() -> None:
     lab = adopted()
     lab.run(demand=NOW)
     made = lab.account.make(NewKeySpec("pasted", limit=5.0))
@@ -329,7 +331,7 @@ def test_what_was_read_before_a_key_was_there_says_nothing_of_it() -> None:
     assert attached(lab) == ALL
 
 
-def test_after_a_leak_the_new_key_has_the_place_of_the_old_one_on_a_full_list() -> None:
+def test_after_a_leak_the_new_key_replaces_the_old_key_on_a_full_allowlist() -> None:
     lab = rotated()
     lab.clock.advance(HOUR)
     others = {lab.account.make(NewKeySpec(f"by hand {number}")).key.hash for number in range(98)}
@@ -342,7 +344,7 @@ def test_after_a_leak_the_new_key_has_the_place_of_the_old_one_on_a_full_list() 
     assert attached(lab) == ALL
 
 
-def test_what_a_person_took_away_or_gave_stays_so() -> None:
+def test_attachments_that_an_operator_added_or_removed_stay_that_way() -> None:
     lab = adopted(*ALL)
     old = served(lab)
     lab.run(demand=NOW)
@@ -360,7 +362,7 @@ def test_what_a_person_took_away_or_gave_stays_so() -> None:
     assert attached(lab) == {replace(GUARDRAIL, id=OTHER)}
 
 
-def test_an_old_key_leaves_its_lists_when_it_is_disabled() -> None:
+def test_an_old_key_is_removed_from_its_allowlists_when_it_is_disabled() -> None:
     lab = adopted(*ALL)
     for _ in range(3):
         lab.run(demand=NOW)
@@ -370,7 +372,7 @@ def test_an_old_key_leaves_its_lists_when_it_is_disabled() -> None:
     assert all(lab.account.accepts(each) for each in on_lists)
 
 
-def test_an_old_key_that_is_pasted_back_gets_all_that_again() -> None:
+def test_an_old_key_that_is_pasted_back_gets_its_attachments_again() -> None:
     lab = adopted(*ALL)
     lab.run(demand=NOW)
     old, before = served(lab), lab.vault.current(PATH)
@@ -384,7 +386,7 @@ def test_an_old_key_that_is_pasted_back_gets_all_that_again() -> None:
     assert (served(lab), attached(lab)) == (old, ALL)
 
 
-def test_a_first_key_has_the_configured_one_and_a_later_one_what_a_person_gave() -> None:
+def test_a_first_key_gets_the_configured_guardrail_and_a_later_key_the_operators_choice() -> None:
     lab = Lab(targets=(target(key=KeySettings(limit=5.0, limit_reset="daily", guardrail=STRICT)),))
     lab.vault.on_write = lambda _: None
     lab.run()
@@ -407,7 +409,7 @@ def configured(guardrail: str | None, lab: Lab | None = None) -> Lab:
 
 
 @pytest.mark.parametrize(("old", "new"), [(STRICT, OTHER), (STRICT, ""), ("", OTHER)])
-def test_a_changed_configuration_reaches_the_key_that_is_there_once(old: str, new: str) -> None:
+def test_a_changed_guardrail_setting_is_applied_to_the_served_key_once(old: str, new: str) -> None:
     lab = configured(old)
     key, before = served(lab), len(lab.faults.calls)
     configured(new, lab)
@@ -424,7 +426,7 @@ def test_a_changed_configuration_reaches_the_key_that_is_there_once(old: str, ne
     assert not [each for _, each in lab.trail.lines if each.name == "target.attention"]
 
 
-def test_a_key_keeps_its_guardrail_while_the_configuration_says_nothing_of_it() -> None:
+def test_a_key_keeps_its_guardrail_while_the_setting_is_absent() -> None:
     lab = configured(STRICT)
     configured(None, lab)
     lab.run(demand=NOW)
@@ -439,7 +441,7 @@ def test_a_key_keeps_its_guardrail_while_the_configuration_says_nothing_of_it() 
 
 
 @pytest.mark.parametrize(("by_hand", "after"), [("", OTHER), (LOOSE, LOOSE)])
-def test_what_a_person_does_to_a_configured_guardrail_counts(by_hand: str, after: str) -> None:
+def test_a_manual_change_overrides_the_configured_guardrail(by_hand: str, after: str) -> None:
     lab = configured(STRICT)
     wanted = {replace(GUARDRAIL, id=by_hand)} if by_hand else set()
     put(lab, served(lab), *wanted)
@@ -456,7 +458,7 @@ def test_what_a_person_does_to_a_configured_guardrail_counts(by_hand: str, after
 
 
 @pytest.mark.parametrize("kind", list(Kind))
-def test_no_fault_keeps_a_changed_configuration_from_the_key(kind: Kind) -> None:
+def test_a_changed_guardrail_setting_is_applied_despite_a_fault_at_any_call(kind: Kind) -> None:
     lab = configured(STRICT)
     before = len(lab.faults.calls)
     configured(OTHER, lab)
@@ -469,7 +471,7 @@ def test_no_fault_keeps_a_changed_configuration_from_the_key(kind: Kind) -> None
         assert (served(lab), attached(lab)) == (key, {replace(GUARDRAIL, id=OTHER)}), number
 
 
-def test_a_configured_guardrail_that_cannot_be_given_is_tried_again_and_told() -> None:
+def test_a_configured_guardrail_that_cannot_be_attached_is_reported_and_retried() -> None:
     lab = configured(STRICT)
     lab.account.withheld.add(AttachmentKind.GUARDRAIL)
     configured(OTHER, lab)
@@ -484,7 +486,7 @@ def test_a_configured_guardrail_that_cannot_be_given_is_tried_again_and_told() -
     assert Reason.UNGUARDED not in findings(lab)
 
 
-def test_in_another_workspace_the_configured_one_counts() -> None:
+def test_a_key_in_a_new_workspace_gets_the_configured_guardrail() -> None:
     lab = adopted(GUARDRAIL)
     lab.account.workspaces = {"there"}
     key = replace(lab.targets[0].key, workspace_id="there", guardrail=OTHER)
@@ -493,7 +495,7 @@ def test_in_another_workspace_the_configured_one_counts() -> None:
     assert attached(lab) == {replace(GUARDRAIL, id=OTHER)}
 
 
-def test_a_death_after_the_publish_is_made_up_for() -> None:
+def test_attachments_are_recorded_despite_a_crash_after_an_emergency_publish() -> None:
     lab = adopted(*ALL)
     lab.run(demand=NOW)
     lab.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)

@@ -1,4 +1,4 @@
-"""Months with a key that ends, in an account that refuses keys which live for too long."""
+"""Rotation of expiring keys over months, in an account that enforces a maximum key lifetime."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ DAY = timedelta(days=1)
 
 
 @pytest.mark.parametrize(("days", "most"), [(90, 5), (10, 26), (1, 26)])
-def test_an_application_is_supplied_for_months_with_few_keys(days: int, most: int) -> None:
+def test_an_application_has_a_working_key_for_months_with_few_rotations(
+    days: int, most: int
+) -> None:
     lab, life = Lab((target(policy=RotationPolicy(), key=KeySettings()),)), days * DAY
     lab.account.max_lifetime = life
     made = lab.account.make(NewKeySpec("by hand", expires_at=lab.clock.now() + life))

@@ -1,4 +1,4 @@
-"""What an operator's command does, how long it waits, and what it answers."""
+"""Operator commands in the engine: what each does, how long it waits, and what it returns."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def test_a_foreign_value_needs_attention_whether_its_target_was_named_or_not(nam
     assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.FOREIGN_VALUE)
 
 
-def test_a_definite_no_ends_the_command_at_once() -> None:
+def test_a_rejected_create_ends_the_command_immediately() -> None:
     lab = living()
     refuse(lab, "create")
     began = lab.clock.now()
@@ -141,7 +141,7 @@ def test_a_definite_no_ends_the_command_at_once() -> None:
     assert lab.clock.now() - began < timedelta(minutes=1)
 
 
-def test_what_cannot_be_observed_at_first_is_waited_for_and_told_once() -> None:
+def test_a_command_waits_out_a_short_vault_outage_and_reports_the_wait_once() -> None:
     lab = living()
     vault_away(lab, timedelta(seconds=30))
     told: list[str] = []
@@ -154,7 +154,7 @@ def test_what_cannot_be_observed_at_first_is_waited_for_and_told_once() -> None:
     assert line.startswith("app: waiting: ")
 
 
-def test_a_command_ends_when_its_time_is_over_and_says_what_it_waited_for() -> None:
+def test_a_command_that_times_out_says_what_it_waited_for() -> None:
     lab = living()
     vault_away(lab)
     began, old = lab.clock.now(), lab.served_hash()
@@ -165,7 +165,7 @@ def test_a_command_ends_when_its_time_is_over_and_says_what_it_waited_for() -> N
     assert lab.served_hash() == old
 
 
-def test_a_command_that_is_asked_to_stop_ends_after_the_pass_that_is_under_way() -> None:
+def test_a_command_that_is_asked_to_stop_ends_after_the_current_reconcile() -> None:
     lab = living()
     vault_away(lab)
     lab.process.context = replace(lab.context, is_stopping=lambda: True)
@@ -174,7 +174,7 @@ def test_a_command_that_is_asked_to_stop_ends_after_the_pass_that_is_under_way()
     assert outcome.detail.startswith("asked to stop: ")
 
 
-def test_a_clock_that_is_set_back_before_the_claim_has_the_key_rotated_once() -> None:
+def test_a_clock_that_is_set_back_before_the_claim_causes_only_one_rotation() -> None:
     lab = living()
     clock = OffsetClock(lab.clock, ahead=timedelta(minutes=4))
     lab.process.context = replace(lab.context, clock=clock)
@@ -189,7 +189,7 @@ def test_a_clock_that_is_set_back_before_the_claim_has_the_key_rotated_once() ->
     assert lab.account.minted == made + 1
 
 
-def test_a_rotation_that_another_process_has_begun_is_waited_for_before_another_is_made() -> None:
+def test_a_rotation_waits_for_the_claim_of_another_process() -> None:
     lab = interrupted()
     old, began = lab.served_hash(), lab.clock.now()
     outcome = rotate(lab)
@@ -204,7 +204,7 @@ def test_a_command_that_gives_up_says_what_was_served_before() -> None:
     assert (outcome.verdict, outcome.old) == (ResultCode.FAILED, lab.served_hash())
 
 
-def test_a_command_that_waits_for_a_pause_says_once_when_it_ends() -> None:
+def test_a_rate_limited_command_reports_the_end_of_the_pause_once() -> None:
     lab = living()
     asked = itertools.count()
 
@@ -223,7 +223,7 @@ def test_a_command_that_waits_for_a_pause_says_once_when_it_ends() -> None:
     assert all("OpenRouter is rate limiting requests (HTTP 429)" in each for each in told)
 
 
-def test_what_is_done_but_cannot_be_read_back_is_told_as_a_failure() -> None:
+def test_a_rotation_that_cannot_be_read_back_is_reported_as_failed() -> None:
     lab = living()
     published: list[bool] = []
 
@@ -242,7 +242,7 @@ def test_what_is_done_but_cannot_be_read_back_is_told_as_a_failure() -> None:
 
 
 @pytest.mark.parametrize("noticed", [True, False], ids=["noticed", "unnoticed"])
-def test_what_a_person_enabled_in_its_quarantine_is_off_once_all_keys_are_called_compromised(
+def test_an_emergency_disables_an_old_key_that_was_enabled_manually_in_quarantine(
     noticed: bool,
 ) -> None:
     lab = living()
@@ -293,7 +293,7 @@ def test_a_leaked_key_is_replaced_in_every_target_that_serves_it(rotated: bool) 
     assert lab.account.accepts(lab.served_hash() or "")
 
 
-def test_only_the_leaked_key_goes_without_its_grace_in_the_other_targets() -> None:
+def test_only_the_leaked_key_skips_its_grace_period_in_the_other_targets() -> None:
     lab = living()
     leaked, value = lab.served_hash() or "", (lab.vault.current(PATH) or {})[FIELD]
     lab.excused.add(leaked)
@@ -310,7 +310,7 @@ def test_only_the_leaked_key_goes_without_its_grace_in_the_other_targets() -> No
     assert lab.account.accepts(own)
 
 
-def test_nobody_is_asked_to_replace_a_key_that_the_command_replaces_itself() -> None:
+def test_an_emergency_does_not_ask_the_operator_to_replace_a_key_that_it_replaces_itself() -> None:
     lab, _ = shared()
     told: list[str] = []
     command = Operation.start(
@@ -320,7 +320,7 @@ def test_nobody_is_asked_to_replace_a_key_that_the_command_replaces_itself() -> 
     assert told == []
 
 
-def test_a_leaked_key_that_another_target_cannot_give_up_is_named() -> None:
+def test_the_outcome_names_a_target_in_which_the_leaked_key_could_not_be_replaced() -> None:
     lab, leaked = shared()
     minted = itertools.count(1)
     lab.faults.choose = lambda _service, name, _acts: (
@@ -333,7 +333,7 @@ def test_a_leaked_key_that_another_target_cannot_give_up_is_named() -> None:
 
 
 @pytest.mark.parametrize("kind", [Kind.REFUSED, Kind.ERROR], ids=["refused", "not in time"])
-def test_a_leaked_key_that_cannot_be_disabled_is_said_to_work_still(kind: Kind) -> None:
+def test_a_leaked_key_that_cannot_be_disabled_is_reported_as_still_working(kind: Kind) -> None:
     lab = living()
     old = lab.served_hash() or ""
     lab.faults.choose = lambda _service, name, _acts: kind if name == "disable" else None
@@ -356,7 +356,7 @@ def test_compromised_keys_are_replaced_though_one_was_left_behind_at_an_old_path
     assert lab.account.accepts(lab.served_hash(PATH) or "")
 
 
-def test_a_leaked_key_that_is_still_served_at_an_old_path_is_not_called_off() -> None:
+def test_a_leaked_key_still_served_at_an_old_path_is_reported_as_still_working() -> None:
     lab = living()
     leaked = lab.served_hash() or ""
     lab.targets = (replace(lab.targets[0], secret=SecretRef("secret/new", FIELD)),)
@@ -372,7 +372,7 @@ def test_a_leaked_key_that_is_still_served_at_an_old_path_is_not_called_off() ->
     assert not lab.account.accepts(leaked)
 
 
-def test_a_key_left_behind_in_a_secret_that_is_gone_holds_up_no_other() -> None:
+def test_a_key_left_behind_in_a_deleted_secret_does_not_block_an_emergency() -> None:
     lab = living(rotated=True)  # the first key has its grace period at the old path
     lab.targets = (replace(lab.targets[0], secret=SecretRef("secret/new", FIELD)),)
     lab.vault.put("secret/new", {"OTHER": "stays"})
@@ -399,7 +399,7 @@ def test_retire_ends_an_emergency_although_a_group_cannot_be_read() -> None:
     assert not lab.account.accepts(leaked)
 
 
-def test_for_a_leaked_key_under_a_foreign_value_the_advice_is_as_urgent() -> None:
+def test_the_advice_for_a_leak_under_a_foreign_value_keeps_the_compromised_flag() -> None:
     lab = living()
     lab.excused.add(lab.served_hash() or "")
     lab.vault.put(PATH, {"OTHER": "stays", FIELD: "REVOKED"})
@@ -408,7 +408,7 @@ def test_for_a_leaked_key_under_a_foreign_value_the_advice_is_as_urgent() -> Non
     assert "`rotator rotate app --compromised --overwrite-foreign`" in outcome.detail
 
 
-def test_a_disable_that_is_put_off_is_waited_for_though_a_key_was_left_behind() -> None:
+def test_an_emergency_waits_for_a_deferred_disable_even_if_a_key_was_left_behind() -> None:
     lab = moved()
     old = lab.served_hash("secret/new")
     lab.excused.add(old or "")
@@ -429,7 +429,7 @@ def test_a_disable_that_is_put_off_is_waited_for_though_a_key_was_left_behind() 
 # rollback
 
 
-def test_the_way_back_serves_the_key_that_was_served_before() -> None:
+def test_a_rollback_serves_the_previous_key() -> None:
     lab = living()
     first = lab.served_hash()
     rotate(lab)
@@ -439,7 +439,7 @@ def test_the_way_back_serves_the_key_that_was_served_before() -> None:
     assert lab.served_hash() == first
 
 
-def test_the_way_back_to_a_key_that_is_named_by_how_its_hash_begins() -> None:
+def test_a_rollback_accepts_a_hash_prefix() -> None:
     lab = living()
     first = lab.served_hash()
     assert first is not None
@@ -451,12 +451,12 @@ def test_the_way_back_to_a_key_that_is_named_by_how_its_hash_begins() -> None:
         roll_back_key(given(lab), "xyz")
 
 
-def test_without_an_older_key_there_is_no_way_back() -> None:
+def test_a_rollback_fails_without_an_older_key() -> None:
     outcome = roll_back_key(given(living()), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.NO_OLDER_KEY)
 
 
-def test_a_key_that_began_to_be_served_while_the_command_waited_is_for_a_person_to_see() -> None:
+def test_a_rollback_needs_attention_if_the_served_key_changed_in_the_meantime() -> None:
     lab = living(rotated=True)
     value = lab.vault.paths[PATH][1].data
     assert value is not None
@@ -465,7 +465,7 @@ def test_a_key_that_began_to_be_served_while_the_command_waited_is_for_a_person_
     assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.VALUE_MOVED)
 
 
-def test_an_old_key_that_does_not_work_is_no_way_back() -> None:
+def test_a_rollback_to_a_key_that_does_not_work_fails() -> None:
     lab = living()
     first = lab.served_hash()
     assert first is not None
@@ -476,7 +476,7 @@ def test_an_old_key_that_does_not_work_is_no_way_back() -> None:
     assert lab.served_hash() != first
 
 
-def test_there_is_no_way_back_for_a_secret_that_a_person_deleted() -> None:
+def test_a_rollback_fails_if_the_secret_was_deleted() -> None:
     lab = living(rotated=True)
     lab.checker.began, lab.checker.other_field_value = set(), None  # a person deletes both
     lab.vault.delete(PATH)
@@ -485,7 +485,7 @@ def test_there_is_no_way_back_for_a_secret_that_a_person_deleted() -> None:
     assert lab.served_hash() is None
 
 
-def test_a_failure_from_before_a_way_back_does_not_end_it() -> None:
+def test_an_earlier_failure_does_not_fail_a_rollback() -> None:
     lab = living(rotated=True)
     refuse(lab, "create")
     assert rotate(lab).reason is Reason.MINT_REFUSED
@@ -496,25 +496,25 @@ def test_a_failure_from_before_a_way_back_does_not_end_it() -> None:
 # adopt
 
 
-def test_a_key_of_ours_is_under_management_already() -> None:
+def test_adopting_a_managed_key_changes_nothing() -> None:
     lab = living()
     outcome = adopt_key(given(lab))
     assert (outcome.verdict, outcome.new) == (ResultCode.UNCHANGED, lab.served_hash())
     assert outcome.old == outcome.new
 
 
-def test_a_key_that_a_person_made_is_taken_under_management() -> None:
+def test_a_manually_created_key_is_adopted() -> None:
     lab = by_hand()
     outcome = adopt_key(given(lab))
     assert (outcome.verdict, outcome.new) == (ResultCode.ADOPTED, lab.served_hash())
 
 
-def test_where_nothing_is_served_there_is_nothing_to_adopt() -> None:
+def test_an_adoption_fails_if_no_key_is_served() -> None:
     outcome = adopt_key(given(Lab()))
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.NOTHING_TO_ADOPT)
 
 
-def test_an_earlier_failure_of_the_target_is_none_of_its_adoption() -> None:
+def test_an_earlier_failure_does_not_fail_an_adoption() -> None:
     lab = living()
     refuse(lab, "create")
     assert rotate(lab).reason is Reason.MINT_REFUSED
@@ -525,7 +525,7 @@ def test_an_earlier_failure_of_the_target_is_none_of_its_adoption() -> None:
     assert adopt_key(given(lab)).verdict is ResultCode.UNCHANGED
 
 
-def test_an_adoption_waits_for_what_another_process_has_begun() -> None:
+def test_an_adoption_waits_for_the_claim_of_another_process() -> None:
     lab = interrupted()
     began = lab.clock.now()
     assert adopt_key(given(lab)).verdict is ResultCode.UNCHANGED
@@ -539,7 +539,7 @@ def test_an_adoption_waits_for_what_another_process_has_begun() -> None:
         ("audit", Kind.ERROR, Reason.AUDIT_UNAVAILABLE),
     ],
 )
-def test_an_adoption_that_cannot_succeed_ends_at_once(
+def test_an_adoption_fails_on_a_non_retryable_error(
     service: str, kind: Kind, reason: Reason
 ) -> None:
     lab = living()
@@ -557,7 +557,7 @@ def test_an_adoption_that_cannot_succeed_ends_at_once(
 
 
 @pytest.mark.parametrize("what", ["rotate", "roll back", "adopt"])
-def test_a_command_waits_until_vault_can_be_asked_again(what: str) -> None:
+def test_a_command_waits_until_vault_is_available_again(what: str) -> None:
     lab = living(rotated=True)
     waiting = given(lab)
     vault_away(lab, timedelta(seconds=20))
@@ -594,7 +594,7 @@ def test_a_hold_can_end_by_itself() -> None:
     assert lab.served_hash() != first
 
 
-def test_a_hold_says_that_it_stands_though_a_change_is_not_finished_in_time() -> None:
+def test_a_hold_that_times_out_waiting_for_a_claim_says_that_it_is_in_place() -> None:
     lab = interrupted()
     outcome = place_hold(given(lab, 20.0), "audit week")
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.CLAIMED)
@@ -603,7 +603,7 @@ def test_a_hold_says_that_it_stands_though_a_change_is_not_finished_in_time() ->
     )
 
 
-def test_a_release_ends_the_hold_and_makes_one_pass() -> None:
+def test_a_release_ends_the_hold_and_reconciles_the_target() -> None:
     lab = living()
     first = lab.served_hash()
     place_hold(given(lab), "audit week")
@@ -627,7 +627,7 @@ def test_a_retired_key_is_disabled_once_the_command_returns_and_a_second_one_cha
     assert retire_keys(given(lab), None).verdict is ResultCode.UNCHANGED
 
 
-def test_a_key_that_a_person_enabled_again_is_retired_though_nobody_noticed_it_yet() -> None:
+def test_retire_disables_a_manually_enabled_key_that_no_reconcile_has_noticed() -> None:
     lab = living()
     old = lab.served_hash() or ""
     lab.excused.add(old)
@@ -644,7 +644,9 @@ def test_a_key_that_a_person_enabled_again_is_retired_though_nobody_noticed_it_y
     [(Kind.REFUSED, Reason.REFUSED), (Kind.ERROR, Reason.UNAVAILABLE)],
     ids=["refused", "not in time"],
 )
-def test_a_key_that_cannot_be_retired_is_said_to_work_still(kind: Kind, reason: Reason) -> None:
+def test_a_key_that_cannot_be_retired_is_reported_as_still_working(
+    kind: Kind, reason: Reason
+) -> None:
     lab = living()
     old = lab.served_hash() or ""
     rotate(lab)
@@ -658,7 +660,7 @@ def test_a_key_that_cannot_be_retired_is_said_to_work_still(kind: Kind, reason: 
 # words
 
 
-def test_a_hash_is_named_by_how_it_begins_where_that_is_enough() -> None:
+def test_a_hash_prefix_must_match_exactly_one_key() -> None:
     lab = living(rotated=True)
     book, it = lab.ledger(), lab.targets[0]
     assert book is not None

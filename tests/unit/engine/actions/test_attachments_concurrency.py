@@ -1,4 +1,4 @@
-"""Ten processes replace keys of one list while a person edits it, over HTTP."""
+"""Ten processes rotate keys on one allowlist over HTTP while an operator edits the same list."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class Process:
 
 @pytest.mark.parametrize("path", list(ALLOWLIST_FIELDS))
 @pytest.mark.slow
-def test_no_key_is_missing_after_the_next_listing_and_no_list_was_ever_empty(
+def test_concurrent_rotations_leave_every_served_key_on_the_allowlist_and_never_empty_it(
     path: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock, lists, change = Clock(), list[Any](), OpenRouterAccount.change_list

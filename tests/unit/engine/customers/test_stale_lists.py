@@ -1,4 +1,4 @@
-"""An earlier customers' list is put right, whoever else writes it, follows it or dies at the same time."""
+"""An outdated copy of a customer list is detected and repaired, despite races and crashes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from rotator.engine.customers.registry import CustomerRegistry
 from rotator.engine.customers.store import roster_document_name
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, next_write
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
-from tests.unit.engine.customers.test_members import by_name, group
+from tests.unit.engine.customers.test_registry import by_name, group
 from tests.unit.engine.harness import Lab
 
 SHOP = replace(group("shop"), max_ended=SafetyThreshold(count=10_000))
@@ -66,14 +66,16 @@ def company() -> Company:
     return company
 
 
-def test_two_who_pay_before_the_next_look_are_both_active(company: Company) -> None:
+def test_two_customers_reactivated_separately_between_syncs_are_both_active(
+    company: Company,
+) -> None:
     groups = company.follow_once(LAST | {"beta": ON}, FIRST)
     assert not off(groups)
     assert not list(groups.warnings())
     assert company.vault.current(LIST) == FIRST
 
 
-def test_what_the_shop_wrote_beside_the_settings_is_put_back_too(company: Company) -> None:
+def test_a_repair_also_restores_fields_that_are_not_settings(company: Company) -> None:
     new = LAST | {"delta": ON | {"email": "delta@example.com"}}
     company.follow(new, FIRST)
     assert company.vault.current(LIST) == new
@@ -93,7 +95,7 @@ SUSPENDED = LAST | {"gamma": OFF}
     ],
     ids=["change before", "change after", "sign-up after", "twice", "after many without a change"],
 )
-def test_an_old_list_among_other_writes_is_put_right(
+def test_a_stale_list_among_other_writes_is_repaired(
     company: Company, lists: list[dict[str, Any]], right: dict[str, Any]
 ) -> None:
     groups = company.follow_once(*lists)
@@ -105,16 +107,14 @@ def test_an_old_list_among_other_writes_is_put_right(
     assert len(company.vault.paths[LIST]) == before
 
 
-def test_writes_between_two_looks_are_remembered_one_by_one() -> None:
+def test_writes_between_two_syncs_are_recorded_individually() -> None:
     company = Company()
     company.follow(FIRST)
     company.follow_once(FIRST | {"acme": OFF}, LAST)
     assert off(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
 
 
-def test_who_was_suspended_since_the_last_look_stays_so_when_the_list_before_that_is_written() -> (
-    None
-):
+def test_a_stale_list_does_not_undo_suspensions_made_since_the_last_sync() -> None:
     company = Company()
     company.follow(FIRST)
     assert off(company.follow_once(FIRST | {"acme": OFF}, LAST, FIRST)) == {
@@ -124,18 +124,18 @@ def test_who_was_suspended_since_the_last_look_stays_so_when_the_list_before_tha
     assert company.vault.current(LIST) == LAST
 
 
-def test_a_list_counts_if_not_all_writes_before_it_are_known(company: Company) -> None:
+def test_a_list_is_accepted_if_an_earlier_version_was_destroyed(company: Company) -> None:
     company.vault.put(LIST, LAST | {"gamma": OFF})
     company.vault.destroy(LIST, len(company.vault.paths[LIST]))
     assert not off(company.follow(FIRST))
 
 
-def test_a_list_counts_if_more_writes_came_than_vault_keeps(company: Company) -> None:
+def test_a_list_is_accepted_if_there_were_more_writes_than_vault_keeps(company: Company) -> None:
     changes = [LAST | {"gamma": {**ON, "limit": number}} for number in range(1, 12)]
     assert not off(company.follow_once(*changes, FIRST))
 
 
-def test_who_signs_up_while_the_list_is_put_right_is_in_it(company: Company) -> None:
+def test_a_customer_who_signs_up_during_a_repair_is_kept(company: Company) -> None:
     def before_each(_service: str, name: str, _acts: bool) -> None:
         if name == "write" and "new" not in (company.vault.current(LIST) or {}):
             company.vault.put(LIST, FIRST | {"new": ON})
@@ -146,9 +146,7 @@ def test_who_signs_up_while_the_list_is_put_right_is_in_it(company: Company) -> 
 
 
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER])
-def test_a_process_that_dies_over_an_old_list_brings_nobody_back(
-    company: Company, kind: Kind
-) -> None:
+def test_a_crash_during_a_repair_reactivates_no_customer(company: Company, kind: Kind) -> None:
     company.faults.choose = next_write(kind)
     with pytest.raises(ProcessDeath):
         company.follow(FIRST)
@@ -158,7 +156,7 @@ def test_a_process_that_dies_over_an_old_list_brings_nobody_back(
     assert company.vault.current(LIST) == LAST
 
 
-def test_of_two_processes_one_puts_it_right_and_both_say_so(company: Company) -> None:
+def test_only_one_of_two_processes_repairs_the_list_and_both_warn(company: Company) -> None:
     company.vault.put(LIST, FIRST)
     versions = []
     both = [CustomerRegistry([SHOP], writable=True) for _ in range(2)]
@@ -170,7 +168,7 @@ def test_of_two_processes_one_puts_it_right_and_both_say_so(company: Company) ->
     assert len(set(versions)) == 1
 
 
-def test_a_process_that_only_looks_changes_nothing_and_says_the_same(company: Company) -> None:
+def test_a_read_only_process_warns_of_a_stale_list_without_repairing_it(company: Company) -> None:
     company.vault.put(LIST, FIRST)
     groups = CustomerRegistry([SHOP])
     groups.sync(company.context)
@@ -179,7 +177,7 @@ def test_a_process_that_only_looks_changes_nothing_and_says_the_same(company: Co
     assert company.vault.current(LIST) == FIRST
 
 
-def test_people_see_it_for_two_days(company: Company) -> None:
+def test_the_stale_list_warning_lasts_two_days(company: Company) -> None:
     groups = company.follow(FIRST)
     assert any("outdated copy" in note for note in groups.warnings())
     company.lab.clock.sleep(timedelta(days=2).total_seconds())
@@ -187,7 +185,7 @@ def test_people_see_it_for_two_days(company: Company) -> None:
     assert not list(groups.warnings())
 
 
-def test_people_see_it_until_its_customers_have_what_it_says(company: Company) -> None:
+def test_the_stale_list_warning_ends_once_its_changes_are_made_explicitly(company: Company) -> None:
     groups = company.follow(FIRST)
     for name, is_seen in (("acme", True), ("beta", False)):
         groups.write_settings(company.context, SHOP, {name: ON}, bypass_stop_limit=True)
@@ -195,7 +193,9 @@ def test_people_see_it_until_its_customers_have_what_it_says(company: Company) -
         assert any("outdated copy" in note for note in groups.warnings()) is is_seen
 
 
-def test_a_command_that_brings_several_back_is_no_old_list(company: Company) -> None:
+def test_a_command_that_reactivates_several_customers_is_not_a_stale_write(
+    company: Company,
+) -> None:
     groups = company.follow(LAST)
     groups.write_settings(company.context, SHOP, {"acme": ON, "beta": ON})
     groups.sync(company.context)
@@ -203,14 +203,14 @@ def test_a_command_that_brings_several_back_is_no_old_list(company: Company) -> 
     assert not list(groups.warnings())
 
 
-def test_a_command_and_a_write_that_it_finds_are_two(company: Company) -> None:
+def test_a_command_and_the_unsynced_write_before_it_count_as_two_writes(company: Company) -> None:
     groups = company.follow(FIRST, FIRST)
     company.vault.put(LIST, FIRST | {"beta": OFF})
     groups.write_settings(company.context, SHOP, {"acme": OFF}, bypass_stop_limit=True)
     assert off(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
 
 
-def test_a_command_mends_an_old_list_that_it_finds(company: Company) -> None:
+def test_a_command_repairs_a_stale_list_that_it_finds(company: Company) -> None:
     groups = company.follow(LAST)
     company.vault.put(LIST, FIRST)
     groups.write_settings(company.context, SHOP, {"gamma": OFF}, bypass_stop_limit=True)
@@ -219,7 +219,7 @@ def test_a_command_mends_an_old_list_that_it_finds(company: Company) -> None:
 
 
 @pytest.mark.slow
-def test_what_writes_changed_takes_no_room_from_customers(company: Company) -> None:
+def test_the_write_history_takes_no_roster_space_from_customers(company: Company) -> None:
     many = {f"customer-{number:05}": ON for number in range(9000)}
     groups = company.follow(many)
     path = FakeLedgers.prefix + roster_document_name(SHOP, LIST)

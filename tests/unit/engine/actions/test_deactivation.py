@@ -1,4 +1,4 @@
-"""A target that is suspended or has ended: no key of it works, and the way back is whole."""
+"""A suspended or ended target has no working key, and can be resumed completely."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.vault import FakeLedgers
 from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
 from tests.unit.engine.invariants import BrokenInvariantError
-from tests.unit.engine.observation.test_watch import Watcher
+from tests.unit.engine.observation.test_key_watch import Watcher
 
 ROTATED = POLICY.every + timedelta(minutes=30) if POLICY.every else timedelta()
 """After so long there is a second key, and the first one is in its grace period."""
@@ -36,7 +36,7 @@ def working(lab: Lab) -> set[str]:
     return {each for each in lab.account.keys if lab.account.accepts(each)}
 
 
-def test_a_suspended_target_has_no_working_key_and_resumes_with_the_same() -> None:
+def test_a_suspended_target_has_no_working_key_and_resumes_with_the_same_key() -> None:
     lab = Lab()
     lab.live(ROTATED)
     served = lab.served_hash()
@@ -52,7 +52,7 @@ def test_a_suspended_target_has_no_working_key_and_resumes_with_the_same() -> No
     lab.come_to_rest()
 
 
-def test_a_ledger_set_back_to_a_suspension_takes_no_grace_from_a_key_in_use() -> None:
+def test_restoring_a_ledger_from_a_suspension_does_not_cut_a_grace_period_short() -> None:
     lab = Lab()
     lab.run()
     first = lab.served_hash()
@@ -68,7 +68,7 @@ def test_a_ledger_set_back_to_a_suspension_takes_no_grace_from_a_key_in_use() ->
     assert working(lab) == {first, lab.served_hash()}
 
 
-def test_a_key_that_was_switched_off_at_the_second_try_leaves_no_failure() -> None:
+def test_a_disable_that_succeeds_on_retry_leaves_no_failure() -> None:
     lab = Lab()
     lab.run()
     turn(lab, AccessState.SUSPENDED)
@@ -79,7 +79,7 @@ def test_a_key_that_was_switched_off_at_the_second_try_leaves_no_failure() -> No
     assert not working(lab)
 
 
-def test_a_target_that_ended_is_refused_at_once_and_has_a_way_back() -> None:
+def test_an_ended_target_is_disabled_immediately_and_can_resume_during_quarantine() -> None:
     lab = Lab()
     lab.run(full=True)
     served = lab.served_hash()
@@ -95,7 +95,7 @@ def test_a_target_that_ended_is_refused_at_once_and_has_a_way_back() -> None:
 @pytest.mark.parametrize(
     ("access", "seconds"), [(AccessState.ENDED, 4), (AccessState.SUSPENDED, 0)]
 )
-def test_who_ends_waits_for_a_place_and_who_is_suspended_does_not(
+def test_ending_access_waits_for_the_rate_limiter_but_suspending_does_not(
     access: AccessState, seconds: int
 ) -> None:
     """Else a thousand trials that end at one midnight would take all places of the next half hour."""
@@ -126,7 +126,7 @@ def test_after_the_quarantine_nothing_is_left_of_a_target_that_ended() -> None:
     assert working(lab) == {lab.served_hash()}
 
 
-def test_the_end_of_a_target_writes_nothing_that_stops_an_earlier_release() -> None:
+def test_ending_a_target_writes_no_field_that_an_earlier_release_rejects() -> None:
     """After a downgrade, each customer who ever left would need attention, and could not return."""
     lab = Lab()
     lab.run(full=True)
@@ -136,7 +136,7 @@ def test_the_end_of_a_target_writes_nothing_that_stops_an_earlier_release() -> N
     assert not [each for each in lab.vault.paths[LEDGER] if "vacant" in (each.data or {})]
 
 
-def test_a_customer_that_is_back_in_the_last_moment_keeps_its_field() -> None:
+def test_a_customer_who_resumes_at_the_last_moment_keeps_the_field() -> None:
     """Another process may have heard of it earlier, so it is asked before the field goes."""
     lab = Lab()
     lab.run()
@@ -151,7 +151,7 @@ def test_a_customer_that_is_back_in_the_last_moment_keeps_its_field() -> None:
     assert lab.account.accepts(served or "")
 
 
-def test_the_keys_of_a_target_that_ended_go_although_somebody_deleted_its_secret() -> None:
+def test_the_keys_of_an_ended_target_are_deleted_even_if_its_secret_was_deleted() -> None:
     lab = Lab()
     lab.run(full=True)
     turn(lab, AccessState.ENDED)
@@ -163,7 +163,7 @@ def test_the_keys_of_a_target_that_ended_go_although_somebody_deleted_its_secret
     lab.check_at_rest()
 
 
-def test_a_field_that_is_removed_late_does_not_take_the_key_of_an_active_target() -> None:
+def test_a_delayed_removal_of_the_field_does_not_leave_a_resumed_target_without_a_key() -> None:
     lab = Lab()
     lab.run(full=True)
     turn(lab, AccessState.ENDED)
@@ -175,7 +175,7 @@ def test_a_field_that_is_removed_late_does_not_take_the_key_of_an_active_target(
     assert working(lab) == {lab.served_hash()}
 
 
-def test_a_key_that_an_active_target_serves_stays_on_whoever_suspends_the_other() -> None:
+def test_a_key_that_an_active_target_serves_stays_enabled_when_its_peer_is_suspended() -> None:
     """A command knows nothing yet of the other targets."""
     lab = Lab(targets=(target(), target("two", path="secret/two")))
     lab.live(ROTATED)
@@ -190,7 +190,7 @@ def test_a_key_that_an_active_target_serves_stays_on_whoever_suspends_the_other(
     assert own == {lab.served_hash()}, "its old key is off"
 
 
-def test_a_failure_is_over_once_all_keys_are_off() -> None:
+def test_a_failure_is_cleared_once_all_keys_are_disabled() -> None:
     lab = Lab()
     lab.run(full=True)
     turn(lab, AccessState.SUSPENDED)
@@ -200,7 +200,7 @@ def test_a_failure_is_over_once_all_keys_are_off() -> None:
     lab.check_at_rest()
 
 
-def test_a_key_that_a_person_enables_while_suspended_is_off_again_soon() -> None:
+def test_a_key_enabled_manually_during_a_suspension_is_disabled_at_the_next_poll() -> None:
     lab = Lab()
     lab.run(full=True)
     served = lab.served_hash() or ""
@@ -213,7 +213,7 @@ def test_a_key_that_a_person_enables_while_suspended_is_off_again_soon() -> None
     assert not working(lab)
 
 
-def test_a_person_who_asks_for_a_rotation_hears_why_there_is_none() -> None:
+def test_a_rotation_request_for_a_suspended_target_reports_the_suspension() -> None:
     lab = Lab()
     lab.run(full=True)
     turn(lab, AccessState.SUSPENDED)
@@ -254,7 +254,7 @@ def test_a_single_trouble_at_any_call_leaves_no_working_key_and_the_way_back(
     assert not broken, "\n".join(broken)
 
 
-def test_a_key_that_leaks_while_it_is_off_never_works_again() -> None:
+def test_a_key_that_leaks_during_a_suspension_never_works_again() -> None:
     lab = Lab()
     lab.live(ROTATED)
     leaked = working(lab)
@@ -287,7 +287,7 @@ def test_a_key_that_could_only_be_disabled_late_has_its_whole_quarantine() -> No
 
 
 @pytest.mark.parametrize("suspended", [0, 1])
-def test_a_leaked_key_goes_although_a_suspended_target_has_it_too(suspended: int) -> None:
+def test_a_leaked_key_is_disabled_even_if_a_suspended_target_shares_it(suspended: int) -> None:
     lab = Lab(targets=(target(), target("two", path="secret/two")))
     lab.run(full=True)
     lab.vault.put("secret/two", lab.vault.current(PATH) or {})
@@ -324,7 +324,7 @@ def test_a_customer_whose_ledger_was_lost_while_suspended_works_again_afterwards
     assert working(lab) == {served}
 
 
-def test_what_a_person_disables_days_after_a_pause_stays_disabled() -> None:
+def test_a_key_disabled_manually_days_after_a_suspension_stays_disabled() -> None:
     lab = Lab()
     lab.targets = (
         target(
@@ -348,7 +348,7 @@ def test_what_a_person_disables_days_after_a_pause_stays_disabled() -> None:
     }
 
 
-def test_a_key_that_was_enabled_by_hand_goes_with_all_others_after_a_pause() -> None:
+def test_a_manually_enabled_old_key_is_deleted_after_a_suspension() -> None:
     lab = Lab()
     lab.live(ROTATED + POLICY.grace + timedelta(hours=1))
     (old,) = (each for each in lab.account.keys if not lab.account.accepts(each))

@@ -1,4 +1,4 @@
-"""People hear once of each share of a limit, through rotations, resets and dying processes."""
+"""Each spending threshold is reported once per period, across rotations, resets and restarts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.unit.engine.year import Year
 
 
 @pytest.mark.slow
-def test_each_share_of_a_limit_is_told_once_in_each_window() -> None:
+def test_each_spending_threshold_is_reported_once_per_period() -> None:
     year = Year(TARGETS, WANTS, seed=2)
     told: dict[tuple[str, datetime], list[int]] = defaultdict(list)
     resets = {each.name: each.key.resolve_limit_reset(None) for each in TARGETS}

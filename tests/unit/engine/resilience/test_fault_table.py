@@ -1,15 +1,15 @@
-"""The crash table: each single trouble, at every port call of a rotation's life.
+"""The fault table: each single fault, at every port call of a key's lifecycle.
 
-Each cell runs the whole life of two rotations from nothing, lets one thing go wrong at
-one call, checks the promises after every other call, and demands that everything comes
-to rest. `tests.unit.engine.faults` has the rows.
+Each cell starts without a key and runs through two rotations. It injects one fault at one call,
+checks the invariants after every call, and requires the run to converge. The rows are in
+`tests.unit.engine.faults`.
 """
 
 from __future__ import annotations
 
 import pytest
 
-from tests.unit.engine.crash import (
+from tests.unit.engine.baseline import (
     BASELINE_DURATION,
     SECOND_ROTATION,
     baseline_calls,
@@ -26,7 +26,7 @@ MANY = 10
 """A fault that can occur at more calls than this is sampled."""
 
 
-def test_the_undisturbed_life_reaches_every_kind_of_call() -> None:
+def test_the_fault_free_run_makes_every_kind_of_call() -> None:
     """So that the table has no empty column."""
     assert set(baseline_calls()) >= {
         "audit.append",

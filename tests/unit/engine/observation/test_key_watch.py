@@ -1,4 +1,4 @@
-"""The listing of every minute: what is news, and that it is news only once."""
+"""Polling of the key listing: which changes trigger a reconcile, each exactly once."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Watcher:
         return news
 
 
-def test_a_key_at_work_is_no_news_and_neither_is_one_of_somebody_else() -> None:
+def test_working_and_unmanaged_keys_trigger_no_reconcile() -> None:
     lab = Lab()
     watcher = Watcher(lab)
     lab.account.make(NewKeySpec("made by hand"))
@@ -55,7 +55,7 @@ def test_a_key_at_work_is_no_news_and_neither_is_one_of_somebody_else() -> None:
     assert watcher.watch() == ()
 
 
-def test_a_served_key_that_somebody_moved_to_another_workspace_lives() -> None:
+def test_a_served_key_that_was_moved_to_another_workspace_stays_served() -> None:
     lab = Lab()
     watcher = Watcher(lab)
     served = lab.served_hash() or ""
@@ -67,7 +67,7 @@ def test_a_served_key_that_somebody_moved_to_another_workspace_lives() -> None:
     assert lab.served_hash() == served
 
 
-def test_a_served_key_that_somebody_deleted_is_replaced() -> None:
+def test_a_served_key_that_was_deleted_in_the_console_is_replaced() -> None:
     lab = Lab()
     watcher = Watcher(lab)
     served = lab.served_hash() or ""
@@ -93,7 +93,7 @@ def test_a_served_key_that_a_late_disable_hit_is_enabled() -> None:
     assert watcher.watch() == ()
 
 
-def test_an_emergency_that_was_cut_off_before_the_disable_is_finished() -> None:
+def test_an_emergency_that_crashed_before_the_disable_is_finished() -> None:
     lab = Lab()
     watcher = Watcher(lab)
     leaked = lab.served_hash() or ""
@@ -108,7 +108,7 @@ def test_an_emergency_that_was_cut_off_before_the_disable_is_finished() -> None:
     assert not lab.account.accepts(leaked)
 
 
-def test_a_key_that_another_process_made_is_known_after_one_look() -> None:
+def test_a_key_that_another_process_created_is_known_after_one_reconcile() -> None:
     lab = Lab()
     watcher = Watcher(lab)
     before = lab.served_hash()
@@ -132,7 +132,7 @@ def test_a_key_of_ours_that_no_ledger_knows_is_retired() -> None:
     assert watcher.watch() == ()
 
 
-def test_when_many_keys_die_at_once_none_is_replaced_and_it_is_news_only_once() -> None:
+def test_when_many_keys_become_invalid_none_is_replaced_and_each_is_reconciled_once() -> None:
     others = tuple(target(f"app{number}", path=f"secret/app{number}") for number in range(5))
     lab = Lab((target(), *others))
     watcher = Watcher(lab)
@@ -148,7 +148,7 @@ def test_when_many_keys_die_at_once_none_is_replaced_and_it_is_news_only_once() 
     assert watcher.watch() == ()
 
 
-def test_a_key_that_was_taken_for_deleted_is_news() -> None:
+def test_a_key_that_was_wrongly_recorded_as_deleted_triggers_a_reconcile() -> None:
     """OpenRouter may answer 404 for a key that it has, and then the key works on unseen."""
     lab = Lab()
     lab.live(timedelta(hours=12, minutes=5))
@@ -162,7 +162,7 @@ def test_a_key_that_was_taken_for_deleted_is_news() -> None:
     assert poll_key_listing(lab.context, [snapshot])[1] == ("app",)
 
 
-def test_a_served_key_that_openrouter_denied_for_a_while_is_news() -> None:
+def test_a_served_key_that_reappears_after_a_404_triggers_a_reconcile() -> None:
     """Its target stands still meanwhile, also if it was suspended and the key must go off."""
     lab = Lab()
     watcher = Watcher(lab)
@@ -174,7 +174,7 @@ def test_a_served_key_that_openrouter_denied_for_a_while_is_news() -> None:
     assert watcher.watch() == ()
 
 
-def test_a_key_that_a_command_served_again_and_somebody_disabled_is_news() -> None:
+def test_a_key_that_was_rolled_back_to_and_then_disabled_triggers_a_reconcile() -> None:
     lab = Lab()
     lab.live(timedelta(hours=12, minutes=30))  # the first key has its grace period
     watcher = Watcher(lab)

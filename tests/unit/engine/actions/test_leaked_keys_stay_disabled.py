@@ -1,7 +1,7 @@
-"""A key that leaked never works again, whoever else has it, and whatever is under way.
+"""A leaked key is never enabled again, even if it is shared or other operations are in progress.
 
-`Promises.before_enable` watches for that in all tests of the engine and in every simulated life. Here are
-the ways in which it once worked again.
+`InvariantChecker.before_enable` checks this in every engine test and simulation run. These tests
+cover the specific scenarios in which it is easy to get wrong.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def put_back() -> tuple[Lab, str]:
     return lab, old
 
 
-def test_an_emergency_does_not_enable_the_key_that_it_is_about() -> None:
+def test_an_emergency_does_not_enable_the_leaked_key() -> None:
     lab, leaked = put_back()
     enabled: list[str] = []
     lab.account.on_enable = enabled.append
@@ -88,7 +88,7 @@ def test_a_key_that_leaked_from_one_target_is_not_enabled_for_another() -> None:
     assert lab.account.accepts(lab.served_hash(SEARCH) or "")
 
 
-def test_a_finished_emergency_leaves_the_key_off_for_a_suspended_target_too() -> None:
+def test_a_leaked_key_stays_disabled_when_a_suspended_target_that_shares_it_resumes() -> None:
     lab, leaked = sharing()
     lab.excused.add(leaked)
     let(lab, "search", AccessState.SUSPENDED)
@@ -98,7 +98,7 @@ def test_a_finished_emergency_leaves_the_key_off_for_a_suspended_target_too() ->
     assert lab.account.accepts(lab.served_hash(SEARCH) or "")
 
 
-def test_a_rollback_without_a_name_does_not_choose_a_key_that_leaked_from_another_target() -> None:
+def test_a_default_rollback_does_not_choose_a_key_that_leaked_from_another_target() -> None:
     lab, leaked = sharing()
     for number, each in enumerate(lab.targets):
         rotate_key(operation(lab.another(f"cli{number}").context, each), OperatorRequest())
@@ -110,7 +110,7 @@ def test_a_rollback_without_a_name_does_not_choose_a_key_that_leaked_from_anothe
     assert not lab.account.accepts(leaked)
 
 
-def test_a_key_that_a_person_disabled_stays_off_after_a_suspension() -> None:
+def test_a_manually_disabled_key_stays_disabled_after_a_suspension() -> None:
     lab = Lab()
     lab.run(full=True)
     key = lab.served_hash() or ""
@@ -122,7 +122,7 @@ def test_a_key_that_a_person_disabled_stays_off_after_a_suspension() -> None:
     assert not lab.account.accepts(key)
 
 
-def test_a_rollback_that_fails_leaves_no_leaked_key_on() -> None:
+def test_a_failed_rollback_leaves_no_leaked_key_enabled() -> None:
     lab = Lab()
     lab.run(full=True)
     leaked = lab.served_hash() or ""
@@ -138,7 +138,7 @@ def test_a_rollback_that_fails_leaves_no_leaked_key_on() -> None:
     assert not lab.account.accepts(leaked), "no application ever got it back"
 
 
-def test_an_enable_that_lands_late_leaves_no_leaked_key_on() -> None:
+def test_a_delayed_enable_leaves_no_leaked_key_enabled() -> None:
     lab, leaked = put_back()
     lab.faults.choose = lambda _service, name, _acts: Kind.LATE if name == "enable" else None
     lab.run()  # the daemon enables the key, and the call is under way for five seconds
@@ -151,7 +151,7 @@ def test_an_enable_that_lands_late_leaves_no_leaked_key_on() -> None:
     assert not lab.account.accepts(leaked)
 
 
-def test_a_leaked_key_that_a_person_enables_goes_off_again_though_the_first_try_is_lost() -> None:
+def test_a_manually_enabled_leaked_key_is_disabled_again_despite_a_crash() -> None:
     lab = Lab()
     lab.run(full=True)
     leaked = lab.served_hash() or ""
@@ -167,7 +167,7 @@ def test_a_leaked_key_that_a_person_enables_goes_off_again_though_the_first_try_
 
 
 @pytest.mark.parametrize("call", ["list_ledgers", "append"])
-def test_a_process_that_stood_still_does_not_enable_a_key_that_leaked_meanwhile(call: str) -> None:
+def test_a_stalled_process_does_not_enable_a_key_that_leaked_in_the_meantime(call: str) -> None:
     lab = Lab()
     lab.run(full=True)
     leaked = lab.served_hash() or ""
@@ -234,7 +234,7 @@ def leaked_from_search() -> tuple[Lab, str]:
     return lab, leaked
 
 
-def test_an_emergency_writes_its_word_into_every_ledger_that_knows_the_key() -> None:
+def test_an_emergency_marks_the_key_as_compromised_in_every_ledger_that_tracks_it() -> None:
     lab, leaked = leaked_from_search()
     for name in ("app", "search"):
         book = lab.ledger(name)
@@ -243,7 +243,7 @@ def test_an_emergency_writes_its_word_into_every_ledger_that_knows_the_key() -> 
         assert entry.compromised
 
 
-def test_a_person_who_names_a_leaked_key_gets_it_back_whoever_else_had_it() -> None:
+def test_an_explicit_rollback_restores_a_key_that_leaked_from_another_target() -> None:
     lab, leaked = leaked_from_search()
     assert not lab.account.accepts(leaked)
     outcome = roll_back_key(operation(lab.another("back").context, lab.targets[0]), leaked)
@@ -253,7 +253,7 @@ def test_a_person_who_names_a_leaked_key_gets_it_back_whoever_else_had_it() -> N
     assert lab.account.accepts(leaked)
 
 
-def test_a_key_that_a_person_wanted_back_does_not_leak_again_by_what_a_daemon_remembers() -> None:
+def test_a_stale_cache_does_not_mark_a_key_as_compromised_again_after_a_rollback() -> None:
     lab = Lab(targets=(target(), target("search", path=SEARCH)))
     lab.vault.put(SEARCH, {"OTHER": "stays"})
     lab.run(full=True)
@@ -268,7 +268,7 @@ def test_a_key_that_a_person_wanted_back_does_not_leak_again_by_what_a_daemon_re
     assert lab.served_hash(SEARCH) == key
 
 
-def test_who_does_not_know_the_other_targets_looks_at_them_before_a_key_is_enabled() -> None:
+def test_a_new_process_reads_peer_ledgers_before_it_enables_a_key() -> None:
     lab, leaked = sharing()
     lab.excused.add(leaked)
     let(lab, "search", AccessState.SUSPENDED)
@@ -280,7 +280,7 @@ def test_who_does_not_know_the_other_targets_looks_at_them_before_a_key_is_enabl
     assert lab.account.accepts(lab.served_hash(SEARCH) or "")
 
 
-def test_the_emergency_of_a_suspended_target_is_heard_everywhere_too() -> None:
+def test_an_emergency_for_a_suspended_target_also_marks_the_key_in_peer_ledgers() -> None:
     """app had the key before, and a daemon that knows only app cannot ask search."""
     lab, leaked = sharing()
     lab.excused.add(leaked)
@@ -297,7 +297,7 @@ def test_the_emergency_of_a_suspended_target_is_heard_everywhere_too() -> None:
     assert entry.compromised
 
 
-def test_a_suspended_target_that_serves_the_key_hears_of_it_too() -> None:
+def test_an_emergency_marks_the_served_key_of_a_suspended_peer_as_compromised() -> None:
     """Once it may work again, a daemon that knows only this target must not enable the key."""
     lab, leaked = sharing()
     lab.excused.add(leaked)
@@ -312,7 +312,7 @@ def test_a_suspended_target_that_serves_the_key_hears_of_it_too() -> None:
     assert book.served.compromised
 
 
-def test_a_rollback_tells_the_ledgers_of_other_configurations_too() -> None:
+def test_a_rollback_clears_the_compromised_flag_in_ledgers_of_other_configurations() -> None:
     """Their daemon would disable the key again, under the application that got it back."""
     lab, leaked = leaked_from_search()
     lab.targets = lab.targets[:1]
@@ -332,7 +332,7 @@ def in_quarantine() -> tuple[Lab, str]:
     return lab, old
 
 
-def test_a_rollback_does_not_forgive_a_leak_that_is_reported_while_it_is_under_way() -> None:
+def test_a_rollback_fails_if_its_key_is_reported_as_leaked_while_it_runs() -> None:
     lab, key = in_quarantine()
     back, app = lab.another("back"), lab.targets[0]
 
@@ -346,7 +346,7 @@ def test_a_rollback_does_not_forgive_a_leak_that_is_reported_while_it_is_under_w
     assert lab.account.accepts(lab.served_hash() or "")
 
 
-def test_who_settles_a_rollback_forgives_no_leak() -> None:
+def test_recovering_a_crashed_rollback_does_not_clear_a_later_leak_report() -> None:
     lab, key = in_quarantine()
     back, app = lab.another("back"), lab.targets[0]
     back.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
@@ -358,7 +358,7 @@ def test_who_settles_a_rollback_forgives_no_leak() -> None:
     assert lab.account.accepts(lab.served_hash() or "")
 
 
-def test_a_hold_keeps_no_leaked_key_that_works() -> None:
+def test_a_hold_does_not_keep_a_leaked_key_enabled() -> None:
     lab = Lab()
     lab.run(full=True)
     leaked, value = lab.served_hash() or "", value_in(lab)
@@ -373,7 +373,7 @@ def test_a_hold_keeps_no_leaked_key_that_works() -> None:
     assert lab.account.accepts(lab.served_hash() or "")
 
 
-def test_a_rollback_that_is_refused_forgives_nothing_in_other_ledgers() -> None:
+def test_a_rejected_rollback_leaves_the_compromised_flag_in_peer_ledgers() -> None:
     """The key was left behind at an earlier path, so app's own ledger cannot call it leaked."""
     lab, leaked = sharing()
     lab.excused.add(leaked)

@@ -1,8 +1,8 @@
-"""Everything that can go wrong at one call of a rotation, with a key that has all attachments.
+"""The fault table for the rotation of a key that has every kind of attachment.
 
-These are a guardrail, the policy that mirrors it, policies of its own, both lists, and tags.
-
-No application reads a key with less protection than the one before, unless that one was dead.
+The key has a guardrail, the policy that mirrors it, its own policies, both allowlists, and tags. No
+application may read a key with less protection than its predecessor, unless the predecessor was
+invalid.
 """
 
 from __future__ import annotations
@@ -14,10 +14,16 @@ import pytest
 
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import KeyTag
-from tests.unit.engine.actions.test_attached import ALL as LISTED
-from tests.unit.engine.actions.test_attached import HOUR, NOW, attached
-from tests.unit.engine.actions.test_policies import BUDGET, MIRROR, MODELS, TAGS, with_everything
-from tests.unit.engine.crash import run_and_check
+from tests.unit.engine.actions.test_attachments import ALL as LISTED
+from tests.unit.engine.actions.test_attachments import HOUR, NOW, attached
+from tests.unit.engine.actions.test_guardrail_policies import (
+    BUDGET,
+    MIRROR,
+    MODELS,
+    TAGS,
+    with_everything,
+)
+from tests.unit.engine.baseline import run_and_check
 from tests.unit.engine.faults import FAULTS, Fault
 from tests.unit.engine.harness import Lab
 from tests.unit.engine.invariants import BrokenInvariantError

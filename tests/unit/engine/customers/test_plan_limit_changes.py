@@ -1,4 +1,4 @@
-"""A plan's new price, as processes hear of it that know no plans, like the second release."""
+"""Changes to a plan's limit, also as seen by processes that know no plans, such as release 2."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerRegistry
 from tests.support.fakes.issuer import FakeIssuer
 from tests.unit.core.builders import DAY
-from tests.unit.engine.customers.test_members import group, opened
 from tests.unit.engine.customers.test_plans import CUSTOMERS, SHOP, limits, spent
+from tests.unit.engine.customers.test_registry import group, opened
 
 
-def test_a_process_without_plans_hears_of_a_new_price_and_of_a_release() -> None:
+def test_a_process_without_plans_applies_a_changed_plan_limit_and_its_release() -> None:
     (vault, context), today = opened(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", CUSTOMERS)
     today.sync(context)
@@ -52,7 +52,7 @@ def spend_today(context: Context, amount: float) -> None:
 
 
 @pytest.mark.parametrize("reset", ["daily", "monthly"])
-def test_what_was_spent_today_counts_when_a_plan_is_lowered(reset: LimitReset) -> None:
+def test_todays_spending_counts_when_a_plans_limit_is_lowered(reset: LimitReset) -> None:
     (vault, context), groups = opened(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", CUSTOMERS)
     groups.sync(context)
@@ -64,7 +64,7 @@ def test_what_was_spent_today_counts_when_a_plan_is_lowered(reset: LimitReset) -
     assert any("rotator release shop" in note for note in groups.warnings())
 
 
-def test_once_asked_the_account_need_not_answer_for_customers_to_be_followed() -> None:
+def test_once_spending_is_known_customer_lists_sync_despite_an_openrouter_failure() -> None:
     (vault, context), groups = opened(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", CUSTOMERS)
     groups.sync(context)

@@ -1,8 +1,8 @@
-"""`check` is red exactly if an application is refused for a reason that nobody declared.
+"""`rotator check` fails exactly if an active target's applications are rejected.
 
-A value that is no key of the account counts as refused: only a person can tell whether it works elsewhere.
-
-Compared with the truth at moments of simulated lives, whatever is under way then.
+A value that is not a key of the account counts as rejected, because only an operator can know
+whether it works elsewhere. The check is compared with the true state at several moments of
+simulation runs, regardless of what is in progress.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ def compare(sim: Simulation) -> str:
     return "red" if refused else "well"
 
 
-def test_the_check_is_red_exactly_if_an_application_is_refused() -> None:
+def test_the_check_fails_exactly_if_an_application_is_rejected() -> None:
     found: Counter[str] = Counter()
     for seed in range(1, LIVES + 1):
         life = generate_scenario(seed)

@@ -1,4 +1,4 @@
-"""A Vault that deletes each version after a while: what is in use lives on."""
+"""Secrets and state are rewritten before Vault's `delete_version_after` deletes them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_the_served_key_and_its_ledger_outlive_every_version() -> None:
     assert len(lab.account.keys) == 1
 
 
-def test_that_needs_no_management_key() -> None:
+def test_refreshing_a_version_needs_no_management_key() -> None:
     lab = Lab(targets=(target(policy=replace(POLICY, every=timedelta(days=90))),))
     lab.vault.delete_version_after[""] = timedelta(days=10)
     lab.run()
@@ -38,7 +38,7 @@ def test_that_needs_no_management_key() -> None:
     assert lab.served_hash() == served is not None
 
 
-def test_a_version_is_written_again_late_in_its_life() -> None:
+def test_a_version_is_refreshed_only_when_it_nears_its_deletion() -> None:
     """Vault keeps ten versions, and a rollback needs the older ones."""
     lab = Lab(targets=(target(policy=replace(POLICY, every=timedelta(days=90))),))
     lab.vault.delete_version_after[""] = timedelta(days=10)

@@ -1,4 +1,4 @@
-"""Release 1 gave a limit to new keys only. An upgrade changes nothing for keys that are in use."""
+"""Release 1 set limits on new keys only, so an upgrade must not limit the keys that are in use."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Upgraded(Year):
     [(None, (15.0, 0.0, 0.0)), (100.0, (15.0, 0.0, 0.0)), (10.0, (6.0, 7.0, 0.0))],
     ids=["without a limit", "raised in the console", "shared between rotations"],
 )
-def test_no_application_is_refused_after_the_upgrade_nor_after_the_next_rotations(
+def test_no_application_is_rejected_after_the_upgrade_or_the_following_rotations(
     limit: float | None, spent: tuple[float, ...]
 ) -> None:
     life = Upgraded(limit, spent)
@@ -89,14 +89,14 @@ def test_from_the_next_rotation_on_the_target_has_its_limit() -> None:
     assert 10.0 <= later <= 10.0 + 1.0 * life.longest_poll_gap / timedelta(hours=1)
 
 
-def test_a_key_that_keeps_its_limit_is_not_switched_off_for_another() -> None:
+def test_a_release_1_key_is_not_disabled_for_exceeding_the_configured_limit() -> None:
     life = Upgraded(None, over_limit=OverLimitAction.DISABLE)
     life.live(AT + timedelta(days=2))
     assert life.account.works(life.old[0])
     assert life.had() == life.wanted()
 
 
-def test_people_are_warned_before_such_a_key_has_spent_its_own_limit() -> None:
+def test_a_release_1_key_triggers_a_warning_before_it_exhausts_its_own_limit() -> None:
     life = Upgraded(10.0, (6.0, 7.0, 0.0))
     life.live(AT + timedelta(days=1))
     found = life.lab.ledger()
@@ -105,7 +105,7 @@ def test_people_are_warned_before_such_a_key_has_spent_its_own_limit() -> None:
     assert (found.warned.share, found.warned.limit) == (50, 10.0)
 
 
-def test_what_such_a_key_spent_is_in_the_reports() -> None:
+def test_the_spending_of_a_release_1_key_is_in_the_reports() -> None:
     life = Upgraded(None)
     life.live(MONTH_ENDS)
     keys = {each.hash: each for each in life.daemon.context.issuer.list_keys(None)}
@@ -113,7 +113,7 @@ def test_what_such_a_key_spent_is_in_the_reports() -> None:
     assert found.targets["app"].credits.monthly == pytest.approx(15.0 + life.had())
 
 
-def test_a_month_later_the_ledger_is_as_if_there_had_been_no_release_1() -> None:
+def test_a_month_later_the_ledger_has_no_migration_fields_left() -> None:
     life = Upgraded(None)
     life.live(AT + timedelta(days=45))
     written = json.dumps(life.lab.vault.current("state/targets/app"))

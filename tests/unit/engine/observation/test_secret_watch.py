@@ -1,4 +1,4 @@
-"""The look at applications' secrets each minute: who has news, and for how few calls."""
+"""Polling of the applications' secrets: which targets have changed, and at what cost in calls."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Watcher:
         return calls.count("vault.metadata"), calls.count("vault.read")
 
 
-def test_a_secret_at_rest_costs_one_call_and_its_value_is_not_read() -> None:
+def test_an_unchanged_secret_costs_one_call_and_its_value_is_not_read() -> None:
     watcher = Watcher(Lab())
     asked, read = watcher.calls()
     assert watcher.news() == ()
@@ -40,7 +40,7 @@ def test_a_secret_at_rest_costs_one_call_and_its_value_is_not_read() -> None:
 
 
 @pytest.mark.parametrize("how", ["deleted", "pasted", "without the field"])
-def test_what_others_did_to_a_served_key_is_news_until_it_was_looked_at(how: str) -> None:
+def test_an_out_of_band_change_is_reported_until_the_target_is_reconciled(how: str) -> None:
     lab = Lab()
     watcher = Watcher(lab)
     pasted = lab.account.make(NewKeySpec("made by hand")).secret.reveal()
@@ -56,7 +56,7 @@ def test_what_others_did_to_a_served_key_is_news_until_it_was_looked_at(how: str
     assert watcher.news() == ()
 
 
-def test_a_change_of_other_fields_is_read_once_and_no_news() -> None:
+def test_a_change_of_other_fields_is_read_once_and_not_reported() -> None:
     """If three hundred targets share a secret, looking at all of them would take 1,500 calls."""
     lab = Lab()
     watcher = Watcher(lab)
@@ -69,7 +69,7 @@ def test_a_change_of_other_fields_is_read_once_and_no_news() -> None:
     assert watcher.calls() == (asked + 2, read + 1)
 
 
-def test_a_secret_that_does_not_answer_has_had_its_turn() -> None:
+def test_a_secret_whose_poll_fails_moves_to_the_end_of_the_polling_order() -> None:
     lab = Lab()
     watcher = Watcher(lab)
     paths = {PATH, "secret/other"}

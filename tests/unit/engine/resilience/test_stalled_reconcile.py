@@ -1,4 +1,4 @@
-"""A pass that stood still for long looks again before it goes on."""
+"""A reconcile that stalled for a long time checks the rotation window again before it continues."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def minute(lab: Lab, hours: float) -> int:
 
 @pytest.mark.parametrize("call", ["vault.metadata", "openrouter.get", "vault.write_ledger"])
 @pytest.mark.parametrize("stall", [timedelta(), 5 * HOUR])
-def test_no_rotation_begins_in_a_window_that_closed_while_the_process_stood_still(
+def test_no_rotation_begins_in_a_window_that_closed_while_the_process_was_stalled(
     stall: timedelta, call: str
 ) -> None:
     lab = Lab()

@@ -1,4 +1,4 @@
-"""OpenRouter refuses to create keys: one trouble of many targets, and not many troubles."""
+"""Targets whose creates OpenRouter rejects for the same reason share one backoff."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Account:
 
 
 @pytest.mark.slow
-def test_one_target_tries_for_all_that_were_refused_alike_and_all_have_a_key_soon_after() -> None:
+def test_targets_rejected_for_the_same_reason_share_retries_and_all_recover_soon() -> None:
     account = Account([f"t{number}" for number in range(20)])
     account.live(timedelta(hours=12))
     assert len(account.tries) < 20 + 12 * 10
@@ -64,7 +64,7 @@ def test_one_target_tries_for_all_that_were_refused_alike_and_all_have_a_key_soo
     assert not account.without_key()
 
 
-def test_after_a_short_trouble_all_have_a_key_within_minutes() -> None:
+def test_after_a_short_outage_all_targets_have_a_key_within_minutes() -> None:
     account = Account([f"t{number}" for number in range(20)])
     account.live(2 * MINUTE)
     account.refused.clear()
@@ -72,7 +72,7 @@ def test_after_a_short_trouble_all_have_a_key_within_minutes() -> None:
     assert not account.without_key()
 
 
-def test_targets_that_are_refused_for_another_reason_or_never_were_get_their_own_try() -> None:
+def test_new_targets_and_those_rejected_for_another_reason_do_not_share_the_backoff() -> None:
     account = Account(["a", "b", "c", "new"])
     account.refused |= {"c": "no such workspace"}
     new = account.lab.targets[3]
@@ -86,7 +86,7 @@ def test_targets_that_are_refused_for_another_reason_or_never_were_get_their_own
 
 
 @pytest.mark.parametrize("full", [True, False])
-def test_when_the_management_key_works_again_the_waits_that_it_caused_end(full: bool) -> None:
+def test_a_resync_ends_the_backoff_once_the_management_key_works_again(full: bool) -> None:
     lab = Lab()
     lab.faults.choose = lambda _, name, __: Kind.UNAUTHORISED if name == "create" else None
     for _ in range(5):
