@@ -14,6 +14,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from pathlib import Path
 from shutil import which
 from string import punctuation
 from urllib.parse import quote, urlsplit
@@ -104,7 +105,9 @@ class Hook:
             TransientError: the hook failed or timed out.
         """
         if self.call == NOTIFY_HOOK and self.notify is not None:
-            title, text = _NOTIFICATION_TEMPLATES[self.on].format_map(facts).splitlines()
+            location = {"secret": facts["file"]} if "file" in facts else {}
+            message = _NOTIFICATION_TEMPLATES[self.on].format_map({**facts, **location})
+            title, _, text = message.partition("\n")
             self.notify(f"rotator: {title}", text)
         elif isinstance(self.call, str):
             self._call_webhook(self.call, facts)
@@ -218,13 +221,21 @@ class Hook:
 class ConfiguredHooks:
     """Implements `rotator.ports.Hooks` with the hooks of the configuration."""
 
-    def __init__(self, hooks: tuple[Hook, ...] = ()) -> None:
+    def __init__(
+        self,
+        hooks: tuple[Hook, ...] = (),
+        locate_file: Callable[[str], Path | None] = lambda _: None,
+    ) -> None:
+        """Use hooks. `locate_file` returns the file of a secret, if the store has files."""
         self._hooks = hooks
+        self._locate_file = locate_file
 
     def events(self, target: str) -> frozenset[HookEvent]:
         return frozenset(hook.on for hook in self._hooks if hook.applies_to(target))
 
     def run(self, event: HookEvent, target: str, facts: Mapping[str, str]) -> None:
+        if "secret" in facts and (file := self._locate_file(facts["secret"])) is not None:
+            facts = {**facts, "file": str(file)}
         for hook in self._hooks:
             if hook.on is event and hook.applies_to(target):
                 hook.run(facts)

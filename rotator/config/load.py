@@ -45,7 +45,7 @@ from rotator.config.targets import (
 )
 from rotator.config.toml_positions import KeyPath
 from rotator.core.customers.group import Group, groups_sharing_field
-from rotator.core.target import RotationPolicy, Target
+from rotator.core.target import FILE_SUFFIX, RotationPolicy, Target
 from rotator.errors import ConfigurationError
 from rotator.redaction import redact_bytes
 
@@ -118,6 +118,10 @@ class Config:
     def backend(self) -> VaultConfig | StoreConfig:
         """The table of the store that holds the secrets and rotator's state."""
         return self.store or self.require_vault()
+
+    def locate_file(self, secret_path: str) -> Path | None:
+        """Return the file from which applications read a secret, or None if Vault is used."""
+        return None if self.store is None else self.store.path / f"{secret_path}{FILE_SUFFIX}"
 
     def require_vault(self) -> VaultConfig:
         """Return the ``[vault]`` table, for a step that only makes sense with Vault.

@@ -111,6 +111,11 @@ def format_suggestion(word: str, known: Iterable[str]) -> str:
     return f'did you mean "{closest}"?' if closest is not None else ""
 
 
+def capitalize_first(text: str) -> str:
+    """Return text with its first letter in upper case, to begin a sentence."""
+    return text[:1].upper() + text[1:]
+
+
 def pluralize(count: int, noun: str) -> str:
     """Format a count with its noun, such as ``1 target`` or ``2 targets``."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

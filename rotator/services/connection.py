@@ -74,12 +74,24 @@ def open_runtime(
             )
         ) as runtime,
     ):
+        if mode not in READ_ONLY_COMMANDS:
+            _warn_about_readable_store(config, caller)
         try:
             yield runtime
         except (InvalidRequestError, CancelledError):
             _audit_stop(runtime, caller)
             raise
         _audit_stop(runtime, caller)
+
+
+def _warn_about_readable_store(config: Config, caller: Caller) -> None:
+    """Warn if other users can read the store. Failing instead would keep a leaked key in use."""
+    if config.store is None:
+        return
+    from rotator.adapters.embedded.permissions import inspect_directory
+
+    if problem := inspect_directory(config.store.path):
+        caller.warn(f"{problem.detail}: run `{problem.command}`")
 
 
 def _audit_stop(runtime: Runtime, caller: Caller) -> None:
@@ -103,7 +115,7 @@ def open_emergency_context(runtime: Runtime, caller: Caller) -> tuple[Context, b
     except ServiceError as error:
         if not error.is_store_error:
             raise
-        caller.warn(f"continuing without Vault: {error}")
+        caller.warn(f"continuing without {runtime.config.backend.title}: {error}")
         return runtime.context(asks=False), False
 
 

@@ -48,7 +48,8 @@ def run_daemon(loader: ConfigLoader, caller: Caller) -> None:
         config = loader.load_at_start()
         for warning in config.warnings:
             _log.warning("%s", warning)
-        with open_runtime(config, "run", replace(caller, should_stop=stop.is_set)) as runtime:
+        caller = replace(caller, should_stop=stop.is_set, warn=partial(_log.warning, "%s"))
+        with open_runtime(config, "run", caller) as runtime:
             recorder = AuditRecorder(runtime.audit, runtime.clock)
             daemon = Daemon(
                 runtime, stop, load=loader.reload, loaded=loader.on_reload, audit=recorder

@@ -117,7 +117,13 @@ def _reconcile_and_notify(runtime: Runtime, context: Context, caller: Caller) ->
         anomalies = poll_spend_anomalies(context)
     if runtime.notifier is not None:
         notify_run_result(
-            runtime.notifier, context, run.reports, roster_warnings, credit, anomalies
+            runtime.notifier,
+            context,
+            run.reports,
+            roster_warnings,
+            credit,
+            anomalies,
+            store_title=config.backend.title,
         )
     refresh_shared_documents(context, config.groups)
     write_liveness(context, rules_digest=config.rules, is_daemon=False)

@@ -420,7 +420,8 @@ def _build_hooks(
                 notify=notifier.send if notifier is not None else None,
             )
             for table in config.hooks
-        )
+        ),
+        config.locate_file,
     )
 
 

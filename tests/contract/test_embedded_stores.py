@@ -30,16 +30,15 @@ class EmbeddedBench:
         self.destroy(path, self.store.read(path).version)
 
     def destroy(self, path, version):
-        self._change(
-            path, f"UPDATE versions SET document = NULL WHERE number = {version} AND path = ?"
-        )
+        statement = "UPDATE versions SET document = NULL WHERE path = ? AND number = ?"
+        self._change(path, statement, version)
 
     def forget(self, path):
         self._change(path, "DELETE FROM versions WHERE path = ?")
 
-    def _change(self, path, statement):
+    def _change(self, path, statement, *parameters):
         with self._database.writing("change") as connection:
-            connection.execute(statement, (path,))
+            connection.execute(statement, (path, *parameters))
             connection.execute("DELETE FROM files WHERE path = ?", (path,))
             (self._database.directory.path / f"{path}.env").unlink(missing_ok=True)
 

@@ -22,6 +22,9 @@ from rotator.wait_budget import WaitBudget
 
 DATABASE_NAME = "rotator.db"
 
+DATABASE_FILES = (DATABASE_NAME, f"{DATABASE_NAME}-wal", f"{DATABASE_NAME}-shm")
+"""The database, and the write-ahead log and its index, which exist while the database is open."""
+
 SCHEMA_VERSION = 1
 """Stored as SQLite's ``user_version``. A database with a higher one is left untouched."""
 

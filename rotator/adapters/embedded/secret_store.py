@@ -25,6 +25,7 @@ from rotator.adapters.embedded.database import Database
 from rotator.adapters.embedded.errors import translate_os_error
 from rotator.adapters.embedded.files import FileContent
 from rotator.adapters.embedded.versions import Versions
+from rotator.core.target import FILE_SUFFIX
 from rotator.env_file import can_represent, parse_env_file, update_env_file
 from rotator.errors import (
     STORE,
@@ -35,8 +36,6 @@ from rotator.errors import (
 )
 from rotator.ports import Clock, LedgerRecord, SecretMetadata, SecretVersion, WrittenVersion
 from rotator.secret import SecretFields
-
-FILE_SUFFIX = ".env"
 
 _EDITOR_SECONDS = 2.0
 """For this long, an empty file is taken for one that an editor has truncated and not yet written."""

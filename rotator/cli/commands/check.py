@@ -32,7 +32,7 @@ def check(
 ) -> int:
     """Check the configuration, connections and permissions. Changes nothing.
 
-    Verifies that rotator can reach Vault and OpenRouter, that it has the permissions it needs, and
+    Verifies that rotator can reach its store and OpenRouter, that it has the permissions it needs, and
     that applications have working keys. Each failed check is followed by how to fix it.
 
     With the NAME of a target, also test that target's key against OpenRouter. This detects an

@@ -95,6 +95,11 @@ class DaemonState:
     credit: CreditBalance | None = None
     spend_anomalies: Mapping[str, str] = field(default_factory=dict)
 
+    @property
+    def store_title(self) -> str:
+        """What messages call the store: "Vault" or "the embedded store"."""
+        return self.config.backend.title
+
     def may_act(self) -> bool:
         """Return whether the daemon is connected, has no Vault outage, and is not stopping."""
         return self.context is not None and self.outage is None and not self.stop.is_set()
@@ -102,7 +107,7 @@ class DaemonState:
     def current_outage(self) -> Outage | None:
         """Return the Vault outage, or None. Failing to reach Vault at startup counts as one too."""
         is_connecting = self.context is None and isinstance(self.startup_error, ServiceError)
-        if is_connecting and self.waits_for() == "Vault":
+        if is_connecting and self.waits_for() == self.store_title:
             return Outage(self.started_at, str(self.startup_error))
         return self.outage
 
@@ -156,14 +161,14 @@ class DaemonState:
     def waits_for(self) -> str | None:
         """Return what blocks all work (Vault, OpenRouter or an operator), for display, or None."""
         if self.context is not None:
-            return "Vault" if self.outage is not None else None
+            return self.store_title if self.outage is not None else None
         if self.question() is not None:
             return "operator action"
         is_openrouter_error = (
             isinstance(self.startup_error, ServiceError)
             and self.startup_error.service == "openrouter"
         )
-        return "OpenRouter" if is_openrouter_error else "Vault"
+        return "OpenRouter" if is_openrouter_error else self.store_title
 
     def summary(self) -> str:
         """Return a one-line status for ``systemctl status``."""

@@ -6,7 +6,7 @@ import logging
 import threading
 from collections.abc import Callable
 
-from rotator.core.formatting import format_age
+from rotator.core.formatting import capitalize_first, format_age
 from rotator.daemon.controller.state import DaemonState, Outage
 from rotator.errors import ServiceError, TransientError, UnauthorizedError
 
@@ -43,7 +43,8 @@ class VaultOutageDetector:
         with self._lock:
             if self._state.outage is None and (cause := self._probe_outage_cause()) is not None:
                 self._state.outage = Outage(self._state.clock.now(), cause)
-                _log.error("Vault is unavailable, pausing all work: %s", cause)
+                store = capitalize_first(self._state.store_title)
+                _log.error("%s is unavailable, pausing all work: %s", store, cause)
             error.already_logged = self._state.outage is not None
 
     def check_recovery(self) -> bool:
@@ -52,7 +53,8 @@ class VaultOutageDetector:
         if outage is None or self._probe_outage_cause() is not None:
             return False
         seconds = (self._state.clock.now() - outage.since).total_seconds()
-        _log.warning("Vault is available again after %s, resuming work", format_age(seconds))
+        store = capitalize_first(self._state.store_title)
+        _log.warning("%s is available again after %s, resuming work", store, format_age(seconds))
         self._state.outage = None
         return True
 

@@ -13,6 +13,7 @@ from datetime import datetime, timedelta
 from importlib.util import find_spec
 
 from rotator.adapters.audit.writer import is_disk_full
+from rotator.adapters.embedded.database import Database
 from rotator.adapters.hooks import describe_missing_program
 from rotator.adapters.notify import APPRISE_INSTALL_HINT
 from rotator.core.formatting import format_age, format_money, format_names
@@ -30,6 +31,11 @@ from rotator.engine.spend_monitor import read_credit
 from rotator.engine.storage.liveness import read_last_run
 from rotator.engine.storage.write_quota import QUOTA_WARNING_FRACTION, read_todays_write_count
 from rotator.errors import ConfigurationError, RejectedError, ServiceError, UnauthorizedError
+from rotator.services.health_check.embedded_store import (
+    check_database,
+    check_secret_files,
+    check_store_permissions,
+)
 from rotator.services.health_check.inheritance import check_inheritance
 from rotator.services.health_check.result import CheckResult
 from rotator.services.health_check.served_keys import check_served_keys, suggest_fix
@@ -66,27 +72,44 @@ def run_online_checks(
         *_check_hooks(runtime),
         _check_audit_file(runtime),
     ]
-    results.append(_check_vault_health(runtime))
-    if results[-1].ok:
-        results.append(_check_vault_token(runtime))
-    vault_usable = results[-1].ok
-    if vault_usable:
-        results += _check_vault_capabilities(runtime)
-        if runtime.config.groups:
-            results += _check_customers(runtime)
+    database = runtime.database
+    store_results, store_usable = (
+        _check_vault(runtime) if database is None else _check_embedded_store(database)
+    )
+    results += store_results
+    if store_usable and runtime.config.groups:
+        results += _check_customers(runtime)
+    if store_usable and database is not None:
+        results += check_secret_files(runtime, database)
     key_result, openrouter_time = _check_management_key(runtime)
     results.append(key_result)
     if key_result.ok:
         results += _check_credit(runtime)
-    if vault_usable:
+    if store_usable:
         results += [
             _check_clock_skew(runtime, openrouter_time),
             _check_write_quota(runtime),
             *_check_last_run(runtime),
         ]
-    if key_result.ok and vault_usable:
+    if key_result.ok and store_usable:
         results += _check_targets(runtime, names, warn)
     return results
+
+
+def _check_vault(runtime: Runtime) -> tuple[list[CheckResult], bool]:
+    """Return the results of Vault's own checks, and whether later checks can use Vault."""
+    results = [_check_vault_health(runtime)]
+    if results[-1].ok:
+        results.append(_check_vault_token(runtime))
+    if not results[-1].ok:
+        return results, False
+    return [*results, *_check_vault_capabilities(runtime)], True
+
+
+def _check_embedded_store(database: Database) -> tuple[list[CheckResult], bool]:
+    """Return the results of the embedded store's checks, and whether later checks can use it."""
+    result = check_database(database)
+    return [result, *check_store_permissions(database)], result.ok
 
 
 def _check_secret_references(runtime: Runtime) -> Iterator[CheckResult]:
@@ -403,16 +426,24 @@ def _check_clock_skew(runtime: Runtime, openrouter_time: datetime | None) -> Che
     try:
         vault_time = runtime.ledgers.read(INSTALLATION_DOCUMENT).vault_time
     except ServiceError as error:
-        return CheckResult("clocks", False, error.summary, suggest_fix(error, "vault.state"))
+        return CheckResult(
+            "clocks", False, error.summary, suggest_fix(error, _state_setting(runtime))
+        )
     remote_times = {"Vault": vault_time, "OpenRouter": openrouter_time}
+    clocks, reference = "this machine, Vault and OpenRouter", "Vault"
+    if runtime.vault is None:  # The embedded store has no clock, and uses OpenRouter's.
+        if openrouter_time is None:
+            return CheckResult("clocks", True, "not checked: OpenRouter's time is unknown")
+        del remote_times["Vault"]
+        clocks, reference = "this machine and OpenRouter", "OpenRouter"
     skews = [
         f"{name}'s clock is {format_age(abs(now - remote_time).total_seconds())} {'behind' if remote_time < now else 'ahead of'} this machine's"
         for name, remote_time in remote_times.items()
         if remote_time is not None and abs(now - remote_time) > MAX_CLOCK_SKEW
     ]
     if not skews:
-        return CheckResult("clocks", True, "this machine, Vault and OpenRouter agree on the time")
-    hint = "synchronize the clocks: no old key is disabled while this machine and Vault disagree"
+        return CheckResult("clocks", True, f"{clocks} agree on the time")
+    hint = f"synchronize the clocks: no old key is disabled while this machine and {reference} disagree"
     return CheckResult("clocks", True, ", ".join(skews), hint, warning=True)
 
 
@@ -422,7 +453,7 @@ def _check_write_quota(runtime: Runtime) -> CheckResult:
     try:
         used = read_todays_write_count(runtime.ledgers)
     except ServiceError as error:
-        hint = suggest_fix(error, "vault.state")
+        hint = suggest_fix(error, _state_setting(runtime))
         return CheckResult(name, True, f"not checked: {error.summary}", hint, warning=True)
     detail = f"{used:,} of {quota:,} that OpenRouter allows today"
     if used < QUOTA_WARNING_FRACTION * quota:
@@ -456,7 +487,7 @@ def _check_targets(
         yield from check_inheritance(runtime, report, named_rows)
         if question := _find_operator_question(report):
             yield CheckResult("installation", False, question, attention=True)
-        if report.listing is not None:
+        if report.listing is not None and runtime.vault is not None:
             yield from _check_peer_ledger_access(runtime, report.listing)
         if report.missing_group_warning is not None:
             detail, _, hint = report.missing_group_warning.partition(": ")
@@ -464,7 +495,9 @@ def _check_targets(
         primary_groups = [group.name for group in runtime.config.groups if group.is_primary]
         yield from check_served_keys(runtime.context(), report, named_rows, primary_groups)
     except ServiceError as error:
-        yield CheckResult("served keys", False, error.summary, suggest_fix(error, "vault.state"))
+        yield CheckResult(
+            "served keys", False, error.summary, suggest_fix(error, _state_setting(runtime))
+        )
 
 
 def _check_peer_ledger_access(runtime: Runtime, listing: AccountListing) -> Iterator[CheckResult]:
@@ -488,6 +521,11 @@ def _check_peer_ledger_access(runtime: Runtime, listing: AccountListing) -> Iter
         "ledgers, which `rotator vault-policy` prints last"
     )
     yield CheckResult("Vault rights, other ledgers", True, detail, hint, warning=True)
+
+
+def _state_setting(runtime: Runtime) -> str:
+    """Return the setting that says where rotator's state is."""
+    return "vault.state" if runtime.vault is not None else "store.path"
 
 
 def _find_operator_question(report: StatusReport) -> str | None:

@@ -26,7 +26,7 @@ from rotator.core.target import AccessState
 from rotator.engine.context import Context
 from rotator.engine.observation.key_watch import observe_targets_with_listing
 from rotator.engine.observation.observe import extract_key
-from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
+from rotator.errors import VAULT, RejectedError, ServiceError, TransientError, UnauthorizedError
 from rotator.services.health_check.result import CheckResult
 from rotator.services.health_check.upgrade import check_upgrade_effects
 from rotator.services.status_query import StatusReport, StatusRow
@@ -135,7 +135,9 @@ def suggest_fix(error: ServiceError, setting: str = "the setting") -> str:
     """
     if isinstance(error, UnauthorizedError):  # without advice, the credential was unreadable
         return error.advice or "put the secret there, or correct the setting"
-    if_rejected = f"correct {setting}, or create that path in Vault"
+    if_rejected = f"correct {setting}"
+    if error.service == VAULT:
+        if_rejected += ", or create that path in Vault"
     return error.advice or (if_rejected if isinstance(error, RejectedError) else "try again later")
 
 

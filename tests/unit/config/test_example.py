@@ -62,7 +62,8 @@ def test_the_example_has_every_key_with_its_default(key: str) -> None:
         assert key.rpartition(".")[2] + " = " in text
         return
     if field.is_required():
-        value_at(active, key)
+        # [store] is commented out, because it cannot be combined with [vault].
+        value_at(shown if key.startswith("store.") else active, key)
     elif field.get_default(call_default_factory=True) is None:
         value_at(shown, key)
         if key != "group.max_limit":  # `check` warns if it is missing

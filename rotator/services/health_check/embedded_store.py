@@ -1,0 +1,81 @@
+"""The checks of the embedded store: its database, its files, and who can read them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from rotator.adapters.embedded import permissions
+from rotator.adapters.embedded.database import Database
+from rotator.core.formatting import pluralize
+from rotator.errors import ServiceError
+from rotator.services.health_check.result import CheckResult
+from rotator.services.health_check.served_keys import suggest_fix
+from rotator.wiring import Runtime
+
+_MAX_REPORTED_FILES = 10
+"""One `chmod -R` can expose the files of thousands of customers."""
+
+
+def check_database(database: Database) -> CheckResult:
+    """Check that the database is intact and writable, or that it can be created."""
+    try:
+        database.verify()
+    except ServiceError as error:
+        return CheckResult("store", False, error.detail, suggest_fix(error, "`store.path`"))
+    if database.path.exists():
+        return CheckResult("store", True, f"{database.path} is intact and writable")
+    existing = next(parent for parent in database.path.parents if parent.exists())
+    if not os.access(existing, os.W_OK | os.X_OK):
+        detail = f"{database.path} does not exist, and this account cannot write {existing}"
+        hint = "create the store's directory for the account that runs rotator, or correct `store.path`"
+        return CheckResult("store", False, detail, hint)
+    return CheckResult("store", True, f"{database.path} does not exist yet; rotator will create it")
+
+
+def check_store_permissions(database: Database) -> Iterator[CheckResult]:
+    """Warn if other users can read the directory, and fail if they can read the database."""
+    directory = database.directory.path
+    if problem := permissions.inspect_directory(directory):
+        yield _report(problem, ok=True)
+    if problem := permissions.inspect_database(directory):
+        yield _report(problem, ok=False)
+    if problem := permissions.inspect_owner(directory, database.path):
+        yield _report(problem, ok=False)
+
+
+def check_secret_files(runtime: Runtime, database: Database) -> Iterator[CheckResult]:
+    """Check that the file of each target and customer is usable, and not readable by everybody."""
+    targets = (*runtime.config.targets, *runtime.customers.targets())
+    problems, files = list[CheckResult](), list[Path]()
+    for path in dict.fromkeys(target.secret.path for target in targets):
+        try:
+            runtime.secrets.metadata(path)  # This compares the file with the database.
+        except ServiceError as error:
+            hint = suggest_fix(error, "the file")
+            problems.append(CheckResult("store files", False, error.detail, hint))
+            continue
+        if (file := runtime.config.locate_file(path)) is not None and file.exists():
+            files.append(file)
+    for file in files:
+        if problem := permissions.inspect_owner(database.directory.path, file):
+            problems.append(_report(problem, ok=False))
+        if problem := permissions.inspect_file_mode(file):
+            problems.append(_report(problem, ok=True))
+    yield from _shorten(sorted(dict.fromkeys(problems), key=lambda result: result.ok))
+    if files and not problems:
+        detail = f"{pluralize(len(files), 'file')} in {database.directory.path}, up to date"
+        yield CheckResult("store files", True, detail)
+
+
+def _shorten(problems: Sequence[CheckResult]) -> Iterator[CheckResult]:
+    yield from problems[:_MAX_REPORTED_FILES]
+    if omitted := len(problems[_MAX_REPORTED_FILES:]):
+        hint = "fix the problems above, and run `rotator check` again"
+        yield CheckResult("store files", True, f"{omitted} more not shown", hint, warning=True)
+
+
+def _report(problem: permissions.PermissionProblem, *, ok: bool) -> CheckResult:
+    hint = f"run `{problem.command}`"
+    return CheckResult("store permissions", ok, problem.detail, hint, warning=ok)

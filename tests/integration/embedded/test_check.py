@@ -1,0 +1,76 @@
+"""`rotator check` on the embedded store, and the warning about a readable directory."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from datetime import timedelta
+
+import pytest
+
+
+@pytest.fixture
+def served(embedded):
+    assert embedded.call("run", "--once").exit_code == 0
+    return embedded
+
+
+def find_problems(stand, code):
+    checks = stand.document("check", code=code)["checks"]
+    return [
+        check
+        for check in checks
+        if (check["warning"] or not check["ok"]) and check["name"] != "last run"
+    ]
+
+
+def test_check_does_not_create_a_missing_store(embedded):
+    result = embedded.call("check")
+    assert result.exit_code == 0, result.output
+    assert "does not exist yet" in " ".join(result.output.split())
+    assert not embedded.store.exists()
+
+
+def test_check_reports_the_database_the_files_and_the_clock(served):
+    checks = {check["name"]: check for check in served.document("check")["checks"]}
+    assert checks["store"]["detail"] == f"{served.store}/rotator.db is intact and writable"
+    assert checks["store files"]["detail"] == f"1 file in {served.store}, up to date"
+    assert checks["clocks"]["detail"] == "this machine and OpenRouter agree on the time"
+    served.times.shift = timedelta(hours=-2)
+    (problem,) = find_problems(served, 0)
+    assert "OpenRouter's clock is 2" in problem["detail"]
+
+
+@pytest.mark.parametrize(
+    ("name", "mode", "code"),
+    [(".", 0o755, 0), ("rotator.db", 0o640, 1), ("secret/apps/billing-api.env", 0o644, 0)],
+)
+def test_a_readable_path_is_reported_with_the_command_that_fixes_it(served, name, mode, code):
+    (served.store / name).chmod(mode)
+    (problem,) = find_problems(served, code)
+    assert str(served.store / name) in problem["detail"]
+    assert served.call("rotate", "billing-api").exit_code == 0
+    (command,) = re.findall(r"`(chmod .+)`", find_problems(served, code)[0]["hint"])
+    subprocess.run(["sh", "-c", command], check=True)
+    assert find_problems(served, 0) == []
+
+
+def test_access_for_a_group_is_not_reported(served):
+    served.store.chmod(0o711)
+    served.file().chmod(0o640)
+    assert find_problems(served, 0) == []
+
+
+def test_only_commands_that_write_warn_about_a_readable_directory(served):
+    served.store.chmod(0o755)
+    assert served.call("rotate", "billing-api").stderr.count("chmod") == 1
+    assert "chmod" not in served.call("status").output
+
+
+def test_an_unusable_file_fails_the_check(served):
+    served.file().write_text(served.file().read_text(), encoding="utf-16")
+    problem = find_problems(served, 1)[0]
+    assert (problem["name"], problem["detail"]) == (
+        "store files",
+        f"{served.file()} is not UTF-8 text",
+    )
