@@ -46,6 +46,7 @@ COMMAND_SECTIONS = {
             "vault_policy",
             "Print a Vault policy with the permissions rotator needs.",
         ),
+        "generate": ("generate", "Print systemd units, alert rules and configuration files."),
         "run": ("run", "Run the rotation daemon, or run once from cron with --once."),
         "notify": ("notify", "Send a test notification."),
         "uninstall": ("uninstall", "Remove rotator's state. Keys in use keep working."),

@@ -34,6 +34,14 @@ def index_key_lines(document: str) -> Mapping[KeyPath, int]:
     return scanner.lines
 
 
+def index_value_spans(document: str) -> Mapping[KeyPath, slice]:
+    """Map each value to its characters. A table that has a header or dotted keys is not included."""
+    scanner = _TomlScanner(document)
+    with suppress(IndexError, ValueError, RecursionError):
+        scanner.scan_document()
+    return scanner.spans
+
+
 def find_line(lines: Mapping[KeyPath, int], path: KeyPath) -> int | None:
     """Return the line of a key path, or of its closest ancestor that is in the document."""
     for length in range(len(path), 0, -1):
@@ -52,6 +60,7 @@ class _TomlScanner:
         self.text = text
         self.offset = 0
         self.lines: dict[KeyPath, int] = {}
+        self.spans: dict[KeyPath, slice] = {}
         self._line_starts = [0, *(newline.end() for newline in re.finditer("\n", text))]
         # The number of tables scanned so far in each array of tables.
         self._table_array_lengths: dict[KeyPath, int] = {}
@@ -132,7 +141,7 @@ class _TomlScanner:
         return match.group()
 
     def _scan_value(self, path: KeyPath) -> None:
-        first = self._peek_token()
+        first, start = self._peek_token(), self.offset
         if first == "[":
             self._scan_array(path)
         elif first == "{":
@@ -142,6 +151,7 @@ class _TomlScanner:
         else:
             match = _BARE_VALUE.match(self.text, self.offset)
             self.offset = match.end() if match else self.offset
+        self.spans[path] = slice(start, self.offset)
 
     def _scan_array(self, path: KeyPath) -> None:
         self._expect("[")

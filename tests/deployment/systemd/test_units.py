@@ -16,7 +16,7 @@ from tests.support.programs import find_program
 UNITS = ROOT / "deploy" / "systemd"
 SERVICES = sorted(UNITS.glob("*.service"))
 MOST = 1.2
-SHARED = "# --- from here on the same in every unit of this folder ---\n"
+SHARED = "# --- The following settings are the same in all of rotator's services. ---\n"
 
 
 def named(path: Path) -> str:

@@ -1,0 +1,216 @@
+"""``rotator generate``: print or write deployment files and configurations."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import click
+
+from rotator.cli.app import CliSession
+from rotator.cli.common.session import pass_session
+from rotator.cli.output import echo, warn
+from rotator.services.generate.files import (
+    GeneratedFile,
+    read_examples,
+    read_shipped_file,
+    write_files,
+)
+from rotator.services.generate.service_config import Platform, adapt_config
+from rotator.services.generate.systemd import (
+    ServiceSettings,
+    generate_units,
+    generate_wrapper,
+    inspect_installation,
+)
+
+_executable_option = click.option(
+    "--executable",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="The rotator program that the service runs.  [default: this one]",
+)
+
+
+def _output_options(command: Callable[..., int | None]) -> Callable[..., int | None]:
+    output = click.option(
+        "-o",
+        "--output",
+        type=click.Path(file_okay=False, path_type=Path),
+        metavar="DIR",
+        help="Write into this directory instead of printing.",
+    )
+    force = click.option("--force", is_flag=True, help="Overwrite files that differ.")
+    return output(force(command))
+
+
+@click.group()
+def generate() -> None:
+    """Print systemd units, alert rules and configuration files.
+
+    With --output DIR, the files are written into that directory. An existing file with different
+    content is only overwritten with --force.
+
+    \b
+    Examples:
+      rotator generate config
+      rotator generate systemd --output /etc/systemd/system
+    """
+
+
+@generate.command(short_help="The systemd units for this installation.")
+@_executable_option
+@_output_options
+@pass_session
+def systemd(
+    session: CliSession, *, executable: Path | None, output: Path | None, force: bool
+) -> None:
+    """Generate the systemd units for this installation.
+
+    The units contain the paths of the program and the configuration, and load the credentials that
+    the configuration names. Generate them again after you add a credential. See `rotator docs
+    install-systemd`.
+
+    \b
+    Examples:
+      rotator generate systemd
+      rotator generate systemd --output /etc/systemd/system
+    """
+    _emit(generate_units(_inspect(session, executable)), output, force=force)
+
+
+@generate.command(short_help="A script that runs commands as the systemd service.")
+@_executable_option
+@_output_options
+@pass_session
+def wrapper(
+    session: CliSession, *, executable: Path | None, output: Path | None, force: bool
+) -> None:
+    """Generate a script named `rotator` for root.
+
+    The script runs commands with the user and the credentials of the systemd service.
+
+    \b
+    Examples:
+      rotator generate wrapper --output /usr/local/sbin
+    """
+    settings = _inspect(session, executable)
+    if output is not None and output.resolve() / "rotator" == settings.executable.resolve():
+        raise click.UsageError(
+            f"the wrapper would replace {settings.executable}: use --output /usr/local/sbin"
+        )
+    _emit([generate_wrapper(settings)], output, force=force)
+
+
+@generate.command("service-config", short_help="Your configuration, adapted to run as a service.")
+@click.option(
+    "--for",
+    "platform",
+    type=click.Choice([platform.value for platform in Platform]),
+    default=Platform.SYSTEMD.value,
+    show_default=True,
+    help="Where the service runs.",
+)
+@click.option(
+    "--keep-token",
+    is_flag=True,
+    help="Keep the login with a Vault token, for example one that Vault Agent renews.",
+)
+@_output_options
+@pass_session
+def service_config(
+    session: CliSession, *, platform: str, keep_token: bool, output: Path | None, force: bool
+) -> None:
+    """Adapt your configuration to systemd, a container or Kubernetes.
+
+    The result refers to secrets, the audit trail and the embedded store where the installation
+    guide puts them. A login with a Vault token becomes an AppRole or Kubernetes login. Other
+    settings and comments are kept. The secrets that you must provide are listed on standard error.
+
+    \b
+    Examples:
+      rotator generate service-config --output /etc/rotator
+      rotator generate service-config --for kubernetes > cluster.toml
+    """
+    adapted = adapt_config(session.load_config(), Platform(platform), keep_token=keep_token)
+    _emit([adapted.file], output, force=force)
+    for step in adapted.next_steps:
+        warn(step)
+
+
+@generate.command()
+@_output_options
+def config(*, output: Path | None, force: bool) -> None:
+    """An example configuration with every setting.
+
+    \b
+    Examples:
+      rotator generate config > config.example.toml
+    """
+    _emit([read_shipped_file("config.example.toml", "config.example.toml")], output, force=force)
+
+
+@generate.command()
+@_output_options
+def logrotate(*, output: Path | None, force: bool) -> None:
+    """The logrotate configuration for the audit trail.
+
+    \b
+    Examples:
+      rotator generate logrotate --output /etc/logrotate.d
+    """
+    _emit([read_shipped_file("deploy/systemd/rotator.logrotate", "rotator")], output, force=force)
+
+
+@generate.command()
+@_output_options
+def alerts(*, output: Path | None, force: bool) -> None:
+    """The alert rules for Prometheus.
+
+    \b
+    Examples:
+      rotator generate alerts --output /etc/prometheus/rules
+    """
+    file = read_shipped_file("deploy/prometheus/rules.yaml", "rotator-rules.yaml")
+    _emit([file], output, force=force)
+
+
+@generate.command()
+@_output_options
+def dashboard(*, output: Path | None, force: bool) -> None:
+    """The dashboard for Grafana.
+
+    \b
+    Examples:
+      rotator generate dashboard > rotator.json
+    """
+    _emit([read_shipped_file("deploy/grafana/rotator.json", "rotator.json")], output, force=force)
+
+
+@generate.command()
+@_output_options
+def examples(*, output: Path | None, force: bool) -> None:
+    """The examples that the manual refers to.
+
+    \b
+    Examples:
+      rotator generate examples --output examples
+    """
+    _emit(read_examples(), output, force=force)
+
+
+def _inspect(session: CliSession, executable: Path | None) -> ServiceSettings:
+    settings = inspect_installation(session.load_config(), executable)
+    for warning in settings.warnings:
+        warn(warning)
+    return settings
+
+
+def _emit(files: Sequence[GeneratedFile], output: Path | None, *, force: bool) -> None:
+    """Write files into `output`, or print them. Of several files, each gets a heading."""
+    if output is not None:
+        for path, was_written in write_files(files, output, overwrite=force):
+            echo(f"wrote {path}" if was_written else f"{path} is up to date", wrap=False)
+    elif len(files) == 1:
+        click.echo(files[0].text, nl=False)
+    else:
+        click.echo("\n".join(f"# ==> {file.name} <==\n{file.text}" for file in files), nl=False)

@@ -1,0 +1,1 @@
+"""Generates deployment files from the shipped ones, filled in for this installation."""

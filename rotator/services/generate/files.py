@@ -1,0 +1,92 @@
+"""Generated files, and writing them into a directory."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from rotator.errors import RotatorError
+from rotator.resources import find_shipped_file
+
+_PUBLIC_FILE = 0o644
+_PUBLIC_EXECUTABLE = 0o755
+
+
+@dataclass(frozen=True, slots=True)
+class GeneratedFile:
+    """A file without secrets. `name` is relative to the output directory."""
+
+    name: str
+    text: str
+
+    @property
+    def mode(self) -> int:
+        """Readable by everyone whatever the umask, because the service has a user of its own."""
+        return _PUBLIC_EXECUTABLE if self.text.startswith("#!") else _PUBLIC_FILE
+
+
+def read_shipped_file(source: str, name: str) -> GeneratedFile:
+    """Return the shipped file `source`, to be written as `name`."""
+    return GeneratedFile(name, find_shipped_file(source).read_text(encoding="utf-8"))
+
+
+def read_examples() -> list[GeneratedFile]:
+    """Return all shipped examples."""
+    root = find_shipped_file("examples")
+    return [
+        GeneratedFile(str(path.relative_to(root)), path.read_text(encoding="utf-8"))
+        for path in sorted(root.rglob("*"))
+        if path.is_file() and "__pycache__" not in path.parts
+    ]
+
+
+def write_files(
+    files: Sequence[GeneratedFile], directory: Path, *, overwrite: bool
+) -> Iterator[tuple[Path, bool]]:
+    """Write files into a directory. Yield each path, and whether the file had to be written.
+
+    Raises:
+        RotatorError: a file cannot be written. Or a different file exists and `overwrite` is
+            false, in which case no file is written.
+    """
+    path = directory
+    try:
+        outdated = {directory / file.name for file in files if not _is_current(file, directory)}
+        conflicts = sorted(str(path) for path in outdated if os.path.lexists(path))
+        if conflicts and not overwrite:
+            raise RotatorError(
+                f"nothing was written, because a different file exists: {', '.join(conflicts)}; "
+                "add --force to overwrite"
+            )
+        for file in files:
+            path = directory / file.name
+            if path in outdated:
+                _replace_file(path, file)
+            yield path, path in outdated
+    except OSError as error:
+        hint = "; run the command as root" if isinstance(error, PermissionError) else ""
+        raise RotatorError(f"cannot write {path}: {error.strerror}{hint}") from None
+
+
+def _is_current(file: GeneratedFile, directory: Path) -> bool:
+    path = directory / file.name
+    return path.is_file() and path.read_bytes() == file.text.encode()
+
+
+def _replace_file(path: Path, file: GeneratedFile) -> None:
+    """Replace a file atomically, because a shell may be executing the wrapper at this moment."""
+    for directory in reversed(path.parents):
+        if not directory.exists():
+            directory.mkdir()
+            directory.chmod(_PUBLIC_EXECUTABLE)
+    descriptor, staged = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
+    try:
+        with os.fdopen(descriptor, "wb") as stream:
+            os.fchmod(descriptor, file.mode)
+            stream.write(file.text.encode())
+        Path(staged).replace(path)
+    finally:
+        Path(staged).unlink(missing_ok=True)

@@ -1,0 +1,170 @@
+"""Adapts a configuration that works in a terminal to systemd, a container or Kubernetes."""
+
+from __future__ import annotations
+
+import json
+import tomllib
+from collections.abc import Iterator
+from dataclasses import dataclass
+from enum import StrEnum
+from pathlib import Path
+from typing import Any
+
+from rotator.config import Config, SecretSource, parse
+from rotator.config.schema import TokenAuth
+from rotator.config.toml_positions import KeyPath, index_key_lines, index_value_spans
+from rotator.errors import ConfigurationError
+from rotator.services.errors import InvalidRequestError
+from rotator.services.generate.files import GeneratedFile
+from rotator.services.generate.references import find_secret_references, format_setting
+
+STATE_DIRECTORY = Path("/var/lib/rotator")
+LOGS_DIRECTORY = Path("/var/log/rotator")
+
+_AUTH = ("vault", "auth")
+_MANAGEMENT_KEY = ("openrouter", "management_key")
+_RENEWED_SECRETS = frozenset({(*_AUTH, "token"), (*_AUTH, "jwt")})
+"""Another program renews these files, so a copy of them would expire."""
+
+
+class Platform(StrEnum):
+    SYSTEMD = "systemd"
+    CONTAINER = "container"
+    KUBERNETES = "kubernetes"
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceConfig:
+    """An adapted configuration, and what the operator must do before the service can use it."""
+
+    file: GeneratedFile
+    next_steps: tuple[str, ...]
+
+
+def adapt_config(config: Config, platform: Platform, *, keep_token: bool) -> ServiceConfig:
+    """Change the secret references, the Vault login and the paths. Keep all other text.
+
+    Args:
+        keep_token: keep a login with a Vault token. By default it is replaced, because the token
+            that `rotator init` found is an operator's own, which expires.
+    """
+    if config.store is not None and platform is Platform.KUBERNETES:
+        raise InvalidRequestError(
+            "the Helm chart needs Vault, but the configuration uses [store]: "
+            "see `rotator docs move-to-vault`"
+        )
+    text = config.source.read_text(encoding="utf-8-sig")
+    for path, value in _plan_changes(config, platform, keep_token=keep_token):
+        try:
+            text = _set_value(text, path, value)
+        except ValueError:
+            problem = (
+                f"{config.source}: cannot change {format_setting(path)}: write it below "
+                f"[{path[0]}] in the form `{path[-1]} = …`, and run the command again"
+            )
+            raise ConfigurationError((problem,)) from None
+    adapted = parse(text.encode(), config.source)
+    return ServiceConfig(GeneratedFile("config.toml", text), tuple(_list_steps(config, adapted)))
+
+
+def _plan_changes(
+    config: Config, platform: Platform, *, keep_token: bool
+) -> Iterator[tuple[KeyPath, Any]]:
+    """Yield each setting to change, with its new value."""
+    has_token = config.vault is not None and isinstance(config.vault.auth, TokenAuth)
+    for path, source in find_secret_references(config).items():
+        if not _is_usable(path, source, platform):
+            yield path, _choose_reference(path, platform)
+    if has_token and not keep_token:
+        yield _AUTH, _choose_login(platform)
+    if config.store is not None and not config.store.path.is_relative_to(STATE_DIRECTORY):
+        yield ("store", "path"), str(STATE_DIRECTORY)
+    if platform is not Platform.SYSTEMD:
+        yield ("audit", "path"), "-"
+        # Health checks and Prometheus connect from outside the container.
+        port = config.http.listen.port if config.http and platform is Platform.CONTAINER else 9464
+        yield ("http", "listen"), f"0.0.0.0:{port}"
+    elif config.audit.path is not None and not config.audit.path.is_relative_to(LOGS_DIRECTORY):
+        yield ("audit", "path"), str(LOGS_DIRECTORY / "audit.jsonl")
+
+
+def _is_usable(path: KeyPath, source: SecretSource, platform: Platform) -> bool:
+    """Return whether the service can use a secret reference as it is."""
+    return (
+        source.vault is not None
+        or (source.credential is not None and platform is Platform.SYSTEMD)
+        or (source.file is not None and path in _RENEWED_SECRETS)
+    )
+
+
+def _choose_reference(path: KeyPath, platform: Platform) -> dict[str, str]:
+    """Return where the installation guide for a platform puts the secret of a setting."""
+    is_login = path[:2] == _AUTH
+    name = str(path[-1]) if is_login or path == _MANAGEMENT_KEY else format_setting(path)
+    name = name.replace("_", "-").replace(".", "-")
+    if platform is Platform.SYSTEMD:
+        return {"credential": f"rotator.vault-{name}" if is_login else f"rotator.{name}"}
+    if platform is Platform.CONTAINER:
+        return {"file": f"/etc/rotator/{name}"}
+    if path == _MANAGEMENT_KEY:
+        return {"vault": "rotator/root#management_key"}
+    return {"file": f"/run/secrets/rotator/{name}"}
+
+
+def _choose_login(platform: Platform) -> dict[str, Any]:
+    if platform is Platform.KUBERNETES:
+        jwt = {"file": "/run/secrets/vault/token"}
+        return {"method": "kubernetes", "role": "rotator", "jwt": jwt}
+    return {
+        "method": "approle",
+        "role_id": _choose_reference((*_AUTH, "role_id"), platform),
+        "secret_id": _choose_reference((*_AUTH, "secret_id"), platform),
+    }
+
+
+def _list_steps(original: Config, adapted: Config) -> Iterator[str]:
+    """Yield what the adapted configuration refers to, but does not exist yet."""
+    before = find_secret_references(original)
+    for path, source in find_secret_references(adapted).items():
+        # The chart mounts the service account token itself.
+        if source != before.get(path) and (path in before or path not in _RENEWED_SECRETS):
+            origin = f" (until now: {before[path]})" if path in before else ""
+            yield f"provide {format_setting(path)} as {source}{origin}"
+    if original.store is not None and original.store != adapted.store:
+        yield (
+            f"the service expects the store in {STATE_DIRECTORY}: unless you have moved it, run "
+            f"`rotator --config {original.source} store move {STATE_DIRECTORY}`"
+        )
+
+
+def _set_value(text: str, path: KeyPath, value: object) -> str:
+    """Replace a value in a TOML document, or add it to a top-level table.
+
+    Raises:
+        ValueError: the document defines the value or its table in a form that is not supported.
+    """
+    rendered = _render_value(value)
+    if span := index_value_spans(text).get(path):
+        edited = text[: span.start] + rendered + text[span.stop :]
+    elif header_line := index_key_lines(text).get(path[:1]):
+        lines = text.split("\n")
+        lines.insert(header_line, f"{path[-1]} = {rendered}")
+        edited = "\n".join(lines)
+    else:
+        edited = f"{text}\n[{path[0]}]\n{path[-1]} = {rendered}\n"
+    # The edit is textual, so verify that it changed this value and nothing else.
+    expected = tomllib.loads(text)
+    table: Any = expected
+    for key in path[:-1]:
+        table = table[key] if isinstance(key, int) else table.setdefault(key, {})
+    table[path[-1]] = value
+    if tomllib.loads(edited) != expected:
+        raise ValueError(path)
+    return edited
+
+
+def _render_value(value: object) -> str:
+    if isinstance(value, dict):
+        pairs = (f"{key} = {_render_value(inner)}" for key, inner in value.items())
+        return "{ " + ", ".join(pairs) + " }"
+    return json.dumps(value)
