@@ -18,6 +18,7 @@ from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, FIELD, eventually
 
 GUIDE = "install-systemd.md"
+EMBEDDED_STORE_SECTIONS = ("Move the embedded store", "Give an application its key")
 
 CONFIG = """\
 instance = "prod"
@@ -63,6 +64,12 @@ path "sys/internal/ui/mounts/*" { capabilities = ["read"] }
 """
 
 
+def vault_blocks() -> list[str]:
+    """Return the blocks of the guide that a reader who uses Vault runs."""
+    skipped = [block for section in EMBEDDED_STORE_SECTIONS for block in blocks(GUIDE, section)]
+    return [block for block in blocks(GUIDE) if block not in skipped]
+
+
 class SystemdHost:
     """The machine and the services that it uses, with helpers for the tests."""
 
@@ -86,7 +93,7 @@ class SystemdHost:
 
     def follow_guide(self) -> None:
         """Follow the guide until the service is started."""
-        guide_blocks = iter(blocks(GUIDE))
+        guide_blocks = iter(vault_blocks())
         self.follow(guide_blocks, until="systemctl enable")
         self.remaining_blocks = guide_blocks
 

@@ -173,7 +173,8 @@ def copy_source(folder: Path) -> Path:
     """Copy the files of an unpacked source archive, readable by all, and return the copy."""
     copy = folder / "source"
     copy.mkdir(mode=0o755)
-    for name in ("requirements", "rotator", "deploy", "pyproject.toml", "README.md", "LICENSE"):
+    files = ("pyproject.toml", "config.example.toml", "README.md", "CHANGELOG.md", "LICENSE")
+    for name in ("requirements", "rotator", "deploy", "docs", "examples", *files):
         source = ROOT / name
         if source.is_dir():
             shutil.copytree(source, copy / name, ignore=shutil.ignore_patterns("__pycache__"))

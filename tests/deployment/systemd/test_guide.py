@@ -1,11 +1,20 @@
-"""The systemd guide: every command runs, in order, and does what the guide says."""
+"""The systemd and delivery guides: every command runs, and does what the guide says.
+
+Both tests are in one file, so that they run on the same worker and share its booted machine.
+"""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator
 from hashlib import sha256
+from urllib.parse import urlsplit
+
+import pytest
 
 from tests.deployment.guides import blocks, suggested_command
-from tests.deployment.systemd.conftest import GUIDE, SystemdHost
+from tests.deployment.systemd.conftest import GUIDE, SystemdHost, vault_blocks
+from tests.support.paths import ROOT
 from tests.support.stand import eventually
 
 INSTALLED = (
@@ -13,13 +22,43 @@ INSTALLED = (
     "/etc/credstore.encrypted",
     "/etc/systemd/system/rotator.service",
     "/etc/systemd/system/rotator-rotate@.service",
+    "/etc/systemd/system/rotator-once.service",
+    "/etc/systemd/system/rotator-once.timer",
     "/etc/logrotate.d/rotator",
     "/usr/local/sbin/rotator",
 )
 
 
+DELIVERY = "delivery.md"
+KEY_FILE = "/var/lib/rotator/secret/billing.env"
+
+APPLICATION = """\
+#!/usr/bin/python3
+import hashlib, http.client, os, time
+key = os.environ["OPENROUTER_API_KEY"]
+while True:
+    connection = http.client.HTTPConnection("ADDRESS")
+    headers = {"Authorization": f"Bearer {key}"}
+    connection.request("POST", "/api/v1/chat/completions", '{"model": "x", "messages": []}', headers)
+    print(connection.getresponse().status, hashlib.sha256(key.encode()).hexdigest(), flush=True)
+    time.sleep(0.05)
+"""
+
+APPLICATION_UNIT = """\
+[Service]
+ExecStart=/opt/billing/serve
+EnvironmentFile=/srv/billing/.env
+DynamicUser=yes
+"""
+
+STAND_INS = {
+    "gh": 'echo "$* with $GH_TOKEN: $(cat)" > /var/lib/rotator/gh-call',
+    "docker": """echo "$* with $(cat $(awk '/env_file/ { print $2 }' compose.yaml))" > /run/docker-call""",
+}
+
+
 def wrote(host: SystemdHost, text: str) -> str:
-    """Return what the block with a text in it has written."""
+    """Return the output of the block that contains a text."""
     return next(written for block, written in host.outputs.items() if text in block)
 
 
@@ -31,16 +70,17 @@ def test_following_the_guide_installs_a_service_that_rotates_and_then_removes_it
     assert "billing-api" in wrote(host, "rotator plan")
     assert "active (running)" in wrote(host, "systemctl status --no-pager")
     first = host.wait_for_key("billing")
-    assert host.sandbox.account.works(first) is not None, "the key of the first hour"
+    assert host.sandbox.account.works(first) is not None, "the key from the quickstart"
     machine.run("tar", "-cPf", "/opt/kept.tar", "/etc/rotator", *INSTALLED)
     host.follow(host.remaining_blocks, until="rotator status")
     second = host.wait_for_key("billing", other_than=first)
     assert host.sandbox.account.works(second) is not None
     assert "billing-api" in wrote(host, "rotator status")
     known = machine.run("rotator", "status", "--json").stdout
-    assert sha256(first.encode()).hexdigest() in known, "the first hour's key is not forgotten"
+    assert sha256(first.encode()).hexdigest() in known, "the quickstart's key is not forgotten"
     host.follow(host.remaining_blocks, until="systemctl reload")
     host.follow(host.remaining_blocks, until="systemctl restart")
+    host.follow(host.remaining_blocks, until="pip install")
     assert machine.property("ActiveState") == "active"
     host.follow(host.remaining_blocks, until="systemctl disable")
     (look,) = blocks("operations.md", "Remove rotator")
@@ -50,12 +90,125 @@ def test_following_the_guide_installs_a_service_that_rotates_and_then_removes_it
     rest = machine.run_block("rotator uninstall --yes").partition("To remove the rest, run:\n")[2]
     assert "vault delete auth/approle/role/rotator\n" in rest
     machine.run_block("\n".join(each for each in rest.splitlines() if "vault " not in each))
-    assert machine.run("ls", "-d", *INSTALLED, check=False).stdout.count("No such file") == 5
+    assert machine.run("ls", "-d", *INSTALLED, check=False).stdout.count("No such file") == 7
     assert machine.property("LoadState") == "not-found"
     assert host.value("billing") is not None
     assert next(host.remaining_blocks, None) is None
-    assert set(host.outputs) == set(blocks(GUIDE)), "no command was left out"
+    assert set(host.outputs) == set(vault_blocks()), "no command was left out"
     machine.run("tar", "-xPf", "/opt/kept.tar")  # for other tests
     host.allow_everything()
     machine.systemctl("daemon-reload")
     eventually(lambda: machine.property("LoadState") == "loaded", "it is there again")
+
+
+@pytest.fixture
+def program_only(host: SystemdHost) -> Iterator[SystemdHost]:
+    """The machine with nothing of rotator but /opt/rotator. The rest is restored afterwards."""
+    machine = host.machine
+    configured = ("/etc/rotator", *INSTALLED[1:])
+    state = ("/var/lib/rotator", "/var/lib/private/rotator", "/var/log/private/rotator")
+    machine.run("tar", "-cPf", "/opt/configured.tar", *configured)
+    machine.run("rm", "-rf", *configured, *state)
+    yield host
+    units = ("billing-restart.path", "billing.service", "rotator.service")
+    machine.systemctl("stop", *units, check=False)
+    machine.run("rm", "-rf", *configured, *state)
+    machine.run("tar", "-xPf", "/opt/configured.tar")
+
+
+def test_from_an_env_file_to_the_service_and_rotations_without_a_rejected_call(
+    program_only: SystemdHost,
+) -> None:
+    machine, sandbox = program_only.machine, program_only.sandbox
+
+    def follow(page: str, *sections: str) -> None:
+        for section in sections:
+            assert blocks(page, section), section
+            for block in blocks(page, section):
+                machine.run_block(block)
+
+    def install_script(path: str, text: str) -> None:
+        machine.write(path, text)
+        machine.run("chmod", "755", path)
+
+    def served_key() -> str:
+        return machine.read(KEY_FILE).strip().removeprefix("OPENROUTER_API_KEY=")
+
+    def wait_for_call_with(key: str) -> None:
+        call = f"200 {sha256(key.encode()).hexdigest()}"
+        eventually(lambda: call in machine.journal("billing.service"), "the key is in use", 60)
+
+    # An unprivileged application runs with a key from its .env file.
+    first = sandbox.account.create_key(f"Bearer {sandbox.management_key}", {"name": "mine"})["key"]
+    machine.run("mkdir", "-p", "/opt/billing", "/srv/billing")
+    machine.write("/srv/billing/.env", f"OPENROUTER_API_KEY={first}\n")
+    address = urlsplit(sandbox.openrouter_url).netloc
+    install_script("/opt/billing/serve", APPLICATION.replace("ADDRESS", address))
+    machine.write("/etc/systemd/system/billing.service", APPLICATION_UNIT)
+    machine.systemctl("start", "billing.service")
+    wait_for_call_with(first)
+
+    machine.run_block(
+        f"unset VAULT_ADDR VAULT_TOKEN; rm config.toml\n"
+        f"export OPENROUTER_MANAGEMENT_KEY={sandbox.management_key}\n"
+        'echo "$OPENROUTER_MANAGEMENT_KEY" > management-key\n'
+        f"/opt/rotator/bin/rotator init --yes --base-url {sandbox.openrouter_url} "
+        "--store /root/store /srv/billing/.env"
+    )
+    follow(
+        GUIDE,
+        "Move the embedded store",
+        "Install the configuration and the units",
+        "Store the credentials",
+        "Start the service",
+        "Give an application its key",
+    )
+    assert served_key() == first
+    machine.write("/srv/billing/.env", "")
+
+    # The path unit restarts the application, so that the old key can be revoked.
+    machine.run_block(blocks(DELIVERY)[0])
+    follow(DELIVERY, "Restart a service")
+    assert served_key() != first
+    wait_for_call_with(served_key())
+    machine.run("rotator", "retire", "billing", "--yes")
+    assert sandbox.account.works(first) is None
+
+    # An unprivileged user cannot open the file, but systemd can pass it as a credential.
+    as_user = ("systemd-run", "--quiet", "--pipe", "--wait", "--property=DynamicUser=yes")
+    assert "Permission denied" in machine.run(*as_user, "cat", KEY_FILE, check=False).stdout
+    guide = (ROOT / "docs" / GUIDE).read_text(encoding="utf-8")
+    (setting,) = re.findall(r"^LoadCredential=.*", guide, re.MULTILINE)
+    read = ("sh", "-c", "cd $CREDENTIALS_DIRECTORY && cat openrouter.env")
+    assert served_key() in machine.run(*as_user, f"--property={setting}", *read).stdout
+
+    # Root rotates without the wrapper, and leaves only files that belong to the service.
+    machine.systemctl("stop", "rotator.service")
+    machine.run_block(
+        "export CREDENTIALS_DIRECTORY=$(mktemp -d)\n"
+        f"echo {sandbox.management_key} > $CREDENTIALS_DIRECTORY/rotator.management-key\n"
+        "/opt/rotator/bin/rotator rotate billing"
+    )
+    assert machine.run("find", "/var/lib/rotator/", "/var/log/rotator/", "-uid", "0").stdout == ""
+    machine.systemctl("start", "rotator.service")
+    wait_for_call_with(served_key())
+
+    # One more rotation reaches Compose and GitHub.
+    for name, script in STAND_INS.items():
+        install_script(f"/usr/local/sbin/{name}", f"#!/bin/sh\n{script}\n")
+    machine.run_block(
+        "cp rotator-examples/delivery/compose/compose.yaml /opt/billing/; echo T > github-token"
+    )
+    page = (ROOT / "docs" / DELIVERY).read_text(encoding="utf-8")
+    (hook,) = re.findall(r"^```toml\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
+    machine.write("/etc/rotator/config.toml", machine.read("/etc/rotator/config.toml") + hook)
+    follow(DELIVERY, "Recreate Docker Compose containers", "Copy the key to a CI or hosting secret")
+    calls = {
+        "/var/lib/rotator/gh-call": "secret set OPENROUTER_API_KEY --repo example/billing with T: ",
+        "/run/docker-call": "compose up -d with OPENROUTER_API_KEY=",
+    }
+    expected = "".join(f"{call}{served_key()}\n" for call in calls.values())
+    eventually(lambda: machine.run("cat", *calls, check=False).stdout == expected, "copies", 30)
+
+    journal = machine.journal("billing.service", 100_000)
+    assert set(re.findall(r"^(\d{3}) [0-9a-f]{64}$", journal, re.MULTILINE)) == {"200"}

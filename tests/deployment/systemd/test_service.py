@@ -158,10 +158,6 @@ def test_the_rotate_unit_rotates_without_a_daemon_and_fails_for_an_unknown_name(
 def test_the_one_shot_unit_runs_once_and_its_timer_can_be_started(host: SystemdHost) -> None:
     (name,) = host.names()
     host.configure([name])
-    host.machine.run_block(
-        "cp deploy/systemd/rotator-once.service deploy/systemd/rotator-once.timer "
-        "/etc/systemd/system/\nsystemctl daemon-reload"
-    )
     host.machine.systemctl("start", "rotator-once.service")
     assert host.value(name) is not None
     host.machine.systemctl("start", "rotator-once.timer")

@@ -1,0 +1,202 @@
+"""`rotator generate`: the shipped files, filled in for an installation."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+import tomllib
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from rotator.cli.app import cli
+from rotator.services.generate import systemd
+from tests.support.paths import ROOT
+from tests.support.stand import preserve_logging
+
+VAULT = """\
+[vault]
+address = "http://127.0.0.1:1"
+auth = { method = "token", token = { env = "VAULT_TOKEN" } }
+state = "rotator/prod"
+"""
+STORE = '[store]\npath = "/home/me/store"\n'
+CONFIG = """\
+instance = "prod"
+
+[openrouter]
+base_url = "http://127.0.0.1:1"
+management_key = { env = "KEY" }    # my comment
+
+BACKEND
+[audit]
+path = "/home/me/audit.jsonl"
+
+[notify]
+to = [{ credential = "slack" }, { file = "/home/me/mail" }]
+
+[[target]]
+name = "billing"
+secret = "secret/billing"
+"""
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Path:
+    path = tmp_path / "config.toml"
+    path.write_text(CONFIG.replace("BACKEND", VAULT))
+    return path
+
+
+@pytest.fixture
+def visible(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Treat the test's private directory as one that the service can read."""
+    find = systemd._find_obstacle
+    monkeypatch.setattr(
+        systemd, "_find_obstacle", lambda path: None if tmp_path in path.parents else find(path)
+    )
+
+
+def generate(config: Path, *arguments: object) -> Result:
+    with preserve_logging():
+        return CliRunner().invoke(cli, ["--config", str(config), "generate", *map(str, arguments)])
+
+
+@pytest.mark.parametrize(
+    ("what", "source"),
+    [
+        ("config", "config.example.toml"),
+        ("alerts", "deploy/prometheus/rules.yaml"),
+        ("dashboard", "deploy/grafana/rotator.json"),
+        ("logrotate", "deploy/systemd/rotator.logrotate"),
+    ],
+)
+def test_shipped_files_are_printed_without_a_configuration(what: str, source: str) -> None:
+    assert generate(Path("/missing"), what).stdout == (ROOT / source).read_text()
+
+
+def test_a_different_file_is_overwritten_only_with_force(config: Path, tmp_path: Path) -> None:
+    output = tmp_path / "examples"
+    edited, deleted = output / "vault-agent.hcl", output / "copy_key.sh"
+    assert generate(config, "examples", "--output", output).exit_code == 0
+    assert "wrote" not in generate(config, "examples", "--output", output).stdout
+    edited.write_text("mine")
+    deleted.unlink()
+    refused = generate(config, "examples", "--output", output)
+    assert refused.exit_code == 1
+    assert f"{edited}; add --force" in refused.stderr
+    assert (edited.read_text(), deleted.exists()) == ("mine", False)
+    assert generate(config, "examples", "--output", output, "--force").exit_code == 0
+    assert edited.read_text() == (ROOT / "examples/vault-agent.hcl").read_text()
+
+
+def test_the_service_can_read_what_is_written_under_a_strict_umask(
+    config: Path, tmp_path: Path
+) -> None:
+    previous = os.umask(0o077)
+    try:
+        generate(config, "service-config", "--output", tmp_path / "etc")
+    finally:
+        os.umask(previous)
+    modes = [stat.S_IMODE((tmp_path / name).stat().st_mode) for name in ("etc", "etc/config.toml")]
+    assert modes == [0o755, 0o644]
+
+
+@pytest.mark.usefixtures("visible")
+@pytest.mark.parametrize(("what", "files"), [("systemd", 3), ("wrapper", 1)])
+def test_units_name_the_program_the_configuration_and_its_credentials(
+    config: Path, tmp_path: Path, what: str, files: int
+) -> None:
+    config.write_text(CONFIG.replace("BACKEND", STORE))
+    result = generate(config, what, "--executable", tmp_path / "program")
+    assert result.stdout.count(str(tmp_path / "program")) == files
+    assert result.stdout.count(str(config)) == files
+    assert re.findall(r"LoadCredentialEncrypted=(\S+)", result.stdout) == ["slack"] * files
+    unusable = re.findall(r"^rotator: ([\w.]+):", result.stderr, re.MULTILINE)
+    assert unusable == ["openrouter.management_key", "notify.to.2", "store.path", "audit.path"]
+
+
+@pytest.mark.usefixtures("visible")
+@pytest.mark.parametrize(
+    ("executable", "cause"),
+    [
+        ("/home/me/.local/bin/rotator", "is in /home, which the hardened unit hides"),
+        ("/opt/my programs/rotator", "contains a space"),
+        ("/opt/missing/rotator", "No such file"),
+    ],
+)
+def test_a_program_that_the_service_cannot_run_is_refused(
+    config: Path, executable: str, cause: str
+) -> None:
+    result = generate(config, "systemd", "--executable", executable)
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert cause in result.stderr
+    assert "python3 -m venv /opt/rotator" in result.stderr
+
+
+def test_a_configuration_that_the_service_cannot_read_is_refused(config: Path) -> None:
+    config.chmod(0o600)
+    result = generate(config, "systemd", "--executable", "/bin/sh")
+    assert result.exit_code == 2
+    assert "generate service-config --output /etc/rotator" in result.stderr
+
+
+@pytest.mark.usefixtures("visible")
+def test_the_wrapper_never_replaces_the_program(config: Path, tmp_path: Path) -> None:
+    program = tmp_path / "rotator"
+    program.write_text("the program")
+    result = generate(config, "wrapper", "--executable", program, "-o", tmp_path, "--force")
+    assert (result.exit_code, program.read_text()) == (2, "the program")
+
+
+@pytest.mark.parametrize(
+    ("platform", "management_key", "method", "audit"),
+    [
+        ("systemd", {"credential": "rotator.management-key"}, "approle", "/var/log/rotator/audit.jsonl"),
+        ("container", {"file": "/etc/rotator/management-key"}, "approle", "-"),
+        ("kubernetes", {"vault": "rotator/root#management_key"}, "kubernetes", "-"),
+    ],
+)  # fmt: skip
+def test_the_configuration_is_adapted_once_and_keeps_its_comments(
+    config: Path, platform: str, management_key: dict[str, str], method: str, audit: str
+) -> None:
+    result = generate(config, "service-config", "--for", platform)
+    adapted = tomllib.loads(result.stdout)
+    assert adapted["openrouter"]["management_key"] == management_key
+    assert (adapted["vault"]["auth"]["method"], adapted["audit"]["path"]) == (method, audit)
+    assert adapted.get("http") == (None if platform == "systemd" else {"listen": "0.0.0.0:9464"})
+    assert "# my comment" in result.stdout
+    assert re.search(r"provide notify.to.2 as .*notify-to-2 .*/home/me/mail", result.stderr)
+    config.write_text(result.stdout)
+    again = generate(config, "service-config", "--for", platform)
+    assert (again.stdout, again.stderr) == (result.stdout, "")
+
+
+def test_a_token_file_that_an_agent_renews_can_be_kept(config: Path) -> None:
+    config.write_text(config.read_text().replace('env = "VAULT_TOKEN"', 'file = "/run/token"'))
+    adapted = tomllib.loads(generate(config, "service-config", "--keep-token").stdout)
+    assert adapted["vault"]["auth"] == {"method": "token", "token": {"file": "/run/token"}}
+
+
+def test_the_embedded_store_must_move_and_is_refused_on_kubernetes(config: Path) -> None:
+    config.write_text(CONFIG.replace("BACKEND", STORE))
+    result = generate(config, "service-config")
+    assert tomllib.loads(result.stdout)["store"] == {"path": "/var/lib/rotator"}
+    assert "store move /var/lib/rotator" in result.stderr
+    assert "needs Vault" in generate(config, "service-config", "--for", "kubernetes").stderr
+
+
+def test_a_setting_that_cannot_be_edited_is_named(config: Path) -> None:
+    config.write_text(config.read_text().replace('_key = { env = "KEY" }', '_key.env = "KEY"'))
+    result = generate(config, "service-config")
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert "cannot change openrouter.management_key" in result.stderr
+
+
+def test_the_delivery_page_shows_the_examples_as_they_are_shipped() -> None:
+    page = (ROOT / "docs/delivery.md").read_text(encoding="utf-8")
+    examples = [path for path in (ROOT / "examples/delivery").rglob("*") if path.is_file()]
+    assert examples
+    assert [path for path in examples if path.read_text(encoding="utf-8") not in page] == []
