@@ -60,7 +60,7 @@ def adapt_config(config: Config, platform: Platform, *, keep_token: bool) -> Ser
         except ValueError:
             problem = (
                 f"{config.source}: cannot change {format_setting(path)}: write it below "
-                f"[{path[0]}] in the form `{path[-1]} = …`, and run the command again"
+                f"[{path[0]}] in the form `{path[1]} = …`, and run the command again"
             )
             raise ConfigurationError((problem,)) from None
     adapted = parse(text.encode(), config.source)

@@ -59,15 +59,19 @@ def inspect_installation(config: Config, executable: Path | None) -> ServiceSett
     if obstacle := next(filter(None, map(_find_obstacle, program_files)), None):
         problems += [
             f"the service cannot run this installation of rotator: {obstacle}",
-            "as root, run `python3 -m venv /opt/rotator`, install rotator with "
-            "`/opt/rotator/bin/pip install`, run `chmod -R a+rX /opt/rotator`, and repeat this "
-            f"command with {_SHIPPED_EXECUTABLE}; see `rotator docs install-systemd`",
+            (
+                "as root, run `python3 -m venv /opt/rotator`, install rotator with "
+                "`/opt/rotator/bin/pip install`, run `chmod -R a+rX /opt/rotator`, and repeat this "
+                f"command with {_SHIPPED_EXECUTABLE}; see `rotator docs install-systemd`"
+            ),
         ]
     if obstacle := _find_obstacle(source):
         problems += [
             f"the service cannot read the configuration: {obstacle}",
-            f"run `rotator --config {source} generate service-config --output /etc/rotator`, and "
-            f"repeat this command with `--config {_SHIPPED_CONFIG}`",
+            (
+                f"run `rotator --config {source} generate service-config --output /etc/rotator`, and "
+                f"repeat this command with `--config {_SHIPPED_CONFIG}`"
+            ),
         ]
     if problems:
         raise ConfigurationError(tuple(problems))
