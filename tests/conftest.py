@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import logging
+import uuid
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from functools import cache, partial
@@ -69,6 +70,15 @@ def _programs_for_shell_scripts() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", path_with("jq", "curl"))
         yield
+
+
+@pytest.fixture(autouse=True)
+def _private_default_config(
+    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Keep each test from using or setting the developer's own default configuration."""
+    folder = tmp_path_factory.getbasetemp() / f"xdg-{uuid.uuid4().hex}"
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(folder))
 
 
 @pytest.fixture(autouse=True)

@@ -15,11 +15,18 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 from click.shell_completion import CompletionItem
 
 from rotator import __version__
 from rotator.cli import exit_codes
 from rotator.cli.compat import MOVED_COMMANDS
+from rotator.cli.config_lookup import (
+    DEFAULT_CONFIG_PATH,
+    UserConfigError,
+    find_default_config,
+    find_user_config,
+)
 from rotator.cli.output import escape_controls, reserve_stdout_for_audit, warn
 from rotator.errors import (
     AuditUnavailableError,
@@ -34,8 +41,6 @@ from rotator.redaction import redact
 
 if TYPE_CHECKING:
     from rotator.config import Config
-
-DEFAULT_CONFIG_PATH = "/etc/rotator/config.toml"
 
 COMMAND_SECTIONS = {
     "Set up and run": {
@@ -117,7 +122,15 @@ class CliSession:
             if len(error.problems) > 1 or os.access(self.config_path, os.R_OK):
                 raise
             hint = "specify the configuration with --config FILE or ROTATOR_CONFIG, or run `rotator init` to create one"
-            raise ConfigurationError((*error.problems, hint)) from None
+            raise ConfigurationError((*error.problems, *self._explain_lookup(), hint)) from None
+
+    def _explain_lookup(self) -> Iterator[str]:
+        """Yield why the user's default configuration was not used, if there is such a file."""
+        if str(self.config_path) == DEFAULT_CONFIG_PATH:
+            try:
+                find_user_config(os.environ)
+            except UserConfigError as error:
+                yield str(error)
 
     def set_up_logging(self, config: Config, log_level: str | None = None) -> None:
         """Configure logging. ``--log-level`` overrides `log_level`, which overrides `config`."""
@@ -322,9 +335,9 @@ def report_error(error: RotatorError) -> int:
     type=click.Path(path_type=Path, readable=False),  # `load` says more
     envvar="ROTATOR_CONFIG",
     default=DEFAULT_CONFIG_PATH,
-    show_default=True,
     show_envvar=True,
-    help="The configuration file.",
+    help=f"The configuration file. The default is {DEFAULT_CONFIG_PATH} if it exists, "
+    "and otherwise ~/.config/rotator/config.toml.",
 )
 @click.option(
     "--log-level",
@@ -358,7 +371,14 @@ def cli(ctx: click.Context, path: Path, log_level: str | None) -> None:
       3  you need to act; `rotator status` says why
     """
     reserve_stdout_for_audit(False)
-    ctx.obj = CliSession(path, log_level)
+    ctx.obj = CliSession(resolve_config_path(ctx, path), log_level)
+
+
+def resolve_config_path(ctx: click.Context, path: Path | None) -> Path:
+    """Return the file that ``--config`` or ``ROTATOR_CONFIG`` names, or else the default file."""
+    if path is None or ctx.find_root().get_parameter_source("path") is ParameterSource.DEFAULT:
+        return find_default_config(os.environ)
+    return path
 
 
 _WRITE_FAILURE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})

@@ -10,8 +10,9 @@ from pathlib import Path
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import DEFAULT_CONFIG_PATH, CliSession
+from rotator.cli.app import CliSession
 from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
+from rotator.cli.config_lookup import DEFAULT_CONFIG_PATH
 from rotator.cli.output import echo, warn
 from rotator.config import Config
 from rotator.core.formatting import format_names, pluralize

@@ -12,7 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from rotator.cli.app import DEFAULT_CONFIG_PATH, normalize_args
+from rotator.cli.app import normalize_args
+from rotator.cli.config_lookup import find_default_config
 
 
 def open_daemon_stdout(config_path: Path) -> BinaryIO | None:
@@ -63,7 +64,8 @@ def parse_daemon_config_path(command: Sequence[str], environment: Mapping[str, s
             pass
         case _:
             return None
-    path, rest = environment.get("ROTATOR_CONFIG") or DEFAULT_CONFIG_PATH, normalize_args(rest)
+    path = environment.get("ROTATOR_CONFIG") or str(find_default_config(environment))
+    rest = normalize_args(rest)
     while rest and rest[0].startswith("--"):
         option, equals_sign, value = rest.pop(0).partition("=")
         if not equals_sign and rest:

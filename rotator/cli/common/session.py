@@ -7,7 +7,6 @@ import signal
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import wraps
-from pathlib import Path
 from types import FrameType
 from typing import Any, BinaryIO
 
@@ -15,7 +14,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from rotator.cli import exit_codes
-from rotator.cli.app import DEFAULT_CONFIG_PATH, CliSession
+from rotator.cli.app import CliSession, resolve_config_path
 from rotator.cli.common.daemon_stdout import open_daemon_stdout
 from rotator.cli.output import reserve_stdout_for_audit, warn
 from rotator.config import Config, load
@@ -133,9 +132,8 @@ def complete_target(
 ) -> list[CompletionItem]:
     """Complete the names of configured targets, except those already on the command line."""
     del parameter
-    path: Any = ctx.find_root().params.get("path") or DEFAULT_CONFIG_PATH
     try:
-        config = load(Path(path))
+        config = load(resolve_config_path(ctx, ctx.find_root().params.get("path")))
     except ConfigurationError:
         return []
     given_names = ctx.params.get("names") or ()

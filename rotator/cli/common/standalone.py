@@ -11,7 +11,8 @@ from pathlib import Path
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import DEFAULT_CONFIG_PATH, CliSession, report_error
+from rotator.cli.app import CliSession, report_error
+from rotator.cli.config_lookup import DEFAULT_CONFIG_PATH
 from rotator.cli.output import warn
 from rotator.config import SecretResolver, SecretSource
 from rotator.config.parsers import parse_secure_url

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from rotator.cli.app import DEFAULT_CONFIG_PATH
 from rotator.cli.common.daemon_stdout import open_daemon_stdout, parse_daemon_config_path
+from rotator.cli.config_lookup import DEFAULT_CONFIG_PATH
 from rotator.sandbox.vault import VaultError
 from tests.integration.adapters.audit.samples import verify_contents
 from tests.support.paths import EXECUTABLE

@@ -448,19 +448,19 @@ def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
         before = sandbox.account.all_keys()
 
         first = newcomer.shell(f"rotator init --base-url {sandbox.openrouter_url}")
-        (setting,) = re.findall("^  (export ROTATOR_CONFIG=.+)$", first, re.MULTILINE)
-        plan = newcomer.shell(f"{setting}; rotator plan --all")
+        assert "export ROTATOR_CONFIG" not in first
+        plan = newcomer.shell("rotator plan --all")
         assert "12 targets: 12 ok" in plan
         assert sandbox.account.all_keys() == before
         config = load(newcomer.file)
         assert {str(each.secret) for each in config.targets} == {
             f"{mount}/{path}#{field}" for (mount, path), (field, _) in keys.items()
         }
-        daemon = newcomer.start(f"{setting}; exec rotator run")
-        taken_over = partial(newcomer.shell, f"{setting}; rotator status --json")
+        daemon = newcomer.start("exec rotator run")
+        taken_over = partial(newcomer.shell, "rotator status --json")
         try:
             eventually(lambda: taken_over().count('"served":{"hash"') == 12, "it has every key")
-            newcomer.shell(f"{setting}; rotator rotate {config.targets[0].name}")
+            newcomer.shell(f"rotator rotate {config.targets[0].name}")
         finally:
             daemon.terminate()
             daemon.communicate(timeout=240)

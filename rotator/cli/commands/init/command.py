@@ -20,6 +20,7 @@ from rotator.cli.common.standalone import (
     base_url_option,
     exit_on_service_error,
 )
+from rotator.cli.config_lookup import UserConfigError, set_user_config
 from rotator.cli.output import echo, warn
 from rotator.errors import ServiceError
 from rotator.services.init.access import fetch_account_keys, resolve_access
@@ -51,7 +52,7 @@ def init(
     Each Vault field that contains a key of your account becomes a target, whose key rotator will
     rotate. The command searches below each PATH, such as secret/apps, or by default in every KV
     engine that your token can list. It writes config.toml in the current directory, or the file given
-    with --config.
+    with --config, and makes that file your default configuration if you have none.
 
     The command changes nothing in Vault or at OpenRouter. It does read every secret that it searches,
     so expect these reads in Vault's audit log.
@@ -100,8 +101,22 @@ def init(
         warn(access.reword_error(str(error)))
         return exit_codes.FAILURE
     print_summary(file, result)
-    print_next_steps(file, result, access, config_is_exported=source is ParameterSource.ENVIRONMENT)
+    # A resumed search writes only a part of the configuration, which must not become the default.
+    is_found = source is ParameterSource.ENVIRONMENT or (start is None and _set_default(file))
+    print_next_steps(file, result, access, config_is_found=is_found)
     if result.resume_hint is not None:
         warn(result.resume_hint)
         return exit_codes.FAILURE
     return exit_codes.DONE
+
+
+def _set_default(file: Path) -> bool:
+    """Make the file this user's default configuration, and return whether commands will find it."""
+    try:
+        link = set_user_config(file, os.environ)
+    except UserConfigError as error:
+        echo(f"Commands do not use this configuration by default, because {error}.")
+        return False
+    if link is not None:
+        echo(f"It is now your default configuration, through the link {link}.")
+    return True

@@ -52,12 +52,12 @@ def _print_state_notes(result: InitResult) -> None:
 
 
 def print_next_steps(
-    file: Path, result: InitResult, access: InitAccess, *, config_is_exported: bool
+    file: Path, result: InitResult, access: InitAccess, *, config_is_found: bool
 ) -> None:
     """Print the commands to run next.
 
     Args:
-        config_is_exported: whether ``ROTATOR_CONFIG`` names the file already.
+        config_is_found: whether commands find the file without further settings.
     """
     echo("Next, run:")
     echo()
@@ -66,7 +66,7 @@ def print_next_steps(
     if access.token_was_prompted:
         variable = access.token_source.env
         echo(f"  read -rs {variable} && export {variable}    # then paste your token", wrap=False)
-    if not config_is_exported:
+    if not config_is_found:
         echo(f"  export ROTATOR_CONFIG={shlex.quote(str(file))}", wrap=False)
     echo("  rotator plan          # preview what rotator will do", wrap=False)
     echo("  rotator run --once    # do what is due now, such as creating a first key", wrap=False)

@@ -1,0 +1,98 @@
+"""Which configuration a command uses if neither ``--config`` nor ``ROTATOR_CONFIG`` names one."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from rotator.cli import config_lookup
+from rotator.cli.app import cli
+from rotator.cli.config_lookup import UserConfigError, find_default_config, set_user_config
+
+CONFIG = """\
+instance = "test"
+openrouter = { base_url = "http://127.0.0.1:1", management_key = { env = "KEY" } }
+store = { path = "/nonexistent" }
+target = [{ name = "billing", secret = "secret/billing" }]
+"""
+
+
+@pytest.fixture
+def file(tmp_path, monkeypatch):
+    """A configuration in the current directory, on a machine without a system-wide one."""
+    monkeypatch.setattr(config_lookup, "DEFAULT_CONFIG_PATH", str(tmp_path / "etc.toml"))
+    monkeypatch.setattr("rotator.cli.app.DEFAULT_CONFIG_PATH", str(tmp_path / "etc.toml"))
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("XDG_CONFIG_HOME")
+    monkeypatch.delenv("ROTATOR_CONFIG", raising=False)
+    (tmp_path / "project").mkdir(0o755)
+    monkeypatch.chdir(tmp_path / "project")
+    file = Path.cwd() / "config.toml"
+    file.write_text(CONFIG)
+    return file
+
+
+def check(*options, **environment):
+    result = CliRunner().invoke(cli, [*options, "check", "--offline"], env=environment)
+    return " ".join(result.output.split())
+
+
+def test_current_directory_is_not_searched(file):
+    assert "etc.toml: cannot be read" in check()
+    (file.parent / "rotator").mkdir()
+    (file.parent / "rotator" / "config.toml").write_text(CONFIG)
+    assert "etc.toml: cannot be read" in check(XDG_CONFIG_HOME=".")
+
+
+def test_order_is_option_variable_system_user(file, tmp_path):
+    set_user_config(file, os.environ)
+    assert f"{file}: 1 target" in check()
+    for name in ("etc", "variable", "option"):
+        (tmp_path / f"{name}.toml").write_text(CONFIG)
+    assert "etc.toml: 1 target" in check()
+    assert "variable.toml: 1 target" in check(ROTATOR_CONFIG="../variable.toml")
+    assert "option.toml: 1" in check("--config", "../option.toml", ROTATOR_CONFIG=str(file))
+
+
+def test_completion_uses_the_default(file):
+    set_user_config(file, os.environ)
+    request = {
+        "_ROTATOR_COMPLETE": "bash_complete",
+        "COMP_WORDS": "rotator rotate b",
+        "COMP_CWORD": "2",
+    }
+    assert "billing" in CliRunner().invoke(cli, env=request, prog_name="rotator").output
+
+
+@pytest.mark.parametrize("name", ["project/config.toml", "project", ".config/rotator", ".config"])
+def test_default_that_others_can_change_is_ignored(file, tmp_path, name):
+    set_user_config(file, os.environ)
+    (tmp_path / name).chmod(0o777)
+    assert f"is ignored, because other users can write to {tmp_path / name} " in check()
+
+
+def test_sudo_neither_uses_nor_sets_the_callers_default(file, tmp_path, monkeypatch):
+    link = set_user_config(file, os.environ)
+    if os.geteuid() == 0:
+        os.chown(tmp_path, 1000, 1000)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    assert "belongs to another user" in check()
+    link.unlink()
+    with pytest.raises(UserConfigError, match="belongs to another user"):
+        set_user_config(file, os.environ)
+    assert not link.is_symlink()
+
+
+def test_default_is_replaced_only_after_its_file_is_deleted(file):
+    set_user_config(file, os.environ)
+    second = file.with_name("second.toml")
+    second.write_text(CONFIG)
+    with pytest.raises(UserConfigError, match="takes precedence"):
+        set_user_config(second, os.environ)
+    file.unlink()
+    assert f"is ignored, because {file} cannot be read" in check()
+    set_user_config(second, os.environ)
+    assert find_default_config(os.environ) == second
