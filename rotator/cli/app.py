@@ -74,15 +74,31 @@ COMMAND_SECTIONS = {
         "release": ("release", "Resume rotation after a hold, and retry failed changes."),
     },
     "Customers": {
-        "member": ("member.command", "Add, change, suspend and remove customers and their keys."),
+        "customer": (
+            "customer.command",
+            "Add, change, suspend and remove customers and their keys.",
+        ),
     },
     "Shell": {
         "completion": ("completion", "Print a tab completion script for bash, zsh or fish."),
+        "help": ("help", "Show the help of a command."),
+        "version": ("version", "Print the version of rotator."),
     },
 }
 """The sections of ``rotator --help``. Each maps a command's name to its module and summary."""
 
 COMMANDS = {name: entry for section in COMMAND_SECTIONS.values() for name, entry in section.items()}
+
+COMMAND_ALIASES = {"member": "customer", "customers": "customer"}
+"""Other names of commands, which help and completion do not list. `member` is a released name."""
+
+_ADVICE_BY_UNKNOWN_COMMAND = {
+    "reload": (
+        "to make the daemon reload its configuration, send it SIGHUP, for example with "
+        "`systemctl reload rotator` or `kill -HUP PID`"
+    ),
+}
+"""Advice for commands that operators expect, where the most similar name would mislead them."""
 
 _ROOT_OPTIONS = frozenset({"--config", "--log-level"})
 
@@ -183,6 +199,7 @@ class LazyCommandGroup(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         del ctx
+        cmd_name = COMMAND_ALIASES.get(cmd_name, cmd_name)
         if cmd_name not in COMMANDS:
             return None
         module = _import_without_gc(f"rotator.cli.commands.{COMMANDS[cmd_name][0]}")
@@ -209,7 +226,7 @@ class LazyCommandGroup(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the command to run. For an unknown or moved command, suggest what to run instead."""
-        name = args[0]
+        name = COMMAND_ALIASES.get(args[0], args[0])
         if name in MOVED_COMMANDS and not ctx.resilient_parsing:
             ctx.fail(
                 f"`rotator {name}` has moved: run `{MOVED_COMMANDS[name]}` in rotator's source tree"
@@ -217,13 +234,15 @@ class LazyCommandGroup(click.Group):
         if name not in COMMANDS and not name.startswith("-") and not ctx.resilient_parsing:
             from rotator.core.formatting import format_suggestion
 
-            member = self.get_command(ctx, "member")
-            if isinstance(member, click.Group) and name in member.commands:
-                ctx.fail(f"there is no command {name!r}; did you mean `rotator member {name}`?")
+            if advice := _ADVICE_BY_UNKNOWN_COMMAND.get(name):
+                ctx.fail(f"there is no command {name!r}; {advice}")
+            customer = self.get_command(ctx, "customer")
+            if isinstance(customer, click.Group) and name in customer.commands:
+                ctx.fail(f"there is no command {name!r}; did you mean `rotator customer {name}`?")
             ctx.fail(
                 f"there is no command {name!r}; {format_suggestion(name, COMMANDS)}".rstrip("; ")
             )
-        return super().resolve_command(ctx, args)
+        return super().resolve_command(ctx, [name, *args[1:]])
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command, and turn its result or its `RotatorError` into an exit code.

@@ -123,7 +123,7 @@ def _describe_existing(group: Group, roster: Roster, ids: Collection[str]) -> li
     if ended:
         errors.append(
             f"{_format_targets(group, ended)} {'has' if len(ended) == 1 else 'have'} left: "
-            f"`rotator member resume {shlex.join(ended)}` reactivates them; "
+            f"`rotator customer resume {shlex.join(ended)}` reactivates them; "
             "their earlier spending still counts"
         )
     if current:
@@ -131,7 +131,7 @@ def _describe_existing(group: Group, roster: Roster, ids: Collection[str]) -> li
         errors.append(
             f"{_format_targets(group, current)} already {'exists' if len(current) == 1 else 'exist'}: "
             f"`rotator status {targets}` shows details, "
-            f"`rotator member set {shlex.join(current)}` changes settings"
+            f"`rotator customer set {shlex.join(current)}` changes settings"
         )
     return errors
 
@@ -155,7 +155,7 @@ def _describe_missing(
         hint = f"did you mean {suggestions}? " if suggestions else ""
         errors.append(
             f"there is no {_format_targets(group, unknown)}: {hint}"
-            f"`rotator member add {shlex.join(unknown)}` adds {'it' if len(unknown) == 1 else 'them'}"
+            f"`rotator customer add {shlex.join(unknown)}` adds {'it' if len(unknown) == 1 else 'them'}"
         )
     return errors
 

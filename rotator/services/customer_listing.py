@@ -1,4 +1,4 @@
-"""Lists the customers of a group with their settings and spending (``member list``). Read-only."""
+"""Lists the customers of a group with their settings and spending (``customer list``). Read-only."""
 
 from __future__ import annotations
 

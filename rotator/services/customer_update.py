@@ -1,4 +1,4 @@
-"""Adds customers and changes their settings (``member add``, ``set``, ``resume`` and ``end``).
+"""Adds customers and changes their settings (``customer add``, ``set``, ``resume`` and ``end``).
 
 An update first writes the customer list, as a sign-up service would, and then reconciles each of
 the customers' targets, so that the keys match the new settings when it returns. An immediate

@@ -22,7 +22,7 @@ _ADD_OPTION_BY_SETTING = {
     "limit_reset": " --limit USD/month",
     "policy": " --policy NAME",
 }
-"""The option of `member add` that overwrites each setting, in a group without plans."""
+"""The option of `customer add` that overwrites each setting, in a group without plans."""
 
 
 def validate_target_names(config: Config, names: Iterable[str]) -> None:
@@ -64,14 +64,14 @@ def describe_invalid_customers(runtime: Runtime) -> dict[str, str]:
 
 
 def _suggest_add_command(group: Group, customer: str, validation_error: str) -> str:
-    """Return a clause with the `member add` command that overwrites the invalid setting, or ""."""
+    """Return a clause with the `customer add` command that overwrites the invalid setting, or ""."""
     setting_match = re.search(rf'(?:^|")({"|".join(SETTING_NAMES)})\b', validation_error)
     options = (
         dict.fromkeys(SETTING_PARSERS, " --plan NAME") if group.plans else _ADD_OPTION_BY_SETTING
     )
     option = {"state": "", **options}.get(setting_match[1]) if setting_match else None
     return (
-        f", or run `rotator member add {shlex.quote(customer)}{option}`"
+        f", or run `rotator customer add {shlex.quote(customer)}{option}`"
         if option is not None
         else ""
     )
@@ -119,10 +119,11 @@ def resolve_targets(
                     else f"`rotator status` lists all {len(known)}"
                 )
             if config.groups and not suggestion and parse_customer_ref(name) is None:
-                first_group = config.groups[0].name
-                hint = f"a customer's target is called {first_group}/{name}; `rotator member list` lists them"
+                hint = (
+                    "`rotator status` lists the targets, and `rotator customer list` the customers"
+                )
             if any(group.name == name for group in config.groups):
-                hint = f"it is a group: `rotator member list --group {name}` lists its customers"
+                hint = f"it is a group: `rotator customer list --group {name}` lists its customers"
             if config.ignored:
                 hint = "it may have been skipped as invalid: fix the errors above"
             message = f"{config.source} has no target {name!r}; {hint}"

@@ -14,6 +14,7 @@ from rotator.core.keys.attachments import Attachment
 from rotator.core.keys.model import find_invalid_reason
 from rotator.core.model.actions import NeedKeyLookup, NeedSecretValue, Plan, UpdateLedger
 from rotator.core.model.liveness import LastRun
+from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import has_secret_drifted
 from rotator.core.planner.plan import plan_target, preview_ledger_update
@@ -77,11 +78,13 @@ class StatusRequest:
         all_customers: whether every customer gets a row, instead of only those with a problem.
         preview: whether to work out the first action for new targets, which reads their secrets,
             and what each target's next key will be attached to.
+        rotation: a manual rotation to plan instead of the daemon's next step. Needs `preview`.
     """
 
     names: Collection[str] = ()
     all_customers: bool = False
     preview: bool = False
+    rotation: OperatorRequest | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,7 +189,11 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
         quota = check_write_quota(runtime.ledgers, config.openrouter.writes_per_day)
         liveness = read_last_run(runtime.ledgers, config.rules)
         status = build_status_report(
-            runtime, caller.warn, names, all_customers=request.all_customers
+            runtime,
+            caller.warn,
+            names,
+            all_customers=request.all_customers,
+            rotation=request.rotation,
         )
         status = replace(status, quota_warning=quota, last_run=liveness)
         if not names:
@@ -221,6 +228,7 @@ def observe_targets(
     *,
     preview: bool = False,
     read_changed_secrets: bool = False,
+    rotation: OperatorRequest | None = None,
 ) -> StatusReport:
     """Observe the targets in parallel, and return a report with a row for each. Changes nothing.
 
@@ -231,14 +239,16 @@ def observe_targets(
         preview: whether to read the secrets of new targets, to plan their first action.
         read_changed_secrets: whether to read the secrets that changed outside rotator, to find
             out which key applications get.
+        rotation: a manual rotation to plan for the reported targets.
     """
     lookup_errors: list[ServiceError] = []
     attachment_errors: list[str] = []
 
     def observe_target(target: Target) -> Observation | ServiceError:
         """Read one target's ledger and secret metadata. Return an error instead of raising it."""
+        request = rotation if not names or target.name in names else None
         try:
-            observation = observe(context, target, may_read_values=False)
+            observation = observe(context, target, request=request, may_read_values=False)
         except ServiceError as error:
             return error
         if preview and observation.snapshot.observed_ledger.ledger is None:
@@ -279,7 +289,9 @@ def observe_targets(
                 and (is_foreign or has_secret_drifted(observation.snapshot))
             )
             if not lookup_errors and (
-                (preview and ledger is None) or (read_changed_secrets and has_changed)
+                (preview and ledger is None)
+                or (read_changed_secrets and has_changed)
+                or observation.snapshot.request is not None
             ):
                 observation.snapshot = replace(observation.snapshot, may_read_values=True)
                 # Apply ledger-only steps in memory, to reach the first action that changes a key.
@@ -431,6 +443,7 @@ def build_status_report(
     names: Collection[str] = (),
     *,
     all_customers: bool = False,
+    rotation: OperatorRequest | None = None,
 ) -> StatusReport:
     """Observe the named targets, or else all targets, in a runtime that is already open.
 
@@ -439,6 +452,7 @@ def build_status_report(
 
     Args:
         all_customers: whether to observe every customer, regardless of their number.
+        rotation: as for `observe_targets`.
 
     Raises:
         InvalidRequestError: a name is not that of a target or a customer.
@@ -456,6 +470,7 @@ def build_status_report(
         names,
         preview=mode == "plan",
         read_changed_secrets=mode == "check",
+        rotation=rotation,
     )
     report = replace(report, question=runtime.question(context, report.listing))
     if names:

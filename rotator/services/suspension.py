@@ -1,4 +1,4 @@
-"""Suspends customers immediately (``member suspend``).
+"""Suspends customers immediately (``customer suspend``).
 
 A suspension is an emergency: it needs OpenRouter, but continues if Vault or the audit file is
 unavailable. It is recorded in two places, the target's ledger and the customer list, and either
@@ -52,7 +52,7 @@ class SuspensionRequest:
     """A request to disable all keys of some customers.
 
     Attributes:
-        lock: whether only `member resume` ends the suspension, whatever the customer list says.
+        lock: whether only `customer resume` ends the suspension, whatever the customer list says.
         reason: the operator's reason, for the audit trail.
         timeout: how long to try each target, or None for the default.
         confirmed: whether the operator has agreed in advance to stop more than ``max_ended``.
@@ -223,7 +223,7 @@ def _suspend(
     # 3. Remove the operator's override from the ledger, so that the sign-up service can reactivate
     # the customer. This must follow step 2: while the list says "active", only the override keeps
     # the keys disabled. It cannot be left to a daemon, because the list may say "active" again
-    # before a daemon has seen the suspension. A lock keeps the override until `member resume`.
+    # before a daemon has seen the suspension. A lock keeps the override until `customer resume`.
     if not request.lock:
         listed = [
             subject

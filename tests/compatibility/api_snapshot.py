@@ -25,7 +25,7 @@ from pydantic import BaseModel
 
 import rotator
 from rotator.cli import exit_codes
-from rotator.cli.app import cli
+from rotator.cli.app import COMMAND_ALIASES, cli
 from rotator.cli.commands.run import run
 from rotator.cli.common.target_format import plan_to_json
 from rotator.compat import ALIASES
@@ -93,7 +93,8 @@ def commands(
         ),
     )
     if isinstance(command, click.Group):
-        for subcommand_name in sorted(command.list_commands(context)):
+        aliases = COMMAND_ALIASES if command is cli else ()
+        for subcommand_name in sorted([*command.list_commands(context), *aliases]):
             subcommand = command.get_command(context, subcommand_name)
             assert subcommand is not None
             yield from commands(subcommand, f"{name} {subcommand_name}", context)

@@ -26,7 +26,7 @@ import pytest
 
 from rotator.adapters.hooks import ConfiguredHooks
 from rotator.cli.app import CliSession
-from rotator.cli.commands.member.command import member
+from rotator.cli.commands.customer.command import customer as customer_command
 from rotator.config import Config, SecretResolver, load
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import NewKeySpec, SpendCounters
@@ -388,7 +388,7 @@ class CustomerSimulation:
             self.active.discard(name)
 
     def _command(self, event: Event) -> None:
-        """Run a `rotator member` command, and update the intended state if it succeeds."""
+        """Run a `rotator customer` command, and update the intended state if it succeeds."""
         name, uncertain = event.name, self.intended.uncertain
         arguments = [*_COMMANDS[event.kind], name, "--group", event.group]
         arguments += ["--plan", event.plan] if event.plan else []
@@ -403,7 +403,9 @@ class CustomerSimulation:
                 contextlib.redirect_stderr(io.StringIO()),
                 contextlib.redirect_stdout(io.StringIO()),
             ):
-                code = member.main(arguments, obj=_Session(Path(), None), standalone_mode=False)
+                code = customer_command.main(
+                    arguments, obj=_Session(Path(), None), standalone_mode=False
+                )
         except click.UsageError:
             return
         except (ProcessDeath, RotatorError):

@@ -14,6 +14,7 @@ from rotator.cli.common.session import (
     complete_target,
     interruptible_caller,
     pass_session,
+    resolve_name,
     terminal_caller,
 )
 from rotator.cli.output import echo, print_json, short_hash
@@ -69,6 +70,7 @@ def adopt(
     config = session.load_config()
     if name is None:
         return _adopt_all(config, as_json=as_json)
+    name = resolve_name(config, name)
     with interruptible_caller() as caller:
         results = adopt_target(config, AdoptionRequest(name, timeout), caller)
     (outcome,) = results.outcomes

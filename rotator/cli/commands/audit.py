@@ -13,10 +13,11 @@ from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import pass_session, terminal_caller
 from rotator.cli.output import echo, escape_controls, print_json, warn
-from rotator.core.formatting import pluralize
+from rotator.core.formatting import format_names, pluralize
 from rotator.services.audit_verification.workflow import (
     AuditVerificationRequest,
     UnreadableTrailError,
+    find_configured_trail,
     verify_audit_trail,
 )
 
@@ -30,12 +31,12 @@ def audit() -> None:
 
     \b
     Examples:
-      rotator audit verify /var/log/rotator/audit.jsonl*
+      rotator audit verify
     """
 
 
 @audit.command(short_help="Check audit trail files for tampering and unfinished changes.")
-@click.argument("files", nargs=-1, required=True, metavar="FILE...")
+@click.argument("files", nargs=-1, metavar="[FILE...]")
 @click.option(
     "--head",
     "heads",
@@ -70,13 +71,15 @@ def verify(
     chain to detect lines that were modified, removed or inserted. It also checks that every change
     that was started has a recorded outcome.
 
-    Give the files of one audit trail, in any order. They may be compressed (.gz). Use "-" to read
-    standard input.
+    Without FILE, the command checks the configured audit trail, including its rotated files.
+    Otherwise give the files of one audit trail, in any order. They may be compressed (.gz). Use "-"
+    to read standard input.
 
     \b
     Examples:
+      rotator audit verify
       rotator audit verify /var/log/rotator/audit.jsonl*
-      rotator audit verify --ledgers /var/log/rotator/audit.jsonl*
+      rotator audit verify --ledgers
       rotator audit verify audit.jsonl --head 4c5e...
       kubectl logs rotator-5d8f9c-x2x7b | rotator audit verify --recording -
 
@@ -88,10 +91,20 @@ def verify(
     """
     if "" in heads:  # old scripts read the digest from a ledger field that no longer exists
         warn("ignoring an empty --head. To compare with the hashes in the ledgers, use --ledgers.")
-    request = AuditVerificationRequest(files, tuple(filter(None, heads)), is_recording=recording)
-    config = session.load_config() if ledgers else None
+    if recording and not files:
+        raise click.UsageError('--recording needs a FILE, or "-" for standard input')
+    config = session.load_config() if ledgers or not files else None
     try:
-        result = verify_audit_trail(config, request, terminal_caller(), _track_progress)
+        if config is not None and not files:
+            files = find_configured_trail(config)
+            if not as_json:
+                echo(f"Verifying {format_names(files, 5)}")
+        request = AuditVerificationRequest(
+            files, tuple(filter(None, heads)), is_recording=recording
+        )
+        result = verify_audit_trail(
+            config if ledgers else None, request, terminal_caller(), _track_progress
+        )
     except UnreadableTrailError as error:
         warn(str(error))
         return exit_codes.USAGE

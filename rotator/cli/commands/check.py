@@ -10,7 +10,7 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.json_output import attributes_to_json
 from rotator.cli.common.options import json_option
-from rotator.cli.common.session import complete_target, pass_session, terminal_caller
+from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
 from rotator.cli.output import echo, print_json, warn
 from rotator.core.formatting import pluralize
 from rotator.services.health_check.result import CheckResult
@@ -51,8 +51,11 @@ def check(
       2  the configuration is invalid
       3  you need to act, for example because OpenRouter rejects a key
     """
-    request = HealthCheckRequest(names, offline=offline)
-    results = check_health(session.load_config(), request, terminal_caller())
+    config = session.load_config()
+    request = HealthCheckRequest(
+        names if offline else resolve_names(config, names), offline=offline
+    )
+    results = check_health(config, request, terminal_caller())
     if as_json:
         print_json({"checks": [_result_to_json(result) for result in results]})
     else:

@@ -10,7 +10,7 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.history_format import entry_to_json, format_entry, format_entry_time
 from rotator.cli.common.options import json_option
-from rotator.cli.common.session import complete_target, pass_session, terminal_caller
+from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
 from rotator.cli.output import echo, print_json, warn
 from rotator.core.formatting import format_names, format_timestamp
 from rotator.core.scheduling.durations import parse_duration
@@ -66,6 +66,7 @@ def history(session: CliSession, *, names: tuple[str, ...], since: datetime, as_
       1  no events were found, but part of the audit trail is unreadable
     """
     config = session.load_config(lenient=True)
+    names = resolve_names(config, names)
     result = read_history(config, HistoryRequest(names, since), terminal_caller())
     notes = [str(result.vault_error)] if result.vault_error is not None else []
     if result.gap is not None:

@@ -13,6 +13,7 @@ from rotator.cli.common.session import (
     complete_target,
     interruptible_caller,
     pass_session,
+    resolve_name,
 )
 from rotator.services.holds import (
     HoldRequest,
@@ -56,6 +57,7 @@ def hold(
       rotator hold billing-api --why "code freeze" --until 2026-12-28
     """
     config = session.load_config()
+    name = resolve_name(config, name)
     with interruptible_caller() as caller:
         results = hold_target(config, HoldRequest(name, why, until, timeout), caller)
     expiry = f" until {until:%A, %Y-%m-%d %H:%M %Z}" if until is not None else ""

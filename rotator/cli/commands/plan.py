@@ -9,7 +9,7 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option, parse_duration_option
-from rotator.cli.common.session import pass_session, terminal_caller
+from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
 from rotator.cli.common.status_format import (
     STATE_STYLES,
     all_option,
@@ -38,6 +38,7 @@ from rotator.services.status_query import StatusRequest, StatusRow, query_status
 
 
 @click.command()
+@click.argument("names", nargs=-1, metavar="[NAME...]", shell_complete=complete_target)
 @click.option(
     "--horizon",
     type=parse_duration_option,
@@ -47,8 +48,17 @@ from rotator.services.status_query import StatusRequest, StatusRow, query_status
 @json_option
 @all_option
 @pass_session
-def plan(session: CliSession, *, horizon: timedelta | None, as_json: bool, everything: bool) -> int:
+def plan(
+    session: CliSession,
+    *,
+    names: tuple[str, ...],
+    horizon: timedelta | None,
+    as_json: bool,
+    everything: bool,
+) -> int:
     """Preview what rotator will do next for each target, when and why.
+
+    With the NAME of a target or a customer, show only that target.
 
     This is a dry run: it uses the same logic as the daemon, but changes nothing. It reads key values
     only for new targets, to find out what rotator will do with them.
@@ -59,18 +69,22 @@ def plan(session: CliSession, *, horizon: timedelta | None, as_json: bool, every
     \b
     Examples:
       rotator plan
+      rotator plan billing-api
       rotator plan --horizon 30d   # will rotations fit the daily write quota?
       rotator plan --json | jq '.targets[] | select(.change != null)'
     """
     if horizon is not None and as_json:
         raise click.UsageError("use --horizon or --json, not both")
+    if horizon is not None and names:
+        raise click.UsageError("--horizon forecasts all targets: omit the names")
     config = session.load_config(lenient=True)
+    names = resolve_names(config, names)
     if horizon is not None:
         forecast = forecast_rotations(config, horizon, terminal_caller())
         _print_forecast(forecast, config.openrouter.writes_per_day)
         return exit_codes.DONE
     report = query_status(
-        config, StatusRequest(all_customers=everything, preview=True), terminal_caller()
+        config, StatusRequest(names, all_customers=everything, preview=True), terminal_caller()
     )
     if as_json:
         print_json(

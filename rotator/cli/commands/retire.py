@@ -13,6 +13,7 @@ from rotator.cli.common.session import (
     complete_target,
     interruptible_caller,
     pass_session,
+    resolve_name,
 )
 from rotator.cli.output import short_hash
 from rotator.services.old_keys import OldKeyRequest, retire_old_keys
@@ -47,6 +48,7 @@ def retire(
       1  an old key still works; the message says why
     """
     config = session.load_config()
+    name = resolve_name(config, name)
     with interruptible_caller() as caller:
         results = retire_old_keys(config, OldKeyRequest(name, key, timeout), caller)
     (outcome,) = results.outcomes

@@ -17,6 +17,7 @@ from rotator.cli.common.session import (
     complete_target,
     interruptible_caller,
     pass_session,
+    resolve_name,
 )
 from rotator.cli.output import short_hash
 from rotator.core.model.outcome import ResultCode
@@ -54,6 +55,7 @@ def rollback(
       3  you need to fix a problem first; the message says which
     """
     config = session.load_config()
+    name = resolve_name(config, name)
     with interruptible_caller() as caller:
         results = roll_back_target(config, OldKeyRequest(name, key, timeout), caller)
     (outcome,) = results.outcomes

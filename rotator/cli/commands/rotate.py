@@ -13,6 +13,7 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession, report_error
+from rotator.cli.commands.rotate_preview import print_preview
 from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.common.options import json_option, timeout_option
 from rotator.cli.common.outcome_output import (
@@ -28,6 +29,8 @@ from rotator.cli.common.session import (
     is_confirmed,
     pass_session,
     print_installation,
+    resolve_names,
+    terminal_caller,
 )
 from rotator.cli.output import echo, escape_controls, print_json, short_hash, warn
 from rotator.config import Config
@@ -41,6 +44,7 @@ from rotator.services.rotation import (
     retry_blocked_targets,
     rotate_targets,
 )
+from rotator.services.rotation_preview import preview_rotation
 
 _VAULT_UNAVAILABLE_WARNING = (
     "the leaked key was not disabled and may still work, because no replacement can be published without Vault. "
@@ -66,6 +70,11 @@ _VAULT_UNAVAILABLE_WARNING = (
     is_flag=True,
     help="Do not ask before rotating all targets or overwriting text that is not a key. With --compromised, also proceed if a newer version of rotator wrote the target's state.",
 )
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Only show what would happen. With --json, print the same document as `rotator plan`.",
+)
 @timeout_option
 @json_option
 @pass_session
@@ -77,6 +86,7 @@ def rotate(
     compromised: bool,
     overwrite_foreign: bool,
     yes: bool,
+    dry_run: bool,
     timeout: timedelta | None,
     as_json: bool,
 ) -> int:
@@ -95,6 +105,7 @@ def rotate(
     Examples:
       rotator rotate billing-api
       rotator rotate billing-api search --timeout 2m
+      rotator rotate --all --dry-run
       rotator rotate --all --json
       rotator rotate billing-api --compromised
 
@@ -108,17 +119,20 @@ def rotate(
         both = "name targets or use --all, not both"
         raise click.UsageError(both if everything else "name a target, or use --all")
     config = session.load_config(lenient=True)
-    if everything or compromised:
-        print_installation(config)
-    if everything:
-        _ask_to_rotate_all(config, compromised=compromised, yes=yes)
     request = RotationRequest(
-        None if everything else names,
+        None if everything else resolve_names(config, names, all_keys=False),
         compromised=compromised,
         overwrite_foreign=overwrite_foreign,
         allow_newer_ledgers=compromised and yes,
         timeout=timeout,
     )
+    if dry_run:
+        preview = preview_rotation(config, request, terminal_caller())
+        return print_preview(preview, compromised=compromised, as_json=as_json)
+    if everything or compromised:
+        print_installation(config)
+    if everything:
+        _ask_to_rotate_all(config, compromised=compromised, yes=yes)
     confirm = partial(_confirm_text_overwrite, yes=yes)
     on_outcome = (lambda _: None) if as_json else _print_outcome
     try:

@@ -11,7 +11,7 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.options import csv_option, json_option, over_option
-from rotator.cli.common.session import pass_session, terminal_caller
+from rotator.cli.common.session import pass_session, resolve_names, terminal_caller
 from rotator.cli.output import echo, print_csv, print_json, print_table, print_terminal_hint, warn
 from rotator.core.formatting import format_money, format_names, format_timestamp, pluralize
 from rotator.core.model.actions import Finding
@@ -69,7 +69,7 @@ def spend(
     \b
     Examples:
       rotator spend
-      rotator spend customers/acme --json   # one customer's usage
+      rotator spend acme --json             # one customer's usage
       rotator spend customers --over 80     # customers close to their limit
       rotator spend customers --last-week
       rotator spend --month 2026-11 --by customer --csv > november.csv
@@ -85,9 +85,11 @@ def spend(
     if month is not None and not _MONTH_PATTERN.fullmatch(month):
         raise click.BadParameter("must be a month such as 2026-11", param_hint="--month")
 
+    config = session.load_config(lenient=True)
+    names = resolve_names(config, names)
     request = SpendRequest(names, by, last_week=last_week, month=month, min_limit_percent=over)
     try:
-        report = query_spend(session.load_config(lenient=True), request, terminal_caller())
+        report = query_spend(config, request, terminal_caller())
     except NoSpendReportError as error:
         warn(str(error))
         return exit_codes.FAILURE

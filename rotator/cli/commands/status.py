@@ -10,7 +10,7 @@ import click
 
 from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option
-from rotator.cli.common.session import complete_target, pass_session, terminal_caller
+from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
 from rotator.cli.common.status_format import (
     STATE_STYLES,
     all_option,
@@ -63,6 +63,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
       3  you need to act; the output says why
     """
     config = session.load_config(lenient=True)
+    names = resolve_names(config, names)
     report = query_status(config, StatusRequest(names, all_customers=everything), terminal_caller())
     if as_json:
         last_run, _ = report.last_run or (None, "")

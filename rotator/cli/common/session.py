@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import wraps
 from types import FrameType
@@ -20,6 +20,7 @@ from rotator.cli.output import reserve_stdout_for_audit, warn
 from rotator.config import Config, load
 from rotator.errors import AuditUnavailableError, ConfigurationError
 from rotator.services.connection import Caller
+from rotator.services.customer_names import expand_customer_ids
 from rotator.services.errors import CancelledError, InvalidRequestError
 
 
@@ -95,6 +96,19 @@ def interruptible_caller() -> Iterator[Caller]:
     """Yield a `terminal_caller` that asks the service to stop at the first SIGINT or SIGTERM."""
     with InterruptFlag().catch_signals() as interrupt:
         yield terminal_caller(interrupt)
+
+
+def resolve_name(config: Config, name: str) -> str:
+    """Return the target's name for a command's NAME, which may be a customer's id."""
+    (resolved,) = expand_customer_ids(config, [name], terminal_caller())
+    return resolved
+
+
+def resolve_names(
+    config: Config, names: Sequence[str], *, all_keys: bool = True
+) -> tuple[str, ...]:
+    """Return the targets' names for a command's NAMEs. See `expand_customer_ids`."""
+    return expand_customer_ids(config, names, terminal_caller(), all_keys=all_keys)
 
 
 def _open_audit_stream(config: Config, mode: str) -> AbstractContextManager[BinaryIO | None]:

@@ -93,5 +93,5 @@ def find_legacy_access_end(
 def format_end_access_hint(target: Target, at: datetime) -> str:
     """Return the command that ends a customer's access, or the setting that ends it on a date."""
     if target.is_customer:
-        return f"`rotator member end {target.name}`"
+        return f"`rotator customer end {target.name}`"
     return f'`key = {{ ends = "{at:%Y-%m-%d}" }}`'

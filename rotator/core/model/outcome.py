@@ -25,7 +25,7 @@ class ResultCode(StrEnum):
     HELD = "held"
     """after `rotate --all`: the target is on hold, and was skipped"""
     ATTENTION = "attention"
-    """a problem needs attention first. After `member suspend`: the keys are disabled, but the
+    """a problem needs attention first. After `customer suspend`: the keys are disabled, but the
     customer list could not be changed
     """
     FAILED = "failed"

@@ -72,7 +72,7 @@ def _describe_deactivation_source(snapshot: Snapshot, deactivation: Deactivation
         return "Its `ends` date has passed. To restore access, set a later date or remove `ends`."
     if not deactivation.by:
         return ""
-    resume_hint = f"To lift the suspension, run `rotator member resume {snapshot.target.name}`."
+    resume_hint = f"To lift the suspension, run `rotator customer resume {snapshot.target.name}`."
     if deactivation.locked:
         return f"{deactivation.by} suspended it with a lock, which overrides the customer list. {resume_hint}"
     return f"{deactivation.by} suspended it manually, and the customer list does not show that yet. {resume_hint}"

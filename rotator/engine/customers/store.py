@@ -149,8 +149,8 @@ class CustomerList:
             yield RosterWarning(
                 "missing",
                 f"{path} lacks {format_names(result.missing, _MAX_IDS_IN_MESSAGE)}; nothing changes for them",
-                f"`rotator member resume {result.missing[0]}` puts one back, and "
-                f"`rotator member end {result.missing[0]}` ends one",
+                f"`rotator customer resume {result.missing[0]}` puts one back, and "
+                f"`rotator customer end {result.missing[0]}` ends one",
             )
         if (stale_write := result.roster.stale_write) is not None:
             yield RosterWarning(
@@ -172,7 +172,7 @@ class CustomerList:
                 "idle",
                 f"{path} has a limit, a period or a policy for {format_names(result.overridden_by_plan, _MAX_IDS_IN_MESSAGE)}, which does not "
                 "count because of the group's plans",
-                f"`rotator member set {result.overridden_by_plan[0]} --plan NAME`",
+                f"`rotator customer set {result.overridden_by_plan[0]} --plan NAME`",
             )
         suggested_plan = "NAME" if self.group.plans else "default"
         for plan, customer_ids in _customers_by_removed_plan(self.group, result.roster).items():
@@ -180,7 +180,7 @@ class CustomerList:
                 f"plan {plan}",
                 f"the plan {plan} is no longer configured, so its last settings still apply to "
                 f"{format_names(customer_ids, _MAX_IDS_IN_MESSAGE)}",
-                f"add the plan again, or run `rotator member set {customer_ids[0]} --plan {suggested_plan}`",
+                f"add the plan again, or run `rotator customer set {customer_ids[0]} --plan {suggested_plan}`",
             )
         capped = [
             customer_id
@@ -191,7 +191,7 @@ class CustomerList:
             yield RosterWarning(
                 "cut",
                 f"{path} asks for more than `max_limit` for {format_names(capped, _MAX_IDS_IN_MESSAGE)}",
-                f"`rotator member list --group {self.group.name}` shows the effective limits",
+                f"`rotator customer list --group {self.group.name}` shows the effective limits",
             )
         for customer_id, error in list(result.errors.items())[:_MAX_IDS_IN_MESSAGE]:
             is_known = customer_id in result.roster.customers
@@ -220,7 +220,7 @@ class CustomerList:
             yield (
                 f"{quote_untrusted(field_name)} in {self.path} seems to stop access for {format_names(customer_ids, _MAX_IDS_IN_MESSAGE)}, "
                 'but rotator reads only "state", so they stay active. To stop a customer, write '
-                f'"state": "suspended", or run `rotator member suspend {self.group.name}/{customer_ids[0]}`'
+                f'"state": "suspended", or run `rotator customer suspend {self.group.name}/{customer_ids[0]}`'
             )
 
 

@@ -1,4 +1,4 @@
-"""Manual suspension of a customer (`rotator member suspend`), which also works without Vault."""
+"""Manual suspension of a customer (`rotator customer suspend`), which also works without Vault."""
 
 from __future__ import annotations
 

@@ -6,11 +6,13 @@ import sys
 import zlib
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 from rotator.adapters.audit import verify
 from rotator.adapters.audit.decoding import decode_lines
+from rotator.adapters.audit.reader import open_audit_history
 from rotator.adapters.audit.verify import VerificationReport, read_lines
 from rotator.config import Config
 from rotator.services.audit_verification.ledger_heads import read_ledger_heads
@@ -49,6 +51,26 @@ class AuditVerificationResult:
         document = self.report.to_json()
         add_legacy_verify_fields(document, self.report, self.files)
         return document
+
+
+def find_configured_trail(config: Config) -> tuple[str, ...]:
+    """Return the configured audit file and its rotated files, including any that are unreadable.
+
+    Raises:
+        UnreadableTrailError: the audit trail goes to standard output, or has no events here.
+    """
+    if (path := config.audit.path) is None:
+        raise UnreadableTrailError(
+            f"{config.source} sets no audit.path, so the audit trail is in the daemon's log: "
+            "pipe that log into `rotator audit verify --recording -`"
+        )
+    trail = open_audit_history(path, since=datetime.fromtimestamp(0, UTC))
+    if not (files := (*map(str, trail.files), *trail.unreadable_files)):
+        raise UnreadableTrailError(
+            f"there are no audit events at {path}: "
+            "run this command on the machine where rotator runs, or name the files"
+        )
+    return files
 
 
 def verify_audit_trail(

@@ -1,1 +1,1 @@
-"""CSV import of customers (``member import``): the parser, the preview and the workflow."""
+"""CSV import of customers (``customer import``): the parser, the preview and the workflow."""

@@ -1,4 +1,4 @@
-"""Reads the input of ``member import`` within the size limits, and splits it into CSV records."""
+"""Reads the input of ``customer import`` within the size limits, and splits it into CSV records."""
 
 from __future__ import annotations
 

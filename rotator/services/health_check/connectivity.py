@@ -359,7 +359,7 @@ def _check_customers(runtime: Runtime) -> Iterator[CheckResult]:
             max_limit = group.max_limit_for_period(
                 group.resolve_key_settings(customers[over_cap[0]]).limit_reset
             )
-            hint = f"to lower it: `rotator member set {over_cap[0]} --limit {max_limit:.2f}`"
+            hint = f"to lower it: `rotator customer set {over_cap[0]} --limit {max_limit:.2f}`"
             yield CheckResult("customers", True, detail, hint, warning=True)
 
 

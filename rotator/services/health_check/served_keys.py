@@ -55,7 +55,7 @@ def check_served_keys(
     Args:
         report: the status of all targets, observed with `read_changed_secrets`.
         named_rows: the targets whose keys are probed, in addition to one key in each workspace.
-        primary_groups: the groups in which `member set` can raise a customer's limit.
+        primary_groups: the groups in which `customer set` can raise a customer's limit.
     """
     if report.openrouter_error is not None:
         detail = f"not checked: {report.openrouter_error.summary}"
@@ -290,7 +290,7 @@ def _check_named_targets(
         access = AccessState(str(rejection_state)) if is_deactivated else row.target.access
         if access is not AccessState.ACTIVE:
             detail = f"{name} is {access}, so all its keys are disabled"
-            resume = f"`rotator member resume {name}` enables them"
+            resume = f"`rotator customer resume {name}` enables them"
             hint = f"`rotator history {name}` shows who made the change, and {resume}"
             if not row.target.is_customer:
                 hint = (
@@ -308,7 +308,7 @@ def _check_named_targets(
             if row.target.key.limit is None:
                 hint = "raise the key's limit at OpenRouter, or set `limit` in the configuration"
             if row.target.group in primary_groups:
-                hint = f"`rotator member set {name} --limit USD --until DAY` raises the limit temporarily"
+                hint = f"`rotator customer set {name} --limit USD --until DAY` raises the limit temporarily"
             yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
         elif usage is not None:
             remaining = (

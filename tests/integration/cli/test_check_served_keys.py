@@ -137,11 +137,11 @@ def test_check_of_a_named_customer_explains_why_requests_are_rejected(stand: Sta
     stand.sandbox.account.spend(key, 6.0)
     spent = told(stand, "customers/acme", code=0)
     assert "customers/acme has spent $6 of $5: requests are rejected until" in spent
-    assert "`rotator member set customers/acme --limit USD --until DAY`" in spent
+    assert "`rotator customer set customers/acme --limit USD --until DAY`" in spent
     assert stand.call("member", "suspend", "acme").exit_code == 0
     off = told(stand, "customers/acme", code=0)
     assert "customers/acme is suspended, so all its keys are disabled" in off
-    assert "`rotator member resume customers/acme` enables them" in off
+    assert "`rotator customer resume customers/acme` enables them" in off
 
 
 def test_a_management_key_in_an_applications_secret_is_urgent(stand: Stand) -> None:

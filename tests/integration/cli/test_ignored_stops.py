@@ -17,7 +17,7 @@ def test_status_reports_the_field_without_its_value_and_keeps_its_exit_code(stan
     status = stand.call("status")
     assert status.exit_code == 0
     assert '"blocked" in secret/customers seems to stop access for acme,' in status.stdout
-    assert "`rotator member suspend customers/acme`" in status.stdout
+    assert "`rotator customer suspend customers/acme`" in status.stdout
     assert PRIVATE not in status.output
     (note,) = stand.document("status")["groups"][0]["notes"]
     assert note in " ".join(status.stdout.split())

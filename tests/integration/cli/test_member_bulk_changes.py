@@ -1,4 +1,4 @@
-"""`rotator member` with several customers in one command, and with a recorded reason."""
+"""`rotator customer` with several customers in one command, and with a recorded reason."""
 
 from __future__ import annotations
 
@@ -61,12 +61,15 @@ def test_one_error_changes_nothing_and_the_message_lists_all_affected_names(stan
     stand.call("member", "end", "gone", "left")
     before, trail = written(stand), stand.audit.read_text().count('"command":"member"')
     for words, told in (
-        (["suspend", "here", "x", "y"], ["no customers/x, customers/y: `rotator member add x y`"]),
-        (["set", "here", "x y", "--limit", "5"], ["`rotator member add 'x y'` adds it"]),
+        (
+            ["suspend", "here", "x", "y"],
+            ["no customers/x, customers/y: `rotator customer add x y`"],
+        ),
+        (["set", "here", "x y", "--limit", "5"], ["`rotator customer add 'x y'` adds it"]),
         (
             ["add", "new", "here", "gone", "left"],
             [
-                "customers/gone, customers/left have left: `rotator member resume gone left`",
+                "customers/gone, customers/left have left: `rotator customer resume gone left`",
                 "customers/here already exists: `rotator status customers/here`",
             ],
         ),
@@ -101,7 +104,7 @@ def test_a_customers_full_name_selects_the_group(stand: Stand) -> None:
     assert stand.call("member", "add", "team/ann", "--limit", "0").exit_code == 0
     told = " ".join(stand.call("check", "team/ann").stdout.split())
     assert "team/ann may spend nothing: its limit is $0" in told
-    assert "`rotator member set team/ann --limit" in told
+    assert "`rotator customer set team/ann --limit" in told
     assert stand.call("member", "suspend", "team/ann").exit_code == 0
     assert stand.call("member", "resume", "team/ann").exit_code == 0
 
@@ -147,7 +150,7 @@ def test_the_advice_for_invalid_settings_works_and_keeps_custom_fields(
         name = f"beta{number}"
         patch(stand, **{name: facts | wrong})
         shown = " ".join(stand.call("status", f"customers/{name}").output.split())
-        command = f"rotator member add {name} {option}".strip()
+        command = f"rotator customer add {name} {option}".strip()
         assert f"Correct them there, or run `{command}`" in shown
         real = {"NAME": "pro" if group == plans else "standard", "USD": "5", "USD/month": "5/month"}
         result = stand.call(*(real.get(each, each) for each in command.split()[1:]))

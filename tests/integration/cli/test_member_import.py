@@ -1,4 +1,4 @@
-"""`rotator member import`: its preview, its errors and its changes."""
+"""`rotator customer import`: its preview, its errors and its changes."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ def test_the_preview_names_customers_who_would_be_stopped_or_are_missing_from_th
         ]
         assert summary[:2] == ["1 new, 3 changed, 1 unchanged", "2 customers cut off: c0, c1"]
         assert summary[2].startswith("7 customers not in the file: c4, c5, c6, c7, c8 and 2 more.")
-        assert summary[2].endswith("`rotator member end c4` ends one")
+        assert summary[2].endswith("`rotator customer end c4` ends one")
         assert summary[3] == "ignored columns: Company"
     assert stand.call("run", "--once").exit_code == 0
     assert [(key_of(stand, name) or {})["disabled"] for name in ("c0", "c4")] == [True, False]

@@ -1,4 +1,4 @@
-"""`rotator member` with plans, temporary limit increases, schedules and shared customer lists."""
+"""`rotator customer` with plans, temporary limit increases, schedules and shared customer lists."""
 
 from __future__ import annotations
 

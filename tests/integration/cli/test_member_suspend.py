@@ -1,4 +1,4 @@
-"""`rotator member suspend` disables each customer's keys even if other things are broken."""
+"""`rotator customer suspend` disables each customer's keys even if other things are broken."""
 
 from __future__ import annotations
 

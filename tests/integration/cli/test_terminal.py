@@ -303,10 +303,10 @@ def test_terminal_output_states_the_result_and_how_to_undo_it(stand: Stand) -> N
         " acme had limit $9/day before."
     )
     ended = told("member", "end", "acme")
-    assert "`rotator member resume acme` enables the same keys again." in ended
+    assert "`rotator customer resume acme` enables the same keys again." in ended
     assert re.search(f"After {day}, resuming creates new keys.", ended)
     assert "the same keys again" not in told("member", "resume", "acme")
-    assert "`rotator member resume acme`" in told("member", "suspend", "acme")
+    assert "`rotator customer resume acme`" in told("member", "suspend", "acme")
 
 
 def test_a_table_that_cannot_fit_is_not_cut_to_nothing(stand: Stand) -> None:

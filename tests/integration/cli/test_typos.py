@@ -22,7 +22,7 @@ def test_a_misspelled_command_suggests_the_closest_command(stand: Stand) -> None
 def test_a_member_subcommand_without_its_group_suggests_the_full_command(stand: Stand) -> None:
     result = stand.call("suspend", "acme")
     assert result.exit_code == 2
-    assert "did you mean `rotator member suspend`?" in result.stderr
+    assert "did you mean `rotator customer suspend`?" in result.stderr
 
 
 def test_a_misspelled_target_suggests_the_closest_target(stand: Stand) -> None:

@@ -132,7 +132,7 @@ def test_when_all_plans_are_removed_the_warning_explains_how_to_set_a_limit_agai
     groups.configure([without])
     groups.sync(context)
     (note,) = groups.warnings()
-    assert note.endswith("`rotator member set acme --plan default`")
+    assert note.endswith("`rotator customer set acme --plan default`")
     with pytest.raises(CustomerValidationError, match="add --plan default"):
         groups.write_settings(context, without, {"acme": {"limit": 30}}, bypass_stop_limit=True)
     asked = {"plan": "default", "limit": 30}

@@ -1,4 +1,4 @@
-"""``rotator member import``: add and update customers from a CSV file."""
+"""``rotator customer import``: add and update customers from a CSV file."""
 
 from __future__ import annotations
 
@@ -104,9 +104,9 @@ def import_(
 
     \b
     Examples:
-      rotator member import customers.csv --dry-run
-      rotator member import customers.csv --map-column budget=limit
-      rotator member import customers.csv --ignore-row Total
+      rotator customer import customers.csv --dry-run
+      rotator customer import customers.csv --map-column budget=limit
+      rotator customer import customers.csv --ignore-row Total
     """
     if both := map_column.keys() & set(map(normalize_column_title, ignore_column)):
         raise click.UsageError(
@@ -231,7 +231,7 @@ def _print_absent(preview: ImportPreview) -> None:
     # Do not suggest ending a customer who may be in the file under a misspelled id.
     misspelled = preview.possible_typos.values()
     example = next((customer for customer in preview.absent if customer not in misspelled), None)
-    hint = f"; `rotator member end {example}` ends one" if example is not None else ""
+    hint = f"; `rotator customer end {example}` ends one" if example is not None else ""
     echo(
         f"{pluralize(len(preview.absent), 'customer')} not in the file: {format_names(preview.absent, 5)}. "
         f"They are not changed{hint}"

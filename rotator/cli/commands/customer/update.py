@@ -220,4 +220,4 @@ def _explain_resume(outcomes: Iterable[Outcome]) -> None:
     deadline = (
         f" After {format_utc_day(deleted_at)}, resuming creates new keys." if deleted_at else ""
     )
-    print_terminal_hint(f"`rotator member resume {ids}` enables the same keys again.{deadline}")
+    print_terminal_hint(f"`rotator customer resume {ids}` enables the same keys again.{deadline}")

@@ -1,4 +1,4 @@
-"""``rotator member``: add, change, suspend, resume and end customers."""
+"""``rotator customer``: add, change, suspend, resume and end customers."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from typing import Any, TypeVar
 import click
 
 from rotator.cli.app import CliSession
-from rotator.cli.commands.member.importing import import_
-from rotator.cli.commands.member.listing import list_
-from rotator.cli.commands.member.update import run_suspension, run_update
+from rotator.cli.commands.customer.importing import import_
+from rotator.cli.commands.customer.listing import list_
+from rotator.cli.commands.customer.update import run_suspension, run_update
 from rotator.cli.common.options import (
     group_option,
     json_option,
@@ -43,19 +43,38 @@ _LIMIT_RESET_BY_PERIOD = {
 }
 
 
-@click.group()
-def member() -> None:
+_SYNONYMS_OF_END = frozenset({"remove", "rm", "delete", "revoke"})
+
+
+class _CustomerGroup(click.Group):
+    """Points from `remove` to `end`. By spelling, click would suggest `resume`, the opposite."""
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if args[0] in _SYNONYMS_OF_END and not ctx.resilient_parsing:
+            advice = (
+                "to revoke the keys of a customer who has left, run `rotator customer end NAME`"
+            )
+            ctx.fail(f"there is no command {args[0]!r}; {advice}")
+        return super().resolve_command(ctx, args)
+
+
+@click.group(cls=_CustomerGroup)
+def customer() -> None:
     """Manage customers, who each get their own key and spending limit.
 
     Customers belong to a group, which is a [[group]] table in the configuration. Instead of running
     these commands, your sign-up service can make the same changes by writing the group's customer
-    list in Vault.
+    list in the store.
+
+    The earlier name of this command, `rotator member`, still works.
 
     \b
     Examples:
-      rotator member add acme --plan pro
-      rotator member suspend acme --why "has not paid"
-      rotator member import customers.csv --dry-run
+      rotator customer add acme --plan pro
+      rotator customer suspend acme --why "has not paid"
+      rotator customer import customers.csv --dry-run
     """
 
 
@@ -145,7 +164,7 @@ def _day_option(name: str, description: str) -> Callable[[C], C]:
     )
 
 
-@member.command()
+@customer.command()
 @_day_option("--until", "Make the customers' access expire on this day.")
 @_setting_options
 @_common_options
@@ -160,17 +179,17 @@ def add(
 
     \b
     Examples:
-      rotator member add acme beta
-      rotator member add acme --plan pro --json
-      rotator member add acme --until 2027-01-15   # a trial that expires
-      rotator member add acme --limit 20/month     # if the group has no plans
+      rotator customer add acme beta
+      rotator customer add acme --plan pro --json
+      rotator customer add acme --until 2027-01-15   # a trial that expires
+      rotator customer add acme --limit 20/month     # if the group has no plans
     """
     state = "active" if until is None else append_schedule_step("active", until, "ended")
     settings = {"state": state, **_pop_settings(options)}
     return _update(session, names, settings, add=True, **options)
 
 
-@member.command("set", short_help="Change customers' plan, spending limit or rotation policy.")
+@customer.command("set", short_help="Change customers' plan, spending limit or rotation policy.")
 @_day_option("--until", "Make the new plan or higher limit temporary: it expires on this day.")
 @_day_option("--from", "Schedule the change for this day.")
 @_setting_options
@@ -186,10 +205,10 @@ def set_(
 
     \b
     Examples:
-      rotator member set acme beta --plan pro
-      rotator member set acme --plan free --from 2027-02-01
-      rotator member set acme --limit 100 --until friday   # temporary increase
-      rotator member set acme --limit 50/month   # if the group has no plans
+      rotator customer set acme beta --plan pro
+      rotator customer set acme --plan free --from 2027-02-01
+      rotator customer set acme --limit 100 --until friday   # for a few days
+      rotator customer set acme --limit 50/month   # if the group has no plans
     """
     settings, starts = _pop_settings(options), options.pop("from")
     if not settings:
@@ -206,12 +225,14 @@ def set_(
     return _update(session, names, settings, starts=starts, until=until, **options)
 
 
-@member.command()
-@_day_option("--from", "Schedule the suspension for this day. `rotator member resume` cancels it.")
+@customer.command()
+@_day_option(
+    "--from", "Schedule the suspension for this day. `rotator customer resume` cancels it."
+)
 @click.option(
     "--lock",
     is_flag=True,
-    help="Keep the customers suspended even if your sign-up service marks them as active. Only `rotator member resume` ends the suspension.",
+    help="Keep the customers suspended even if your sign-up service marks them as active. Only `rotator customer resume` ends the suspension.",
 )
 @_yes_option
 @_common_options
@@ -220,13 +241,13 @@ def suspend(session: CliSession, /, *, names: tuple[str, ...], **options: Any) -
     """Disable all keys of customers until you resume them.
 
     NAME is a customer's id. OpenRouter rejects the customer's requests until you run
-    `rotator member resume NAME`.
+    `rotator customer resume NAME`.
 
     \b
     Examples:
-      rotator member suspend acme
-      rotator member suspend acme --from 2027-01-07 --why "card expired"
-      rotator member suspend acme beta --lock
+      rotator customer suspend acme
+      rotator customer suspend acme --from 2027-01-07 --why "card expired"
+      rotator customer suspend acme beta --lock
     """
     starts = options.pop("from")
     if starts is None:
@@ -236,7 +257,7 @@ def suspend(session: CliSession, /, *, names: tuple[str, ...], **options: Any) -
     return _update(session, names, {"state": "suspended"}, starts=starts, **options)
 
 
-@member.command(short_help="Restore the access of suspended or ended customers.")
+@customer.command(short_help="Restore the access of suspended or ended customers.")
 @click.option(
     "--stay", is_flag=True, help="Also cancel a scheduled end, such as the expiry of a trial."
 )
@@ -251,14 +272,14 @@ def resume(session: CliSession, /, *, names: tuple[str, ...], **options: Any) ->
 
     \b
     Examples:
-      rotator member resume acme
-      rotator member resume acme --stay   # the trial customer has paid
+      rotator customer resume acme
+      rotator customer resume acme --stay   # the trial customer has paid
     """
     keep_end = not options.pop("stay")
     return _update(session, names, {"state": "active"}, keep_scheduled_end=keep_end, **options)
 
 
-@member.command(short_help="Revoke all keys of customers who have left.")
+@customer.command(short_help="Revoke all keys of customers who have left.")
 @_day_option("--from", "Schedule the end for this day.")
 @_yes_option
 @_common_options
@@ -267,14 +288,14 @@ def end(session: CliSession, /, *, names: tuple[str, ...], **options: Any) -> in
     """Revoke all keys of customers who have left.
 
     NAME is a customer's id. The keys are disabled immediately, and deleted after the quarantine period
-    of the rotation policy. Until then, `rotator member resume NAME` restores the same key.
+    of the rotation policy. Until then, `rotator customer resume NAME` restores the same key.
 
-    To cancel an end that you scheduled with --from, run `rotator member resume NAME --stay`.
+    To cancel an end that you scheduled with --from, run `rotator customer resume NAME --stay`.
 
     \b
     Examples:
-      rotator member end acme
-      rotator member end acme --from 2027-02-01
+      rotator customer end acme
+      rotator customer end acme --from 2027-02-01
     """
     starts = options.pop("from")
     return _update(session, names, {"state": "ended"}, starts=starts, **options)
@@ -322,5 +343,5 @@ def _suspend_now(
     return run_suspension(config, request, as_json=as_json)
 
 
-member.add_command(list_)
-member.add_command(import_)
+customer.add_command(list_)
+customer.add_command(import_)

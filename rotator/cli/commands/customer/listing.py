@@ -1,4 +1,4 @@
-"""``rotator member list``: show customers, their settings, and what they can still spend."""
+"""``rotator customer list``: show customers, their settings, and what they can still spend."""
 
 from __future__ import annotations
 
@@ -51,14 +51,14 @@ def list_(
 ) -> None:
     """List customers with their settings and remaining budget.
 
-    With --csv, export the customers' settings in the format that `rotator member import` reads.
+    With --csv, export the customers' settings in the format that `rotator customer import` reads.
 
     \b
     Examples:
-      rotator member list
-      rotator member list --over 80   # customers close to their limit
-      rotator member list --csv > customers.csv
-      rotator member list --json | jq '.members[] | select(.state != "active")'
+      rotator customer list
+      rotator customer list --over 80   # customers close to their limit
+      rotator customer list --csv > customers.csv
+      rotator customer list --json | jq '.members[] | select(.state == "ended")'
     """
     if as_csv and as_json:
         raise click.UsageError("use --csv or --json, not both")
@@ -132,7 +132,7 @@ def _format_remaining(customer: ListedCustomer) -> str:
 
 
 def _print_csv(listing: CustomerListing) -> None:
-    """Export customers as CSV, in a form that `member import` reads back without any change."""
+    """Export customers as CSV, in a form that `customer import` reads back without any change."""
     rows: list[list[object]] = []
     without_settings = []
     for customer in listing.customers:

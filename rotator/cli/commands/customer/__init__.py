@@ -1,0 +1,1 @@
+"""``rotator customer``: manage the customers of a group."""

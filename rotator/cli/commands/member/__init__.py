@@ -1,1 +1,0 @@
-"""``rotator member``: manage the customers of a group."""

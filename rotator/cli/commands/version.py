@@ -1,0 +1,18 @@
+"""``rotator version``: the same as ``--version``, as a command."""
+
+from __future__ import annotations
+
+import click
+
+from rotator import __version__
+
+
+@click.command()
+def version() -> None:
+    """Print the version of rotator.
+
+    \b
+    Examples:
+      rotator version
+    """
+    click.echo(f"rotator, version {__version__}")

@@ -1,0 +1,63 @@
+"""Expands a customer's id, such as ``acme``, to its target's name, such as ``customers/acme``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from rotator.config import Config
+from rotator.core.customers.group import groups_sharing_list
+from rotator.core.target import CustomerRef, parse_customer_ref
+from rotator.errors import ServiceError
+from rotator.services.connection import Caller, open_runtime, with_short_vault_timeout
+from rotator.services.errors import InvalidRequestError
+from rotator.services.selection import describe_invalid_customers
+
+
+def expand_customer_ids(
+    config: Config, names: Sequence[str], caller: Caller, *, all_keys: bool = False
+) -> tuple[str, ...]:
+    """Replace each customer id with the name of the customer's target, and keep all other names.
+
+    A configured target or group takes precedence over a customer with the same name. The store is
+    read only if a name is none of these.
+
+    Args:
+        all_keys: whether the id of a customer with keys in several linked groups stands for all of
+            these targets. Otherwise such an id is ambiguous.
+
+    Raises:
+        InvalidRequestError: an id is ambiguous.
+    """
+    configured = {target.name for target in config.targets}
+    configured |= {group.name for group in config.groups}
+    ids = {name for name in names if name not in configured and parse_customer_ref(name) is None}
+    # An entry that was skipped as invalid may be the target that the operator means.
+    if not ids or not config.groups or config.ignored:
+        return tuple(names)
+    try:
+        customers = [ref for ref in _read_customers(config, caller) if ref.customer_id in ids]
+    except ServiceError as error:
+        # The command decides what an unknown name means: `history` works without the store.
+        caller.warn(f"failed to look up {', '.join(sorted(ids))} in the customer lists: {error}")
+        return tuple(names)
+    primary_group = {
+        group.name: groups_sharing_list(config.groups, group)[0].name for group in config.groups
+    }
+    expanded: list[str] = []
+    for name in names:
+        matches = [ref for ref in customers if ref.customer_id == name]
+        is_one_customer = len({primary_group[ref.group] for ref in matches}) == 1
+        if len(matches) > 1 and not (all_keys and is_one_customer):
+            choices = " or ".join(map(str, matches))
+            raise InvalidRequestError(f"{name!r} is a customer in several groups: name {choices}")
+        expanded += [str(ref) for ref in matches] or [name]
+    return tuple(expanded)
+
+
+def _read_customers(config: Config, caller: Caller) -> list[CustomerRef]:
+    """Return the customers of all groups, including those whose settings are invalid."""
+    with open_runtime(with_short_vault_timeout(config), "status", caller) as runtime:
+        runtime.customers.sync(runtime.context())
+        names = [target.name for target in runtime.customers.targets()]
+        names += describe_invalid_customers(runtime)
+    return [ref for ref in map(parse_customer_ref, names) if ref is not None]

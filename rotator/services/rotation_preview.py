@@ -1,0 +1,82 @@
+"""Predicts the result of a manual rotation without changing anything (`rotate --dry-run`)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from rotator.config import Config
+from rotator.core.model.actions import RotateKey
+from rotator.core.model.request import OperatorRequest
+from rotator.core.reasons import Reason
+from rotator.engine.operations.rotation_checks import SKIP_REASONS
+from rotator.services.connection import Caller
+from rotator.services.rotation import RotationRequest
+from rotator.services.status_query import StatusReport, StatusRequest, StatusRow, query_status
+
+
+class Prediction(Enum):
+    """What `rotator rotate` would do with one target."""
+
+    ROTATE = auto()
+    PREPARE = auto()
+    """Another step, or another process's change, must finish before the rotation."""
+    SKIP = auto()
+    BLOCKED = auto()
+    UNKNOWN = auto()
+    """The target or its key could not be read."""
+
+
+@dataclass(frozen=True, slots=True)
+class TargetPreview:
+    """The prediction for one target. Unless it is `ROTATE`, `detail` gives the cause."""
+
+    row: StatusRow
+    prediction: Prediction
+    detail: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class RotationPreview:
+    """The predictions for the requested targets, and the status on which they are based."""
+
+    targets: tuple[TargetPreview, ...]
+    report: StatusReport
+
+
+def preview_rotation(config: Config, request: RotationRequest, caller: Caller) -> RotationPreview:
+    """Plan the request with a read-only connection, which cannot write to the audit trail either.
+
+    Raises:
+        InvalidRequestError, ServiceError: as `query_status`.
+    """
+    is_named = request.names is not None
+    operator_request = OperatorRequest(
+        names_target=is_named,
+        compromised=request.compromised,
+        overwrite_foreign=request.overwrite_foreign,
+    )
+    status_request = StatusRequest(
+        request.names or (), all_customers=not is_named, preview=True, rotation=operator_request
+    )
+    report = query_status(config, status_request, caller)
+    targets = tuple(_predict(row, report, is_named=is_named) for row in report.rows)
+    return RotationPreview(targets, report)
+
+
+def _predict(row: StatusRow, report: StatusReport, *, is_named: bool) -> TargetPreview:
+    """Classify a target's plan by the same findings that end a real rotation (`check_blocked`)."""
+    plan = row.plan
+    if report.question is not None:
+        return TargetPreview(row, Prediction.BLOCKED, "resolve the problem above first")
+    if error := row.error or report.openrouter_error:
+        return TargetPreview(row, Prediction.UNKNOWN, str(error))
+    if isinstance(plan.action, RotateKey):
+        return TargetPreview(row, Prediction.ROTATE)
+    for finding in plan.findings:
+        is_skipped = finding.reason in SKIP_REASONS
+        if (finding.attention or is_skipped) and finding.reason is not Reason.LEFT_BEHIND:
+            prediction = Prediction.SKIP if is_skipped and not is_named else Prediction.BLOCKED
+            return TargetPreview(row, prediction, finding.sentence)
+    step = plan.action.pending_text if plan.action is not None else "wait"
+    return TargetPreview(row, Prediction.PREPARE, f"{step}. {plan.reason.meaning}")
