@@ -62,11 +62,13 @@ class GroupReleaseResult:
         released: the customers whose deferred stops were approved.
         retried: the customers whose past failures were cleared.
         failures: the outcomes of the targets that could not be retried.
+        management_key_rejected: as in `OperationResults`.
     """
 
     released: tuple[str, ...]
     retried: tuple[str, ...]
     failures: tuple[Outcome, ...]
+    management_key_rejected: bool = False
 
 
 def hold_target(config: Config, request: HoldRequest, caller: Caller) -> OperationResults:
@@ -144,7 +146,7 @@ def release_group(
             return release_hold(operation)
         return Outcome(operation.name, ResultCode.UNCHANGED)
 
-    outcomes = run_operations(
+    results = run_operations(
         config,
         caller,
         "release",
@@ -153,10 +155,12 @@ def release_group(
         timeout=request.timeout,
         notify_daemons=True,
         prepare=approve_deferred_stops,
-    ).outcomes
+    )
+    outcomes = results.outcomes
     retried = (outcome for outcome in outcomes if outcome.verdict is ResultCode.DONE)
     return GroupReleaseResult(
         released,
         tuple(require_customer_ref(outcome.name).customer_id for outcome in retried),
         tuple(outcome for outcome in outcomes if not outcome.is_success),
+        results.management_key_rejected,
     )

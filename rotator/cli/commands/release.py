@@ -7,14 +7,14 @@ from functools import partial
 
 import click
 
-from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.options import timeout_option
-from rotator.cli.common.outcome_output import print_single_outcome
+from rotator.cli.common.outcome_output import outcomes_exit_code, print_single_outcome
 from rotator.cli.common.session import (
     complete_target,
     interruptible_caller,
     pass_session,
+    resolve_name,
 )
 from rotator.cli.output import echo, warn
 from rotator.config import Config
@@ -51,6 +51,7 @@ def release(session: CliSession, *, name: str, timeout: timedelta | None) -> int
       rotator release customers        # approve all pending changes in a group
     """
     config = session.load_config()
+    name = resolve_name(config, name)
     for group in config.groups:
         if group.name == name:
             return _release_group(config, GroupReleaseRequest(group, timeout))
@@ -59,7 +60,7 @@ def release(session: CliSession, *, name: str, timeout: timedelta | None) -> int
     (outcome,) = results.outcomes
     customer = parse_customer_ref(name)
     if customer is not None and outcome.reason in (Reason.SUSPENDED, Reason.ENDED):
-        hint = f"`rotator member resume {customer.customer_id}` enables its key again"
+        hint = f"`rotator customer resume {customer.customer_id}` enables its key again"
         return print_single_outcome(
             results, f"{name} is {outcome.reason}, so all its keys are disabled ({hint})"
         )
@@ -83,8 +84,10 @@ def _release_group(config: Config, request: GroupReleaseRequest) -> int:
         print_customers("retried", result.retried)
     if result.released or result.retried:
         echo("`rotator run` applies their settings, and `rotator status` shows the progress")
-    else:
+    elif not result.failures:
         echo(f"no customer of {name} was waiting for approval or a retry")
     for outcome in result.failures:
         warn(f"{outcome.name}: {outcome.detail}")
-    return exit_codes.DONE
+    return outcomes_exit_code(
+        result.failures, management_key_rejected=result.management_key_rejected
+    )

@@ -1,4 +1,4 @@
-"""Managing customers with `rotator member`, without a daemon."""
+"""Managing customers with `rotator customer`, without a daemon."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_the_import_help_names_every_column(stand: Stand) -> None:
     ("words", "told"),
     [
         (["add", "acme"], "already exists"),
-        (["suspend", "other"], "`rotator member add other`"),
+        (["suspend", "other"], "`rotator customer add other`"),
         (["set", "acme"], "--limit or --policy"),
         (["set", "acme", "--limit", "20/year"], "20/month"),
         (["set", "acme", "--limit", "1000000"], "limit must be below $1,000,000"),
@@ -206,7 +206,7 @@ def test_an_ended_customer_resumes_with_the_remaining_limit(stand: Stand) -> Non
     assert stand.call("member", "end", "acme").exit_code == 0
     added = stand.call("member", "add", "acme")
     assert added.exit_code == 2
-    assert "`rotator member resume acme`" in " ".join(added.output.split())
+    assert "`rotator customer resume acme`" in " ".join(added.output.split())
     assert stand.call("member", "resume", "acme").exit_code == 0
     assert stand.document("member", "list")["members"][0]["can_spend"] == 2.0
 
@@ -431,7 +431,7 @@ def test_a_sign_up_without_a_limit_gets_max_limit(stand: Stand) -> None:
     assert "the limit is $16.12/day now: write 17.12 for 1 more" in " ".join(more.split())
     told = " ".join(stand.call("check").stdout.split())
     assert "customers/old kept a limit above `max_limit`" in told
-    assert "`rotator member set old --limit 500.00`" in told
+    assert "`rotator customer set old --limit 500.00`" in told
     assert stand.call("member", "set", "old", "--limit", "500.00").exit_code == 0
     assert "customers/old" not in stand.call("check").stdout
 
@@ -457,3 +457,19 @@ def test_releasing_a_group_retries_failed_customers_and_changes_no_others(
     assert key_of(stand, "beta")
     assert key_of(stand, "fine") == before
     assert stand.document("status", "customers/held")["targets"][0]["state"] == "held"
+
+
+def test_releasing_a_group_fails_if_a_retry_fails(stand: Stand) -> None:
+    patch(stand, acme={})
+    faults = stand.sandbox.faults
+    faults.add(
+        Fault(kind=FaultKind.ERROR, method="POST", path="*/data/keys/*", status=403, count=None)
+    )
+    assert stand.call("run", "--once").exit_code == 1
+    faults.add(
+        Fault(kind=FaultKind.ERROR, method="POST", path="*/rotator/*acme", status=403, count=None)
+    )
+    released = stand.call("release", "customers")
+    assert "rotator: customers/acme: " in released.stderr
+    assert released.exit_code == 1
+    assert "was waiting" not in released.stdout
