@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
@@ -62,7 +63,14 @@ class SecretResolver:
                 raise ConfigurationError((f"{label}: is not set: {hint}",))
             text = environment[source.env]
         else:
-            text = _read_secret_text(_resolve_file_path(source, label, environment), label)
+            file = _resolve_file_path(source, label, environment)
+            if source.credential is not None and not os.path.lexists(file):
+                hint = (
+                    "store it with systemd-creds, and generate the units and the wrapper again; "
+                    "see `rotator docs install-systemd`"
+                )
+                raise ConfigurationError((f"{label}: systemd did not load it: {hint}",))
+            text = _read_secret_text(file, label)
         text = strip_quotes(
             Secret(text.removesuffix("\n").removesuffix("\r")).extract_key().reveal()
         )

@@ -101,6 +101,9 @@ def test_a_reference_that_cannot_be_resolved_is_named_in_the_error(tmp_path: Pat
         "env KEY: is not set: export this environment variable before you start rotator (sudo does not pass it on)"
     )
     assert "systemd sets it" in refused(source(credential="key"))
+    loaded = {"CREDENTIALS_DIRECTORY": str(tmp_path)}
+    with pytest.raises(ConfigurationError, match="generate the units"):
+        found(source(credential="key"), env=loaded)
     assert refused(source(vault="a/b#c")).endswith("vault a/b#c: does not exist")
 
 
