@@ -221,7 +221,14 @@ def test_each_complete_configuration_in_the_docs_loads(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "page", ["CONTRIBUTING.md", "SECURITY.md", "rotator/engine/decisions.md", "tests/README.md"]
+    "page",
+    [
+        "CONTRIBUTING.md",
+        "SECURITY.md",
+        "docs/architecture.md",
+        "docs/design-decisions.md",
+        "tests/README.md",
+    ],
 )
 def test_each_path_in_the_developer_docs_exists(page: str) -> None:
     place = re.compile(r"(?:rotator|tests|docs|requirements|\.ci|deploy)/[\w./-]*")
