@@ -12,6 +12,10 @@ from dotenv.parser import Binding, parse_stream
 
 from rotator.core.target import ENV_NAME_PATTERN
 
+_BOM = "\ufeff"
+_ASSIGNMENT = re.compile(
+    r"""(?P<before>[^=]*=)(?:[ \t]*(?:'[^']*'|"(?:\\.|[^"\\])*")|.*?)(?P<after>(?:[ \t]+#.*)?\s*)"""
+)
 _BARE_VALUE = re.compile(r"[A-Za-z0-9_@%+=:,./-]*")
 _QUOTABLE_VALUE = re.compile(r"[^'\\$\x00-\x1f\x7f]*")
 """Text between single quotes that all three readers take literally."""
@@ -24,6 +28,16 @@ def parse_env_file(text: str) -> dict[str, str]:
         for line in _parse_lines(text)
         if line.key is not None and line.value is not None
     }
+
+
+def find_invalid_line(text: str) -> int | None:
+    """Return the number of the first line that looks like an assignment but cannot be parsed."""
+    for line in _parse_lines(text):
+        statement = line.original.string.lstrip()
+        # For systemd, a semicolon starts a comment too.
+        if line.error and "=" in statement and not statement.startswith(";"):
+            return line.original.line + line.original.string.removesuffix(statement).count("\n")
+    return None
 
 
 def can_represent(name: str, value: Any) -> bool:
@@ -53,10 +67,14 @@ def update_env_file(text: str, fields: Mapping[str, Any]) -> str:
         elif line.key in fields:
             lines.append(original)
     kept = "".join(lines)
+    newline = "\r\n" if "\r\n" in text else "\n"
     added = "".join(
-        _format_assignment(name, changed[name]) for name in changed if name not in current
+        f"{name}={_quote(value)}{newline}"
+        for name, value in changed.items()
+        if name not in current and can_represent(name, value)
     )
-    return f"{kept}\n{added}" if added and kept and not kept.endswith("\n") else kept + added
+    separator = newline if added and kept and not kept.endswith("\n") else ""
+    return (_BOM if text.startswith(_BOM) else "") + kept + separator + added
 
 
 def _rewrite_assignment(line: Binding, value: Any) -> str:
@@ -70,18 +88,22 @@ def _rewrite_assignment(line: Binding, value: Any) -> str:
         edited = line.original.string.replace(old, new) if old else ""
         if _BARE_VALUE.fullmatch(new) and parse_env_file(edited) == {line.key: value}:
             return edited
-    return _format_assignment(line.key, value)
+    if not can_represent(line.key, value):
+        return ""
+    layout = _ASSIGNMENT.fullmatch(line.original.string)
+    edited = f"{layout['before']}{_quote(value)}{layout['after']}" if layout else ""
+    return (
+        edited if parse_env_file(edited) == {line.key: value} else f"{line.key}={_quote(value)}\n"
+    )
 
 
 def _count_common_prefix(first: str, second: str) -> int:
     return len(os.path.commonprefix([first, second]))  # noqa: RUF071 - these are not paths
 
 
-def _format_assignment(name: str, value: Any) -> str:
-    if not can_represent(name, value):
-        return ""
-    return f"{name}={value}\n" if _BARE_VALUE.fullmatch(value) else f"{name}='{value}'\n"
+def _quote(value: str) -> str:
+    return value if _BARE_VALUE.fullmatch(value) else f"'{value}'"
 
 
 def _parse_lines(text: str) -> Iterator[Binding]:
-    return parse_stream(io.StringIO(text.removeprefix("\ufeff"), newline=""))
+    return parse_stream(io.StringIO(text.removeprefix(_BOM), newline=""))

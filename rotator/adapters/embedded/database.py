@@ -6,12 +6,14 @@ import sqlite3
 import stat
 import threading
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from rotator.adapters.embedded.errors import (
     damaged_error,
+    deleted_error,
+    is_busy,
     locked_error,
     translate_os_error,
     translate_sqlite_error,
@@ -29,6 +31,8 @@ SCHEMA_VERSION = 1
 """Stored as SQLite's ``user_version``. A database with a higher one is left untouched."""
 
 _APPLICATION_ID = int.from_bytes(b"rota")
+
+_WAL_ATTEMPTS = 10
 
 _SCHEMA = (
     """
@@ -63,6 +67,12 @@ class _SharedConnection:
 
     def close(self) -> None:
         if self.connection is not None:
+            # Empty the write-ahead log unless that means waiting. SQLite's own close does not do so
+            # if another connection is open, or if the database has been moved. The log would keep
+            # old keys, and would corrupt a backup that is put in the database's place.
+            with suppress(sqlite3.Error):
+                self.connection.execute("PRAGMA busy_timeout = 0")
+                self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             self.connection.close()
             self.connection = None
 
@@ -97,6 +107,10 @@ class Database:
         self._may_create = may_create
         self._wait_budget = wait_budget or WaitBudget()
         self._reader, self._writer = _SharedConnection(), _SharedConnection()
+        self._opened_file: tuple[int, int] | None = None
+        # Closing any descriptor of a file releases all of this process's locks on that file. So no
+        # thread may open the database while another thread is still creating it.
+        self._creation_lock = threading.Lock()
 
     def reading(self, operation: str) -> AbstractContextManager[sqlite3.Connection]:
         """Return a transaction that sees one consistent state. `operation` names it in errors."""
@@ -121,7 +135,7 @@ class Database:
             pass
 
     def close(self) -> None:
-        """Close the connections that are idle. The next transaction would open them again."""
+        """Close the idle connections and empty the log. The next transaction opens them again."""
         for shared in (self._reader, self._writer):
             if shared.lock.acquire(blocking=False):
                 shared.close()
@@ -133,32 +147,75 @@ class Database:
     ) -> Iterator[sqlite3.Connection]:
         """Commit the block if it ends normally, and roll it back otherwise."""
         seconds = self._wait_budget.attempt_timeout(self._timeout)
+        self._close_if_replaced(operation, seconds)
+        with self._holding(shared, operation, seconds):
+            try:
+                with self._wait_budget.charge_wait(only_on_error=True):
+                    connection = shared.connection or self._connect(operation, seconds)
+                    shared.connection = connection
+                    connection.execute(f"PRAGMA busy_timeout = {seconds * 1000:.0f}")
+                    connection.execute(begin)
+                with connection:
+                    # Each time, because a newer rotator may upgrade the schema while this one runs.
+                    self._check_schema_version(connection, operation)
+                    yield connection
+            except sqlite3.Error as error:
+                # Reconnect next time, so that no page of a damaged database stays cached.
+                shared.close()
+                if is_busy(error):
+                    raise locked_error(operation, self.path, seconds) from None
+                raise translate_sqlite_error(operation, self.path, error) from None
+
+    @contextmanager
+    def _holding(self, shared: _SharedConnection, operation: str, seconds: float) -> Iterator[None]:
+        """Take the lock of a connection, which another thread may hold while it waits for SQLite."""
         with self._wait_budget.charge_wait(only_on_error=True):
             if not shared.lock.acquire(timeout=seconds):
                 raise locked_error(operation, self.path, seconds)
         try:
-            with self._wait_budget.charge_wait(only_on_error=True):
-                connection = shared.connection or self._connect(operation, seconds)
-                shared.connection = connection
-                connection.execute(f"PRAGMA busy_timeout = {seconds * 1000:.0f}")
-                connection.execute(begin)
-            with connection:
-                yield connection
-        except sqlite3.Error as error:
-            # Reconnect next time, so that a database that was restored meanwhile is picked up.
-            shared.close()
-            if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY:
-                raise locked_error(operation, self.path, seconds) from None
-            raise translate_sqlite_error(operation, self.path, error) from None
+            yield
         finally:
             shared.lock.release()
+
+    def _close_if_replaced(self, operation: str, seconds: float) -> None:
+        """Let go of a database that was replaced or deleted: SQLite would go on writing to it.
+
+        Raises:
+            TransientError: the database is gone. A running process does not create another one,
+                because it would then act as if no key had ever been issued.
+        """
+        if self._opened_file in (None, self._identify_file(operation)):
+            return
+        # Both connections must be closed before either is opened again, because the old and the
+        # new database use the same files for their log.
+        with (
+            self._holding(self._writer, operation, seconds),
+            self._holding(self._reader, operation, seconds),
+        ):
+            self._reader.close()
+            self._writer.close()
+            if (current := self._identify_file(operation)) is None:
+                raise deleted_error(operation, self.path)
+            self._opened_file = current
+
+    def _identify_file(self, operation: str) -> tuple[int, int] | None:
+        """Return the device and the inode of the database, or None if it does not exist."""
+        try:
+            status = self.path.lstat()
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            raise translate_os_error(operation, self.path, error) from None
+        return status.st_dev, status.st_ino
 
     def _connect(self, operation: str, timeout: float) -> sqlite3.Connection:
         """Open the database, and create its tables if it has none."""
         try:
-            location = self._prepare_file(operation)
+            with self._creation_lock:
+                location = self._prepare_file(operation)
         except OSError as error:
             raise translate_os_error(operation, self.path, error) from None
+        self._opened_file = self._opened_file or self._identify_file(operation)
         connection = sqlite3.connect(
             location, timeout, isolation_level=None, check_same_thread=False
         )
@@ -167,7 +224,10 @@ class Database:
             connection.execute("PRAGMA secure_delete = ON")
             # A commit must survive a power failure: rotator disables keys because of it.
             connection.execute("PRAGMA synchronous = FULL")
-            if not self._has_schema(connection, operation):
+            has_schema = self._has_schema(connection, operation)
+            # Also for an existing database, because a backup from `VACUUM INTO` has no log.
+            _enable_write_ahead_log(connection)
+            if not has_schema:
                 self._create_schema(connection, operation)
         except BaseException:
             connection.close()
@@ -176,12 +236,14 @@ class Database:
 
     def _prepare_file(self, operation: str) -> Path | str:
         """Return what to open, after creating the database file with the right owner and mode."""
-        if self._may_create:
+        if self._may_create and self._opened_file is None:
             self.directory.create_file_if_missing(DATABASE_NAME)
         try:
             file_mode = self.path.lstat().st_mode
             directory_mode = self.path.parent.stat().st_mode
         except FileNotFoundError:
+            if self._opened_file is not None:
+                raise deleted_error(operation, self.path) from None
             return ":memory:"
         if directory_mode & stat.S_IWOTH:
             detail = (
@@ -190,7 +252,11 @@ class Database:
             )
             raise RejectedError(STORE, operation, detail)
         if not stat.S_ISREG(file_mode):
-            raise RejectedError(STORE, operation, f"{self.path} is not a regular file")
+            detail = (
+                f"{self.path} is not a regular file\nto keep the store elsewhere, move its whole "
+                "directory and change `store.path`"
+            )
+            raise RejectedError(STORE, operation, detail)
         return self.path
 
     def _has_schema(self, connection: sqlite3.Connection, operation: str) -> bool:
@@ -199,28 +265,46 @@ class Database:
         Raises:
             RejectedError: it belongs to a newer rotator or to another program.
         """
-        version, application, tables = connection.execute(
-            "SELECT user_version, application_id, (SELECT count(*) FROM sqlite_master)"
-            " FROM pragma_user_version, pragma_application_id"
+        application, tables = connection.execute(
+            "SELECT application_id, (SELECT count(*) FROM sqlite_master) FROM pragma_application_id"
         ).fetchone()
         if tables and application != _APPLICATION_ID:
             detail = (
                 f"{self.path} is not a rotator database\nchoose another directory for the store"
             )
             raise RejectedError(STORE, operation, detail)
+        self._check_schema_version(connection, operation)
+        return bool(tables)
+
+    def _check_schema_version(self, connection: sqlite3.Connection, operation: str) -> None:
+        (version,) = connection.execute("PRAGMA user_version").fetchone()
         if version > SCHEMA_VERSION:
             detail = (
                 f"{self.path} has schema version {version}, but this rotator supports only "
                 f"{SCHEMA_VERSION}\nupgrade rotator"
             )
             raise RejectedError(STORE, operation, detail)
-        return bool(tables)
 
     def _create_schema(self, connection: sqlite3.Connection, operation: str) -> None:
-        connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("BEGIN IMMEDIATE")
         with connection:
             # Check again under the write lock: another process may have been faster.
             if not self._has_schema(connection, operation):
                 for statement in _SCHEMA:
                     connection.execute(statement)
+
+
+def _enable_write_ahead_log(connection: sqlite3.Connection) -> None:
+    """Switch to the write-ahead log, unless the database already uses it."""
+    for attempts_left in reversed(range(_WAL_ATTEMPTS)):
+        try:
+            connection.execute("PRAGMA journal_mode = WAL")
+        except sqlite3.OperationalError as error:
+            if not is_busy(error) or not attempts_left:
+                raise
+            # If two processes switch at the same time, SQLite fails one of them immediately, to
+            # avoid a deadlock. Starting a transaction does wait for the other process.
+            connection.execute("BEGIN IMMEDIATE")
+            connection.rollback()
+        else:
+            return

@@ -3,14 +3,32 @@
 from __future__ import annotations
 
 import errno
+import shutil
 import sqlite3
 from pathlib import Path
 
-from rotator.errors import STORE, RejectedError, ServiceError, TransientError
+from rotator.errors import STORE, OutcomeUnknownError, RejectedError, ServiceError, TransientError
 
 _NO_SPACE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
+_NEARLY_FULL_BYTES = 64 * 1024
+
 _KEYS_KEEP_WORKING = "the keys in the store's files keep working"
+
+
+def is_busy(error: sqlite3.Error) -> bool:
+    """Return whether a statement failed because another connection holds a lock."""
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY
+
+
+def deleted_error(operation: str, database: Path) -> TransientError:
+    """Return the error for a database that disappeared after this process had opened it."""
+    return TransientError(
+        STORE,
+        operation,
+        f"{database} was deleted or moved while rotator was running\n"
+        "put it back or restore it from a backup: see `rotator docs embedded-store`",
+    )
 
 
 def locked_error(operation: str, database: Path, seconds: float) -> TransientError:
@@ -24,9 +42,20 @@ def locked_error(operation: str, database: Path, seconds: float) -> TransientErr
 
 
 def translate_sqlite_error(operation: str, database: Path, error: sqlite3.Error) -> ServiceError:
-    """Return the error for a failed statement. SQLite's own texts never contain stored values."""
-    match getattr(error, "sqlite_errorcode", 0) & 0xFF:
+    """Return the error for a failed statement, without any stored value."""
+    code = getattr(error, "sqlite_errorcode", None)
+    if code is None:
+        # This error comes from Python's module, which quotes text that it cannot decode.
+        return damaged_error(operation, database, "a value cannot be read")
+    if code == sqlite3.SQLITE_IOERR_FSYNC:
+        # The transaction is in the log, and counts as committed if the log is recovered.
+        detail = f"cannot flush {database} to disk\ncheck that its disk is healthy and not full"
+        return OutcomeUnknownError(STORE, operation, detail)
+    match code & 0xFF:
         case sqlite3.SQLITE_FULL:
+            return _disk_full_error(operation, database)
+        # SQLite reports these if there is no space for its log or for the log's index.
+        case sqlite3.SQLITE_IOERR | sqlite3.SQLITE_CANTOPEN if _is_disk_full(database.parent):
             return _disk_full_error(operation, database)
         case sqlite3.SQLITE_CORRUPT | sqlite3.SQLITE_NOTADB:
             return damaged_error(operation, database, str(error))
@@ -48,8 +77,9 @@ def damaged_error(operation: str, database: Path, cause: str) -> TransientError:
     return TransientError(
         STORE,
         operation,
-        f"{database} is damaged ({cause})\n{_KEYS_KEEP_WORKING}. Stop rotator, and restore that "
-        "file from a backup, or move it away so that rotator starts again from the files",
+        f"{database} is damaged ({cause})\n{_KEYS_KEEP_WORKING}. Stop rotator, and move "
+        f"{database}* to another directory. Then restore a backup, or run `rotator adopt --all` "
+        "to start again from the files: see `rotator docs embedded-store`",
     )
 
 
@@ -76,6 +106,13 @@ def translate_os_error(operation: str, path: Path, error: OSError) -> ServiceErr
     else:
         detail = f"cannot use {path}: {error.strerror or type(error).__name__}"
     return RejectedError(STORE, operation, detail)
+
+
+def _is_disk_full(directory: Path) -> bool:
+    try:
+        return shutil.disk_usage(directory).free < _NEARLY_FULL_BYTES
+    except OSError:
+        return False
 
 
 def _disk_full_error(operation: str, path: Path) -> TransientError:

@@ -18,8 +18,13 @@ MAX_FILE_BYTES = 4 * 1024 * 1024
 """Larger files are not read. This leaves room for the largest secret with its quoting."""
 
 _PRIVATE_DIRECTORY = 0o700
+_PARENT_DIRECTORY = 0o755
 _PRIVATE_FILE = 0o600
+_SHARED_WITH_GROUP = stat.S_ISGID | stat.S_IRGRP
+_ACL_ATTRIBUTE = "system.posix_acl_access"
 _OPEN_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
+# O_NONBLOCK, because opening a named pipe would otherwise wait for a writer.
+_OPEN_FILE = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 
 
 class FileContent(NamedTuple):
@@ -37,7 +42,8 @@ class StoreDirectory:
 
     def create_file_if_missing(self, name: str) -> None:
         """Create the directory and an empty private file in it, unless they exist."""
-        self.path.mkdir(_PRIVATE_DIRECTORY, parents=True, exist_ok=True)
+        if not self.path.is_dir():
+            _create_with_parents(self.path, _PRIVATE_DIRECTORY)
         with self._open_parent(name, create=True) as (parent, leaf), suppress(FileExistsError):
             os.close(_create_file(parent, leaf))
             os.fsync(parent)
@@ -46,9 +52,7 @@ class StoreDirectory:
         """Return a file's content, or None if the file does not exist."""
         try:
             with self._open_parent(name) as (parent, leaf):
-                # O_NONBLOCK, because opening a named pipe would otherwise wait for a writer.
-                flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
-                descriptor = os.open(leaf, flags, dir_fd=parent)
+                descriptor = os.open(leaf, _OPEN_FILE, dir_fd=parent)
         except FileNotFoundError:
             return None
         try:
@@ -65,8 +69,8 @@ class StoreDirectory:
     def stage(self, name: str, data: bytes) -> None:
         """Write the next content of a file to disk, beside the file. `install` activates it.
 
-        The staged file gets the mode and the group of the current one, so that read access that an
-        operator has granted survives a rotation.
+        The staged file gets the current file's readers, so that read access that an operator has
+        granted survives a rotation.
         """
         with self._open_parent(name, create=True) as (parent, leaf):
             staged = _staged_name(leaf)
@@ -115,9 +119,19 @@ def _staged_name(leaf: str) -> str:
     return f".{leaf}.new"
 
 
-def _create_directory(parent: int, name: str) -> None:
+def _create_with_parents(path: Path, mode: int) -> None:
+    if not path.parent.exists():
+        _create_with_parents(path.parent, _PARENT_DIRECTORY)
+    parent = os.open(path.parent, _OPEN_DIRECTORY)
+    try:
+        _create_directory(parent, path.name, mode)
+    finally:
+        os.close(parent)
+
+
+def _create_directory(parent: int, name: str, mode: int = _PRIVATE_DIRECTORY) -> None:
     with suppress(FileExistsError):
-        os.mkdir(name, _PRIVATE_DIRECTORY, dir_fd=parent)
+        os.mkdir(name, mode, dir_fd=parent)
         if owner := _owner_to_inherit(parent):
             os.chown(name, *owner, dir_fd=parent, follow_symlinks=False)
         os.fsync(parent)
@@ -145,17 +159,38 @@ def _owner_to_inherit(parent: int) -> tuple[int, int] | None:
 
 
 def _copy_read_access(parent: int, leaf: str, descriptor: int) -> None:
-    """Give a new file the group and the read permissions of the file that it will replace."""
+    """Let those who can read a file also read the new file that will replace it.
+
+    If there is no file yet, as for a new customer, the group of a setgid directory may read it.
+    """
     try:
-        current = os.stat(leaf, dir_fd=parent, follow_symlinks=False)
+        current = os.open(leaf, _OPEN_FILE, dir_fd=parent)
     except FileNotFoundError:
+        if os.fstat(parent).st_mode & _SHARED_WITH_GROUP == _SHARED_WITH_GROUP:
+            os.fchmod(descriptor, _PRIVATE_FILE | stat.S_IRGRP)
         return
-    readers = current.st_mode & (stat.S_IRGRP | stat.S_IROTH)
-    if readers == stat.S_IRGRP and current.st_gid != os.fstat(descriptor).st_gid:
+    try:
+        status, acl = os.fstat(current), _read_acl(current)
+    finally:
+        os.close(current)
+    readers = status.st_mode & (stat.S_IRGRP | stat.S_IROTH)
+    if readers == stat.S_IRGRP and status.st_gid != os.fstat(descriptor).st_gid:
         try:
-            os.fchown(descriptor, -1, current.st_gid)
+            os.fchown(descriptor, -1, status.st_gid)
         except PermissionError:
             # Publishing a key that the application cannot read would break the application.
-            cause = f"its group {current.st_gid} cannot be kept: add rotator's user to that group"
+            cause = f"its group {status.st_gid} cannot be kept\nadd rotator's user to that group"
             raise OSError(errno.EINVAL, cause) from None
+    if acl is not None:
+        os.setxattr(descriptor, _ACL_ATTRIBUTE, acl)
     os.fchmod(descriptor, _PRIVATE_FILE | readers)
+    if os.geteuid() == 0 != status.st_uid:
+        os.fchown(descriptor, status.st_uid, -1)
+
+
+def _read_acl(descriptor: int) -> bytes | None:
+    """Return the access control list that `setfacl` has given a file on Linux, or None."""
+    if hasattr(os, "getxattr"):
+        with suppress(OSError):  # The file has none, or its file system does not support them.
+            return os.getxattr(descriptor, _ACL_ATTRIBUTE)
+    return None

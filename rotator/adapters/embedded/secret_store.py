@@ -26,7 +26,7 @@ from rotator.adapters.embedded.errors import translate_os_error
 from rotator.adapters.embedded.files import FileContent
 from rotator.adapters.embedded.versions import Versions
 from rotator.core.target import FILE_SUFFIX
-from rotator.env_file import can_represent, parse_env_file, update_env_file
+from rotator.env_file import can_represent, find_invalid_line, parse_env_file, update_env_file
 from rotator.errors import (
     STORE,
     OutcomeUnknownError,
@@ -103,7 +103,7 @@ class EmbeddedSecretStore:
 
         Raises:
             CheckAndSetConflictError: another version is current, or the file was edited.
-            OutcomeUnknownError: the version is committed, but the file is not replaced yet.
+            OutcomeUnknownError: the version is committed, but the file may not be replaced yet.
         """
         operation = f"write {path}"
         with self._writing(operation, path) as connection:
@@ -116,8 +116,8 @@ class EmbeddedSecretStore:
             with self._writing(operation, path) as connection:
                 self._synchronize(connection, path)
         except ServiceError as error:
-            detail = f"the new version is saved, but its file is not replaced yet: {error.detail}"
-            raise OutcomeUnknownError(STORE, operation, detail) from None
+            detail = f"the new version is saved, but its file may be outdated: {error.detail}"
+            raise OutcomeUnknownError(STORE, operation, f"{detail}\n{error.advice}") from None
         return written
 
     def _read(self, path: str, version: int | None) -> LedgerRecord:
@@ -165,6 +165,13 @@ class EmbeddedSecretStore:
         text = file.data.decode(errors="replace")
         if "\0" in text or text.encode() != file.data:
             detail = f"{location} is not UTF-8 text\nsave it as UTF-8, or delete it to restore it"
+            raise RejectedError(STORE, operation, detail)
+        if (line := find_invalid_line(text)) is not None:
+            # Skipping the line could look like the removal of a key, which would then be replaced.
+            detail = (
+                f"line {line} of {location} is not of the form NAME=value\n"
+                "correct the line (is a quote missing?), or delete the file to restore it"
+            )
             raise RejectedError(STORE, operation, detail)
         current = self._versions.read(connection, path)
         # Fields that a file cannot represent were never in it, so the edit did not remove them.
