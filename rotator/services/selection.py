@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 
 from rotator.config import Config
-from rotator.core.customers.group import Group, groups_sharing_list
+from rotator.core.customers.group import CUSTOMER_PLACEHOLDER, Group, groups_sharing_list
 from rotator.core.customers.settings import SETTING_NAMES, SETTING_PARSERS
 from rotator.core.formatting import format_suggestion
 from rotator.core.target import Target, parse_customer_ref
@@ -45,6 +46,20 @@ def validate_target_names(config: Config, names: Iterable[str]) -> None:
 def config_entry_name(target_name: str) -> str:
     """Return the name under which a target is configured: for a customer, the group's name."""
     return customer.group if (customer := parse_customer_ref(target_name)) else target_name
+
+
+def locate_target_file(config: Config, name: str) -> Path | None:
+    """Return the file that serves the key of a target or customer, or None if there is no file."""
+    if config.store is None:
+        return None
+    paths = [target.secret.path for target in config.targets if target.name == name]
+    if (customer := parse_customer_ref(name)) is not None:
+        paths += [
+            group.secret.replace(CUSTOMER_PLACEHOLDER, customer.customer_id)
+            for group in config.groups
+            if group.name == customer.group
+        ]
+    return config.locate_file(paths[0]) if paths else None
 
 
 def describe_invalid_customers(runtime: Runtime) -> dict[str, str]:

@@ -78,9 +78,12 @@ def generate_vault_policy(config: Config, request: VaultPolicyRequest) -> VaultP
     """Return the policy that allows what the request names, and nothing else.
 
     Raises:
-        ConfigurationError: a mount is invalid or unused, or a policy cannot express a path.
+        ConfigurationError: the embedded store is used, a mount is invalid or unused, or a policy
+            cannot express a path.
         InvalidRequestError: the group does not exist.
     """
+    if config.vault is None:
+        raise ConfigurationError((_explain_vault_is_needed(config, request),))
     locate = _build_mount_locator(config, request.mounts)
     if request.sign_up_group is None:
         rules = required_rules(config, locate, read_only=request.read_only)
@@ -94,6 +97,19 @@ def generate_vault_policy(config: Config, request: VaultPolicyRequest) -> VaultP
         rules, optional = uninstall_rules(config, locate), ()
     _reject_templates((*rules, *optional))
     return VaultPolicy(tuple(_format_header(config, request)), rules, optional, hint)
+
+
+def _explain_vault_is_needed(config: Config, request: VaultPolicyRequest) -> str:
+    uses_store = f"but {config.source} uses the embedded store"
+    if request.sign_up_group is not None:
+        return (
+            f"a sign-up token needs Vault, {uses_store}: let your sign-up service run "
+            "`rotator member add` on this machine, or see `rotator docs move-to-vault`"
+        )
+    return (
+        f"a policy needs Vault, {uses_store}, where file permissions control access: "
+        "see `rotator docs embedded-store`"
+    )
 
 
 def _build_mount_locator(config: Config, mounts: Iterable[str]) -> Callable[[str], MountedPath]:

@@ -9,6 +9,7 @@ import socket
 import sys
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
@@ -57,6 +58,8 @@ if TYPE_CHECKING:
 READ_ONLY_COMMANDS = frozenset({"plan", "status", "check", "keys", "spend"})
 """The commands that change nothing, and therefore do not open the audit trail."""
 
+_COMMANDS_WITHOUT_KEY_CHANGES = frozenset({"hold", "release"})
+
 
 def new_id() -> str:
     """Return 16 random hex digits."""
@@ -87,6 +90,7 @@ def build_planner_settings(config: Config, targets: int) -> PlannerSettings:
         adopt_over=daemon.adopt_over,
         max_dead=daemon.max_dead.get_max_affected(targets),
         resync=daemon.resync,
+        uses_vault=config.store is None,
     )
 
 
@@ -164,11 +168,25 @@ class Runtime:
     def _open_installation(self) -> Installation:
         """Read or create the installation record. Only `run` adds a missing instance name to it."""
         is_run_command = self.mode.startswith("run")
+        self._set_embedded_clock()
         return open_installation(
             self._build_context(PLACEHOLDER_INSTALLATION),
             self.installation_config(),
             may_write_name=is_run_command,
         )
+
+    def _set_embedded_clock(self) -> None:
+        """Ask OpenRouter for the time, which serves as the embedded store's clock.
+
+        Until the first response, the store has only this machine's clock. If that clock is ahead,
+        the first observation of a target would find its grace period over.
+        """
+        is_emergency = self.wait_budget.remaining_seconds < inf
+        if self.database is None or is_emergency or self.mode in _COMMANDS_WITHOUT_KEY_CHANGES:
+            return
+        if self.issuer.current_time() is None:
+            with suppress(ServiceError):  # The command's own requests report the failure.
+                self.issuer.whoami_management()
 
     def identity(self) -> ProcessIdentity:
         """Re-read the installation record, and return the current identity of this process.
@@ -205,7 +223,11 @@ class Runtime:
         keys = (*(target.key for target in config.targets), *(group.key for group in config.groups))
         workspaces = frozenset(key.workspace_id for key in keys if key.workspace_id is not None)
         return InstallationConfig(
-            config.instance, config.backend.copy_of, config.backend.state, workspaces
+            config.instance,
+            config.backend.copy_of,
+            config.backend.state,
+            workspaces,
+            "[vault]" if config.store is None else "[store]",
         )
 
     def _build_context(self, installation: Installation) -> Context:

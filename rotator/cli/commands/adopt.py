@@ -29,7 +29,7 @@ from rotator.services.adoption import AdoptionRequest, adopt_instance_keys, adop
     "--all",
     "everything",
     is_flag=True,
-    help="After Vault was restored, moved or lost, take over all keys that were created under the configured `instance` name.",
+    help="After the store was restored, moved or lost, take over all keys that were created under the configured `instance` name.",
 )
 @timeout_option
 @json_option

@@ -45,9 +45,10 @@ from rotator.services.rotation import (
     rotate_targets,
 )
 from rotator.services.rotation_preview import preview_rotation
+from rotator.services.selection import locate_target_file
 
-_VAULT_UNAVAILABLE_WARNING = (
-    "the leaked key was not disabled and may still work, because no replacement can be published without Vault. "
+_STORE_UNAVAILABLE_WARNING = (
+    "the leaked key was not disabled and may still work, because no replacement can be published without {store}. "
     "To revoke it anyway, run `rotator leaked`, and paste the key or the hash that `rotator keys --json` shows"
 )
 
@@ -133,14 +134,14 @@ def rotate(
         print_installation(config)
     if everything:
         _ask_to_rotate_all(config, compromised=compromised, yes=yes)
-    confirm = partial(_confirm_text_overwrite, yes=yes)
-    on_outcome = (lambda _: None) if as_json else _print_outcome
+    confirm = partial(_confirm_text_overwrite, config, yes=yes)
+    on_outcome = (lambda _: None) if as_json else partial(_print_outcome, config)
     try:
         with interruptible_caller() as caller:
             result = rotate_targets(config, request, caller, confirm, on_outcome)
     except ServiceError as error:
         if compromised and error.is_store_error:
-            warn(_VAULT_UNAVAILABLE_WARNING)
+            warn(_STORE_UNAVAILABLE_WARNING.format(store=config.backend.title))
             return report_error(error)
         raise
     may_retry = result.blocked and compromised and not yes
@@ -164,13 +165,15 @@ def _ask_to_rotate_all(config: Config, *, compromised: bool, yes: bool) -> None:
     confirm_or_abort(f"Replace the keys of {scope}{effect}?", yes=yes)
 
 
-def _confirm_text_overwrite(overwrite: TextOverwrite, *, yes: bool) -> bool:
+def _confirm_text_overwrite(config: Config, overwrite: TextOverwrite, *, yes: bool) -> bool:
     """Ask whether a key may overwrite other text in a secret, and print how to recover the text."""
     name, secret, version = overwrite.target.name, overwrite.target.secret, overwrite.version
     field, path = shlex.quote(secret.field), shlex.quote(secret.path)
+    recovery = f"You can recover the text from version {version}: `vault kv get -version={version} -field={field} {path}`"
+    if (file := config.locate_file(secret.path)) is not None:
+        recovery = f"To keep the text, copy {file} first"
     warn(
-        f"{name}: the new key will overwrite all the text in {secret} ({overwrite.length:,} characters). "
-        f"You can recover the text from version {version}: `vault kv get -version={version} -field={field} {path}`"
+        f"{name}: the new key will overwrite all the text in {secret} ({overwrite.length:,} characters). {recovery}"
     )
     try:
         confirm_or_abort("Replace it?", yes=yes)
@@ -193,7 +196,7 @@ def _confirm_newer_ledgers(targets: Iterable[str]) -> bool:
         return False
 
 
-def _print_outcome(outcome: Outcome) -> None:
+def _print_outcome(config: Config, outcome: Outcome) -> None:
     """Print the result of one rotation, and of the rotations that it caused in other targets."""
     for other in outcome.elsewhere:
         if other.verdict is ResultCode.ROTATED:
@@ -207,6 +210,8 @@ def _print_outcome(outcome: Outcome) -> None:
         keys = ", ".join(map(short_hash, outcome.keys))
         disabled = f"; {pluralize(len(outcome.keys), 'old key')} disabled: {keys}" if keys else ""
         echo(f"{outcome.name}: {format_replacement(outcome)}{disabled}")
+        if (file := locate_target_file(config, outcome.name)) is not None:
+            echo(f"  the new key is in {file}", wrap=False)
     if outcome.detail:
         warn(f"{outcome.name}: {outcome.detail}")
 

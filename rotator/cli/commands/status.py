@@ -58,7 +58,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
     \b
     Exit codes:
       0  every target is healthy or on hold
-      1  a target is failing, or Vault or OpenRouter is unavailable
+      1  a target is failing, or the store or OpenRouter is unavailable
       2  the configuration has an error; the affected entries are not shown
       3  you need to act; the output says why
     """
@@ -100,7 +100,11 @@ def _print_named_targets(config: Config, report: StatusReport) -> None:
     recent_entries = read_recent_entries(config, ledgers, report.now)
     for name, view in views.items():
         print_details(
-            view, report.now, recent_entries.get(name, ()), report.customer_settings.get(name)
+            view,
+            report.now,
+            recent_entries.get(name, ()),
+            report.customer_settings.get(name),
+            config.locate_file(view.target.secret.path),
         )
 
 

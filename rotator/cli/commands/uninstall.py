@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from functools import partial
+from itertools import filterfalse
 from pathlib import Path
 
 import click
@@ -29,6 +31,7 @@ from rotator.services.uninstall.workflow import (
 
 _MAX_SERVED_TARGETS_LISTED = 20
 _SYSTEMD_UNIT = Path("/etc/systemd/system/rotator.service")
+_HOST_DIRECTORIES = ("/opt/rotator", "/etc/rotator", "/var/lib/rotator", "/var/lib/private/rotator")
 _UNINSTALL_COMMANDS = {
     "uv": "uv tool uninstall openrouter-rotator",
     "pipx": "pipx uninstall openrouter-rotator",
@@ -47,11 +50,11 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
     Stop the daemon first. The command lists what it will remove, and asks for confirmation. If it is
     interrupted, run it again.
 
-    It removes rotator's own data in Vault, and deletes old keys that no application uses. It keeps
+    It removes rotator's own data in the store, and deletes old keys that no application uses. It keeps
     the current keys, the secrets that contain them, the customer lists and the audit trail.
 
     Save the output: it lists the old keys that remain at OpenRouter, and the commands that remove the
-    program and its Vault policies.
+    program and, with Vault, its policies.
 
     \b
     Examples:
@@ -115,6 +118,16 @@ def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
         "customer lists. Edits, end dates and temporary limits will no longer be applied",
         [path for group in config.groups for path in group.members],
     )
+    if config.store is not None:
+        echo(
+            f"- the secrets' files, from which applications read their keys: {config.store.path}",
+            indent=4,
+        )
+        echo(
+            "- the database, with the customer lists and earlier versions of the secrets. "
+            f"Applications do not need it: {config.store.path}/rotator.db",
+            indent=4,
+        )
     _print_item("the audit trail", [str(config.audit.path or "standard output")])
     if not plan.has_liveness_record:
         warn(LEGACY_DAEMON_WARNING)
@@ -158,11 +171,24 @@ def _vault_cleanup_commands(leftovers: VaultLeftovers) -> Iterator[str]:
         yield f"vault policy delete {policy}"
 
 
+def _contains_store(config: Config, directory: str) -> bool:
+    """Return whether removing a directory, or a link to it, would affect the embedded store."""
+    if config.store is None:
+        return False
+    store = config.store.path
+    return store.is_relative_to(directory) or store.resolve().is_relative_to(
+        Path(directory).resolve()
+    )
+
+
 def _host_cleanup_commands(config: Config) -> Iterator[str]:
     """Yield the commands that remove the program and its files, which it cannot do itself."""
     if config.source == Path(DEFAULT_CONFIG_PATH) and _SYSTEMD_UNIT.exists():
         yield "rm -rf /etc/systemd/system/rotator* /etc/logrotate.d/rotator /usr/local/sbin/rotator"
-        yield "rm -rf /opt/rotator /etc/rotator /var/lib/rotator /var/lib/private/rotator"
+        # An embedded store is usually in one of these directories, and applications still read it.
+        yield shlex.join(
+            ("rm", "-rf", *filterfalse(partial(_contains_store, config), _HOST_DIRECTORIES))
+        )
         yield "rm -f /etc/credstore.encrypted/rotator.*"
         yield "systemctl daemon-reload"
     for installer, command in _UNINSTALL_COMMANDS.items():

@@ -136,9 +136,8 @@ def confirm_or_abort(question: str, *, yes: bool) -> None:
 
 def print_installation(config: Config) -> None:
     """Print which instance and store a command is about to act on, before a major change."""
-    warn(
-        f"acting on instance {config.instance}, with {config.backend.state} at {config.backend.location}"
-    )
+    state = config.backend.state if config.store is None else config.store.title
+    warn(f"acting on instance {config.instance}, with {state} at {config.backend.location}")
 
 
 def complete_target(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 from math import inf
+from pathlib import Path
 from typing import Any
 
 from rotator.cli.common.history_format import format_entry
@@ -41,11 +42,17 @@ def print_details(
     now: datetime,
     recent_entries: Iterable[HistoryEntry] = (),
     customer: Customer | None = None,
+    file: Path | None = None,
 ) -> None:
-    """Print a target in full, as ``status NAME`` does: settings, keys, problems, recent events."""
+    """Print a target in full, as ``status NAME`` does: settings, keys, problems, recent events.
+
+    Args:
+        file: the file from which applications read the key, if the store has files.
+    """
     echo(f"{status.target.name}: {status.state}")
     customer_lines = _customer_lines(customer, now) if customer is not None else ()
-    for label, text in (*customer_lines, *_detail_lines(status, now)):
+    file_lines = [("file", str(file))] if file is not None else []
+    for label, text in (*customer_lines, *file_lines, *_detail_lines(status, now)):
         echo(f"  {label:<9} {text}", indent=12)
     for index, entry in enumerate(recent_entries):
         echo(f"  {'' if index else 'recent':<9} {format_entry(entry, now)}", indent=12)

@@ -50,12 +50,14 @@ class InstallationConfig:
         copy_of: the name of the installation whose store was copied, or None.
         state_path: the path under which rotator stores its own documents.
         workspaces: the OpenRouter workspaces that the configuration names.
+        store_table: the table of the configuration that `copy_of` belongs in.
     """
 
     instance: str
     copy_of: str | None
     state_path: str
     workspaces: frozenset[str]
+    store_table: str = "[vault]"
 
 
 def derive_copy_id(original: str, instance: str) -> str:
@@ -89,7 +91,7 @@ def reconcile_installation(
     raise OperatorActionRequiredError(
         f'The state at {config.state_path} belongs to the instance "{stored.instance}", but the configuration says '
         f'"{config.instance}". If this state is a copy, such as for staging, add '
-        f'`copy_of = "{stored.instance}"` to the [vault] table. If you only renamed the instance, run '
+        f'`copy_of = "{stored.instance}"` to the {config.store_table} table. If you only renamed the instance, run '
         "`rotator adopt --all`"
     )
 

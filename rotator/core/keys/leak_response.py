@@ -213,10 +213,13 @@ def format_forced_stop_advice(hashes: tuple[str, ...]) -> str:
     )
 
 
-PEER_SCAN_INCOMPLETE_WARNING = (
-    "if another configuration has the same `vault.state`, it may use the key, too: run `rotator check` there "
-    "(rotator checks this itself if it has the permissions at the end of `rotator vault-policy`)"
-)
+def format_peer_scan_warning(*, uses_vault: bool) -> str:
+    """Return the warning that the ledgers of other configurations could not be searched."""
+    setting = "vault.state" if uses_vault else "store.path"
+    warning = f"if another configuration has the same `{setting}`, it may use the key, too: run `rotator check` there"
+    if uses_vault:
+        warning += " (rotator checks this itself if it has the permissions at the end of `rotator vault-policy`)"
+    return warning
 
 
 def format_unmanaged_refs_advice(fields: Mapping[SecretRef, str]) -> str:

@@ -78,12 +78,14 @@ class PlannerSettings:
         adopt_over: the period over which the rotations of overdue adopted keys are spread.
         max_dead: how many served keys may be invalid at once and still be replaced automatically.
         resync: the maximum age of the knowledge about other targets' keys when a key is disabled.
+        uses_vault: whether advice may refer to Vault. No decision depends on this.
     """
 
     claim_timeout: timedelta
     adopt_over: timedelta
     max_dead: int
     resync: timedelta = timedelta(hours=1)
+    uses_vault: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,9 +67,10 @@ def check_untracked_keys(snapshot: Snapshot) -> tuple[Finding, ...]:
         keys = (listing.keys[key_hash] for key_hash in find_untracked_keys(snapshot))
         hashes = tuple(key.hash for key in keys if key.created_at and key.created_at < cutoff)
     instance = snapshot.identity.instance
+    table = "[vault]" if snapshot.settings.uses_vault else "[store]"
     detail = (
         "If it was restored from a backup, run `rotator adopt --all`. If it was copied, for example "
         "for staging, change the copy's configuration: give it its own `instance`, and add "
-        f'`copy_of = "{instance}"` to its [vault] or [store] table.'
+        f'`copy_of = "{instance}"` to its {table} table.'
     )
     return tuple(Finding(Reason.UNEXPLAINED_KEY, detail, key_hash) for key_hash in hashes)

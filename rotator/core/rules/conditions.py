@@ -141,9 +141,7 @@ def check_clock_skew(snapshot: Snapshot) -> Finding | None:
     if not snapshot.has_clock_skew():
         return None
     seconds = (snapshot.now - snapshot.vault_now).total_seconds()
-    return Finding(
-        Reason.CLOCKS_DISAGREE, f"The local clock's offset from Vault's is {seconds:+.0f} s."
-    )
+    return Finding(Reason.CLOCKS_DISAGREE, f"The local clock's offset is {seconds:+.0f} s.")
 
 
 def check_no_live_version(snapshot: Snapshot) -> Finding | None:

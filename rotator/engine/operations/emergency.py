@@ -21,8 +21,8 @@ from math import inf
 
 from rotator.core.formatting import format_names
 from rotator.core.keys.leak_response import (
-    PEER_SCAN_INCOMPLETE_WARNING,
     format_forced_stop_advice,
+    format_peer_scan_warning,
     format_unmanaged_refs_advice,
 )
 from rotator.core.ledger import edits
@@ -282,7 +282,7 @@ class _EmergencyRotation:
         if external_fields:
             yield format_unmanaged_refs_advice(external_fields)
         elif has_unread_peers and not all(key.minted_by_us for key in disabled):
-            yield PEER_SCAN_INCOMPLETE_WARNING
+            yield format_peer_scan_warning(uses_vault=self._operation.context.settings.uses_vault)
         if not index.is_complete:
             yield _INCOMPLETE_CONFIG_WARNING
 

@@ -5,7 +5,13 @@ from __future__ import annotations
 from datetime import date
 
 from rotator.engine.context import Context, log
-from rotator.errors import CheckAndSetConflictError, RejectedError, ServiceError, UnauthorizedError
+from rotator.errors import (
+    VAULT,
+    CheckAndSetConflictError,
+    RejectedError,
+    ServiceError,
+    UnauthorizedError,
+)
 from rotator.ports import LedgerRecord, LedgerStore
 
 WRITE_COUNT_DOCUMENT = "writes"
@@ -40,7 +46,9 @@ def check_write_quota(ledgers: LedgerStore, writes_per_day: int) -> str | None:
     try:
         write_count = read_todays_write_count(ledgers)
     except (RejectedError, UnauthorizedError) as error:
-        message = "Cannot read how many key changes are left today (see `rotator vault-policy`)"
+        message = "Cannot read how many key changes are left today"
+        if error.service == VAULT:
+            message += " (see `rotator vault-policy`)"
         return f"{message}: {error}"
     except ServiceError:
         # The caller's other reads fail too, and report the error.

@@ -125,6 +125,8 @@ def remove_installation(
             raise CancelledError
         with open_runtime(config, "uninstall", caller) as runtime:
             _execute_plan(runtime, plan, caller, callbacks)
+    if config.vault is None:
+        return VaultLeftovers(empty_mount=None, role_path=None, policies=())
     with open_runtime(config, "status", caller) as runtime:
         return find_vault_leftovers(runtime)
 

@@ -33,7 +33,7 @@ from rotator.cli.common.standalone import (
 )
 from rotator.cli.output import print_json, reserve_stdout_for_audit, warn
 from rotator.config import Config
-from rotator.core.keys.leak_response import PEER_SCAN_INCOMPLETE_WARNING
+from rotator.core.keys.leak_response import format_peer_scan_warning
 from rotator.errors import ConfigurationError
 from rotator.services.leak_response.candidates import MaskedKey, find_candidates
 from rotator.services.leak_response.interaction import LeakCallbacks
@@ -134,7 +134,8 @@ def leaked(
         if result.verdict is KeyVerdict.UNIDENTIFIED:
             raise click.UsageError(result.detail)
         return choose_exit_code(result)
-    _print_report(report, as_json=as_json, single_key=single_key)
+    uses_vault = isinstance(access, Config) and access.store is None
+    _print_report(report, as_json=as_json, single_key=single_key, uses_vault=uses_vault)
     codes = [*map(choose_exit_code, report.results)]
     if discard_late_input() or console.missed_input:
         warn(_LATE_INPUT_WARNING)
@@ -157,7 +158,7 @@ def _load_access(
         raise ConfigurationError((*error.problems, hint)) from None
 
 
-def _print_report(report: LeakReport, *, as_json: bool, single_key: bool) -> None:
+def _print_report(report: LeakReport, *, as_json: bool, single_key: bool, uses_vault: bool) -> None:
     """Print the final results, and warn if other ledgers could not all be searched for a key."""
     if as_json:
         print_json(build_json_document(report.results, single_key=single_key))
@@ -170,4 +171,4 @@ def _print_report(report: LeakReport, *, as_json: bool, single_key: bool) -> Non
         isinstance(result, KeyResult) and result.leak.peer_scan_incomplete
         for result in report.results
     ):
-        warn(PEER_SCAN_INCOMPLETE_WARNING)
+        warn(format_peer_scan_warning(uses_vault=uses_vault))

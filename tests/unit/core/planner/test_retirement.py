@@ -524,9 +524,7 @@ def test_a_blocked_removal_is_reported_with_details() -> None:
     for minutes, difference in ((-6, "+360"), (6, "-360")):
         apart = old(retiring(since=NOW - 2 * DAY), vault_now=NOW + minutes * MINUTE)
         assert plan(apart).findings == (
-            Finding(
-                Reason.CLOCKS_DISAGREE, f"The local clock's offset from Vault's is {difference} s."
-            ),
+            Finding(Reason.CLOCKS_DISAGREE, f"The local clock's offset is {difference} s."),
         )
 
 
