@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 COMMAND_SECTIONS = {
     "Set up and run": {
-        "init": ("init.command", "Find your keys in Vault and write a configuration file."),
+        "init": ("init.command", "Find your keys and write a configuration file."),
         "check": ("check", "Check the configuration, connections and permissions."),
         "selftest": ("selftest", "Test rotator's assumptions against your OpenRouter account."),
         "vault-policy": (

@@ -46,6 +46,7 @@ from rotator.wiring.credentials import (
     resolve_proxy_url,
     validate_credential_sources,
 )
+from rotator.wiring.source_files import read_key_digests
 from rotator.wiring.stores import open_embedded_stores, open_vault_stores
 
 if TYPE_CHECKING:
@@ -248,6 +249,8 @@ class Runtime:
             is_stopping=self.stopping,
             hooks=self.hooks,
             run_in_parallel=partial(_run_in_parallel, self.config.daemon.workers),
+            read_key_digests=read_key_digests,
+            locate_file=self.config.locate_file,
             fleet=self.fleet,
             wait_budget=self.wait_budget,
         )

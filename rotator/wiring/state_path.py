@@ -16,7 +16,7 @@ from rotator.core.keys.installation import (
     Installation,
     count_valid_keys_by_installation,
 )
-from rotator.core.keys.marker import KeyMarker, parse_marker
+from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.engine.installation import read_installation
 from rotator.errors import RejectedError
@@ -82,7 +82,7 @@ def find_existing_state(
     others = tuple(candidate for candidate in installations if candidate != prefix)
     return StateLocation(
         prefix,
-        _resolve_instance_name(installations[prefix], markers),
+        resolve_instance_name(installations[prefix], keys),
         installations[prefix],
         others,
     )
@@ -125,16 +125,21 @@ def choose_new_state(
         keys: the account's keys. An instance name is taken if a valid key carries it.
         now: the time at which the validity of the keys is evaluated.
     """
-    instance = next(
-        name
-        for name in _numbered_candidates(DEFAULT_INSTANCE)
-        if not count_valid_keys_by_installation(keys, name, now)
-    )
+    instance = choose_new_instance(keys, now)
     for mount in mounts:
         for prefix in _numbered_candidates(f"{mount}/{_state_folder_name(mount, instance)}"):
             if not any(f"{secret}/".startswith(f"{prefix}/") for secret in secrets):
                 return StateLocation(prefix, instance)
     return StateLocation(f"{DEFAULT_MOUNT}/{instance}", instance, writable=False)
+
+
+def choose_new_instance(keys: Collection[IssuedKey], now: datetime) -> str:
+    """Return an instance name that none of the account's valid keys carries."""
+    return next(
+        name
+        for name in _numbered_candidates(DEFAULT_INSTANCE)
+        if not count_valid_keys_by_installation(keys, name, now)
+    )
 
 
 def _state_folder_name(mount: str, instance: str) -> str:
@@ -155,7 +160,8 @@ def _is_valid_mount(mount: str) -> bool:
         return False
 
 
-def _resolve_instance_name(installation: Installation, markers: Iterable[KeyMarker]) -> str:
+def resolve_instance_name(installation: Installation, keys: Iterable[IssuedKey]) -> str:
     """Return an installation's instance name. Early releases recorded it only in the key names."""
+    markers = filter(None, (parse_marker(key.name) for key in keys))
     names = (marker.instance for marker in markers if marker.installation == installation.id)
     return installation.instance or next(names, DEFAULT_INSTANCE)

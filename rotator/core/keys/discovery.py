@@ -55,6 +55,7 @@ class ProposedTarget:
         is_unlimited: whether the key has no spending limit, or will be created without one.
         members: for a group, the paths of its customer lists.
         key: the served key, or one customer's key for a group. Its limit is suggested in a comment.
+        imported_from: the ``.env`` files that have the key.
     """
 
     name: str
@@ -64,6 +65,7 @@ class ProposedTarget:
     is_unlimited: bool = False
     members: tuple[str, ...] = ()
     key: IssuedKey | None = None
+    imported_from: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +155,7 @@ def propose_empty_target(secret: str, field: str) -> ProposedTarget:
     """Propose a target for a field that has no key yet, so that rotator creates the first one."""
     note = "rotator creates its first key without a spending limit; set one with `key`"
     return ProposedTarget(
-        _slugify(secret.split("/")[-1:]), secret, field, (note,), is_unlimited=True
+        slugify(secret.split("/")[-1:]), secret, field, (note,), is_unlimited=True
     )
 
 
@@ -179,7 +181,7 @@ def _assign_target_names(
     # Try names without the mount first, then with it.
     for mount_slice_start in (1, 0):
         candidates = {
-            location: _slugify([*parts[mount_slice_start:1], *parts[1 + common_depth[parts[0]] :]])
+            location: slugify([*parts[mount_slice_start:1], *parts[1 + common_depth[parts[0]] :]])
             for location in unnamed
             for parts in [location.secret.split("/")]
         }
@@ -188,7 +190,7 @@ def _assign_target_names(
         unnamed = [location for location in unnamed if location not in names]
     taken = set(names.values())
     for location in unnamed:
-        name = _slugify([*location.secret.split("/")[1:][-1:], location.field])
+        name = slugify([*location.secret.split("/")[1:][-1:], location.field])
         number = 1
         while (
             candidate := name if number == 1 else f"{name[: _MAX_TARGET_NAME_CHARS - 7]}-{number}"
@@ -212,7 +214,7 @@ def _count_common_folders(locations: Iterable[KeyLocation]) -> dict[str, int]:
     }
 
 
-def _slugify(parts: Iterable[str]) -> str:
+def slugify(parts: Iterable[str]) -> str:
     """Join path parts into a valid target name. If it is too long, its end is kept."""
     text = _INVALID_NAME_CHARS.sub("-", "-".join(parts).lower()).strip("-")
     return text[-_MAX_TARGET_NAME_CHARS:].strip("-") or "key"
@@ -243,12 +245,16 @@ def _describe_key_counts(
     if not count:
         yield "No secret contains a key of your account yet."
         return
-    yield f"{count:,} of the {len(keys):,} keys of your account {_is_or_are(count)} in the secrets that were searched."
+    if len(keys) == 1:
+        yield "Found the only key of your account."
+    else:
+        yield f"{count:,} of the {len(keys):,} keys of your account {_is_or_are(count)} in the secrets that were searched."
     unlimited = {
         location.key_hash for location in locations if _is_unlimited(keys[location.key_hash])
     }
     if unlimited:
-        yield f"{len(unlimited):,} of them {_has_or_have(len(unlimited))} no spending limit; set one with `key` in the configuration."
+        subject = "It" if count == 1 else f"{len(unlimited):,} of them"
+        yield f"{subject} {_has_or_have(len(unlimited))} no spending limit; set one with `key` in the configuration."
 
 
 def _describe_shared_keys(

@@ -264,6 +264,9 @@ class Snapshot:
             that have been deleted since.
         known_refs: by hash, all other fields that are known to hold or to have held the key.
         unmanaged_refs: by hash, the fields that hold the key now and are not in the configuration.
+        source_files: by the SHA-256 of a key, the files in `imported_from` that assign it. They are
+            read only while the target has retiring keys.
+        secret_file: the embedded store's file for the secret of a target with `imported_from`.
         peer_entries: by hash, the key's records in other targets' ledgers.
         sibling_ledgers: the ledgers of the same customer in other groups that use the same field.
         canary_keys: hashes of some keys that other targets serve. If a lookup finds one of them,
@@ -300,6 +303,8 @@ class Snapshot:
     last_spending: Mapping[str, SpendingReading] = field(default_factory=dict)
     known_refs: Mapping[str, frozenset[SecretRef]] = field(default_factory=dict)
     unmanaged_refs: Mapping[str, tuple[UnmanagedRef, ...]] = field(default_factory=dict)
+    source_files: Mapping[str, tuple[str, ...]] = field(default_factory=lambda: EMPTY_MAPPING)
+    secret_file: str | None = None
     peer_entries: Mapping[str, tuple[PeerEntry, ...]] = field(default_factory=dict)
     sibling_ledgers: tuple[Ledger, ...] = ()
     canary_keys: tuple[str, ...] = ()

@@ -40,6 +40,7 @@ from rotator.core.rules.conditions import (
 from rotator.core.rules.desired_state import compute_desired_state
 from rotator.core.rules.drain import DesiredState, KeyState, get_retirement_policy
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
+from rotator.core.rules.source_files import check_key_in_source_file
 from rotator.core.rules.spending_readings import (
     apply_reading,
     compute_baseline_reading_time,
@@ -231,6 +232,8 @@ def _find_retirement_blocker(
         return check_target_held(snapshot)
     if entry.removal is RemovalMode.AT_ONCE and desired.state is KeyState.DISABLED:
         return None
+    if desired.why is Reason.DRAINED and (in_file := check_key_in_source_file(snapshot, entry)):
+        return in_file  # an idle application would start with a disabled key
     if served_key_blocker is None:  # untracked keys mean that a copy of the store may serve the key
         served_key_blocker = next(iter(check_untracked_keys(snapshot)), None)
     return served_key_blocker or check_target_held(snapshot) or check_backoff(snapshot)

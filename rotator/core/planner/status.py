@@ -26,6 +26,7 @@ from rotator.core.rules.drain import (
     compute_stage_with_peers,
     get_retirement_policy,
 )
+from rotator.core.rules.source_files import check_imported_key_in_use, check_key_in_source_file
 from rotator.core.rules.spending_readings import apply_reading
 from rotator.core.spending.byok import check_byok_over_limit
 from rotator.core.spending.limits import build_configured_budget, build_served_key_budget
@@ -232,6 +233,11 @@ def _collect_observed_findings(
     yield from check_overdue(snapshot)
     for key_status in retiring:
         yield from check_retiring_key(snapshot, key_status.key, key_status.progress.why)
+        if not_switched := (
+            check_key_in_source_file(snapshot, key_status.key)
+            or check_imported_key_in_use(snapshot, key_status.key)
+        ):
+            yield not_switched
 
 
 def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:

@@ -131,6 +131,7 @@ def observe(
         outgoing_keys = _select_outgoing_keys(target, observed_ledger.ledger)
     unmanaged_refs = {key.hash: find_unmanaged_refs(context, target, key) for key in outgoing_keys}
     vault_now, deletion_time = max(record.vault_time, metadata.vault_time), metadata.deletion_time
+    secret_file = context.locate_file(target.secret.path) if target.imported_from else None
     snapshot = replace(
         build_ledger_only_snapshot(context, target, observed_ledger, vault_now),
         secret=ObservedSecret(
@@ -141,6 +142,8 @@ def observe(
         may_read_values=may_read_values,
         unmanaged_refs={key_hash: refs for key_hash, refs in unmanaged_refs.items() if refs}
         or EMPTY_MAPPING,
+        source_files=_read_source_files(context, target) if outgoing_keys else EMPTY_MAPPING,
+        secret_file=None if secret_file is None else str(secret_file),
         sibling_ledgers=_read_sibling_ledgers(context, target),
     )
     return Observation(sync_with_fleet(context, snapshot), started_at)
@@ -156,6 +159,15 @@ def _select_outgoing_keys(target: Target, ledger: Ledger) -> tuple[TrackedKey, .
     if deactivation_reason is Reason.SUSPENDED or target.access is AccessState.SUSPENDED:
         return tuple(entry for entry in ledger.retiring if entry.disabled_at is not None)
     return ledger.retiring if deactivation_reason is None else ledger.list_tracked_keys()
+
+
+def _read_source_files(context: Context, target: Target) -> Mapping[str, tuple[str, ...]]:
+    """Return, by the SHA-256 of a key, the files in the target's `imported_from` that assign it."""
+    files: dict[str, tuple[str, ...]] = {}
+    for path in target.imported_from:
+        for digest in context.read_key_digests(path):
+            files[digest] = (*files.get(digest, ()), path)
+    return files or EMPTY_MAPPING
 
 
 def _read_sibling_ledgers(context: Context, target: Target) -> tuple[Ledger, ...]:

@@ -38,7 +38,7 @@ def check_rotated(operation: Operation, report: ReconcileReport) -> Outcome | No
         return check_blocked(operation, report)
     if may_serve_leaked_key(report):
         return check_stale_ledger(operation, report)
-    old_hash = baseline_key(report.request)
+    old_hash = baseline_key(report.request) or _find_replaced_key(ledger)
     outcome = confirm_published(operation, report, ledger, old_hash, ResultCode.ROTATED)
     terms = ledger.served.terms if ledger.served is not None else None
     others = operation.context.fleet.index.other_targets_serving(outcome.old or "", operation.name)
@@ -50,6 +50,18 @@ def check_rotated(operation: Operation, report: ReconcileReport) -> Outcome | No
     return replace(
         outcome, detail=f"its limit of {limit} now applies separately to each of {names}"
     )
+
+
+def _find_replaced_key(ledger: Ledger) -> str | None:
+    """Return the hash of the key that the latest rotation replaced, or None for a first key.
+
+    The request's baseline lacks that key if the same command has only just adopted it.
+    """
+    old_key = ledger.find_last_retired_key()
+    claimed_at = ledger.served.claimed_at if ledger.served is not None else None
+    if old_key is None or claimed_at is None or old_key.why is not Reason.SUPERSEDED:
+        return None
+    return old_key.hash if old_key.since >= claimed_at else None
 
 
 def check_blocked(

@@ -1,1 +1,1 @@
-"""Finds the account's keys in Vault, and generates a first configuration for them."""
+"""Finds the account's keys in Vault or in ``.env`` files, and writes a first configuration."""

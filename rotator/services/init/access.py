@@ -6,16 +6,18 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from rotator.adapters.clock import SystemClock
+from rotator.adapters.openrouter import OpenRouterSettings
 from rotator.adapters.vault import VaultClient, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
 from rotator.config import SecretSource
 from rotator.config.parsers import strip_quotes
-from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.model import MANAGEMENT_KEYS_URL, IssuedKey
 from rotator.errors import ConfigurationError
 from rotator.secret import Secret
 from rotator.services.account_keys import fetch_keys_by_hash
 from rotator.services.errors import InvalidRequestError
 from rotator.services.init.callbacks import InitPrompts
+from rotator.services.init.files import save_management_key
 from rotator.services.init.vault_environment import (
     EnvironmentVariable,
     VaultEnvironment,
@@ -26,25 +28,68 @@ from rotator.wiring.credentials import rejected_token_advice
 
 
 @dataclass(frozen=True, slots=True)
-class InitAccess:
+class OpenRouterAccess:
+    """The operator's own access to OpenRouter.
+
+    Attributes:
+        key_was_prompted: whether the operator entered the management key at a prompt, so that its
+            source does not have it yet.
+    """
+
+    openrouter: StandaloneAccess
+    key_was_prompted: bool
+
+    @property
+    def custom_base_url(self) -> str | None:
+        """The value for `openrouter.base_url`, or None if it is the default."""
+        url = self.openrouter.base_url
+        return url if url != OpenRouterSettings().base_url else None
+
+    def save_key(self, report: Callable[[str], None]) -> SecretSource:
+        """Return the reference for the configuration, after saving a prompted key in a file."""
+        if not self.key_was_prompted:
+            return self.openrouter.source
+        file = save_management_key(self.openrouter.management_key)
+        report(f"The management key is in {file}, which only you can read.")
+        return SecretSource(file=file)
+
+
+@dataclass(frozen=True, slots=True)
+class InitAccess(OpenRouterAccess):
     """The operator's own access to OpenRouter and Vault.
 
     Attributes:
         vault_proxy: the value for `vault.proxy`, or None.
         token_source: where the generated configuration reads the Vault token.
-        key_was_prompted, token_was_prompted: whether the operator entered the management key or the
-            token at a prompt, so that its source does not have it yet.
+        token_was_prompted: whether the operator entered the token at a prompt.
         reword_error: replaces the names of settings in an error with the names of variables.
     """
 
-    openrouter: StandaloneAccess
     vault: VaultSettings
     vault_proxy: str | SecretSource | None
     token: Secret
     token_source: SecretSource
-    key_was_prompted: bool
     token_was_prompted: bool
     reword_error: Callable[[str], str]
+
+
+def has_vault_address(environ: Mapping[str, str]) -> bool:
+    """Return whether the environment names a Vault server."""
+    return VaultEnvironment(_clean_variables(environ)).find_address() is not None
+
+
+def resolve_openrouter_access(
+    environ: Mapping[str, str], *, base_url: str, key_variable: str, prompts: InitPrompts | None
+) -> OpenRouterAccess:
+    """Like `resolve_access`, for the embedded store, which needs only the management key."""
+    key = given = _clean_variables(environ).get(key_variable, "")
+    if not given:
+        if prompts is None:
+            raise InvalidRequestError(
+                f"set {key_variable} to a management key from {MANAGEMENT_KEYS_URL}"
+            )
+        key = prompts.ask_management_key()
+    return OpenRouterAccess(_build_standalone_access(base_url, key, key_variable), not given)
 
 
 def resolve_access(
@@ -64,7 +109,7 @@ def resolve_access(
     Raises:
         InvalidRequestError: a value is invalid, or is missing and the operator cannot be asked.
     """
-    variables = {name: strip_quotes(value.strip()) for name, value in environ.items()}
+    variables = _clean_variables(environ)
     environment = VaultEnvironment(variables)
     for warning in environment.list_warnings():
         warn(warning)
@@ -76,6 +121,8 @@ def resolve_access(
     token_hint = f"`{environment.command} print token` prints your token"
     if missing and prompts is None:
         hint = "" if token else f"; {token_hint}"
+        if not address.value:
+            hint += ". Without Vault, run `rotator init --store DIR [FILE...]` with your .env files"
         raise InvalidRequestError(f"set {', '.join(missing)}{hint}")
     if prompts is not None and not address.value:
         address = EnvironmentVariable(address.name, prompts.ask_vault_address().strip())
@@ -86,14 +133,22 @@ def resolve_access(
     return InitAccess(
         vault=environment.build_settings(url),
         vault_proxy=environment.build_proxy_setting(url),
-        openrouter=StandaloneAccess(
-            base_url, Secret(key.strip()).extract_key(), SecretSource(env=key_variable)
-        ),
+        openrouter=_build_standalone_access(base_url, key, key_variable),
         token=Secret(token.strip()),
         token_source=token_source,
         key_was_prompted=key_variable in missing,
         token_was_prompted=token_variable in missing,
         reword_error=environment.reword_error,
+    )
+
+
+def _clean_variables(environ: Mapping[str, str]) -> dict[str, str]:
+    return {name: strip_quotes(value.strip()) for name, value in environ.items()}
+
+
+def _build_standalone_access(base_url: str, key: str, key_variable: str) -> StandaloneAccess:
+    return StandaloneAccess(
+        base_url, Secret(key.strip()).extract_key(), SecretSource(env=key_variable)
     )
 
 
@@ -106,7 +161,9 @@ def open_vault(access: InitAccess) -> VaultClient:
         raise ConfigurationError(tuple(map(access.reword_error, error.problems))) from None
 
 
-def fetch_account_keys(access: InitAccess, warn: Callable[[str], None]) -> dict[str, IssuedKey]:
+def fetch_account_keys(
+    access: OpenRouterAccess, warn: Callable[[str], None]
+) -> dict[str, IssuedKey]:
     """Return the account's keys by hash.
 
     Raises:

@@ -29,7 +29,8 @@ def validate_config_path(file: Path) -> None:
     """Raise `InvalidRequestError` if the file exists or cannot be created."""
     if os.path.lexists(file):
         raise InvalidRequestError(
-            f"{file} already exists, and was not changed: choose another file with --config"
+            f"{file} already exists, and was not changed: choose another file with --config. To "
+            "add keys to this configuration, copy their [[target]] tables from that other file"
         )
     if not os.access(file.parent, os.W_OK | os.X_OK):
         reason = (
@@ -63,12 +64,12 @@ def save_management_key(key: Secret) -> Path:
     raise AssertionError
 
 
-def choose_audit_path(config_file: Path) -> Path:
-    """Return the default audit file for a system-wide setup, or one next to the configuration."""
+def choose_audit_path(config_file: Path, folder: Path) -> Path:
+    """Return the default audit file for a system-wide setup, or else one in `folder`."""
     default = AuditConfig().path
     assert default is not None
     is_system_wide = config_file.is_relative_to("/etc") and os.access(default.parent, os.W_OK)
-    return default if is_system_wide else config_file.with_name("audit.jsonl")
+    return default if is_system_wide else folder / "audit.jsonl"
 
 
 def write_config_file(file: Path, text: str) -> None:

@@ -9,7 +9,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from rotator.adapters.clock import SystemClock
-from rotator.adapters.openrouter import OpenRouterSettings
 from rotator.adapters.vault import (
     VaultClient,
     VaultLedgerStore,
@@ -17,7 +16,13 @@ from rotator.adapters.vault import (
     strip_api_data_segment,
 )
 from rotator.config import SecretSource
-from rotator.config.generator import DEFAULT_FIELD, InitialConfig, is_configurable, render_config
+from rotator.config.generator import (
+    DEFAULT_FIELD,
+    InitialConfig,
+    InitialVault,
+    is_configurable,
+    render_config,
+)
 from rotator.core.formatting import format_names
 from rotator.core.keys.discovery import (
     DiscoveryResult,
@@ -33,7 +38,7 @@ from rotator.services.clock import current_time
 from rotator.services.errors import InvalidRequestError
 from rotator.services.init.access import InitAccess, open_vault
 from rotator.services.init.callbacks import InitConsole, InitPrompts
-from rotator.services.init.files import choose_audit_path, save_management_key, write_config_file
+from rotator.services.init.files import choose_audit_path, write_config_file
 from rotator.services.init.search import (
     SearchIncompleteError,
     VaultSearchResult,
@@ -108,10 +113,7 @@ def create_configuration(
     """
     with closing(open_vault(access)) as vault:
         result = _inspect_vault(vault, request, keys, console, prompts)
-    key_source = access.openrouter.source
-    if access.key_was_prompted:
-        key_source = SecretSource(file=save_management_key(access.openrouter.management_key))
-        console.report(f"The management key is in {key_source.file}, which only you can read.")
+    key_source = access.save_key(console.report)
     write_config_file(request.file, _render_config(request.file, access, key_source, result))
     return result
 
@@ -240,23 +242,25 @@ def _report_unwritable_secrets(
 def _render_config(
     file: Path, access: InitAccess, key_source: SecretSource, result: InitResult
 ) -> str:
-    base_url = access.openrouter.base_url
+    vault = InitialVault(
+        address=access.vault.address,
+        token=access.token_source,
+        state=result.state.prefix,
+        namespace=access.vault.namespace,
+        ca_cert=access.vault.ca_cert,
+        client_cert=access.vault.client_cert,
+        client_key=access.vault.client_key,
+        tls_server_name=access.vault.tls_server_name,
+        proxy=access.vault_proxy,
+    )
     return render_config(
         InitialConfig(
             instance=result.state.instance,
             management_key=key_source,
-            address=access.vault.address,
-            token=access.token_source,
-            state=result.state.prefix,
-            audit=choose_audit_path(file),
+            store=vault,
+            audit=choose_audit_path(file, file.parent),
             targets=result.targets,
-            base_url=base_url if base_url != OpenRouterSettings().base_url else None,
-            namespace=access.vault.namespace,
-            ca_cert=access.vault.ca_cert,
-            client_cert=access.vault.client_cert,
-            client_key=access.vault.client_key,
-            tls_server_name=access.vault.tls_server_name,
-            proxy=access.vault_proxy,
+            base_url=access.custom_base_url,
             notes=result.notes,
         )
     )

@@ -373,6 +373,7 @@ def test_on_a_terminal_it_asks_for_what_is_missing(newcomer: Newcomer) -> None:
     os.close(slave)
     shown = ""
     for question, answer in (
+        ("without Vault?", "n"),
         ("Vault address", newcomer.sandbox.vault_url),
         ("Vault token", newcomer.sandbox.vault_token),
         ("OpenRouter management key", newcomer.sandbox.management_key),

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rotator.config import SecretSource, parse
-from rotator.config.generator import InitialConfig, is_configurable, render_config
+from rotator.config.generator import InitialConfig, InitialVault, is_configurable, render_config
 from rotator.core.keys.discovery import KeyLocation, ProposedTarget, propose_targets
 from rotator.core.keys.installation import Installation
 from rotator.core.keys.marker import KeyMarker
@@ -36,12 +36,14 @@ def test_a_generated_configuration_loads_whatever_its_secrets_are_called(
     first = InitialConfig(
         instance="main",
         management_key=SecretSource(file=Path("/home/a \"b' \\c/management-key")),
-        address="https://vault.example.com:8200",
-        token=SecretSource(env="VAULT_TOKEN"),
-        state="rotator/main",
+        store=InitialVault(
+            address="https://vault.example.com:8200",
+            token=SecretSource(env="VAULT_TOKEN"),
+            state="rotator/main",
+            namespace='team-"a"',
+        ),
         audit=Path("/home/é/audit.jsonl"),
         targets=found.targets,
-        namespace='team-"a"',
         notes=(*found.notes, note),
     )
     config = parse(render_config(first).encode(), Path("config.toml"))
@@ -80,9 +82,7 @@ def test_a_discovered_limit_is_only_suggested_in_a_comment_and_is_never_a_remain
         InitialConfig(
             "main",
             source,
-            "https://vault.example.com",
-            source,
-            "rotator/main",
+            InitialVault("https://vault.example.com", source, "rotator/main"),
             Path("/a"),
             (target,),
         )

@@ -1,9 +1,10 @@
-"""``rotator init``: write a first configuration for the keys that are already in Vault."""
+"""``rotator init``: write a first configuration for the keys in Vault or in ``.env`` files."""
 
 from __future__ import annotations
 
 import os
 import sys
+from dataclasses import dataclass
 from pathlib import Path
 
 import click
@@ -13,7 +14,12 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession, report_error
 from rotator.cli.commands.init.console import TerminalConsole
 from rotator.cli.commands.init.prompts import TerminalPrompts
-from rotator.cli.commands.init.summary import print_next_steps, print_summary
+from rotator.cli.commands.init.summary import (
+    print_import_next_steps,
+    print_import_summary,
+    print_next_steps,
+    print_summary,
+)
 from rotator.cli.common.session import pass_session
 from rotator.cli.common.standalone import (
     MANAGEMENT_KEY_ENV_VAR,
@@ -23,7 +29,14 @@ from rotator.cli.common.standalone import (
 from rotator.cli.config_lookup import UserConfigError, set_user_config
 from rotator.cli.output import echo, warn
 from rotator.errors import ServiceError
-from rotator.services.init.access import fetch_account_keys, resolve_access
+from rotator.services.init.access import (
+    fetch_account_keys,
+    has_vault_address,
+    resolve_access,
+    resolve_openrouter_access,
+)
+from rotator.services.init.embedded import ImportRequest, import_env_files, validate_store_path
+from rotator.services.init.env_files import read_env_files
 from rotator.services.init.files import ConfigWriteError, validate_config_path
 from rotator.services.init.search import SearchIncompleteError
 from rotator.services.init.workflow import InitRequest, create_configuration
@@ -31,6 +44,11 @@ from rotator.services.init.workflow import InitRequest, create_configuration
 
 @click.command()
 @click.argument("paths", nargs=-1, metavar="[PATH...]")
+@click.option(
+    "--store",
+    metavar="DIR",
+    help="Use the embedded store in this directory instead of Vault. Each PATH is then a .env file.",
+)
 @click.option(
     "--from", "start", metavar="PATH", help="Resume an interrupted search at this secret."
 )
@@ -43,27 +61,32 @@ def init(
     session: CliSession,
     *,
     paths: tuple[str, ...],
+    store: str | None,
     start: str | None,
     base_url: str,
     yes: bool,
 ) -> int:
-    """Find your OpenRouter keys in Vault, and write a configuration file for them.
+    """Find your OpenRouter keys, and write a configuration file for them.
 
-    Each Vault field that contains a key of your account becomes a target, whose key rotator will
-    rotate. The command searches below each PATH, such as secret/apps, or by default in every KV
-    engine that your token can list. It writes config.toml in the current directory, or the file given
-    with --config, and makes that file your default configuration if you have none.
+    Each key of your account that the command finds becomes a target, whose key rotator will rotate.
+    The command writes config.toml in the current directory, or the file given with --config, and
+    makes that file your default configuration if you have none. It changes nothing at OpenRouter.
+    It takes the management key from OPENROUTER_MANAGEMENT_KEY, and prompts for anything that is
+    missing.
 
-    The command changes nothing in Vault or at OpenRouter. It does read every secret that it searches,
-    so expect these reads in Vault's audit log.
+    Without Vault: with --store, each PATH is a .env file. The command copies the keys, and nothing
+    else, to files in DIR, and prints how your applications load those files. It never edits your
+    own files. Without a PATH, it configures one target whose first key rotator will create.
 
-    It takes the OpenRouter management key from OPENROUTER_MANAGEMENT_KEY, and connects to Vault with
-    the same variables as the `vault` or `bao` command, such as VAULT_ADDR and VAULT_TOKEN. It prompts
-    for anything that is missing.
+    With Vault: the command searches below each PATH, such as secret/apps, or by default in every KV
+    engine that your token can list. It connects with the same variables as the `vault` or `bao`
+    command, such as VAULT_ADDR and VAULT_TOKEN. It changes nothing in Vault, but reads every secret
+    that it searches, so expect these reads in Vault's audit log.
 
     \b
     Examples:
       rotator init
+      rotator init --store ~/.local/share/rotator .env ../worker/.env
       rotator init secret/apps
       rotator --config ./config.toml init --yes secret/apps/billing
     """
@@ -73,41 +96,90 @@ def init(
     ).absolute()
     validate_config_path(file)  # before any prompt, and before a search that may take minutes
     prompts = TerminalPrompts() if not yes and sys.stdin.isatty() else None
-    access = resolve_access(
-        os.environ,
-        base_url=base_url,
-        key_variable=MANAGEMENT_KEY_ENV_VAR,
-        prompts=prompts,
-        warn=warn,
-    )
+    # Paths that are not files are paths in Vault, so the operator has chosen already.
+    may_offer_store = store is None and start is None and all(map(os.path.isfile, paths))
+    if prompts is not None and may_offer_store and not has_vault_address(os.environ):
+        store = prompts.offer_embedded_store()
+        if store is not None and not paths:
+            paths = prompts.ask_env_files()
+    if store is not None and start is not None:
+        raise click.UsageError("--from resumes a search of Vault, and cannot be used with --store")
     session.set_up_standalone_logs()
-    with exit_on_service_error():
-        keys = fetch_account_keys(access, warn)
-    request = InitRequest(file, paths, resume_from=start, accept_defaults=yes)
-    console = TerminalConsole(file, base_url)
+    run = _InitRun(file, base_url, prompts, is_exported=source is ParameterSource.ENVIRONMENT)
     try:
-        result = create_configuration(request, access, keys, console, prompts)
-    except SearchIncompleteError as error:
-        warn(str(error))
-        return exit_codes.FAILURE
+        if store is not None:
+            return _init_embedded_store(run, store, paths)
+        return _init_vault(run, InitRequest(file, paths, resume_from=start, accept_defaults=yes))
     except ConfigWriteError as error:
         for line in error.text.splitlines():
             echo(line, wrap=False)
         warn(f"{error}; the configuration is printed above")
         return exit_codes.USAGE
+
+
+@dataclass(frozen=True, slots=True)
+class _InitRun:
+    """The options that apply to both stores. `is_exported`: ``ROTATOR_CONFIG`` names the file."""
+
+    file: Path
+    base_url: str
+    prompts: TerminalPrompts | None
+    is_exported: bool
+
+
+def _init_embedded_store(run: _InitRun, directory: str, files: tuple[str, ...]) -> int:
+    if not directory:
+        raise click.UsageError("--store is empty: check for an unset variable in your script")
+    store = _to_absolute_path(directory)
+    validate_store_path(store)
+    request = ImportRequest(run.file, store, read_env_files(map(_to_absolute_path, files)))
+    access = resolve_openrouter_access(
+        os.environ, base_url=run.base_url, key_variable=MANAGEMENT_KEY_ENV_VAR, prompts=run.prompts
+    )
+    with exit_on_service_error():
+        keys = fetch_account_keys(access, warn)
+    result = import_env_files(request, access, keys, TerminalConsole(run.file, run.base_url))
+    print_import_summary(request, result)
+    print_import_next_steps(
+        run.file, result, config_is_found=run.is_exported or _set_default(run.file)
+    )
+    return exit_codes.DONE
+
+
+def _init_vault(run: _InitRun, request: InitRequest) -> int:
+    access = resolve_access(
+        os.environ,
+        base_url=run.base_url,
+        key_variable=MANAGEMENT_KEY_ENV_VAR,
+        prompts=run.prompts,
+        warn=warn,
+    )
+    with exit_on_service_error():
+        keys = fetch_account_keys(access, warn)
+    console = TerminalConsole(run.file, run.base_url)
+    try:
+        result = create_configuration(request, access, keys, console, run.prompts)
+    except SearchIncompleteError as error:
+        warn(str(error))
+        return exit_codes.FAILURE
     except ServiceError as error:
         if not error.advice:
             return report_error(error)
         warn(access.reword_error(str(error)))
         return exit_codes.FAILURE
-    print_summary(file, result)
+    print_summary(run.file, result)
     # A resumed search writes only a part of the configuration, which must not become the default.
-    is_found = source is ParameterSource.ENVIRONMENT or (start is None and _set_default(file))
-    print_next_steps(file, result, access, config_is_found=is_found)
+    is_found = run.is_exported or (request.resume_from is None and _set_default(run.file))
+    print_next_steps(run.file, result, access, config_is_found=is_found)
     if result.resume_hint is not None:
         warn(result.resume_hint)
         return exit_codes.FAILURE
     return exit_codes.DONE
+
+
+def _to_absolute_path(path: str) -> Path:
+    """Expand ``~``, which a prompt or ``--store=~/keys`` leaves as it is. Links are kept."""
+    return Path(os.path.abspath(os.path.expanduser(path)))  # noqa: PTH100, PTH111 - `Path` keeps ".."
 
 
 def _set_default(file: Path) -> bool:

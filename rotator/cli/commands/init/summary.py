@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 
 from rotator.cli.output import echo, warn
 from rotator.core.formatting import format_names, pluralize
+from rotator.core.keys.discovery import ProposedTarget
 from rotator.services.init.access import InitAccess
+from rotator.services.init.embedded import ImportRequest, ImportResult, Switchover
 from rotator.services.init.workflow import InitResult
 
 
@@ -15,10 +19,14 @@ def print_summary(file: Path, result: InitResult) -> None:
     """Print where rotator's state will be, and which targets and groups the file has."""
     _print_state_notes(result)
     echo()
-    groups = [target for target in result.targets if target.members]
-    contents = pluralize(len(result.targets) - len(groups), "target")
+    _print_contents(file, result.targets, "Nothing was changed in Vault or at OpenRouter.")
+
+
+def _print_contents(file: Path, targets: Sequence[ProposedTarget], remark: str) -> None:
+    groups = [target for target in targets if target.members]
+    contents = pluralize(len(targets) - len(groups), "target")
     contents += f" and {pluralize(len(groups), 'group')} of customers" if groups else ""
-    echo(f"Wrote {file} with {contents}. Nothing was changed in Vault or at OpenRouter.")
+    echo(f"Wrote {file} with {contents}. {remark}")
     for group in groups:
         if not group.is_unlimited and group.key and group.key.limit_reset is None:
             warn(
@@ -77,6 +85,58 @@ def print_next_steps(
     echo("  in a container   docs/install-container.md", wrap=False)
     echo("  on Kubernetes    docs/install-kubernetes.md", wrap=False)
     echo("  in a terminal    rotator run", wrap=False)
+
+
+def print_import_summary(request: ImportRequest, result: ImportResult) -> None:
+    """Print what ``init --store`` has copied and written."""
+    if not request.texts and Path(".env").is_file():
+        echo("The file .env was not imported, because it was not named on the command line.")
+    echo()
+    if result.copied_key_count:
+        copied = pluralize(result.copied_key_count, "key")
+        echo(f"Copied {copied} to {request.store}. Your own files are unchanged.")
+    _print_contents(request.file, result.targets, "Nothing was changed at OpenRouter.")
+
+
+def print_import_next_steps(file: Path, result: ImportResult, *, config_is_found: bool) -> None:
+    """Print how to switch each application to the store, and the commands to run afterwards."""
+    for switchover in result.switchovers:
+        _print_switchover(switchover)
+    echo()
+    echo("Next, run:")
+    echo()
+    if not config_is_found:
+        echo(f"  export ROTATOR_CONFIG={shlex.quote(str(file))}", wrap=False)
+    imported = next((target.name for target in result.targets if target.imported_from), None)
+    if imported is None:
+        echo(
+            "  rotator run --once    # do what is due now, such as creating a first key", wrap=False
+        )
+    else:
+        echo(f"  rotator rotate {imported}    # replace the key now", wrap=False)
+    echo("  rotator status", wrap=False)
+    echo()
+    echo("To rotate keys on a schedule, see `rotator docs quickstart`.")
+
+
+def _print_switchover(switchover: Switchover) -> None:
+    path, variables = str(switchover.file), format_names(switchover.variables)
+    echo()
+    if switchover.source is None:
+        echo(
+            f"rotator will create a first key as {variables}. To load it in your application, add one of these lines:"
+        )
+    else:
+        echo(
+            f"Remove {variables} from {switchover.source}, because the old assignment may take "
+            "precedence. Then add one of these lines to that application, and restart it:"
+        )
+    echo()
+    quoted = json.dumps(path, ensure_ascii=False)
+    echo(f"  systemd   EnvironmentFile={path.replace('%', '%%')}", wrap=False)
+    echo(f"  Compose   env_file: [{quoted.replace('$', '$$')}]", wrap=False)
+    echo(f"  Python    load_dotenv({quoted}, override=True)", wrap=False)
+    echo(f"  shell     set -a; . {shlex.quote(path)}; set +a", wrap=False)
 
 
 def _format_mount_command(mount: str) -> str:

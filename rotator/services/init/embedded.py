@@ -1,0 +1,307 @@
+"""Imports keys from ``.env`` files into an embedded store, and writes a configuration for it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from itertools import count
+from pathlib import Path
+
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
+from rotator.config import parse
+from rotator.config.generator import DEFAULT_FIELD, InitialConfig, render_config
+from rotator.config.schema import StoreConfig
+from rotator.core.keys.discovery import (
+    KeyLocation,
+    ProposedTarget,
+    propose_empty_target,
+    propose_targets,
+)
+from rotator.core.keys.installation import Installation
+from rotator.core.keys.model import IssuedKey
+from rotator.core.target import SecretRef
+from rotator.engine.context import ledger_document_name
+from rotator.engine.installation import read_installation
+from rotator.engine.observation.discovery import find_keys_in_secret, recover_groups
+from rotator.engine.observation.observe import parse_ledger_record
+from rotator.ports import LedgerStore
+from rotator.secret import Secret, SecretFields
+from rotator.services.clock import current_time
+from rotator.services.errors import InvalidRequestError
+from rotator.services.init.access import OpenRouterAccess
+from rotator.services.init.callbacks import InitConsole
+from rotator.services.init.env_files import (
+    KeyAssignment,
+    find_assignments,
+    group_by_readers,
+    suggest_name,
+)
+from rotator.services.init.files import choose_audit_path, write_config_file
+from rotator.wait_budget import WaitBudget
+from rotator.wiring.state_path import choose_new_instance, resolve_instance_name
+from rotator.wiring.stores import open_embedded_stores
+
+_FIRST_TARGET_PATH = "secret/app"
+
+
+@dataclass(frozen=True, slots=True)
+class ImportRequest:
+    """What to import, and where to write. All paths are absolute.
+
+    Attributes:
+        file: the configuration file, which must not exist.
+        store: the store's directory, which may exist.
+        texts: the content of each ``.env`` file.
+    """
+
+    file: Path
+    store: Path
+    texts: Mapping[Path, Secret]
+
+
+@dataclass(frozen=True, slots=True)
+class Switchover:
+    """How one application moves to a file of the store.
+
+    Attributes:
+        source: the application's own file, or None if the application has no key yet.
+        variables: the assignments to remove from `source`.
+        file: the file to load instead.
+    """
+
+    source: Path | None
+    variables: tuple[str, ...]
+    file: Path
+
+
+@dataclass(frozen=True, slots=True)
+class ImportResult:
+    """The targets and groups of the new configuration, and what applications must change."""
+
+    targets: tuple[ProposedTarget, ...]
+    switchovers: tuple[Switchover, ...]
+    copied_key_count: int
+
+
+@dataclass(slots=True)
+class _ImportPlan:
+    """The store as it will be after the import.
+
+    Attributes:
+        installation: the installation that the store has already, or None.
+        locations: the fields that have a key or will get one.
+        new_secrets: the secrets to write, by path.
+        destinations: each assignment, with the field that replaces it.
+    """
+
+    installation: Installation | None
+    locations: list[KeyLocation]
+    groups: tuple[ProposedTarget, ...] = ()
+    new_secrets: dict[str, SecretFields] = field(default_factory=dict)
+    destinations: list[tuple[KeyAssignment, SecretRef]] = field(default_factory=list)
+
+
+def validate_store_path(store: Path) -> None:
+    """Raise `InvalidRequestError` if the store's directory can be neither used nor created."""
+    existing = next(path for path in (store, *store.parents) if os.path.lexists(path))
+    if not os.path.isdir(existing):  # noqa: PTH112 - never raises
+        raise InvalidRequestError(
+            f"{existing} is not a directory: --store takes the store's directory, as in "
+            "`rotator init --store ~/.local/share/rotator .env`"
+        )
+    if not os.access(existing, os.W_OK | os.X_OK):
+        raise InvalidRequestError(
+            f"you have no permission to write to {existing}: choose another directory for the "
+            "store, such as ~/.local/share/rotator"
+        )
+
+
+def import_env_files(
+    request: ImportRequest,
+    access: OpenRouterAccess,
+    keys: Mapping[str, IssuedKey],
+    console: InitConsole,
+) -> ImportResult:
+    """Copy the account's keys into the store, and write a configuration for all of its secrets.
+
+    No secret is overwritten, and a key that the store knows is not copied again. The configuration
+    is written last, so the same request can be repeated after a failure.
+
+    Args:
+        keys: the account's keys by hash.
+
+    Raises:
+        InvalidRequestError: the files contain no key that can be imported.
+        ServiceError: the store cannot be read or written.
+        ConfigWriteError: the configuration cannot be written.
+    """
+    with _open_store(request.store, read_only=True) as (secrets, ledgers):
+        plan = _plan_import(request, secrets, ledgers, access, keys, console)
+        targets = _propose_targets(plan, keys, console.report)
+        switchovers = tuple(_list_switchovers(plan, secrets))
+        if not targets:
+            path = _find_free_path(_FIRST_TARGET_PATH, secrets, plan)
+            targets = (propose_empty_target(path, DEFAULT_FIELD),)
+            switchovers = (Switchover(None, (DEFAULT_FIELD,), secrets.locate_file(path)),)
+    instance = (
+        choose_new_instance(keys.values(), current_time())
+        if plan.installation is None
+        else resolve_instance_name(plan.installation, keys.values())
+    )
+    text = render_config(
+        InitialConfig(
+            instance=instance,
+            management_key=access.save_key(console.report),
+            store=request.store,
+            audit=choose_audit_path(request.file, request.store),
+            targets=targets,
+            base_url=access.custom_base_url,
+        )
+    )
+    parse(text.encode(), request.file)  # an unusable path must fail before a key is copied
+    _write_secrets(request.store, plan.new_secrets)
+    write_config_file(request.file, text)
+    copied = {source.key_hash for source, ref in plan.destinations if ref.path in plan.new_secrets}
+    return ImportResult(targets, switchovers, len(copied))
+
+
+@contextmanager
+def _open_store(
+    directory: Path, *, read_only: bool
+) -> Iterator[tuple[EmbeddedSecretStore, LedgerStore]]:
+    stores = open_embedded_stores(
+        StoreConfig.model_construct(path=directory),
+        SystemClock(),
+        WaitBudget(),
+        read_only=read_only,
+        reference_time=lambda: None,
+        is_customer_list=lambda _: False,
+    )
+    assert stores.database is not None
+    assert isinstance(stores.secrets, EmbeddedSecretStore)
+    with closing(stores.database):
+        yield stores.secrets, stores.ledgers
+
+
+def _plan_import(
+    request: ImportRequest,
+    secrets: EmbeddedSecretStore,
+    ledgers: LedgerStore,
+    access: OpenRouterAccess,
+    keys: Mapping[str, IssuedKey],
+    console: InitConsole,
+) -> _ImportPlan:
+    """Read the store, and choose a field for each key in the files."""
+    locations = [
+        location
+        for path in secrets.list_paths()
+        for location in find_keys_in_secret(path, secrets.read(path), keys)
+    ]
+    plan = _ImportPlan(read_installation(ledgers), locations)
+    if plan.installation is not None:
+        console.report(
+            f"{request.store} contains an existing installation, which the new configuration "
+            "continues. If the previous configuration had policies, hooks or `imported_from` "
+            "settings, add them again."
+        )
+        # If the groups cannot be read, `status` later reports the customers that have no group.
+        with suppress(ValueError):
+            plan.groups = tuple(recover_groups(ledgers, keys))
+    # An old key counts too: imported again, it would be served again and never be disabled.
+    known = dict(_list_old_keys(ledgers)) | {
+        (location.key_hash, location.field): location.secret for location in locations
+    }
+    installation_id = plan.installation.id if plan.installation is not None else None
+    new = []
+    for found in find_assignments(
+        request.texts, keys, installation_id, access.openrouter, console.warn
+    ):
+        if path := known.get((found.key_hash, found.variable)):
+            plan.destinations.append((found, SecretRef(path, found.variable)))
+        else:
+            new.append(found)
+    if request.texts and not new and not plan.destinations:
+        raise InvalidRequestError(
+            "found no key to import, so nothing was written. To let rotator create a first key, "
+            "run the command without a FILE"
+        )
+    for group in group_by_readers(new):
+        path = _find_free_path(f"secret/{suggest_name(group[0].file)}", secrets, plan)
+        plan.new_secrets[path] = SecretFields(
+            {found.variable: found.value.reveal() for found in group}
+        )
+        plan.locations += [KeyLocation(path, found.variable, found.key_hash) for found in group]
+        plan.destinations += [(found, SecretRef(path, found.variable)) for found in group]
+    return plan
+
+
+def _list_old_keys(ledgers: LedgerStore) -> Iterator[tuple[tuple[str, str], str]]:
+    """Yield the hash and field of each target's retiring keys, with the target's secret."""
+    for name in ledgers.names(ledger_document_name("")):
+        if name.endswith("/"):
+            continue  # a group of customers
+        ledger = parse_ledger_record(ledgers.read(ledger_document_name(name))).ledger
+        if ledger is not None:
+            for key in ledger.retiring:
+                yield (key.hash, ledger.secret.field), ledger.secret.path
+
+
+def _find_free_path(path: str, secrets: EmbeddedSecretStore, plan: _ImportPlan) -> str:
+    """Return the path, with a number appended if a secret has it already."""
+    candidates = (path if number == 1 else f"{path}-{number}" for number in count(1))
+    return next(
+        candidate
+        for candidate in candidates
+        if candidate not in plan.new_secrets and not secrets.metadata(candidate).version
+    )
+
+
+def _propose_targets(
+    plan: _ImportPlan, keys: Mapping[str, IssuedKey], report: Callable[[str], None]
+) -> tuple[ProposedTarget, ...]:
+    """Return a target for each field with a key, and the groups of an existing installation."""
+    if not plan.locations:
+        return plan.groups
+    discovery = propose_targets(plan.locations, keys, plan.installation, current_time())
+    for note in discovery.notes:
+        report(note)
+    targets = (
+        replace(target, imported_from=_list_sources(target, plan.destinations))
+        for target in discovery.targets
+    )
+    return (*targets, *plan.groups)
+
+
+def _list_sources(
+    target: ProposedTarget, destinations: Sequence[tuple[KeyAssignment, SecretRef]]
+) -> tuple[str, ...]:
+    """Return every file that has the target's key, because disabling the key affects them all."""
+    ref = SecretRef(target.secret, target.field)
+    hashes = {found.key_hash for found, destination in destinations if destination == ref}
+    return tuple(
+        dict.fromkeys(str(found.file) for found, _ in destinations if found.key_hash in hashes)
+    )
+
+
+def _list_switchovers(plan: _ImportPlan, secrets: EmbeddedSecretStore) -> Iterator[Switchover]:
+    variables: dict[tuple[Path, Path], list[str]] = {}
+    for found, ref in plan.destinations:
+        variables.setdefault((found.file, secrets.locate_file(ref.path)), []).append(found.variable)
+    for (source, file), names in variables.items():
+        if source.resolve() != file.resolve():
+            yield Switchover(source, tuple(names), file)
+
+
+def _write_secrets(directory: Path, new_secrets: Mapping[str, SecretFields]) -> None:
+    """Create the store if it is missing, and write secrets that do not exist yet."""
+    is_new = not directory.exists()
+    with _open_store(directory, read_only=False) as (secrets, _):
+        secrets.list_paths()  # creates the directory, which the audit trail needs too
+        if is_new:
+            with suppress(OSError):  # a directory inside a repository must not be committed
+                (directory / ".gitignore").write_text("*\n", encoding="utf-8")
+        for path, fields in new_secrets.items():
+            secrets.write(path, fields, cas=0)

@@ -1,0 +1,34 @@
+"""Reads the applications' own ``.env`` files, from which keys are imported. Never writes them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from rotator.config.files import read_regular_file
+from rotator.core.encodings import decode_text
+from rotator.env_file import parse_env_file
+from rotator.secret import Secret
+
+_MAX_FILE_BYTES = 1024 * 1024
+
+
+def read_source_file(path: Path) -> Secret:
+    """Return a file's text, in whichever encoding it was saved. Raises `OSError`."""
+    return Secret(decode_text(read_regular_file(path, _MAX_FILE_BYTES)))
+
+
+def parse_variables(text: Secret) -> dict[str, Secret]:
+    """Return the variables that a file assigns, without whitespace around their values."""
+    return {name: Secret(value.strip()) for name, value in parse_env_file(text.reveal()).items()}
+
+
+def read_key_digests(path: str) -> frozenset[str]:
+    """Return the SHA-256 of each key that a file assigns, or nothing if it cannot be read.
+
+    A missing file is normal after a switch, and a hardened daemon cannot read home directories.
+    """
+    try:
+        values = parse_variables(read_source_file(Path(path))).values()
+    except OSError:
+        return frozenset()
+    return frozenset(key.sha256() for value in values for key in value.extract_keys())

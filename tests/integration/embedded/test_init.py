@@ -1,0 +1,239 @@
+"""``rotator init --store``: from ``.env`` files to rotated keys, and a forgotten switch-over."""
+
+from __future__ import annotations
+
+import hashlib
+import stat
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from rotator.cli.app import cli
+from rotator.config import load
+from rotator.env_file import parse_env_file
+from tests.integration.daemon.test_notifications import Receiver
+from tests.support.stand import FIELD, preserve_logging
+
+NOT_SWITCHED = "An application may still read the old key from its original file."
+
+
+class User:
+    """Runs commands without ``--config``, in the directory of an application with one key."""
+
+    def __init__(self, stand):
+        self.stand, self.account = stand, stand.sandbox.account
+        self.key = stand.make_key()
+        self.hash = hashlib.sha256(self.key.encode()).hexdigest()
+        self.env = self.write("billing/.env", f"PASSWORD=hunter2\n{FIELD}={self.key}\n")
+        self.config = self.env.with_name("config.toml")
+
+    def write(self, name, text, encoding="utf-8"):
+        file = self.stand.folder / name
+        file.parent.mkdir(0o755, exist_ok=True)
+        file.write_bytes(text.encode(encoding))
+        return file
+
+    def run(self, *arguments, code=0, given=None, **environment):
+        """Run a command, check its exit code, and return its output on one line."""
+        with preserve_logging():
+            result = CliRunner().invoke(cli, arguments, given, environment, prog_name="rotator")
+        assert result.exit_code == code, (result.output, result.exception)
+        assert self.key not in result.output
+        return " ".join(result.output.split())
+
+    def init(self, *files, store="../store", **options):
+        arguments = ("--store", store) if store is not None else ()
+        url = self.stand.sandbox.openrouter_url
+        return self.run("init", "--base-url", url, *arguments, *map(str, files), **options)
+
+    def stored(self):
+        """Return the variables in each of the store's files, by the file's stem."""
+        files = self.stand.store.glob("secret/*.env")
+        return {file.stem: parse_env_file(file.read_text()) for file in files}
+
+    def wait(self, code=0, **duration):
+        """Advance the clock, and run once, as cron would."""
+        self.stand.times.shift += timedelta(**duration)
+        return self.run("run", "--once", code=code)
+
+
+@pytest.fixture
+def user(embedded, monkeypatch):
+    user = User(embedded)
+    for name in ("ROTATOR_CONFIG", "VAULT_ADDR", "BAO_ADDR"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("HOME", str(embedded.folder))
+    monkeypatch.setenv("OPENROUTER_MANAGEMENT_KEY", embedded.sandbox.management_key)
+    monkeypatch.chdir(user.env.parent)
+    return user
+
+
+@pytest.fixture
+def stand(embedded):
+    """Lets `instant_sleep` use the embedded stand's clock."""
+    return embedded
+
+
+def test_only_the_key_is_copied_and_then_rotated(user):
+    original, store = user.env.read_bytes(), user.stand.store
+    output = user.init(".env")
+    assert f"Remove {FIELD} from {user.env}" in output
+    assert f"EnvironmentFile={store}/secret/billing.env" in output
+    assert user.stored() == {"billing": {FIELD: user.key}}
+    assert stat.S_IMODE(store.stat().st_mode) == 0o700
+    assert user.hash[:12] in user.run("rotate", "billing")
+    assert user.stored()["billing"][FIELD] != user.key
+    assert user.env.read_bytes() == original
+    files = [file for file in store.rglob("*") if file.is_file()]
+    assert store / "audit.jsonl" in files
+    assert not any(b"hunter2" in file.read_bytes() for file in (*files, user.config))
+
+
+def test_files_in_any_encoding_are_read(user):
+    encodings = ("utf-8-sig", "utf-16", "utf-16-be", "cp1252")
+    keys = {encoding: user.stand.make_key() for encoding in encodings}
+    user.init(
+        *(
+            user.write(f"{encoding}.env", f'export KEY = "{key}" # clé\r\nA=1\r\n', encoding)
+            for encoding, key in keys.items()
+        )
+    )
+    assert user.stored() == {encoding: {"KEY": key} for encoding, key in keys.items()}
+
+
+def test_shared_key_gets_one_target_and_no_application_gains_a_key(user):
+    second, third = user.stand.make_key(), user.stand.make_key()
+    worker = user.write("worker/.env.prod", f"{FIELD}={user.key}\nA={second}\nB={third}\n")
+    user.init(".env", worker, "./.env")
+    assert user.stored() == {"billing": {FIELD: user.key}, "worker-prod": {"A": second, "B": third}}
+    assert {target.name: target.imported_from for target in load(user.config).targets} == {
+        "billing": (str(user.env), str(worker)),
+        "worker-prod-a": (str(worker),),
+        "worker-prod-b": (str(worker),),
+    }
+
+
+def test_keys_that_cannot_be_managed_are_named_and_not_copied(user):
+    make_key, other = user.stand.make_key, f"rotator/prod/{'a' * 16}/api/{'b' * 16}"
+    reasons = {
+        f"A={user.stand.sandbox.management_key}": "A in FILE is skipped: it is a management key",
+        f"B=sk-or-v1-{'0' * 64}": "B in FILE is skipped: OpenRouter rejects its key",
+        f"C={make_key()},{make_key()}": "C in FILE is skipped: it contains several keys",
+        f"D=https://u:hunter2@host/?k={make_key()}": "D in FILE is skipped: it contains other text",
+        f"E={make_key(other)}": "E in FILE is skipped: another rotator installation",
+        f"a.b={make_key()}": "a.b in FILE is skipped: a variable's name",
+        f"F: {make_key()}": "the key on line 7 of FILE is skipped",
+    }
+    file = user.write("other.env", "\n".join(reasons))
+    output = user.init(file, code=2).replace(str(file), "FILE")
+    assert [reason for reason in reasons.values() if reason not in output] == []
+    assert "nothing was written" in output
+    assert not user.stand.store.exists()
+    assert not user.config.exists()
+
+
+def test_disabled_key_is_imported_with_advice(user):
+    bearer = f"Bearer {user.stand.sandbox.management_key}"
+    user.account.update_key(bearer, user.hash, {"disabled": True})
+    assert "its key is disabled" in user.init(".env")
+    user.run("rotate", "billing")
+    assert user.stored()["billing"][FIELD] != user.key
+    assert NOT_SWITCHED not in user.run("status")
+
+
+@pytest.mark.parametrize(
+    ("store", "files", "message"),
+    [
+        ("../store", (".env", "missing.env"), "missing.env: No such file"),
+        ("../store", (".",), "Is a directory"),
+        (".env", (), "is not a directory: --store takes"),
+        ("", (".env",), "--store is empty"),
+        (None, (".env",), "rotator init --store DIR"),
+    ],
+)
+def test_usage_errors_write_nothing(user, store, files, message):
+    assert message in user.init(*files, store=store, code=2)
+    assert list(user.env.parent.iterdir()) == [user.env]
+    assert not user.stand.store.exists()
+
+
+def test_without_a_file_rotator_creates_the_first_key(user):
+    assert ".env was not imported" in user.init()
+    user.run("run", "--once")
+    assert user.stored()["app"][FIELD].startswith("sk-or-")
+
+
+def test_second_run_keeps_the_served_key_and_the_installation(user):
+    user.init(".env")
+    user.run("rotate", "billing")
+    before, instance = user.stored(), load(user.config).instance
+    assert "already exists, and was not changed" in user.init(".env", code=2)
+    user.config.unlink()
+    new_key = user.stand.make_key()
+    assert "existing installation" in user.init(".env", user.write("billing.env", f"K={new_key}"))
+    assert user.stored() == {**before, "billing-2": {"K": new_key}}
+    assert load(user.config).instance == instance
+    assert NOT_SWITCHED in user.run("status", "billing", code=3)
+
+
+def test_terminal_offers_the_embedded_store(user, monkeypatch):
+    monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True, raising=False)
+    answers = f"\n~/store\n\n\n{user.stand.sandbox.management_key}\n"
+    user.init(store=None, given=answers, OPENROUTER_MANAGEMENT_KEY=None)
+    assert user.stored() == {"billing": {FIELD: user.key}}
+    saved = load(user.config).openrouter.management_key.file
+    assert saved == Path.home() / ".config" / "rotator" / "management-key"
+
+
+@pytest.fixture
+def notifications(user, instant_sleep, monkeypatch):
+    """Import and rotate a key that was in use, and collect the notifications from then on."""
+    receiver = Receiver()
+    monkeypatch.setenv("DESTINATION", receiver.url)
+    user.account.spend(user.hash, 0.01)
+    user.init(".env")
+    with user.config.open("a") as file:
+        file.write('[notify]\nto = [{ env = "DESTINATION" }]\n')
+    user.run("rotate", "billing")
+    yield receiver.messages
+    receiver.server.shutdown()
+    receiver.server.server_close()
+
+
+def test_idle_application_keeps_its_key_while_its_file_assigns_it(user, notifications):
+    assert NOT_SWITCHED in user.wait(minutes=1, code=3)
+    status = user.run("status", code=3)
+    assert f"The old key is still in {user.env}" in status
+    assert f"load {user.stand.store}/secret/billing.env instead" in status
+    assert f"warn served keys: billing: {NOT_SWITCHED}" in user.run("check")
+    for days in (5, 1, 9):  # past the grace period, and then past the drain deadline
+        user.wait(days=days, code=3)
+        assert user.account.works(user.hash)
+    assert [NOT_SWITCHED in sent["message"] for sent in notifications] == [True]
+    user.env.write_text(f"# {FIELD}={user.key}\n")
+    user.wait(hours=1)
+    assert not user.account.works(user.hash)
+
+
+def test_use_is_reported_during_the_grace_period_without_the_file(user, notifications):
+    user.env.unlink()
+    user.account.spend(user.hash, 0.01)  # a request just after the rotation is normal
+    user.wait(hours=2)
+    assert notifications == []
+    for _ in range(3):
+        user.account.spend(user.hash, 0.01)
+        assert "The old key is still being used" in user.wait(minutes=5, code=3)
+        assert NOT_SWITCHED in notifications[-1]["message"]
+        assert NOT_SWITCHED not in user.wait(days=2)
+        assert user.account.works(user.hash)
+    user.wait(days=5)
+    assert not user.account.works(user.hash)
+
+
+@pytest.mark.parametrize("command", ["retire billing", "rotate billing --compromised"])
+def test_revocation_does_not_wait_for_the_file(user, notifications, command):
+    user.run(*command.split())
+    assert not user.account.works(user.hash)
+    assert NOT_SWITCHED not in user.run("status")
