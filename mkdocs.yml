@@ -1,35 +1,51 @@
 # The documentation as a site: `make lint` builds it into build/site, and a release publishes it.
 site_name: rotator
-site_description: The certbot of LLM API keys
+site_description: Automatic rotation for OpenRouter API keys
 repo_url: !ENV [REPOSITORY_URL, "https://github.com/OWNER/rotator"]
 edit_uri: ""
 
 nav:
-  - Start:
-      - The first hour: index.md
-      - Services that use the key: consumers.md
+  - Getting started:
+      - Overview: index.md
+      - Quickstart: quickstart.md
+      - Quickstart with Vault: quickstart-vault.md
+      - Self-test: selftest.md
+  - How-to guides:
+      - Install with systemd or cron: install-systemd.md
+      - Install in a container: install-container.md
+      - Install on Kubernetes: install-kubernetes.md
+      - Use keys in applications: consumers.md
+      - Deliver new keys: delivery.md
+      - Revoke a leaked key: leaked-key.md
+      - Everyday operations: operations.md
+      - Notifications: notifications.md
+      - Back up and restore: backup.md
+      - Upgrade: upgrade.md
+      - Move to Vault: move-to-vault.md
+      - Uninstall: uninstall.md
+      - Spending: spending.md
       - Customers: customers.md
-  - Install:
-      - With systemd or cron: install-systemd.md
-      - In a container: install-container.md
-      - On Kubernetes: install-kubernetes.md
-  - Test your account: selftest.md
-  - If something is wrong: runbook.md
-  - Run:
-      - Everyday tasks: operations.md
-      - What keys spend: spending.md
-  - Look up:
+      - Customer plans: customer-plans.md
+      - Import customers: customer-import.md
+      - Customer sign-up: customer-signup.md
+      - Runbook: runbook.md
+  - Reference:
+      - Commands: cli.md
       - Configuration: configuration.md
-      - Security and rights in Vault: security.md
-      - Reasons: reasons.md
-      - Exit codes and --json: json.md
+      - Exit codes and JSON: json.md
       - Metrics: metrics.md
-      - The audit trail: audit.md
+      - Audit trail: audit.md
+      - Reason codes: reasons.md
       - Size limits: limits.md
-  - How it works:
-      - A rotation: rotation.md
-      - What rotator promises: reliability.md
+      - Security and permissions: security.md
+      - Glossary: glossary.md
       - Performance: performance.md
+  - Concepts:
+      - How a rotation works: rotation.md
+      - Guarantees and crash recovery: reliability.md
+      - The embedded store: embedded-store.md
+      - Architecture: architecture.md
+      - Design decisions: design-decisions.md
 
 theme:
   name: material

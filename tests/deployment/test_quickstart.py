@@ -1,4 +1,4 @@
-"""The quickstart: its commands lead from an empty directory to a first key.
+"""The quickstart with Vault: its commands lead from an empty directory to a first key.
 
 The commands run in their own network namespace, so that port 8200 is free. A simulated OpenRouter
 replaces the real one.
@@ -13,14 +13,14 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from tests.deployment.guides import blocks
-from tests.support.paths import ROOT
+from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.programs import find_program
 
 SCRIPT = """\
 set -euo pipefail
 ip link set lo up
 {start}
-(cd {root} && exec {python} -m sandbox --no-vault --openrouter-port 8081 --management-key try-out) > sandbox.log 2>&1 &
+(cd {root} && exec {python} -m rotator sandbox --no-vault --openrouter-port 8081 --management-key try-out) > sandbox.log 2>&1 &
 # A reader is slower than this script, and types the management key.
 for port in 8081 8200; do until (: < /dev/tcp/127.0.0.1/$port) 2> /dev/null; do sleep 0.1; done; done
 export OPENROUTER_MANAGEMENT_KEY=try-out
@@ -35,10 +35,9 @@ def test_the_quickstart_leads_from_an_empty_directory_to_a_first_key(
     vault_binary: Path, tmp_path: Path
 ) -> None:
     find_program("unshare")
-    install, configure, rotate = blocks("index.md")[:3]
+    install, start, configure, rotate = blocks("quickstart-vault.md")
     here = "rotator init --yes --base-url http://127.0.0.1:8081/api/v1 "
     assert "rotator init " in configure
-    install, _, start = install.partition("\n")
     tools, home = tmp_path / "tools", tmp_path / "home"
     tools.mkdir()
     home.mkdir()
@@ -66,8 +65,8 @@ def test_the_quickstart_leads_from_an_empty_directory_to_a_first_key(
 def test_rotator_can_be_tried_without_an_account(tmp_path: Path) -> None:
     find_program("unshare")
     first, second = blocks("index.md", "Without an account")
-    (tmp_path / ".venv").symlink_to(sys.prefix)
-    serve = first.replace("make venv && ", "").replace("python -m sandbox ", "python -m sandbox & ")
+    # In a subshell, so that the daemon is job 1, as it is in the reader's second terminal.
+    serve = f'export PATH="{EXECUTABLE.parent}:$PATH"\n({first.strip()} &)'
     ready = "until [ -f try-out/config.toml ]; do sleep 0.1; done"
     told = _run_in_namespace(
         f"set -euo pipefail\nip link set lo up\n{serve}\n{ready}\n{second}", tmp_path

@@ -217,7 +217,7 @@ def test_each_complete_configuration_in_the_docs_loads(tmp_path: Path) -> None:
             file.write_text(sample, encoding="utf-8")
             assert load(file).warnings == (), where
             whole.append(where)
-    assert whole == ["docs/configuration.md"]
+    assert whole == ["README.md", "docs/configuration.md"]
 
 
 @pytest.mark.parametrize(

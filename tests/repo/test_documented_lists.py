@@ -139,7 +139,11 @@ def test_the_readme_lists_the_pages_in_the_order_of_the_site() -> None:
 
 @pytest.mark.parametrize(
     ("page", "folder"),
-    [("docs/architecture.md", "rotator"), ("deploy/README.md", "deploy"), ("tests/README.md", "tests")],
+    [
+        ("docs/architecture.md", "rotator"),
+        ("deploy/README.md", "deploy"),
+        ("tests/README.md", "tests"),
+    ],
 )
 def test_every_folder_is_listed(page: str, folder: str) -> None:
     text = (ROOT / page).read_text(encoding="utf-8")
