@@ -46,13 +46,13 @@ tools: venv  ## install Vault, jq and curl from conda-forge, unless they are on 
 	@$(BIN)/python -m tests.support.programs vault jq curl
 
 # --no-compile: Python compiles the few modules that the demo imports, instead of pip compiling all.
-$(VENV)/.demo: requirements/run.txt requirements/sandbox.txt | $(VENV)/.created
+$(VENV)/.demo: requirements/run.txt | $(VENV)/.created
 	@echo "==> installing rotator's run-time dependencies into $(VENV)"
-	@$(PIP_INSTALL) --no-compile --require-hashes -r requirements/run.txt -r requirements/sandbox.txt
+	@$(PIP_INSTALL) --no-compile --require-hashes -r requirements/run.txt
 	@touch $@
 
 demo: $(VENV)/.demo  ## watch a whole rotation on this machine, without accounts
-	$(BIN)/python -m sandbox demo $(ARGS)
+	$(BIN)/python -m rotator demo $(ARGS)
 
 # Twice as many workers as cores, because tests often wait for a server or a child process.
 PYTEST = $(BIN)/python -m pytest -n $$(( 2 * $$(getconf _NPROCESSORS_ONLN) )) --dist loadfile --no-loadscope-reorder
@@ -137,7 +137,6 @@ lock: venv  ## resolve the dependencies again and write requirements/*.txt
 	UV_CUSTOM_COMPILE_COMMAND="make lock" && export UV_CUSTOM_COMPILE_COMMAND && \
 	echo "==> requirements/run.txt" && $$compile pyproject.toml --extra notify -o requirements/run.txt && \
 	echo "==> requirements/build.txt" && $$compile --group pyproject.toml:build -o requirements/build.txt && \
-	echo "==> requirements/sandbox.txt" && $$compile --group pyproject.toml:sandbox -c requirements/run.txt -o requirements/sandbox.txt && \
 	echo "==> requirements/dev.txt" && $$compile pyproject.toml --group dev -c requirements/run.txt -o requirements/dev.txt
 
 dist:  ## build the package, chart and notes of a release for the image IMAGE (needs helm)

@@ -20,9 +20,11 @@ RUN python3 -m venv /opt/build \
     && /opt/build/bin/python -m pip --python /opt/rotator/bin/python install \
         --no-compile --require-hashes --only-binary :all: -r requirements/run.txt
 
-COPY pyproject.toml README.md LICENSE ./
+COPY pyproject.toml README.md LICENSE config.example.toml ./
 COPY rotator rotator
-COPY deploy/sbom.py deploy/
+COPY deploy deploy
+COPY docs docs
+COPY examples examples
 # Compiled now, as the root file system is read-only later; by content, so that no time stamp gets into a file.
 RUN SOURCE_DATE_EPOCH=0 /opt/build/bin/hatchling build -t wheel -d /tmp/wheel \
     && /opt/build/bin/python -m pip --python /opt/rotator/bin/python install \
@@ -34,12 +36,8 @@ RUN SOURCE_DATE_EPOCH=0 /opt/build/bin/hatchling build -t wheel -d /tmp/wheel \
 # ------------------------------------------------------------------ a simulated OpenRouter, for compose/ only
 FROM build AS sandbox
 
-COPY requirements/sandbox.txt requirements/
-RUN /opt/build/bin/python -m pip --python /opt/rotator/bin/python install \
-        --require-hashes --only-binary :all: -r requirements/sandbox.txt
-COPY sandbox sandbox
 USER 10001:10001
-ENTRYPOINT ["/opt/rotator/bin/python", "-m", "sandbox"]
+ENTRYPOINT ["/opt/rotator/bin/rotator", "sandbox"]
 
 # ------------------------------------------------------------------ what runs; the target if none is named
 FROM ${BASE} AS rotator

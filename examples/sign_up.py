@@ -2,7 +2,7 @@
 
 VAULT_ADDR=… VAULT_TOKEN=… ALLOWANCES_TOKEN=… uvicorn sign_up:app
 
-docs/customers.md has the plans (step 1) and the policies of VAULT_TOKEN (steps 2 and 3), docs/spending.md the other token.
+`rotator docs customers` has the plans (step 1) and the policies of VAULT_TOKEN (steps 2 and 3), `rotator docs spending` the other token.
 """
 
 import logging

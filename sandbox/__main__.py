@@ -1,5 +1,9 @@
-"""``python -m sandbox`` in a checkout: runs the sandbox, or the demo with the argument ``demo``."""
+"""In a checkout, ``python -m sandbox [demo]`` runs ``rotator sandbox`` or ``rotator demo``."""
 
-from rotator.sandbox.command import sandbox
+import sys
 
-sandbox(prog_name="python -m sandbox")
+from rotator.cli import main
+
+if sys.argv[1:2] != ["demo"]:
+    sys.argv.insert(1, "sandbox")
+main()

@@ -1,4 +1,5 @@
-# Alert rules for rotator. docs/runbook.md says what to do about each; docs/metrics.md explains the metrics.
+# Alert rules for rotator. `rotator docs runbook` says what to do about each; `rotator docs metrics` explains the metrics.
+# `rotator docs` also accepts the runbook_url of an alert, and prints that entry.
 # Load this file with `rule_files` in prometheus.yml.
 groups:
   - name: rotator-process

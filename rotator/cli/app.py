@@ -20,7 +20,6 @@ from click.shell_completion import CompletionItem
 
 from rotator import __version__
 from rotator.cli import exit_codes
-from rotator.cli.compat import MOVED_COMMANDS
 from rotator.cli.config_lookup import (
     DEFAULT_CONFIG_PATH,
     UserConfigError,
@@ -43,6 +42,11 @@ if TYPE_CHECKING:
     from rotator.config import Config
 
 COMMAND_SECTIONS = {
+    "Learn": {
+        "demo": ("demo", "Watch rotator replace keys, without an account."),
+        "sandbox": ("sandbox", "Simulate OpenRouter and Vault, to try the commands."),
+        "docs": ("docs", "Read or search the manual."),
+    },
     "Set up and run": {
         "init": ("init.command", "Find your keys and write a configuration file."),
         "check": ("check", "Check the configuration, connections and permissions."),
@@ -225,12 +229,8 @@ class LazyCommandGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command to run. For an unknown or moved command, suggest what to run instead."""
+        """Find the command to run. For an unknown command, suggest what to run instead."""
         name = COMMAND_ALIASES.get(args[0], args[0])
-        if name in MOVED_COMMANDS and not ctx.resilient_parsing:
-            ctx.fail(
-                f"`rotator {name}` has moved: run `{MOVED_COMMANDS[name]}` in rotator's source tree"
-            )
         if name not in COMMANDS and not name.startswith("-") and not ctx.resilient_parsing:
             from rotator.core.formatting import format_suggestion
 

@@ -1,11 +1,8 @@
-"""Commands and JSON fields of earlier releases. ``CHANGELOG.md`` says what replaces them."""
+"""JSON fields of earlier releases. ``CHANGELOG.md`` says what replaces them."""
 
 from __future__ import annotations
 
 from typing import Any
-
-MOVED_COMMANDS = {"demo": "make demo", "sandbox": "python -m sandbox"}
-"""Former commands that now need the source tree, each with the command to run there."""
 
 
 def add_legacy_fields(command: str | None, document: dict[str, Any]) -> None:

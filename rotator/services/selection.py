@@ -155,7 +155,7 @@ def resolve_group(config: Config, name: str | None) -> Group:
     """
     groups = {group.name: group for group in config.groups}
     if not groups:
-        raise InvalidRequestError(f"{config.source} has no [[group]]: see docs/customers.md")
+        raise InvalidRequestError(f"{config.source} has no [[group]]: see `rotator docs customers`")
     primary_names = [group.name for group in groups.values() if group.is_primary]
     if name is None and len(primary_names) > 1:
         raise InvalidRequestError(

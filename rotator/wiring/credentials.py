@@ -55,7 +55,7 @@ def rejected_token_advice(source: SecretSource) -> str:
     if source.file is not None and source.file.name == ".vault-token":
         return (
             f"rotator reads the token from {source.file}: run `vault login` (or `bao login`) again. "
-            "A service needs its own login: docs/security.md#a-login-for-rotator"
+            "A service needs its own login: see `rotator docs security`"
         )
     if source.file is not None:
         step = f"write a valid token to {source.file}"

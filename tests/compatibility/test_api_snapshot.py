@@ -20,8 +20,6 @@ RECORDS = {
 }
 
 GONE_ON_PURPOSE = {
-    "1: commands: rotator demo": "it says to type `make demo`",
-    "1: commands: rotator sandbox": "it says to type `python -m sandbox`",
     "1: json: status: leader.": "`leader` is null, as it was without a leader",
     "1: json: status: targets[].request.": "`request` is null, as it was without one",
     "1: metrics: rotator_account_keys: kind: all": "CHANGELOG.md names its successor",

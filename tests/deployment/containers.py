@@ -29,7 +29,9 @@ PACKAGES = "python3,python3-venv,python3-pip,ca-certificates,passwd"
 CONTEXT = (
     "requirements",
     "rotator",
-    "sandbox",
+    "docs",
+    "examples",
+    "config.example.toml",
     "pyproject.toml",
     "README.md",
     "LICENSE",

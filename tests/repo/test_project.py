@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import re
 import subprocess
-import sys
 import tomllib
 from email.message import Message
 from importlib.metadata import metadata
-from pathlib import Path
 from typing import Any
-from zipfile import ZipFile
 
 import pytest
 from packaging.requirements import Requirement
@@ -19,7 +16,7 @@ from packaging.utils import canonicalize_name
 import rotator
 from tests.support.paths import ROOT
 
-LOCKS = ["requirements/run.txt", "requirements/dev.txt", "requirements/sandbox.txt"]
+LOCKS = ["requirements/run.txt", "requirements/dev.txt"]
 
 
 def pyproject() -> dict[str, Any]:
@@ -42,8 +39,7 @@ def test_a_lock_satisfies_the_project_s_requirements(lock: str) -> None:
     dev = [each for each in groups["dev"] if isinstance(each, str)]
     wanted = {
         "requirements/run.txt": config["project"]["dependencies"],
-        "requirements/dev.txt": config["project"]["dependencies"] + groups["sandbox"] + dev,
-        "requirements/sandbox.txt": groups["sandbox"],
+        "requirements/dev.txt": config["project"]["dependencies"] + dev,
     }[lock]
     pinned = pins(lock)
     unmet = [
@@ -58,9 +54,9 @@ def test_a_lock_satisfies_the_project_s_requirements(lock: str) -> None:
 
 
 def test_tests_run_with_the_versions_that_users_get() -> None:
-    run, dev, sandbox = map(pins, LOCKS)
+    run, dev = map(pins, LOCKS)
     assert run
-    assert (run | sandbox).items() <= dev.items(), "the locks disagree: run `make lock`"
+    assert run.items() <= dev.items(), "the locks disagree: run `make lock`"
 
 
 @pytest.mark.parametrize("lock", LOCKS)
@@ -71,19 +67,6 @@ def test_a_lock_has_a_hash_for_each_pin_and_names_no_index(lock: str) -> None:
     assert [entry.split()[0] for entry in entries if "--hash=sha256:" not in entry] == []
     assert "://" not in text
     assert "--index-url" not in text
-
-
-def test_a_plain_install_has_no_sandbox_and_no_starlette(tmp_path: Path) -> None:
-    subprocess.run(
-        [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(tmp_path)],
-        cwd=ROOT,
-        check=True,
-        capture_output=True,
-    )
-    with ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
-        installed = {name.partition("/")[0] for name in wheel.namelist()}
-    assert installed == {"rotator", f"openrouter_rotator-{rotator.__version__}.dist-info"}
-    assert "starlette" not in pins("requirements/run.txt")
 
 
 def test_the_installed_distribution_has_the_package_s_version_and_command() -> None:

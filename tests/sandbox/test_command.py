@@ -1,9 +1,8 @@
-"""`python -m sandbox` writes a configuration that is enough to try rotator."""
+"""`rotator sandbox`, also as `python -m sandbox`, writes a configuration that is enough to try rotator."""
 
 from __future__ import annotations
 
 import re
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -11,28 +10,23 @@ from pathlib import Path
 
 import pytest
 
+from rotator.sandbox.samples import write_sample_env_file
+from rotator.sandbox.server import Sandbox
+from tests.sandbox.command import serving
+
 COMMAND = [sys.executable, "-m", "sandbox"]
 
 
 @pytest.fixture
 def served(tmp_path: Path) -> Iterator[str]:
-    """What the command printed until it served."""
-    process = subprocess.Popen(COMMAND, cwd=tmp_path, stdout=subprocess.PIPE, text=True)
-    assert process.stdout is not None
-    said = ""
-    while "Serving" not in said:
-        line = process.stdout.readline()
-        assert line, said
-        said += line
-    yield said
-    process.send_signal(signal.SIGINT)
-    process.communicate(timeout=240)
-    assert process.returncode == 0
+    """What the command printed before it began to serve."""
+    with serving(COMMAND, tmp_path) as output:
+        yield output
 
 
 @pytest.mark.slow
 def test_the_generated_configuration_is_enough_to_rotate_a_key(served: str) -> None:
-    config = re.findall(r"export ROTATOR_CONFIG=(\S+)", served)[0]
+    config = re.findall(r"export ROTATOR_CONFIG=(/\S+)", served)[0]
     for words in (["check"], ["run", "--once"], ["rotate", "billing-api"]):
         done = subprocess.run(
             [sys.executable, "-m", "rotator", "--config", config, *words],
@@ -48,15 +42,12 @@ def test_the_generated_configuration_is_enough_to_rotate_a_key(served: str) -> N
 def test_additions_to_the_generated_configuration_survive_a_restart(
     served: str, tmp_path: Path
 ) -> None:
-    config = Path(re.findall(r"export ROTATOR_CONFIG=(\S+)", served)[0])
+    config = Path(re.findall(r"export ROTATOR_CONFIG=(/\S+)", served)[0])
     mine = '\n[[target]]\nname = "mine"\nsecret = "secret/mine"\nfield = "KEY"\n'
     before = config.read_text()
     config.write_text(before + mine)
-    with subprocess.Popen(COMMAND, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as again:
-        assert again.stdout is not None
-        while "Serving" not in again.stdout.readline():
-            pass
-        again.send_signal(signal.SIGINT)
+    with serving(COMMAND, tmp_path):
+        pass
     assert config.read_text().endswith(mine)
     assert config.read_text() != before + mine, "the ports are others"
 
@@ -71,4 +62,17 @@ def test_an_occupied_port_is_reported_in_one_line(served: str) -> None:
         timeout=240,
     )
     assert second.returncode == 1
-    assert second.stderr == f"Error: cannot listen on port {port}: Address already in use\n"
+    assert (
+        second.stderr
+        == f"rotator: cannot listen on port {port}: Address already in use; choose another port\n"
+    )
+
+
+def test_a_directory_in_which_init_has_run_keeps_its_env_file(tmp_path: Path) -> None:
+    with Sandbox() as sandbox:
+        first = write_sample_env_file(sandbox, tmp_path)
+        assert write_sample_env_file(sandbox, tmp_path) == first
+        text = first.read_text()
+        (first.parent / "config.toml").touch()
+        assert write_sample_env_file(sandbox, tmp_path).parent != first.parent
+    assert first.read_text() == text

@@ -1,4 +1,4 @@
-"""``python -m sandbox demo`` as a separate process, with and without a terminal."""
+"""``rotator demo`` as a separate process, with and without a terminal."""
 
 from __future__ import annotations
 
@@ -28,15 +28,14 @@ from rotator.events import Phase, ProcessStop, Result
 from rotator.sandbox.consumers import Report
 from rotator.sandbox.demo.audit_events import AuditFollower
 from rotator.sandbox.demo.result import DemoResult, check_outcome
+from rotator.sandbox.demo.story import NEXT_STEPS
 from rotator.sandbox.demo.targets import TARGET_NAMES, create_initial_keys
 from rotator.sandbox.server import Sandbox
 
 PATIENCE = 90.0
 """Seconds after which a test gives up; a demo of a few seconds may go on for 40 more."""
 
-LAST_LINE = re.compile(
-    r"demo: \d+ rotations?, [\d,]+ consumer calls, 0 failed, 0 orphans, audit chain intact"
-)
+NO_FAILURES = re.compile(r"applications, 0 failed\s+0 orphaned keys, audit trail intact")
 
 
 def environment(tmp_path: Path) -> dict[str, str]:
@@ -79,11 +78,14 @@ def test_without_a_terminal_the_demo_prints_every_lifecycle_stage_and_a_summary(
     output, _ = process.communicate(timeout=PATIENCE)
     assert process.returncode == 0, output
     lines = output.splitlines()
-    assert LAST_LINE.fullmatch(lines[-1])
+    assert NO_FAILURES.search(output)
+    assert "Result: passed" in lines
+    assert tuple(lines[-len(NEXT_STEPS) :]) == NEXT_STEPS
+    assert max(map(len, lines)) <= 80
     assert "\x1b" not in output
     for name in TARGET_NAMES:
         told = [line.split()[2] for line in lines if line.split()[1:2] == [name]]
-        for stage in ("adopted", "born", "served", "drained", "disabled", "deleted"):
+        for stage in ("adopted", "created", "published", "unused", "disabled", "deleted"):
             assert stage in told, f"{name} was not {stage}:\n{output}"
     assert not list((tmp_path / "temporary").iterdir())
 
@@ -95,7 +97,7 @@ def test_on_a_terminal_of_80_columns_every_frame_fits(
     ours, theirs = pty.openpty()
     fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))
     process = subprocess.Popen(
-        [sys.executable, "-m", "sandbox", "demo", "--seconds", "5"],
+        [sys.executable, "-m", "rotator", "demo", "--seconds", "5"],
         stdin=theirs,
         stdout=theirs,
         stderr=theirs,
@@ -110,10 +112,31 @@ def test_on_a_terminal_of_80_columns_every_frame_fits(
     assert max(len(frame) for frame in frames) == 23
     assert max(len(row) for frame in frames for row in frame) <= 80
     shown = "\n".join(row for frame in frames for row in frame)
-    for word in (*TARGET_NAMES, "grace", "quarantine", "next in", "audit trail", "born", "deleted"):
+    for word in (
+        *TARGET_NAMES,
+        "grace",
+        "quarantine",
+        "next in",
+        "Four applications",
+        "created",
+        "deleted",
+    ):
         assert word in shown
-    assert LAST_LINE.search(output)
+    assert NO_FAILURES.search(output)
     assert "…" not in shown
+
+
+@pytest.mark.full
+def test_the_crash_and_the_recovery_are_called_out(
+    tmp_path: Path, processes: list[subprocess.Popen[Any]]
+) -> None:
+    process = started(tmp_path, "--seconds", "15")
+    processes.append(process)
+    output, _ = process.communicate(timeout=PATIENCE)
+    assert process.returncode == 0, output
+    story = r"CRASH: .* created key (\w+) .* deleted \1 .*RECOVERY: .* key \1 .* and recovered"
+    assert re.search(story, " ".join(output.split()))
+    assert max(map(len, output.splitlines())) <= 80
 
 
 def read_all(terminal: int) -> str:
@@ -172,11 +195,14 @@ def test_the_demo_fails_and_says_why_when_a_served_key_is_disabled_manually(
     ask("PATCH", f"{base}/keys/{served}", management, {"disabled": True})
     output, _ = process.communicate(timeout=PATIENCE)
     assert process.returncode == 1
-    assert re.search(rf"WRONG: evals: \d+ calls failed, first by HTTP 401 .*{served[:8]}", output)
-    assert "WRONG: evals: the served key does not work" in output
-    assert re.fullmatch(
-        r"demo: .*, [1-9]\d* failed, 0 orphans, audit chain intact", output.splitlines()[-1]
+    text = " ".join(output.split())
+    assert "Result: FAILED" in text
+    assert re.search(
+        rf"problem: evals: \d+ requests failed, first with HTTP 401 .*{served[:8]}", text
     )
+    assert "problem: evals: the served key does not work" in text
+    assert re.search(r"applications, [1-9]\d* failed 0 orphaned keys, audit trail intact", text)
+    assert "Next steps" not in text
 
 
 @pytest.mark.slow
@@ -190,8 +216,9 @@ def test_control_c_stops_the_daemon_gracefully_and_still_prints_the_summary(
     process.send_signal(signal.SIGINT)
     output, _ = process.communicate(timeout=PATIENCE)
     assert process.returncode == 1
-    assert LAST_LINE.fullmatch(output.splitlines()[-1])
-    assert "WRONG: billing-api: no old key was deleted" in output
+    assert "Result: interrupted" in output
+    assert NO_FAILURES.search(output)
+    assert "problem: billing-api: no old key was deleted" in output
     last = json.loads((folder / "audit.jsonl").read_text().splitlines()[-1])
     assert last["event"] == "process.stop"
 
@@ -231,19 +258,19 @@ def idle(tmp_path: Path) -> Iterator[Sandbox]:
 def test_a_key_that_is_neither_served_nor_in_a_ledger_is_an_orphan(
     idle: Sandbox, tmp_path: Path
 ) -> None:
-    assert " 0 orphans, " in judged(idle, tmp_path).summary
+    assert judged(idle, tmp_path).orphans == 0
     authorization = f"Bearer {idle.management_key}"
     lost = idle.account.create_key(authorization, {"name": "of nobody"})["data"]["hash"]
     verdict = judged(idle, tmp_path)
-    assert " 1 orphan, " in verdict.summary
+    assert verdict.orphans == 1
     assert any(each.startswith(lost[:8]) for each in verdict.problems)
 
 
 def test_an_audit_trail_with_a_changed_line_is_not_intact(idle: Sandbox, tmp_path: Path) -> None:
-    assert judged(idle, tmp_path).summary.endswith("audit chain intact")
+    assert judged(idle, tmp_path).audit_intact
     trail = tmp_path / "audit.jsonl"
     trail.write_text(trail.read_text().replace("host", "hosT", 1))
-    assert judged(idle, tmp_path).summary.endswith("audit chain broken")
+    assert not judged(idle, tmp_path).audit_intact
 
 
 def test_a_lost_key_that_was_deleted_is_not_reported_as_left_over(
@@ -253,10 +280,11 @@ def test_a_lost_key_that_was_deleted_is_not_reported_as_left_over(
     trail = AuditFollower(audit)
     judged(idle, tmp_path)  # writes the audit trail
     assert any(
-        "is not removed" in each
+        "has not been deleted" in each
         for each in check_outcome(idle, audit, trail, Report(), lost).problems
     )
     trail.deleted["evals"].add(lost)
     assert not any(
-        "not removed" in each for each in check_outcome(idle, audit, trail, Report(), lost).problems
+        "has not been deleted" in each
+        for each in check_outcome(idle, audit, trail, Report(), lost).problems
     )

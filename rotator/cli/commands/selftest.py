@@ -240,7 +240,7 @@ def _print_summary(report: SelftestReport) -> None:
     }
     if SelftestCheck.LAST_USED_AT in skipped_checks:
         echo("The most important assumption, last_used_at, was not checked: see --free-model.")
-    echo("Three assumptions need a manual check: docs/selftest.md#manual-checks")
+    echo("Three assumptions need a manual check: see `rotator docs selftest`")
 
 
 def _report_to_json(report: SelftestReport, *, custom_base_url: bool) -> dict[str, Any]:

@@ -47,7 +47,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
     the cause of any failure, and the time of the next retry.
 
     The command changes nothing and reads no key values. It reads rotator's stored state, and asks
-    OpenRouter which keys work. docs/operations.md explains the columns.
+    OpenRouter which keys work. `rotator docs operations` explains the columns.
 
     \b
     Examples:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections import defaultdict
+from collections import Counter, defaultdict
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -16,22 +16,22 @@ SHORT_HASH_LENGTH = 8
 """The number of digits of a key hash that the demo shows."""
 
 _EVENT_LABELS = {
-    "key.create": "born",
-    "secret.publish": "served",
+    "key.create": "created",
+    "secret.publish": "published",
     "key.disable": "disabled",
     "key.enable": "enabled",
     "key.delete": "deleted",
-    "secret.fence": "fenced",
+    "secret.fence": "rewritten",
     "process.start": "started",
     "process.stop": "stopped",
     "target.attention": "attention",
 }
-_LEDGER_CHANGE_LABELS = {"create": "adopted", "take_over": "taken over"}
+_LEDGER_CHANGE_LABELS = {"create": "adopted", "take_over": "resumed"}
 _REASON_NOTES = {
-    "never_served": "orphan",
-    "claim_expired": "claim expired",
-    "deadline": "drain deadline",
-    "disabled_by_us": "it is served",
+    "never_served": "the orphaned key",
+    "claim_expired": "the interrupted rotation",
+    "deadline": "the drain deadline has passed",
+    "disabled_by_us": "it is the served key",
 }
 
 
@@ -40,7 +40,7 @@ class DemoEvent:
     """One line of the demo's event list.
 
     Attributes:
-        what: a label of one or two words, such as ``served``.
+        what: a label of one or two words, such as ``published``.
         key: the shortened hash of the key concerned, if any.
         note: a short explanation, if any.
     """
@@ -59,7 +59,8 @@ class AuditFollower:
         self._path = path
         self._offset = 0
         self._partial_line = b""
-        self.rotations = 0
+        self.rotations: Counter[str] = Counter()
+        """The number of completed rotations, by target."""
         self.created: set[str] = set()
         """The hashes of the keys whose creation rotator has recorded."""
         self.deleted: defaultdict[str, set[str]] = defaultdict(set)
@@ -94,7 +95,7 @@ class AuditFollower:
             case "key.delete":
                 self.deleted[record["target"]].add(record["key_hash"])
             case "ledger.change":
-                self.rotations += record["change"] == "promote"
+                self.rotations[record["target"]] += record["change"] == "promote"
 
 
 def _to_demo_event(record: dict[str, Any]) -> DemoEvent | None:
@@ -105,11 +106,7 @@ def _to_demo_event(record: dict[str, Any]) -> DemoEvent | None:
     key = (record.get("key_hash") or "")[:SHORT_HASH_LENGTH]
     if record["phase"] == "intent":
         drained = event == "key.disable" and reason == "drained"
-        return DemoEvent(at, target, "drained", key, "proven quiet") if drained else None
-    if event == "step.settled" and record["op"].endswith("/mint"):
-        if record["result"] == "found":
-            return DemoEvent(at, target, "found", key, "its plaintext is lost")
-        return DemoEvent(at, target, "not found", key, "nothing was made")
+        return DemoEvent(at, target, "unused", key) if drained else None
     label = (
         _LEDGER_CHANGE_LABELS.get(record["change"])
         if event == "ledger.change"
@@ -119,6 +116,8 @@ def _to_demo_event(record: dict[str, Any]) -> DemoEvent | None:
         return None
     if record["result"] != "done":
         return DemoEvent(at, target, f"{event} {record['result']}", key, record.get("error") or "")
+    if event == "secret.fence":
+        return DemoEvent(at, target, label, key, "blocks writes of the killed daemon")
     return DemoEvent(
         at, target, label, key, record.get("detail") or _REASON_NOTES.get(reason or "", "")
     )

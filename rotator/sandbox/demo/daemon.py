@@ -8,6 +8,8 @@ import sys
 import threading
 from pathlib import Path
 
+import rotator
+
 
 class Daemon:
     """A ``rotator run`` child process that can be killed and started again."""
@@ -26,6 +28,9 @@ class Daemon:
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
+                # `-m` imports from the working directory first. The user's directory could shadow
+                # a module, and in a checkout rotator may not be installed at all.
+                cwd=Path(rotator.__file__).parent.parent,
             )
 
     def exit_code(self) -> int | None:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import Any
 
 from rotator.adapters.audit.verify import read_lines, verify_audit_trail
 from rotator.core.keys.marker import parse_marker
@@ -18,21 +19,69 @@ from rotator.sandbox.vault import VaultError
 
 
 @dataclass(frozen=True, slots=True)
-class DemoResult:
-    """The demo's one-line summary and its problems. No problems means success."""
+class TargetCounts:
+    """The rotations, old keys and application requests of one target."""
 
-    summary: str
+    name: str
+    rotations: int
+    deleted: int
+    retiring: int
+    calls: int
+    failed: int
+
+
+@dataclass(frozen=True, slots=True)
+class DemoResult:
+    """The outcome of the demo. No problems means success.
+
+    Attributes:
+        lost_key: the hash of the key whose creation the crash interrupted, if any.
+        interrupted: whether a signal ended the demo early.
+    """
+
+    targets: list[TargetCounts]
+    orphans: int
+    audit_intact: bool
+    audit_lines: int
+    lost_key: str | None
     problems: list[str]
+    interrupted: bool = False
+
+    @property
+    def rotations(self) -> int:
+        return sum(target.rotations for target in self.targets)
+
+    @property
+    def calls(self) -> int:
+        return sum(target.calls for target in self.targets)
+
+    @property
+    def failed(self) -> int:
+        return sum(target.failed for target in self.targets)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the document that ``rotator demo --json`` prints."""
+        return {
+            "ok": not self.problems,
+            "rotations": self.rotations,
+            "calls": self.calls,
+            "failed": self.failed,
+            "orphans": self.orphans,
+            "audit": {"ok": self.audit_intact, "lines": self.audit_lines},
+            "lost_key": self.lost_key,
+            "targets": [asdict(target) for target in self.targets],
+            "problems": self.problems,
+        }
 
 
 def has_completed_lifecycles(trail: AuditFollower, lost: str | None) -> bool:
     """Return whether every target has had an old key deleted, and the lost key is deleted too."""
-    return _is_lost_key_deleted(trail, lost) and all(
+    return is_lost_key_deleted(trail, lost) and all(
         trail.deleted[name] - {lost} for name in TARGET_NAMES
     )
 
 
-def _is_lost_key_deleted(trail: AuditFollower, lost: str | None) -> bool:
+def is_lost_key_deleted(trail: AuditFollower, lost: str | None) -> bool:
     """Return whether the key that the crash lost has been deleted, or no key was lost."""
     return lost is None or any(lost in hashes for hashes in trail.deleted.values())
 
@@ -47,7 +96,10 @@ def check_outcome(
     Args:
         lost: the hash of the key whose creation the crash interrupted, if any.
     """
-    ledgers = [ledger for name in TARGET_NAMES if (ledger := _read_ledger(sandbox, name))]
+    ledgers_by_name = {
+        name: ledger for name in TARGET_NAMES if (ledger := _read_ledger(sandbox, name))
+    }
+    ledgers = list(ledgers_by_name.values())
     served = {name: served_hash(sandbox, name) for name in TARGET_NAMES}
     orphans = _find_orphans(sandbox, ledgers, set(served.values()))
     heads = [head.digest for ledger in ledgers for head in ledger.audit_heads]
@@ -59,29 +111,35 @@ def check_outcome(
             first = failures[0]
             key = (first.key_hash or "none")[:SHORT_HASH_LENGTH]
             problems.append(
-                f"{name}: {_pluralize(len(failures), 'call')} failed, first by {first.what} with key {key}"
+                f"{name}: {pluralize(len(failures), 'request')} failed, first with {first.what} for key {key}"
             )
         if key_hash is None or not sandbox.account.works(key_hash):
             problems.append(f"{name}: the served key does not work")
         if not trail.deleted[name] - {lost}:
             problems.append(f"{name}: no old key was deleted")
     problems += [
-        f"{key_hash[:SHORT_HASH_LENGTH]} is neither served nor in a ledger" for key_hash in orphans
+        f"{key_hash[:SHORT_HASH_LENGTH]} is orphaned: it is neither served nor in a ledger"
+        for key_hash in orphans
     ]
-    if lost is not None and not _is_lost_key_deleted(trail, lost):
+    if lost is not None and not is_lost_key_deleted(trail, lost):
         problems.append(
-            f"{lost[:SHORT_HASH_LENGTH]} was lost by the killed daemon and is not removed"
+            f"{lost[:SHORT_HASH_LENGTH]} was orphaned by the crash and has not been deleted"
         )
     problems += map(str, audit.problems)
-    summary = (
-        f"{_pluralize(trail.rotations, 'rotation')}, {_pluralize(report.calls, 'consumer call')}, "
-        f"{len(report.failures):,} failed, {_pluralize(len(orphans), 'orphan')}, "
-        f"audit chain {'broken' if audit.problems else 'intact'}"
-    )
-    return DemoResult(summary, problems)
+    targets = [
+        TargetCounts(
+            name,
+            trail.rotations[name],
+            len(trail.deleted[name] - {lost}),
+            len(ledgers_by_name[name].retiring) if name in ledgers_by_name else 0,
+            *report.counts_for(name),
+        )
+        for name in TARGET_NAMES
+    ]
+    return DemoResult(targets, len(orphans), not audit.problems, audit.lines, lost, problems)
 
 
-def _pluralize(count: int, name: str) -> str:
+def pluralize(count: int, name: str) -> str:
     return f"{count:,} {name}{'' if count == 1 else 's'}"
 
 

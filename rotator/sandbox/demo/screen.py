@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections import deque
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Self
 
@@ -15,38 +17,51 @@ from rich.text import Text
 from rotator.cli.output import escape_controls
 from rotator.sandbox.consumers import Report
 from rotator.sandbox.demo.audit_events import SHORT_HASH_LENGTH, DemoEvent
-from rotator.sandbox.demo.targets import KEY_CACHE_SECONDS, POLICY_SUMMARY, TARGET_NAMES
+from rotator.sandbox.demo.story import EVENT_LEGEND, INTRODUCTION, STAGE_LEGEND, WIDTH
+from rotator.sandbox.demo.targets import TARGET_NAMES
 
 _BAR_WIDTH = 10
 _OLD_KEYS_WIDTH = 78
 _NAME_WIDTH = max(len(name) for name in TARGET_NAMES)
+_TARGET_HEADER = (
+    f"{'TARGET':{_NAME_WIDTH}}  {'CURRENT KEY':{SHORT_HASH_LENGTH + _BAR_WIDTH + 5}}AGE  ROTATION"
+)
 _STYLES = {
-    "born": "cyan",
-    "served": "bold green",
-    "drained": "yellow",
+    "created": "cyan",
+    "published": "bold green",
+    "unused": "yellow",
     "disabled": "magenta",
     "deleted": "red",
     "killed": "bold red",
-    "lost": "bold red",
-    "found": "bold yellow",
     "attention": "bold red",
     "started": "bold",
     "stopped": "bold",
 }
 
 
-class PlainScreen:
-    """The display for pipes and files, which prints one plain line for each event."""
+def _format_row(time: str, target: str, event: str, key: str, note: str) -> str:
+    return (
+        f"{time:>6}  {target:{_NAME_WIDTH}}  {event:9}  {key:{SHORT_HASH_LENGTH}}  {note}".rstrip()
+    )
+
+
+_EVENT_HEADER = _format_row("TIME", "TARGET", "EVENT", "KEY", "")
+
+
+class Screen:
+    """The interface of the demo's displays. This base class shows nothing, as ``--json`` needs."""
 
     def __init__(self) -> None:
         self.start = datetime.now(UTC)
 
     def add_event(self, event: DemoEvent) -> None:
         """Show an event."""
-        click.echo(self.format_event(event))
+
+    def announce(self, text: str, style: str) -> None:
+        """Call out a turn in the story, such as the crash, in at most two lines."""
 
     def show(self, headline: str, targets: Mapping[str, Any], report: Report) -> None:
-        """Show the current status. The plain display does nothing here.
+        """Show the current status.
 
         Args:
             targets: the targets from ``rotator status --json``, by name.
@@ -56,8 +71,7 @@ class PlainScreen:
         """Format an event as one line, with control characters escaped."""
         seconds = max(0.0, (event.at - self.start).total_seconds())
         return escape_controls(
-            f"{seconds:5.1f}s  {event.target:{_NAME_WIDTH}}  {event.what:10}  "
-            f"{event.key:{SHORT_HASH_LENGTH}}  {event.note}".rstrip()
+            _format_row(f"{seconds:.1f}s", event.target, event.what, event.key, event.note)
         )
 
     def __enter__(self) -> Self:
@@ -67,30 +81,52 @@ class PlainScreen:
         pass
 
 
-class LiveScreen(PlainScreen):
+class PlainScreen(Screen):
+    """The display for pipes and files, which prints one plain line for each event."""
+
+    def add_event(self, event: DemoEvent) -> None:
+        click.echo(textwrap.fill(self.format_event(event), WIDTH, subsequent_indent=" " * 8))
+
+    def announce(self, text: str, style: str) -> None:
+        del style
+        click.echo(f"\n{textwrap.fill(text, WIDTH)}\n")
+
+    def __enter__(self) -> Self:
+        click.echo(f"{textwrap.fill(INTRODUCTION, WIDTH)}\n\nEach key goes through these events:")
+        for label, meaning in EVENT_LEGEND.items():
+            click.echo(f"  {label:11}{meaning}")
+        click.echo(f"\n{_EVENT_HEADER}")
+        return self
+
+
+class LiveScreen(Screen):
     """The display for terminals, which is redrawn several times per second."""
 
     def __init__(self, console: Console) -> None:
         super().__init__()
         self._console = console
         self._events: deque[DemoEvent] = deque(maxlen=40)
+        self._narration = INTRODUCTION, ""
         self._live = Live(console=console, auto_refresh=False, vertical_overflow="crop")
 
     def add_event(self, event: DemoEvent) -> None:
-        self._events.append(event)
+        # The screen has no room for a separate legend, so each event carries its explanation.
+        self._events.append(replace(event, note=event.note or EVENT_LEGEND.get(event.what, "")))
+
+    def announce(self, text: str, style: str) -> None:
+        self._narration = text, style
 
     def show(self, headline: str, targets: Mapping[str, Any], report: Report) -> None:
         now = datetime.now(UTC)
         elapsed = (now - self.start).total_seconds()
         head = Text.assemble(("rotator demo", "bold"), f" {elapsed:5.1f}s  {headline}  ")
         rows = [head + _render_call_counts(report.calls, len(report.failures))]
-        rows += [
-            Text(f"{POLICY_SUMMARY}; keys cached for {KEY_CACHE_SECONDS}s", style="dim"),
-            Text(),
-        ]
+        narration, narration_style = self._narration
+        rows += [Text(line, narration_style) for line in textwrap.wrap(narration, WIDTH)]
+        rows += [Text(), Text(_TARGET_HEADER, "bold")]
         for name in TARGET_NAMES:
             rows += _render_target(name, targets.get(name), report, now)
-        rows += [Text(), Text("audit trail", style="bold")]
+        rows += [Text(STAGE_LEGEND, "dim"), Text(), Text(_EVENT_HEADER, "bold")]
         # Leave the terminal's last row empty, because writing to it would scroll the screen.
         height = self._console.height - 1
         for event in list(self._events)[-max(1, height - len(rows)) :]:
@@ -111,7 +147,7 @@ class LiveScreen(PlainScreen):
         self._live.__exit__(None, None, None)
 
 
-def create_screen() -> PlainScreen:
+def create_screen() -> Screen:
     """Return the live screen if standard output is a capable terminal, else the plain display."""
     console = Console(highlight=False, emoji=False, markup=False)
     return (
@@ -122,7 +158,7 @@ def create_screen() -> PlainScreen:
 
 
 def _render_call_counts(calls: int, failed: int) -> Text:
-    return Text(f"{calls:6,} calls  ").append(
+    return Text(f"{calls:5,} requests  ").append(
         f"{failed:,} failed", "bold red" if failed else "green"
     )
 
@@ -133,7 +169,7 @@ def _render_target(name: str, target: Any, report: Report, now: datetime) -> lis
     label = Text(f"{name:{_NAME_WIDTH}}  ", "bold")
     if target is None or target["served"] is None:
         return [
-            Text.assemble(label, f"{'not seen yet':{SHORT_HASH_LENGTH + _BAR_WIDTH + 23}}", calls),
+            Text.assemble(label, f"{'starting':{SHORT_HASH_LENGTH + _BAR_WIDTH + 23}}", calls),
             Text(),
         ]
     served = target["served"]

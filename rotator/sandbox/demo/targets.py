@@ -10,8 +10,6 @@ from rotator.sandbox.vault import VaultError
 TARGET_NAMES = ("support-bot", "chat-frontend", "billing-api", "evals")
 """The target names, in the order of their rotation. A target's jitter derives from its name."""
 
-POLICY_SUMMARY = "every 3-5s, grace 2s, quiet for 1s, quarantine 2s"
-
 KEY_CACHE_SECONDS = 0.8
 """The seconds for which an application caches its key. This is shorter than the grace period."""
 
@@ -48,7 +46,7 @@ def create_initial_keys(sandbox: Sandbox) -> None:
     """Create a key for each target without rotator, and write the key to Vault."""
     for name in TARGET_NAMES:
         created = sandbox.account.create_key(
-            f"Bearer {sandbox.management_key}", {"name": f"{name}, made by hand"}
+            f"Bearer {sandbox.management_key}", {"name": f"{name}, created manually"}
         )
         sandbox.vault.write(f"apps/{name}", {_FIELD: created["key"]})
 

@@ -234,7 +234,7 @@ def _check_vault_token(runtime: Runtime) -> CheckResult:
     if getattr(auth, "wrapped", False):
         hint = "this check used up the wrapped secret id: provide a new one before the next start"
     if "root" in token.policies:
-        detail += "; a daemon should not use a root token: see docs/security.md#a-login-for-rotator"
+        detail += "; a daemon should not use a root token: see `rotator docs security`"
     if token.has_parent:
         hint = "the token is revoked when its parent token expires: for a service, use `vault token create -orphan`"
     if token.uses is not None:

@@ -80,11 +80,8 @@ def test_there_is_no_compiler_and_the_environment_has_no_installer(image: str) -
     assert "No module named pip" in shell(image, "/opt/rotator/bin/python -m pip 2>&1 || true")
 
 
-def test_there_is_no_simulator(image: str) -> None:
-    assert (
-        shell(image, "find /opt/rotator -name sandbox -o -name 'starlette*' 2>/dev/null || true")
-        == ""
-    )
+def test_the_manual_is_included(image: str) -> None:
+    assert shell(image, "rotator docs runbook").startswith("# Runbook")
 
 
 def test_the_runtime_user_owns_no_file_and_cannot_write_to_the_installation(image: str) -> None:

@@ -4,10 +4,6 @@ from __future__ import annotations
 
 import json
 
-import pytest
-from click.testing import CliRunner
-
-from rotator.cli.app import cli
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.stand import DUE, Stand, eventually
 
@@ -81,28 +77,3 @@ def test_an_empty_head_option_is_ignored_with_a_warning(
     assert result.exit_code == 0
     assert "ignoring an empty --head" in result.stderr
     assert "--ledgers" in result.stderr
-
-
-@pytest.mark.parametrize(
-    ("words", "instead"),
-    [
-        (["demo"], "`make demo`"),
-        (["demo", "--seconds", "30", "--json"], "`make demo`"),
-        (["sandbox", "--vault-port", "8200"], "`python -m sandbox`"),
-        (["sandbox", "--help"], "`python -m sandbox`"),
-    ],
-)
-def test_a_removed_command_names_its_replacement(words: list[str], instead: str) -> None:
-    result = CliRunner().invoke(cli, words)
-    assert result.exit_code == 2
-    assert instead in result.stderr
-    assert result.stdout == ""
-
-
-def test_a_command_that_has_moved_is_neither_in_the_help_nor_completed() -> None:
-    for name in ("demo", "sandbox"):
-        assert name not in CliRunner().invoke(cli, ["--help"]).output
-        asked = {"_ROTATOR_COMPLETE": "bash_complete", "COMP_CWORD": "1"}
-        words = {"COMP_WORDS": f"rotator {name[:2]}"}
-        result = CliRunner().invoke(cli, env=asked | words, prog_name="rotator")
-        assert result.output.split() == []

@@ -81,9 +81,9 @@ def print_next_steps(
     echo()
     echo("Keep this file: it identifies this installation's keys. To run rotator permanently:")
     echo()
-    echo("  with systemd     docs/install-systemd.md", wrap=False)
-    echo("  in a container   docs/install-container.md", wrap=False)
-    echo("  on Kubernetes    docs/install-kubernetes.md", wrap=False)
+    echo("  with systemd     `rotator docs install-systemd`", wrap=False)
+    echo("  in a container   `rotator docs install-container`", wrap=False)
+    echo("  on Kubernetes    `rotator docs install-kubernetes`", wrap=False)
     echo("  in a terminal    rotator run", wrap=False)
 
 

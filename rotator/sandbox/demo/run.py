@@ -1,4 +1,4 @@
-"""``python -m sandbox demo``: rotates keys, kills the daemon once, and checks the outcome."""
+"""Runs the demo: rotates keys, kills the daemon once, and checks the outcome."""
 
 from __future__ import annotations
 
@@ -7,26 +7,30 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, redirect_stdout
+from dataclasses import replace
 from datetime import UTC, datetime
 from io import StringIO
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
-
-import click
 
 from rotator.cli.app import cli
 from rotator.core.keys.marker import parse_marker
 from rotator.sandbox.config import AUDIT_FILE_NAME, write_config
 from rotator.sandbox.demo.audit_events import (
     DAEMON_TARGET,
-    SHORT_HASH_LENGTH,
     AuditFollower,
     DemoEvent,
 )
 from rotator.sandbox.demo.daemon import Daemon
-from rotator.sandbox.demo.result import check_outcome, has_completed_lifecycles
-from rotator.sandbox.demo.screen import create_screen
+from rotator.sandbox.demo.result import (
+    DemoResult,
+    check_outcome,
+    has_completed_lifecycles,
+    is_lost_key_deleted,
+    pluralize,
+)
+from rotator.sandbox.demo.screen import Screen
+from rotator.sandbox.demo.story import describe_crash, describe_recovery
 from rotator.sandbox.demo.targets import SETTINGS, create_consumers, create_initial_keys
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.server import Sandbox
@@ -36,49 +40,16 @@ _MAX_OVERTIME_SECONDS = 40.0
 """The extra seconds that a slow machine gets until every target has had an old key deleted."""
 
 
-@click.command(short_help="Watch rotator replace keys, for half a minute.")
-@click.option(
-    "--seconds",
-    type=click.IntRange(5, 600),
-    default=20,
-    show_default=True,
-    help="How long to rotate keys. Below 15, the daemon is not killed.",
-)
-@click.option(
-    "--keep",
-    type=click.Path(file_okay=False, path_type=Path),
-    metavar="DIR",
-    help="Keep the configuration, audit trail and log in this new or empty directory.",
-)
-def demo(*, seconds: int, keep: Path | None) -> None:
-    """Watch rotator replace keys for half a minute, without an account.
-
-    OpenRouter and Vault are simulated on this machine. The daemon is the real one; it is killed
-    once, at the worst moment. Meanwhile applications use the keys. The exit code is 0 only if no
-    call failed, no key was lost, and the audit trail is intact.
-
-    \b
-    Examples:
-      python -m sandbox demo
-      python -m sandbox demo --keep /tmp/demo && rotator audit verify /tmp/demo/audit.jsonl
-    """
-    if keep is not None and keep.is_dir() and any(keep.iterdir()):
-        raise click.UsageError(f"{keep} is not empty")
+def run_demo(folder: Path, seconds: int, screen: Screen) -> DemoResult:
+    """Run the demo, with its configuration, audit trail and log in the empty directory `folder`."""
     with ExitStack() as stack:
-        if keep is None:
-            folder = Path(stack.enter_context(TemporaryDirectory(prefix="rotator-demo-")))
-        else:
-            keep.mkdir(mode=0o700, parents=True, exist_ok=True)
-            folder = keep.resolve()
-            click.echo(f"demo: the configuration, audit trail and log will be in {keep}")
-        problems = _Demo(stack, folder, seconds).run()
-    click.get_current_context().exit(1 if problems else 0)
+        return _Demo(stack, folder, seconds, screen).run()
 
 
 class _Demo:
     """One run of the demo: the sandbox, the applications, the daemon and the display."""
 
-    def __init__(self, stack: ExitStack, folder: Path, seconds: int) -> None:
+    def __init__(self, stack: ExitStack, folder: Path, seconds: int, screen: Screen) -> None:
         self._seconds = seconds
         self._sandbox = stack.enter_context(Sandbox())
         create_initial_keys(self._sandbox)
@@ -89,7 +60,7 @@ class _Demo:
         self._daemon = Daemon(self._config, folder / "daemon.log")
         stack.callback(self._daemon.kill)
         self._start = time.monotonic()
-        self._screen = create_screen()
+        self._screen = screen
         self._targets: dict[str, Any] = {}
         self._lost_hash: str | None = None
         self._killed = False
@@ -103,8 +74,8 @@ class _Demo:
             raise KeyboardInterrupt  # A second Ctrl-C quits immediately.
         self._interrupted = True
 
-    def run(self) -> list[str]:
-        """Run the demo, print its summary, and return the problems that were found."""
+    def run(self) -> DemoResult:
+        """Rotate keys until the time is up, then stop everything and check the outcome."""
         problems = []
         with self._screen:
             self._daemon.start()
@@ -119,23 +90,13 @@ class _Demo:
                 ticks += 1
             if (code := self._daemon.exit_code() or self._daemon.stop()) != 0:
                 problems.append(f"the daemon did not stop properly (exit code {code})")
-            time.sleep(
-                2 * _TICK_SECONDS
-            )  # Show that the applications keep working without the daemon.
+            # Show that the applications keep working without the daemon.
+            time.sleep(2 * _TICK_SECONDS)
             report = self._applications.stop()
             self._show_new_events()
             self._draw()
         result = check_outcome(self._sandbox, self._audit, self._trail, report, self._lost_hash)
-        problems += result.problems
-        retiring = sum(len(target["retiring"]) for target in self._targets.values())
-        deleted = sum(len(hashes - {self._lost_hash}) for hashes in self._trail.deleted.values())
-        click.echo(f"demo: {deleted} old keys deleted; {retiring} still retiring")
-        if self._lost_hash is not None and not problems:
-            click.echo("demo: the restarted daemon found and removed the key that it had lost")
-        for problem in problems:
-            click.echo(f"demo: WRONG: {problem}")
-        click.echo(f"demo: {result.summary}")
-        return problems
+        return replace(result, problems=problems + result.problems, interrupted=self._interrupted)
 
     def _is_over(self) -> bool:
         """Return whether to stop: on a signal, an unplanned daemon exit, or when time is up."""
@@ -162,7 +123,7 @@ class _Demo:
             self._targets = {target["name"]: target for target in targets}
         running = self._daemon.exit_code() is None
         state = "running" if running else "killed" if self._killed else "stopped"
-        headline = f"daemon {state:7}  {self._trail.rotations} rotations"
+        headline = f"daemon {state:7}  {pluralize(self._trail.rotations.total(), 'rotation')}"
         self._screen.show(headline, self._targets, self._applications.report())
 
     def _crash_scenario(self) -> Iterator[None]:
@@ -205,16 +166,18 @@ class _Demo:
         self._daemon.kill()
         self._sandbox.faults.clear()
         self._lost_hash = key_hash
-        now = datetime.now(UTC)
+        self._show_new_events()
         self._screen.add_event(
-            DemoEvent(now, DAEMON_TARGET, "killed", note=f"kill -9, rotating {name}")
+            DemoEvent(datetime.now(UTC), DAEMON_TARGET, "killed", note="kill -9")
         )
-        note = "made, but nobody received its value"
-        self._screen.add_event(DemoEvent(now, name, "lost", key_hash[:SHORT_HASH_LENGTH], note))
+        self._screen.announce(describe_crash(name, key_hash), "bold red")
         for _ in range(5):
             yield
         self._daemon.start()
         self._killed = False
+        while not is_lost_key_deleted(self._trail, key_hash):
+            yield
+        self._screen.announce(describe_recovery(key_hash), "bold green")
 
     def _find_unacknowledged_key(self) -> tuple[str, str] | None:
         """Return the hash and target of a created key that is not in the audit trail yet."""

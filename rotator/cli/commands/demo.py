@@ -1,0 +1,78 @@
+"""``rotator demo``: watch key rotations against simulated services."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import click
+
+from rotator.cli import exit_codes
+from rotator.cli.output import echo, print_json
+
+
+@click.command()
+@click.option(
+    "--seconds",
+    type=click.IntRange(5, 600),
+    default=20,
+    show_default=True,
+    help="How long to rotate keys. Below 15, the daemon is not killed.",
+)
+@click.option(
+    "--keep",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Keep the configuration, audit trail and log in this new or empty directory.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print only the result, as JSON.")
+def demo(*, seconds: int, keep: Path | None, as_json: bool) -> int:
+    """Watch rotator replace keys for half a minute, without an account.
+
+    OpenRouter and Vault are simulated on this machine, and four simulated applications use the
+    keys. The daemon is the real one. The demo kills it in the middle of a rotation, to show how it
+    recovers. The exit code is 0 only if no request failed, no key was orphaned, and the audit
+    trail is intact.
+
+    \b
+    Examples:
+      rotator demo
+      rotator demo --seconds 60
+      rotator demo --keep demo && rotator audit verify demo/audit.jsonl
+    """
+    from rotator.sandbox.demo.run import run_demo
+    from rotator.sandbox.demo.screen import Screen, create_screen
+    from rotator.sandbox.demo.story import NEXT_STEPS, describe_result
+
+    with ExitStack() as stack:
+        if keep is None:
+            folder = Path(stack.enter_context(TemporaryDirectory(prefix="rotator-demo-")))
+        else:
+            folder = _create_empty_directory(keep)
+        result = run_demo(folder, seconds, Screen() if as_json else create_screen())
+    if as_json:
+        print_json(result.to_json())
+    else:
+        for line in ("", *describe_result(result)):
+            echo(line, wrap=False)
+        if keep is not None:
+            echo(f"  The configuration, audit trail and log are in {keep}.")
+        if not result.problems:
+            for line in ("", *NEXT_STEPS):
+                echo(line, wrap=False)
+    return exit_codes.FAILURE if result.problems else exit_codes.DONE
+
+
+def _create_empty_directory(path: Path) -> Path:
+    try:
+        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if any(path.iterdir()):
+            raise click.UsageError(f"{path} is not empty: give --keep a new or empty directory")
+        # Fail here if the directory is read-only, before anything has been started.
+        (path / "daemon.log").touch()
+    except OSError as error:
+        raise click.UsageError(
+            f"cannot write to {path}: {error.strerror}; give --keep another directory"
+        ) from None
+    return path.resolve()

@@ -1,0 +1,91 @@
+"""``rotator docs``: list, print and search the pages of the manual."""
+
+from __future__ import annotations
+
+import click
+
+from rotator.cli import exit_codes
+from rotator.cli.common.markdown import render_markdown
+from rotator.cli.output import echo, is_terminal, print_terminal_hint, terminal_width, warn
+from rotator.core.formatting import format_suggestion
+from rotator.services.manual import load_pages, search_manual
+
+_MAX_COLUMNS = 100
+_MAX_SEARCH_RESULTS = 10
+
+
+def _complete_page(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
+    del ctx, parameter
+    return [name for name in load_pages() if name.startswith(incomplete)]
+
+
+@click.command()
+@click.argument("words", nargs=-1, metavar="[PAGE [SECTION]]", shell_complete=_complete_page)
+@click.option("-s", "--search", is_flag=True, help="Search for the arguments in all pages.")
+def docs(*, words: tuple[str, ...], search: bool) -> int:
+    """Read the manual for this version of rotator.
+
+    Without arguments, the command lists the pages. On a terminal, it shows a page in your pager
+    (PAGER, or less). Otherwise it prints the page as Markdown. PAGE can also be a link, such as
+    the runbook_url of an alert.
+
+    \b
+    Examples:
+      rotator docs                       # list the pages
+      rotator docs runbook               # read a page
+      rotator docs runbook rotatorabsent # read one section
+      rotator docs --search leaked key   # find the sections about a topic
+    """
+    if search:
+        if not words:
+            raise click.UsageError("--search needs at least one word to search for")
+        return _print_search_results(" ".join(words))
+    if not words:
+        _print_contents()
+    elif is_terminal():
+        columns = min(terminal_width(), _MAX_COLUMNS)
+        click.echo_via_pager(render_markdown(_find_text(words), columns))
+    else:
+        click.echo(_find_text(words), nl=False)
+    return exit_codes.DONE
+
+
+def _print_contents() -> None:
+    pages = load_pages()
+    width = max(map(len, pages), default=0) + 2
+    for name, page in pages.items():
+        echo(f"{name:{width}}{page.title}", indent=width)
+    print_terminal_hint("Read a page with `rotator docs PAGE`, or use `--search WORD...`.")
+
+
+def _find_text(words: tuple[str, ...]) -> str:
+    """Return the page or the section that the arguments name."""
+    path, _, anchor = words[0].lower().partition("#")
+    name = path.rpartition("/")[2].removesuffix(".md")
+    anchor = "-".join(words[1:]).lower().replace(" ", "-") or anchor
+    pages = load_pages()
+    if name not in pages:
+        hint = format_suggestion(name, pages) or "run `rotator docs` to list the pages"
+        raise click.UsageError(f"the manual has no page {name!r}; {hint}")
+    page = pages[name]
+    text = page.section_text(anchor) if anchor else page.text
+    if text is None:
+        anchors = [section.anchor for section in page.sections()]
+        hint = format_suggestion(anchor, anchors) or f"run `rotator docs {name}` to read all of it"
+        raise click.UsageError(f"the page {name!r} has no section {anchor!r}; {hint}")
+    return text
+
+
+def _print_search_results(query: str) -> int:
+    sections = search_manual(query)
+    if not sections:
+        warn(f"no section of the manual matches {query!r}; try fewer or shorter words")
+        return exit_codes.FAILURE
+    shown = sections[:_MAX_SEARCH_RESULTS] if is_terminal() else sections
+    for section in shown:
+        anchor = f" {section.anchor}" if section.level > 1 else ""
+        echo(section.title)
+        echo(f"  rotator docs {section.page}{anchor}", wrap=False)
+    if len(shown) < len(sections):
+        echo(f"These are the best {len(shown)} of {len(sections)} matches.")
+    return exit_codes.DONE

@@ -1,0 +1,105 @@
+"""``rotator sandbox``: serve a simulated OpenRouter and a simulated Vault on this machine."""
+
+from __future__ import annotations
+
+import shlex
+import signal
+import threading
+from pathlib import Path
+
+import click
+
+from rotator.cli import exit_codes
+from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
+from rotator.cli.output import echo, warn
+
+_OUTPUT_DIRECTORY = "try-out"
+
+
+def _port_option(name: str, service: str) -> click.Option:
+    return click.Option(
+        [name],
+        type=click.IntRange(0, 65535),
+        default=0,
+        metavar="PORT",
+        help=f"The port of the simulated {service}. Default: any free port.",
+    )
+
+
+@click.command(
+    params=[_port_option("--openrouter-port", "OpenRouter"), _port_option("--vault-port", "Vault")]
+)
+@click.option("--no-vault", is_flag=True, help="Simulate only OpenRouter, and write no files.")
+@click.option("--management-key", metavar="KEY", help="Use this key instead of a random one.")
+def sandbox(
+    *, openrouter_port: int, vault_port: int, no_vault: bool, management_key: str | None
+) -> int:
+    """Simulate OpenRouter and Vault, to try rotator without an account.
+
+    The command writes a sample .env file and a sample configuration to the directory try-out,
+    prints the commands to run in another terminal, and serves until you press Ctrl-C. The services
+    listen only on 127.0.0.1. Their keys and secrets are lost when the sandbox stops.
+
+    \b
+    Examples:
+      rotator sandbox
+      rotator sandbox --openrouter-port 8081 --vault-port 8200
+    """
+    from rotator.sandbox.samples import write_sample_config, write_sample_env_file
+    from rotator.sandbox.server import Sandbox
+
+    stopped = threading.Event()
+    for signal_number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(signal_number, lambda *_: stopped.set())
+    try:
+        services = Sandbox(
+            openrouter_port=openrouter_port,
+            vault_port=vault_port,
+            with_vault=not no_vault,
+            management_key=management_key,
+        )
+    except OSError as error:
+        ports = " or ".join(str(port) for port in (openrouter_port, vault_port) if port)
+        warn(
+            f"cannot listen on port {ports or 'any'}: {error.strerror or error}; "
+            "choose another port"
+        )
+        return exit_codes.FAILURE
+    with services:
+        lines = [
+            f"OpenRouter      {services.openrouter_url}",
+            f"Management key  {services.management_key}",
+        ]
+        if not no_vault:
+            folder = Path(_OUTPUT_DIRECTORY).absolute()
+            try:
+                config = write_sample_config(services, folder)
+                env_file = write_sample_env_file(services, folder)
+            except OSError as error:
+                warn(
+                    f"cannot write the sample files to {folder}: {error.strerror}; "
+                    "run `rotator sandbox` in another directory"
+                )
+                return exit_codes.FAILURE
+            lines += [
+                f"Vault           {services.vault_url}",
+                f"Vault token     {services.vault_token}",
+                "",
+                "To rotate the key in a sample .env file, run this in another terminal:",
+                f"  cd {shlex.quote(str(env_file.parent))}",
+                '  export ROTATOR_CONFIG="$PWD/config.toml"',
+                f'  export {MANAGEMENT_KEY_ENV_VAR}="$(cat ../management-key)"',
+                f"  rotator init --yes --store store --base-url {services.openrouter_url} \\",
+                f"    {env_file.name}",
+                "  rotator rotate chatbot",
+                "  rotator status",
+                "",
+                "Or, to rotate a key in the simulated Vault:",
+                f"  export ROTATOR_CONFIG={shlex.quote(str(config))}",
+                "  rotator check",
+                "  rotator run",
+            ]
+        for line in (*lines, "", "Serving until Ctrl-C."):
+            echo(line, wrap=False)
+        stopped.wait()
+    return exit_codes.DONE

@@ -1,0 +1,69 @@
+"""Lays out a page of the manual for a terminal.
+
+Nothing is truncated and code blocks stay as they are, so that every command can be copied. rich's
+Markdown renderer does neither: it cuts long words in tables, and pads and wraps code.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from itertools import groupby
+
+import click
+
+from rotator.cli.output import wrap_line
+
+_CODE_BLOCK = re.compile(r"^ *```.*\n((?:.*\n)*?) *```$", re.MULTILINE)
+_PAGE_LINK = re.compile(r"\[([^\]]+)\]\(([\w-]+)\.md(?:#[^)]*)?\)")
+_SECTION_LINK = re.compile(r"\[([^\]]+)\]\(#[^)]*\)")
+_LIST_MARKER = re.compile(r" *(?:[*-]|\d+\.) ")
+
+
+def render_markdown(text: str, columns: int) -> str:
+    """Wrap prose and tables to `columns`, and replace links with the commands that follow them."""
+    blocks = []
+    # `split` alternates between the text around code blocks and the contents of the blocks.
+    for index, part in enumerate(_CODE_BLOCK.split(text)):
+        if index % 2:
+            blocks.append(part.rstrip("\n"))
+            continue
+        prose = _SECTION_LINK.sub(r"\1", _PAGE_LINK.sub(r"\1 (`rotator docs \2`)", part))
+        for paragraph in re.split(r"\n\s*\n", prose.strip("\n")):
+            for is_table, lines in groupby(paragraph.splitlines(), lambda line: line[:1] == "|"):
+                render = _render_table if is_table else _render_paragraph
+                blocks.append("\n".join(render(list(lines), columns)))
+    return "\n\n".join(blocks) + "\n"
+
+
+def _render_paragraph(lines: list[str], columns: int) -> Iterator[str]:
+    items: list[str] = []
+    for line in lines:
+        if not items or items[-1].startswith("#") or _LIST_MARKER.match(line):
+            items.append(line)
+        else:
+            items[-1] += f" {line.strip()}"
+    for item in items:
+        marker = _LIST_MARKER.match(item)
+        wrapped = wrap_line(item, columns, marker.end() if marker else 0)
+        yield click.style(wrapped, bold=True) if item.startswith("#") else wrapped
+
+
+def _render_table(lines: list[str], columns: int) -> Iterator[str]:
+    """Align a table's columns if they fit. Otherwise, print each row as an indented entry."""
+    header, *rows = [
+        [cell.strip().replace("\\|", "|") for cell in re.split(r"(?<!\\)\|", line)[1:-1]]
+        for line in lines
+        if line.strip("|-: ")
+    ] or [[]]
+    widths = [max(map(len, column)) for column in zip(header, *rows, strict=False)]
+    if sum(widths) + 2 * (len(widths) - 1) <= columns:
+        for row in (header, *rows):
+            yield "  ".join(map(str.ljust, row, widths)).rstrip()
+        return
+    for row in rows:
+        yield wrap_line("".join(row[:1]), columns, 2)
+        for title, cell in zip(header[1:], row[1:], strict=False):
+            if cell:
+                label = f"{title}: " if title and len(header) > 2 else ""
+                yield wrap_line(f"    {label}{cell}", columns, 6 if label else 4)

@@ -1,0 +1,75 @@
+"""The sample files that ``rotator sandbox`` writes, with which a user can try rotator."""
+
+from __future__ import annotations
+
+from itertools import count
+from pathlib import Path
+
+from rotator.sandbox.config import CONFIG_FILE_NAME, write_config
+from rotator.sandbox.server import Sandbox
+
+USER_SETTINGS_MARKER = "\n# From here on, this file stays as it is when the sandbox starts again.\n"
+"""Separates the generated part of the configuration from the part that the user may edit.
+
+Existing files are split at this exact text, so changing it would discard the user's edits.
+"""
+SETTINGS = """
+[daemon]
+heartbeat = "1s"
+adopt_over = "0s"
+
+[policy.standard]
+every = "1m"
+min_age = "1s"
+grace = "10s"
+drain = { quiet_for = "5s", deadline = "30s", then = "disable", evidence = "usage" }
+quarantine = "10s"
+
+[[target]]
+name = "billing-api"
+secret = "secret/apps/billing"
+field = "OPENROUTER_API_KEY"
+
+[[group]]
+name = "customers"
+members = "secret/customers"
+secret = "secret/customer-keys/{member}"
+key = { limit = 5.0, limit_reset = "monthly" }
+max_limit = 500.0
+
+[group.plan.free]
+limit = 2.0
+
+[group.plan.pro]
+limit = 50.0
+"""
+
+
+def write_sample_config(sandbox: Sandbox, folder: Path) -> Path:
+    """Write a configuration for the simulated Vault, keeping the user's edits to an earlier one."""
+    folder.mkdir(exist_ok=True)
+    previous = folder / CONFIG_FILE_NAME
+    previous_text = previous.read_text("utf-8") if previous.exists() else ""
+    user_settings = previous_text.partition(USER_SETTINGS_MARKER)[2]
+    return write_config(sandbox, folder, USER_SETTINGS_MARKER + (user_settings or SETTINGS))
+
+
+def write_sample_env_file(sandbox: Sandbox, folder: Path) -> Path:
+    """Create a key, and write it to an application's ``.env`` file in a subdirectory of `folder`.
+
+    A subdirectory in which the user has already run ``rotator init`` is left alone, because its
+    configuration and store refer to the keys of an earlier sandbox.
+    """
+    candidates = (folder / ("app" if number == 1 else f"app-{number}") for number in count(1))
+    directory = next(path for path in candidates if not (path / CONFIG_FILE_NAME).exists())
+    directory.mkdir(exist_ok=True)
+    created = sandbox.account.create_key(f"Bearer {sandbox.management_key}", {"name": "chatbot"})
+    env_file = directory / "chatbot.env"
+    env_file.touch(mode=0o600)
+    env_file.write_text(
+        "# The settings of a sample application. The key works only in this sandbox.\n"
+        f"OPENROUTER_BASE_URL={sandbox.openrouter_url}\n"
+        f"OPENROUTER_API_KEY={created['key']}\n",
+        encoding="utf-8",
+    )
+    return env_file

@@ -1,0 +1,104 @@
+"""Lists, reads and searches the manual that ships with rotator."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from rotator.resources import find_shipped_file
+
+_HEADING = re.compile(r"(#{1,6}) +(.+)")
+_COMMENT_LINE = re.compile(r"^<!--.*-->\n", re.MULTILINE)
+"""The markers around generated tables, which a browser does not show either."""
+
+_QUESTION_WORDS = re.compile(
+    r"a|an|are|can|do|does|has|how|i|if|in|is|it|my|of|the|to|what|when|where|which|why"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    """A heading, and its Markdown text up to the next heading of any level."""
+
+    page: str
+    level: int
+    title: str
+    body: str
+
+    @property
+    def anchor(self) -> str:
+        """The name by which links refer to this section, as on GitHub."""
+        return re.sub(r"[^\w\- ]", "", self.title.lower()).replace(" ", "-")
+
+
+@dataclass(frozen=True, slots=True)
+class Page:
+    """A page of the manual. Its name is its file name without ``.md``."""
+
+    name: str
+    text: str
+
+    @property
+    def title(self) -> str:
+        return next((section.title for section in self.sections()), self.name)
+
+    def sections(self) -> Iterator[Section]:
+        headings = []
+        lines = self.text.splitlines(keepends=True)
+        in_code_block = False
+        for number, line in enumerate(lines):
+            in_code_block ^= line.lstrip().startswith("```")
+            if not in_code_block and (heading := _HEADING.match(line)):
+                headings.append((number, len(heading[1]), heading[2]))
+        ends = [number for number, _, _ in headings[1:]] + [len(lines)]
+        for (number, level, title), end in zip(headings, ends, strict=False):
+            yield Section(self.name, level, title, "".join(lines[number + 1 : end]))
+
+    def section_text(self, anchor: str) -> str | None:
+        """Return a section with its subsections, or None if no heading has this anchor."""
+        selected: list[Section] = []
+        for section in self.sections():
+            if selected and section.level <= selected[0].level:
+                break
+            if selected or section.anchor == anchor:
+                selected.append(section)
+        return "".join(f"{'#' * part.level} {part.title}\n{part.body}" for part in selected) or None
+
+
+def load_pages() -> dict[str, Page]:
+    """Return all pages by name: the index first, and then in alphabetical order."""
+    files = sorted(
+        find_shipped_file("docs").glob("*.md"), key=lambda file: (file.stem != "index", file.stem)
+    )
+    return {
+        file.stem: Page(file.stem, _COMMENT_LINE.sub("", file.read_text("utf-8"))) for file in files
+    }
+
+
+def search_manual(query: str) -> list[Section]:
+    """Return the sections that contain every word of a query, best match first.
+
+    Case is ignored, and a word also matches longer words that start with it. Words such as "how"
+    and "the" are ignored, so that the query can be a question.
+    """
+    words = re.findall(r"\w+", query.lower())
+    terms = [word for word in words if not _QUESTION_WORDS.fullmatch(word)] or words
+    if not terms:
+        return []
+    # An underscore separates words too, so that `age` finds `max_age`.
+    patterns = [re.compile(rf"(?<![^\W_]){term}", re.IGNORECASE) for term in terms]
+
+    def relevance(section: Section) -> tuple[int, int]:
+        return (
+            sum(bool(pattern.search(section.title)) for pattern in patterns),
+            min(len(pattern.findall(section.body)) for pattern in patterns),
+        )
+
+    matches = [
+        section
+        for page in load_pages().values()
+        for section in page.sections()
+        if all(pattern.search(f"{section.title}\n{section.body}") for pattern in patterns)
+    ]
+    return sorted(matches, key=relevance, reverse=True)

@@ -1,0 +1,145 @@
+"""`rotator docs` lists, prints and searches the manual, and every reference to a page is valid."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import click
+import pytest
+from click.testing import CliRunner, Result
+
+from rotator.cli.app import cli
+from rotator.cli.commands import docs as docs_command
+from rotator.cli.common.markdown import render_markdown
+from rotator.services import manual
+from tests.support.paths import ROOT
+
+BACKUP = """\
+# Back up the store
+
+Copy it, then [restore it](index.md#restore).
+
+## Restore a backup
+
+<!-- table: steps -->
+```sh
+# not a heading
+cp -a backup store
+```
+
+### Verify
+
+Check `max_age`.
+
+## Schedule
+
+Restore rarely.
+"""
+
+
+@pytest.fixture
+def two_pages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "backup.md").write_text(BACKUP)
+    (tmp_path / "index.md").write_text("# Overview\n")
+    monkeypatch.setattr(manual, "find_shipped_file", lambda _: tmp_path)
+
+
+def docs(*arguments: str) -> Result:
+    return CliRunner().invoke(cli, ["docs", *arguments], prog_name="rotator")
+
+
+@pytest.mark.usefixtures("two_pages")
+class TestCommand:
+    def test_pages_are_listed_with_their_titles(self) -> None:
+        assert docs().stdout == "index   Overview\nbackup  Back up the store\n"
+
+    @pytest.mark.parametrize("name", ["backup", "Backup", "docs/backup.md"])
+    def test_a_pipe_gets_the_markdown_without_comments(self, name: str) -> None:
+        assert docs(name).stdout == BACKUP.replace("<!-- table: steps -->\n", "")
+
+    @pytest.mark.parametrize(
+        "arguments",
+        ["backup restore-a-backup", "backup Restore a backup", "docs/backup.md#restore-a-backup"],
+    )
+    def test_a_section_includes_only_its_subsections(self, arguments: str) -> None:
+        text = docs(*arguments.split()).stdout
+        assert text.startswith("## Restore a backup\n")
+        assert text.endswith("Check `max_age`.\n\n")
+
+    def test_a_terminal_gets_the_rendered_page_in_a_pager(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        paged = []
+        monkeypatch.setattr(docs_command, "is_terminal", lambda: True)
+        monkeypatch.setattr(click, "echo_via_pager", paged.append)
+        assert docs("backup").stdout == ""
+        assert "Copy it, then restore it (`rotator docs index`)." in paged[0]
+
+    @pytest.mark.parametrize(
+        ("arguments", "message"),
+        [
+            ("bakup", 'did you mean "backup"?'),
+            ("../../etc/passwd", "run `rotator docs` to list the pages"),
+            ("backup shedule", 'did you mean "schedule"?'),
+            ("--search", "needs at least one word"),
+        ],
+    )
+    def test_a_wrong_argument_gets_a_next_step(self, arguments: str, message: str) -> None:
+        result = docs(*arguments.split())
+        assert result.exit_code == 2
+        assert message in result.stderr
+
+    def test_a_search_accepts_a_question_and_ranks_headings_first(self) -> None:
+        found = re.findall("rotator docs (.+)", docs("--search", "How do I restore?").stdout)
+        assert found == ["backup restore-a-backup", "backup", "backup schedule"]
+
+    def test_a_search_needs_every_word_in_one_section(self) -> None:
+        assert "backup verify" in docs("-s", "check", "age").stdout
+        assert docs("-s", "check", "rarely").exit_code == 1
+
+
+def test_rendering_wraps_prose_and_wide_tables_but_not_code() -> None:
+    code = "rotator init --store /var/lib/rotator .env"
+    table = "| name | meaning |\n|---|---|\n| `a\\|b` | either the first or the second |"
+    text = f"* one two three four\n  five six seven eight\n\n```sh\n{code}\n```\n\n{table}\n"
+    assert render_markdown(text, 30) == (
+        f"* one two three four five six\n  seven eight\n\n{code}\n\n"
+        "`a|b`\n    either the first or the\n    second\n"
+    )
+
+
+def test_every_page_of_the_manual_can_be_rendered_without_losing_its_code() -> None:
+    for page in manual.load_pages().values():
+        rendered = render_markdown(page.text, 80)
+        for code in re.findall(r"^```sh\n(.+?)\n```$", page.text, re.MULTILINE | re.DOTALL):
+            assert code in rendered, page.name
+
+
+def shipped_texts() -> dict[str, str]:
+    """The source code, templates and deployment files, by path."""
+    files = [ROOT / "config.example.toml"]
+    for folder in ("rotator", "deploy", "examples"):
+        files += (ROOT / folder).rglob("*")
+    return {
+        str(file.relative_to(ROOT)): file.read_text("utf-8", "replace")
+        for file in files
+        if file.is_file() and file.suffix not in {".pyc", ".md"}
+    }
+
+
+def test_every_page_that_a_message_names_exists() -> None:
+    named = {
+        (path, page)
+        for path, text in shipped_texts().items()
+        for page in re.findall(r"rotator\s+docs\s([a-z][\w-]*)", text)
+    }
+    assert len(named) > 10
+    pages = manual.load_pages()
+    assert {(path, page) for path, page in named if page not in pages} == set()
+
+
+def test_no_message_refers_to_a_file_that_only_a_checkout_has() -> None:
+    """A path is fine in a docstring for developers, and in a URL that the Helm chart completes."""
+    reference = re.compile(r"(?<!``)(?<!runbook_url: )(?<!/)docs/[\w-]+\.md")
+    assert [path for path, text in shipped_texts().items() if reference.search(text)] == []

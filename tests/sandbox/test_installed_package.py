@@ -1,0 +1,125 @@
+"""The package is self-sufficient: after an installation, nothing needs a checkout or an extra."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import sysconfig
+import tarfile
+import tomllib
+import venv
+from concurrent.futures import ThreadPoolExecutor
+from importlib.metadata import distribution
+from pathlib import Path
+from zipfile import ZipFile
+
+import pytest
+from packaging.requirements import Requirement
+
+from tests.sandbox.command import run_printed_commands, serving
+from tests.support.paths import ROOT
+
+pytestmark = pytest.mark.slow
+
+PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
+
+
+def run(*command: str | Path, cwd: Path, env: dict[str, str] | None = None) -> str:
+    result = subprocess.run(
+        command, cwd=cwd, env=env, capture_output=True, text=True, check=False, timeout=240
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+def link_distributions(requirements: list[str], folder: Path) -> None:
+    """Link the locked versions of these requirements and their dependencies, and nothing else.
+
+    This avoids downloads, and an import of an undeclared dependency fails as it would for a user.
+    """
+    for requirement in map(Requirement, requirements):
+        if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
+            installed = distribution(requirement.name)
+            for name in {file.parts[0] for file in installed.files} - {"..", "__pycache__"}:
+                if not (folder / name).exists():
+                    (folder / name).symlink_to(installed.locate_file(name))
+            link_distributions(installed.requires or [], folder)
+
+
+@pytest.fixture(scope="module")
+def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A directory with the source distribution, and the wheel that was built from it."""
+    folder = tmp_path_factory.mktemp("dist")
+    build = (sys.executable, "-m", "hatchling", "build", "-d", folder, "-t")
+    run(*build, "sdist", cwd=ROOT)
+    run("tar", "-xzf", next(folder.glob("*.tar.gz")), cwd=folder)
+    run(*build, "wheel", cwd=next(folder.glob("*/pyproject.toml")).parent)
+    return folder
+
+
+def git_url(folder: Path) -> str:
+    """Commit the working tree to a new repository, so that uncommitted changes are tested too."""
+    repository = folder / "rotator.git"
+    run("git", "init", "--bare", repository, cwd=folder)
+    git = ("git", f"--git-dir={repository}", f"--work-tree={ROOT}")
+    tracked = {path.partition("/")[0] for path in run("git", "ls-files", cwd=ROOT).splitlines()}
+    run(*git, "add", "--", *tracked, cwd=ROOT)
+    identity = ("-c", "user.name=test", "-c", "user.email=test@example.com")
+    run(*git, *identity, "commit", "--no-gpg-sign", "--no-verify", "-m", "test", cwd=ROOT)
+    return f"git+{repository.as_uri()}"
+
+
+def install(source: str, folder: Path) -> dict[str, str]:
+    """Install into a new virtual environment, and return the variables of a user's shell."""
+    prefix, build_tools = folder / "venv", folder / "build-tools"
+    venv.create(prefix, symlinks=True)
+    site_packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(prefix)}))
+    link_distributions(PYPROJECT["project"]["dependencies"], site_packages)
+    build_tools.mkdir()
+    link_distributions(["pip", *PYPROJECT["build-system"]["requires"]], build_tools)
+    env = {"PATH": f"{prefix / 'bin'}{os.pathsep}{os.environ['PATH']}", "HOME": str(folder)}
+    pip = (prefix / "bin/python", "-m", "pip", "install", "--no-index", "--no-compile")
+    run(
+        *pip, "--no-build-isolation", source, cwd=folder, env=env | {"PYTHONPATH": str(build_tools)}
+    )
+    return env
+
+
+def install_and_use(source: str, folder: Path) -> None:
+    folder.mkdir()
+    env = install(source, folder)
+    rotator = folder / "venv/bin/rotator"
+
+    result = json.loads(run(rotator, "demo", "--seconds", "5", "--json", cwd=folder, env=env))
+    assert (result["ok"], result["failed"], result["problems"]) == (True, 0, [])
+    assert all(target["rotations"] and target["deleted"] for target in result["targets"])
+    sample = json.loads((ROOT / "docs/json-samples.json").read_bytes())["demo"]
+    assert list(result) == list(sample)
+    assert list(result["targets"][0]) == list(sample["targets"][0])
+
+    with serving([rotator, "sandbox"], folder, env) as output:
+        assert " -> " in run_printed_commands(output, "To rotate the key in", folder, env)
+
+    assert run(rotator, "docs", "runbook", cwd=folder, env=env).startswith("# Runbook\n")
+
+
+def test_the_wheel_and_the_git_url_each_run_the_demo_and_a_rotation(
+    dist: Path, tmp_path: Path
+) -> None:
+    sources = {"wheel": str(next(dist.glob("*.whl"))), "git": git_url(tmp_path)}
+    with ThreadPoolExecutor() as pool:  # concurrently, because the demo mostly waits
+        list(pool.map(install_and_use, sources.values(), (tmp_path / name for name in sources)))
+
+
+def test_both_distributions_contain_the_manual_deployment_files_and_examples(dist: Path) -> None:
+    patterns = ("docs/*.md", "deploy", "examples", "config.example.toml")
+    expected = set(run("git", "ls-files", *patterns, cwd=ROOT).splitlines())
+    with tarfile.open(next(dist.glob("*.tar.gz"))) as sdist:
+        assert expected - {name.partition("/")[2] for name in sdist.getnames()} == set()
+    with ZipFile(next(dist.glob("*.whl"))) as wheel:
+        for name in expected:
+            assert wheel.read(f"rotator/share/{name}") == (ROOT / name).read_bytes(), name
+        top_level = {name.partition("/")[0] for name in wheel.namelist()}
+    assert {name for name in top_level if not name.endswith(".dist-info")} == {"rotator"}
