@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import subprocess
+import sys
 import tomllib
 from email.message import Message
 from importlib.metadata import metadata
@@ -96,4 +97,5 @@ def test_each_dependency_has_an_owner_in_the_import_contract() -> None:
         Requirement(each).name.replace("-", "_") for each in config["project"]["dependencies"]
     }
     no_import = {"tzdata"}  # zoneinfo finds it by itself
-    assert declared - no_import == set(contracts["clients"]["forbidden_modules"])
+    modules = {name.removeprefix("python_") for name in declared - no_import}
+    assert modules == set(contracts["clients"]["forbidden_modules"]) - sys.stdlib_module_names

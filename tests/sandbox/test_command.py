@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -12,7 +13,8 @@ import pytest
 
 from rotator.sandbox.samples import write_sample_env_file
 from rotator.sandbox.server import Sandbox
-from tests.sandbox.command import serving
+from tests.sandbox.command import run_printed_commands, serving
+from tests.support.paths import EXECUTABLE
 
 COMMAND = [sys.executable, "-m", "sandbox"]
 
@@ -25,18 +27,11 @@ def served(tmp_path: Path) -> Iterator[str]:
 
 
 @pytest.mark.slow
-def test_the_generated_configuration_is_enough_to_rotate_a_key(served: str) -> None:
-    config = re.findall(r"export ROTATOR_CONFIG=(/\S+)", served)[0]
-    for words in (["check"], ["run", "--once"], ["rotate", "billing-api"]):
-        done = subprocess.run(
-            [sys.executable, "-m", "rotator", "--config", config, *words],
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=240,
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
-    assert " -> " in done.stdout
+def test_the_printed_commands_rotate_a_key_in_the_simulated_vault(
+    served: str, tmp_path: Path
+) -> None:
+    env = {**os.environ, "PATH": f"{EXECUTABLE.parent}{os.pathsep}{os.environ['PATH']}"}
+    assert " -> " in run_printed_commands(served, "Or, to rotate a key in", tmp_path, env)
 
 
 def test_additions_to_the_generated_configuration_survive_a_restart(

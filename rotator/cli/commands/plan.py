@@ -63,8 +63,8 @@ def plan(
     This is a dry run: it uses the same logic as the daemon, but changes nothing. It reads key values
     only for new targets, to find out what rotator will do with them.
 
-    `rotator docs reasons` explains the reason codes in parentheses. The exit codes are the same as for
-    `rotator status`.
+    `rotator docs reasons` explains the reason codes in parentheses. The exit codes are the same as
+    for `rotator status`.
 
     \b
     Examples:

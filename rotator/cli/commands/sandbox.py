@@ -97,7 +97,8 @@ def sandbox(
                 "Or, to rotate a key in the simulated Vault:",
                 f"  export ROTATOR_CONFIG={shlex.quote(str(config))}",
                 "  rotator check",
-                "  rotator run",
+                "  rotator run --once",
+                "  rotator rotate billing-api",
             ]
         for line in (*lines, "", "Serving until Ctrl-C."):
             echo(line, wrap=False)
