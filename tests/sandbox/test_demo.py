@@ -1,4 +1,4 @@
-"""``rotator demo`` as a separate process, with and without a terminal."""
+"""``rotator demo`` as a separate process. test_installed_package.py checks its other outputs."""
 
 from __future__ import annotations
 
@@ -28,7 +28,6 @@ from rotator.events import Phase, ProcessStop, Result
 from rotator.sandbox.consumers import Report
 from rotator.sandbox.demo.audit_events import AuditFollower
 from rotator.sandbox.demo.result import DemoResult, check_outcome
-from rotator.sandbox.demo.story import NEXT_STEPS
 from rotator.sandbox.demo.targets import TARGET_NAMES, create_initial_keys
 from rotator.sandbox.server import Sandbox
 
@@ -67,27 +66,6 @@ def processes() -> Iterator[list[subprocess.Popen[Any]]]:
         process.wait()
         if process.stdout is not None:
             process.stdout.close()
-
-
-@pytest.mark.slow
-def test_without_a_terminal_the_demo_prints_every_lifecycle_stage_and_a_summary(
-    tmp_path: Path, processes: list[subprocess.Popen[Any]]
-) -> None:
-    process = started(tmp_path, "--seconds", "8")
-    processes.append(process)
-    output, _ = process.communicate(timeout=PATIENCE)
-    assert process.returncode == 0, output
-    lines = output.splitlines()
-    assert NO_FAILURES.search(output)
-    assert "Result: passed" in lines
-    assert tuple(lines[-len(NEXT_STEPS) :]) == NEXT_STEPS
-    assert max(map(len, lines)) <= 80
-    assert "\x1b" not in output
-    for name in TARGET_NAMES:
-        told = [line.split()[2] for line in lines if line.split()[1:2] == [name]]
-        for stage in ("adopted", "created", "published", "unused", "disabled", "deleted"):
-            assert stage in told, f"{name} was not {stage}:\n{output}"
-    assert not list((tmp_path / "temporary").iterdir())
 
 
 @pytest.mark.slow

@@ -10,6 +10,7 @@ import sysconfig
 import tarfile
 import tomllib
 import venv
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from importlib.metadata import distribution
 from pathlib import Path
@@ -18,6 +19,8 @@ from zipfile import ZipFile
 import pytest
 from packaging.requirements import Requirement
 
+from rotator.sandbox.demo.story import NEXT_STEPS
+from rotator.sandbox.demo.targets import TARGET_NAMES
 from tests.sandbox.command import run_printed_commands, serving
 from tests.support.paths import ROOT
 
@@ -87,11 +90,27 @@ def install(source: str, folder: Path) -> dict[str, str]:
     return env
 
 
-def install_and_use(source: str, folder: Path) -> None:
-    folder.mkdir()
-    env = install(source, folder)
-    rotator = folder / "venv/bin/rotator"
+def check_demo_story(rotator: Path, folder: Path, env: dict[str, str]) -> None:
+    temporary = folder / "temporary"
+    temporary.mkdir()
+    output = run(
+        rotator, "demo", "--seconds", "5", cwd=folder, env=env | {"TMPDIR": str(temporary)}
+    )
+    lines = output.splitlines()
+    for name in TARGET_NAMES:
+        events = {line.split()[2] for line in lines if line.split()[1:2] == [name]}
+        assert events >= {"adopted", "created", "published", "unused", "disabled", "deleted"}, (
+            output
+        )
+    assert "Result: passed" in lines
+    assert "applications, 0 failed\n  0 orphaned keys, audit trail intact" in output
+    assert tuple(lines[-len(NEXT_STEPS) :]) == NEXT_STEPS
+    assert max(map(len, lines)) <= 80
+    assert "\x1b" not in output
+    assert not list(temporary.iterdir())
 
+
+def check_demo_json(rotator: Path, folder: Path, env: dict[str, str]) -> None:
     result = json.loads(run(rotator, "demo", "--seconds", "5", "--json", cwd=folder, env=env))
     assert (result["ok"], result["failed"], result["problems"]) == (True, 0, [])
     assert all(target["rotations"] and target["deleted"] for target in result["targets"])
@@ -99,6 +118,12 @@ def install_and_use(source: str, folder: Path) -> None:
     assert list(result) == list(sample)
     assert list(result["targets"][0]) == list(sample["targets"][0])
 
+
+def install_and_use(source: str, folder: Path, check_demo: Callable[..., None]) -> None:
+    folder.mkdir()
+    env = install(source, folder)
+    rotator = folder / "venv/bin/rotator"
+    check_demo(rotator, folder, env)
     with serving([rotator, "sandbox"], folder, env) as output:
         assert " -> " in run_printed_commands(output, "To rotate the key in", folder, env)
 
@@ -108,9 +133,15 @@ def install_and_use(source: str, folder: Path) -> None:
 def test_the_wheel_and_the_git_url_each_run_the_demo_and_a_rotation(
     dist: Path, tmp_path: Path
 ) -> None:
-    sources = {"wheel": str(next(dist.glob("*.whl"))), "git": git_url(tmp_path)}
+    """Each installation checks one of the demo's outputs, because a run takes many seconds."""
     with ThreadPoolExecutor() as pool:  # concurrently, because the demo mostly waits
-        list(pool.map(install_and_use, sources.values(), (tmp_path / name for name in sources)))
+        wheel = str(next(dist.glob("*.whl")))
+        runs = [
+            pool.submit(install_and_use, wheel, tmp_path / "wheel", check_demo_story),
+            pool.submit(install_and_use, git_url(tmp_path), tmp_path / "git", check_demo_json),
+        ]
+    for future in runs:
+        future.result()
 
 
 def test_both_distributions_contain_the_manual_deployment_files_and_examples(dist: Path) -> None:
