@@ -128,7 +128,7 @@ def test_map_returns_all_results_except_those_of_failed_tasks(
 
     done = four.map(work, [target(f"t{number}") for number in range(20)])
     assert sorted(done) == sorted(f"t{number}" for number in range(20) if number != 7)
-    assert "target t7: ValueError" in caplog.text
+    assert "target t7: unexpected ValueError" in caplog.text
 
 
 def test_a_map_that_is_stopped_returns_what_was_done(one: WorkerPool) -> None:

@@ -16,7 +16,7 @@ from tests.unit.engine.harness import Lab
 
 ID = "0123456789abcdef"
 WANTED = InstallationConfig("prod", None, "secret/rotator", frozenset())
-FAILED = "vault: store the installation id: the document is missing after the write"
+FAILED = "store: store the installation id: the document is missing after the write"
 
 
 def losing(choose: Callable[[int], Kind]) -> Context:
@@ -52,6 +52,6 @@ def test_an_id_from_the_last_write_is_found_although_its_response_was_lost() -> 
 def test_a_document_whose_schema_is_not_an_integer_is_rejected(schema: object) -> None:
     ledgers = losing(lambda _: Kind.SLOW).ledgers
     ledgers.write("installation", {"id": ID, "schema": schema}, 0)
-    text = r"^vault: read installation under the state prefix: the document is invalid"
+    text = r"^store: read installation under the state prefix: the document is invalid"
     with pytest.raises(RejectedError, match=text):
         read_installation(ledgers)

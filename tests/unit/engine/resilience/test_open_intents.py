@@ -69,6 +69,6 @@ def test_no_intent_is_closed_if_the_ledger_cannot_be_read() -> None:
     lab.faults.choose = lambda _, name, __: Kind.ERROR if name == "read_ledger" else None
     with pytest.raises(TransientError) as raised:
         close_interrupted_intents(lab.context, lab.targets)
-    assert raised.value.service == "vault"
+    assert raised.value.service == "store"
     assert raised.value.detail == "vault: read_ledger: not now"
     assert settled(lab) == []
