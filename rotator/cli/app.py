@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
@@ -26,7 +26,7 @@ from rotator.cli.config_lookup import (
     find_default_config,
     find_user_config,
 )
-from rotator.cli.output import escape_controls, reserve_stdout_for_audit, warn
+from rotator.cli.output import reserve_stdout_for_audit, warn, warn_lines
 from rotator.errors import (
     AuditUnavailableError,
     ConfigurationError,
@@ -281,6 +281,14 @@ def _import_without_gc(name: str) -> ModuleType:
     return sys.modules[name]
 
 
+class _CommandLineError(click.ClickException):
+    """One of click's errors, printed in the same format as rotator's own."""
+
+    def show(self, file: IO[Any] | None = None) -> None:
+        del file
+        warn_lines(self.message)
+
+
 @contextmanager
 def _sanitize_click_errors() -> Iterator[None]:
     """Redact secrets and escape control characters in click's errors, which quote user input.
@@ -290,14 +298,15 @@ def _sanitize_click_errors() -> Iterator[None]:
     try:
         yield
     except click.ClickException as error:
-        message = "\n".join(map(escape_controls, redact(error.message).split("\n")))
-        # This excludes the subclass that prints the whole help when no command is given.
-        is_usage_error = type(error).show is click.UsageError.show
-        if is_usage_error and (ctx := getattr(error, "ctx", None)) is not None:
-            message += f"\nTry '{ctx.command_path} --help' for help."
-            error.ctx = None  # type: ignore[attr-defined] # or click prints the usage first
-        error.message = message  # type: ignore[misc] # click offers no setter
-        raise
+        if type(error).show not in (click.ClickException.show, click.UsageError.show):
+            raise  # the subclass that prints the whole help when no command is given
+        # click puts each choice of a missing argument on a line of its own.
+        message = redact(error.format_message()).replace("\n\t", " ")
+        if isinstance(error, click.UsageError) and error.ctx is not None:
+            message += f"\nTry '{error.ctx.command_path} --help' for help."
+        replacement = _CommandLineError(message)
+        replacement.exit_code = error.exit_code  # type: ignore[misc] # declared as a class variable
+        raise replacement from None
 
 
 def _reject_empty_arguments(command: click.Command) -> None:

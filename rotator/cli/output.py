@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import csv
 import json
+import os
 import re
 import shutil
 import sys
@@ -16,11 +17,11 @@ from typing import Any
 import click
 
 from rotator.cli.compat import add_legacy_fields
+from rotator.cli.progress import progress_bar
+from rotator.cli.wrapping import wrap_line
 from rotator.redaction import escape_control_characters
 
-_MIN_COLUMN_WIDTH = 8
-_WORD = re.compile(r"\s*(?:`[^`]*`|\S)+")
-"""A word and its leading spaces. A command in backticks is one word, so that it can be copied."""
+_ANSWER_WIDTH = len(" [y/N]: yes")
 
 _FORMULA_START = re.compile(r'(?:^|(?<=;))(?=[\s"]*[=+\-@\uff1d\uff0b\uff0d\uff20])')
 """Matches where a spreadsheet could start a formula, including with a full-width character.
@@ -63,18 +64,15 @@ def _print_line(line: str, indent: int | None, *, err: bool) -> None:
     """Print an escaped line. On a terminal, wrap it unless `indent` is None."""
     if indent is not None and (sys.stderr if err else sys.stdout).isatty():
         line = wrap_line(line, terminal_width(), indent)
-    click.echo(line, err=err)
+    with progress_bar.hidden():
+        click.echo(line, err=err)
 
 
-def wrap_line(line: str, columns: int, indent: int) -> str:
-    """Wrap a line to `columns`, without breaking a word or a command in backticks."""
-    lines = [""]
-    for word in _WORD.findall(line):
-        if lines[-1].strip() and len(lines[-1]) + len(word) > columns:
-            lines.append(" " * indent + word.lstrip())
-        else:
-            lines[-1] += word
-    return "\n".join(lines)
+def wrap_prompt(question: str) -> str:
+    """Wrap an escaped question for standard error, leaving room for the answer on its last line."""
+    if not sys.stderr.isatty():
+        return question
+    return wrap_line(question, terminal_width() - _ANSWER_WIDTH, 2)
 
 
 def short_hash(key_hash: str | None) -> str:
@@ -85,6 +83,14 @@ def short_hash(key_hash: str | None) -> str:
 def warn(text: str) -> None:
     """Print a warning or an error on standard error, with the prefix ``rotator:``."""
     _print_line(f"rotator: {escape_controls(text)}", 2, err=True)
+
+
+def warn_lines(text: str) -> None:
+    """Print an error of several lines like `warn`. Only the first line has the prefix."""
+    first, *others = text.split("\n")
+    warn(first)
+    for line in others:
+        _print_line(escape_controls(line), 2, err=True)
 
 
 def print_terminal_hint(text: str) -> None:
@@ -130,52 +136,45 @@ def print_table(
     *,
     flexible_column: int = 1,
     right_aligned: Collection[int] = (),
+    detail_columns: Sequence[str] = (),
     styles: Mapping[str, str] | None = None,
 ) -> None:
     """Print a table with aligned columns.
 
-    On a terminal, one column is truncated so that the table fits. If too little of that column
-    would remain, or if the output is not a terminal, the table is printed in full, without styles.
+    On a terminal, the table is fitted to the width (see `table_layout`). Otherwise each row is
+    printed in full on one line, without styles.
 
     Args:
         rows: the unescaped cells of each row.
         flexible_column: the index of the column that may be truncated.
         right_aligned: the indexes of the columns to align right.
-        styles: the rich style of a row's first cell, by that cell's text.
+        detail_columns: the titles of the columns that move below their row if space is short.
+        styles: the color of a row's first cell, by that cell's text.
     """
-    cells = [[escape_controls(cell) for cell in row] for row in rows]
-    widths = [
-        max(len(row[index]) for row in [list(header), *cells]) for index in range(len(header))
-    ]
-    header = [
-        title.rjust(widths[index]) if index in right_aligned else title
-        for index, title in enumerate(header)
-    ]
-    for row in cells:
-        for index in right_aligned:
-            row[index] = row[index].rjust(widths[index])
-    width_adjustment = min(0, terminal_width() - 1 - sum(widths) - 2 * (len(widths) - 1))
-    if is_terminal() and widths[flexible_column] + width_adjustment >= min(
-        _MIN_COLUMN_WIDTH, widths[flexible_column]
-    ):
-        widths[flexible_column] += width_adjustment
-        _print_rich_table(header, cells, widths, styles or {})
+    table = [list(header), *([escape_controls(cell) for cell in row] for row in rows)]
+    if not is_terminal():
+        widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+        for row in table:
+            cells = (
+                cell.rjust(width) if index in right_aligned else cell.ljust(width)
+                for index, (cell, width) in enumerate(zip(row, widths, strict=True))
+            )
+            click.echo("  ".join(cells).rstrip())
         return
-    for row in [list(header), *cells]:
-        line = "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True))
-        click.echo(line.rstrip())
+    from rotator.cli.table_layout import fit_table  # imported lazily, to keep `--help` fast
 
-
-def _print_rich_table(
-    header: Sequence[str], cells: list[list[str]], widths: list[int], styles: Mapping[str, str]
-) -> None:
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
-
-    table = Table(box=None, padding=(0, 2, 0, 0), header_style="bold", pad_edge=False)
-    for title, width in zip(header, widths, strict=True):
-        table.add_column(title, width=width, no_wrap=True, overflow="ellipsis")
-    for row in cells:
-        table.add_row(Text(row[0], styles.get(row[0], "")), *(Text(cell) for cell in row[1:]))
-    Console(highlight=False, emoji=False, markup=False, width=terminal_width()).print(table)
+    header_lines, *row_lines = fit_table(
+        table,
+        terminal_width() - 1,
+        name_column=flexible_column,
+        right_aligned=right_aligned,
+        detail_columns=[header.index(title) for title in detail_columns if title in header],
+    )
+    use_styles = not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
+    for line in header_lines:
+        click.echo(click.style(line, bold=True), color=use_styles)
+    for (first_cell, *_), lines in zip(table[1:], row_lines, strict=True):
+        text = "\n".join(lines)
+        if color := (styles or {}).get(first_cell):
+            text = text.replace(first_cell, click.style(first_cell, fg=color), 1)
+        click.echo(text, color=use_styles)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import pwd
 import socket
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from itertools import count
 from typing import BinaryIO, TypeVar
 
 from rotator.config import Config
@@ -35,6 +37,8 @@ class Caller:
             audit events if no audit file is configured. A stream of None means standard output.
         on_audit_fallback: called when an emergency command cannot write the audit file, and starts
             to write audit events to standard error instead.
+        on_progress: receives the label of a task with many items, how many of them are finished,
+            and their total. A task starts with 0 finished items. Calls never overlap.
     """
 
     warn: Callable[[str], None]
@@ -43,6 +47,18 @@ class Caller:
         lambda *_: nullcontext()
     )
     on_audit_fallback: Callable[[AuditUnavailableError], None] = lambda _: None
+    on_progress: Callable[[str, int, int], None] = lambda *_: None
+
+    def start_task(self, label: str, total: int) -> Callable[[], None]:
+        """Report the start of a task, and return a thread-safe function that counts one item."""
+        lock, finished = threading.Lock(), count(1)
+
+        def finish_item() -> None:
+            with lock:
+                self.on_progress(label, next(finished), total)
+
+        self.on_progress(label, 0, total)
+        return finish_item
 
 
 @contextmanager

@@ -282,6 +282,7 @@ def save_settings(
         )
     except CustomerValidationError as error:
         raise invalid_settings_error(error.errors) from None
+    finish_customer = caller.start_task("Customers", len(settings.keys() - errors.keys()))
     for customer, changed in settings.items():
         if customer in errors:
             continue
@@ -289,6 +290,7 @@ def save_settings(
         if (increase := (limit_increases or {}).get(customer)) is not None:
             audited |= {"limit": increase.limit, "until": format_timestamp(increase.until)}
         audit_customer_change(context, groups, customer, audited, reason, caller)
+        finish_customer()
     return errors
 
 

@@ -106,7 +106,8 @@ def operate_on_targets(
     Raises:
         InvalidRequestError: a target does not have the key that was named.
     """
-    seconds = operation_timeout(config, timeout)
+    seconds, targets = operation_timeout(config, timeout), tuple(targets)
+    finish_target = caller.start_task("Targets", len(targets))
 
     def run_operation(target: Target) -> Outcome:
         operation = Operation.start(
@@ -118,6 +119,7 @@ def operate_on_targets(
             reason = Reason(error.reason)
             outcome = Outcome(target.name, ResultCode.FAILED, reason=reason, detail=str(error))
         on_outcome(outcome)
+        finish_target()
         return outcome
 
     try:

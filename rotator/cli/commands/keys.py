@@ -141,8 +141,10 @@ def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
             + [entry.workspace] * has_several_workspaces
             + [_format_owner(entry.owner)] * has_owners
         )
+    # A target says more about a key than the long name that rotator generated for it.
+    detail_columns = ("WORKSPACE", "NAME") if has_owners else ("WORKSPACE",)
     if lines:
-        print_table(header, lines, right_aligned=(3, 4, 5))
+        print_table(header, lines, right_aligned=(3, 4, 5), detail_columns=detail_columns)
     if len(shown_entries) < len(entries):
         echo(f"... and {len(entries) - len(shown_entries)} more, see --all")
     echo()

@@ -160,7 +160,10 @@ def rotate(
 def _ask_to_rotate_all(config: Config, *, compromised: bool, yes: bool) -> None:
     """On a terminal, abort the command unless the operator agrees to rotate every target."""
     groups = f" and of every customer in {', '.join(group.name for group in config.groups)}"
-    scope = f"all {len(config.targets)} targets{groups if config.groups else ''}"
+    count = len(config.targets)
+    scope = ("1 target" if count == 1 else f"all {count} targets") + (
+        groups if config.groups else ""
+    )
     effect = ", and disable all old ones now" if compromised else ""
     confirm_or_abort(f"Replace the keys of {scope}{effect}?", yes=yes)
 

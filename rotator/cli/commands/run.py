@@ -135,9 +135,17 @@ def _print_result(result: SingleRunResult) -> None:
         warn(warning)
 
 
+def _describe_bookkeeping(target: ReconciledTarget) -> str:
+    """Describe a run that changed only a target's ledger, such as the run that adopts its key."""
+    served = target.status.served
+    if served is not None and not served.minted_by_us:
+        return f"tracking the existing key {short_hash(served.hash)}"
+    return "updated its ledger"
+
+
 def _format_target(target: ReconciledTarget) -> Iterator[str]:
     """Yield what the run did to a target and, after a failure, which old keys still work."""
-    fallback = "updated its ledger" if target.actions else "nothing done"
+    fallback = _describe_bookkeeping(target) if target.actions else "nothing done"
     summary = (
         f"{target.name}: {target.status.state}, {summarize_actions(target.actions) or fallback}"
     )

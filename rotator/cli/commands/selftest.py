@@ -27,7 +27,7 @@ from rotator.cli.common.standalone import (
 )
 from rotator.cli.output import echo, print_json, warn
 from rotator.config import Config
-from rotator.core.formatting import format_timestamp, pluralize
+from rotator.core.formatting import format_exact_money, format_timestamp, pluralize
 from rotator.core.selftest import (
     AssumptionResult,
     LeftoverKey,
@@ -180,7 +180,7 @@ def _print_preview(preview: SelftestPreview, request: SelftestRequest) -> None:
     location = f"workspace {workspace}" if workspace else "the default workspace"
     warn(
         f"the self-test will create a few keys named {preview.key_name_prefix}-* in {location} at "
-        f"{preview.base_url}. Each has a limit of at most ${preview.max_key_limit} and expires in "
+        f"{preview.base_url}. Each has a limit of at most {format_exact_money(preview.max_key_limit)} and expires in "
         "an hour, and some get the same creator as one of your keys."
     )
     warn(
@@ -191,7 +191,7 @@ def _print_preview(preview: SelftestPreview, request: SelftestRequest) -> None:
         warn(f"it will call {options.free_model} up to 10 times, which adds up to 10 minutes.")
     if options.paid_model:
         warn(
-            f"it will call {options.paid_model} once with a key whose limit is 0. "
+            f"it will call {options.paid_model} once with a key whose limit is $0. "
             "If OpenRouter does not block the call, you pay for a one-token completion."
         )
     else:

@@ -25,7 +25,7 @@ from rotator.cli.common.status_format import (
     visible_rows,
 )
 from rotator.cli.common.target_format import print_details, target_to_json
-from rotator.cli.output import echo, print_json, print_table
+from rotator.cli.output import echo, is_terminal, print_json, print_table
 from rotator.config import Config
 from rotator.core.formatting import format_age, format_names, format_time_until, pluralize
 from rotator.core.planner.status import TargetStatus
@@ -33,6 +33,15 @@ from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.drain import RetirementStage
 from rotator.services.history import read_recent_entries
 from rotator.services.status_query import StatusReport, StatusRequest, StatusRow, query_status
+
+_STAGE_MEANINGS = {
+    RetirementStage.GRACE: "still works while applications switch",
+    RetirementStage.DRAIN: "still works until it is unused",
+    RetirementStage.LOOK: "still works, and a usage check is due",
+    RetirementStage.DISABLE: "still works, and is about to be disabled",
+    RetirementStage.QUARANTINE: "disabled, and will be deleted",
+    RetirementStage.DELETE: "about to be deleted",
+}
 
 
 @click.command()
@@ -138,10 +147,20 @@ def _print_status_table(rows: list[StatusRow], now: datetime, *, show_all: bool)
         lines.append([str(row.state), row.target.name, key, age, due, _format_stage_counts(view)])
     print_table(("STATE", "TARGET", "KEY", "AGE", "NEXT", "OLD"), lines, styles=STATE_STYLES)
     print_notes(rows, now, show_all=show_all)
+    _explain_stages(shown_rows)
     if any(row.state is TargetState.NEW for row in rows):
         echo()
         echo("rotator has not touched the new targets yet. `rotator plan` shows what it will do.")
     print_state_counts(rows, shown_rows)
+
+
+def _explain_stages(rows: list[StatusRow]) -> None:
+    """On a terminal, explain the stages in the OLD column whose names do not speak for themselves."""
+    stages = {key.progress.stage for row in rows for key in row.view.retiring}
+    meanings = [f"{stage} = {text}" for stage, text in _STAGE_MEANINGS.items() if stage in stages]
+    if meanings and is_terminal():
+        echo()
+        echo(f"Old keys: {'; '.join(meanings)}.")
 
 
 def _format_stage_counts(view: TargetStatus) -> str:

@@ -16,7 +16,8 @@ from click.shell_completion import CompletionItem
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession, resolve_config_path
 from rotator.cli.common.daemon_stdout import open_daemon_stdout
-from rotator.cli.output import reserve_stdout_for_audit, warn
+from rotator.cli.output import reserve_stdout_for_audit, warn, wrap_prompt
+from rotator.cli.progress import progress_bar
 from rotator.config import Config, load
 from rotator.errors import AuditUnavailableError, ConfigurationError
 from rotator.services.connection import Caller
@@ -79,16 +80,17 @@ class InterruptFlag:
 
 def terminal_caller(stopping: Callable[[], bool] = lambda: False) -> Caller:
     """Return the callbacks that connect a service to this command's terminal."""
-    meta = click.get_current_context().meta
+    context = click.get_current_context()
+    context.call_on_close(progress_bar.close)  # an error may leave a task unfinished
 
     def on_audit_fallback(error: AuditUnavailableError) -> None:
-        meta[exit_codes.AUDIT_FALLBACK_META_KEY] = True
+        context.meta[exit_codes.AUDIT_FALLBACK_META_KEY] = True
         advice = "Save the following lines, because they are the only audit record"
         warn(
             f"cannot write the audit file, continuing because this is an emergency. {advice} ({error})"
         )
 
-    return Caller(warn, stopping, _open_audit_stream, on_audit_fallback)
+    return Caller(warn, stopping, _open_audit_stream, on_audit_fallback, progress_bar.update)
 
 
 @contextmanager
@@ -125,7 +127,7 @@ def _open_audit_stream(config: Config, mode: str) -> AbstractContextManager[Bina
 
 def is_confirmed(question: str, *, yes: bool = False) -> bool:
     """Return True if `yes` is set, or else ask the operator. Without a terminal, return False."""
-    return yes or (os.isatty(0) and click.confirm(question, err=True))
+    return yes or (os.isatty(0) and click.confirm(wrap_prompt(question), err=True))
 
 
 def confirm_or_abort(question: str, *, yes: bool) -> None:

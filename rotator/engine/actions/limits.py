@@ -91,7 +91,7 @@ def report_limit_warning(attempt: ActionAttempt, edit: RecordLimitWarning) -> No
     attempt.edit_ledger(edit)
     warning, name = edit.warning, attempt.snapshot.target.name
     log.warning(
-        "target %s has spent %d %% of its limit: %s of %s",
+        "target %s has spent %d%% of its limit: %s of %s",
         name, warning.share, format_money(warning.spent), format_exact_money(warning.limit),
     )  # fmt: skip
     event = TargetSpending(

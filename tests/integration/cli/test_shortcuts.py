@@ -129,3 +129,9 @@ def test_audit_verify_finds_the_configured_trail_with_its_rotated_files(stand: S
     assert f"{len(lines) + len(stand.events())} events" in intact.stdout
     rotated.write_bytes(gzip.compress(b"".join([lines[0], *lines[2:]])))
     assert stand.call("audit", "verify").exit_code == 1
+
+
+def test_the_first_run_names_the_existing_key_that_it_adopted(stand: Stand):
+    stand.put(stand.make_key())
+    adopted = f"billing-api: ok, tracking the existing key {stand.served()[:12]}"
+    assert adopted in stand.call("run", "--once").stdout

@@ -16,7 +16,10 @@ from click.testing import CliRunner
 
 from rotator.cli import exit_codes
 from rotator.cli.app import COMMANDS, cli
-from rotator.cli.output import escape_controls, wrap_line
+from rotator.cli.output import escape_controls, wrap_prompt
+from rotator.cli.progress import format_progress
+from rotator.cli.table_layout import fit_table
+from rotator.cli.wrapping import wrap_line
 from rotator.core.formatting import format_age, format_time_until
 from tests.integration.daemon.test_customers import GROUP, PLANS
 from tests.support.forkserver import ForkedCommand
@@ -59,8 +62,8 @@ def test_a_table_fits_80_columns_and_lists_the_most_severe_states_first(stand: S
     stand.call("run", "--once")
     for command in ("status", "plan"):
         lines = on_a_terminal(stand, command)
-        rows = lines[: lines.index("")]
-        assert all(len(line) <= 80 for line in rows), command
+        assert all(len(line) <= 80 for line in lines), command
+        rows = [line for line in lines[: lines.index("")] if not line.startswith(" ")]
         assert rows[0].startswith("STATE")
         assert rows[1].startswith("foreign")
         assert all(line.startswith("ok ") for line in rows[2:])
@@ -68,6 +71,52 @@ def test_a_table_fits_80_columns_and_lists_the_most_severe_states_first(stand: S
         assert "61 targets: 1 foreign, 60 ok (40 not shown, see --all)" in lines[-2:]
         everything = on_a_terminal(stand, command, "--all")
         assert len([line for line in everything if line.startswith("ok ")]) == 60
+
+
+def test_wide_tables_fit_80_columns_and_keep_every_word_of_the_piped_table(stand: Stand) -> None:
+    stand.write(more=GROUP + PLANS)
+    stand.call("customer", "add", "acme-industries", "--plan", "pro")
+    stand.call("customer", "set", "acme-industries", "--plan", "free", "--from", "friday")
+    stand.call("run", "--once")
+    for words in (["keys"], ["customer", "list"], ["plan", "--all"]):
+        piped = stand.call(*words).stdout.partition("\n\n")[0].splitlines()
+        lines = on_a_terminal(stand, *words)
+        assert max(map(len, piped)) > 80 > max(map(len, lines[: lines.index("")])), words
+        expected = {word for row in piped[1:] for word in row.split()} - {"-"}
+        ages = {word for word in expected if re.fullmatch(r"\d+[smhd]", word)}
+        assert expected - ages <= set(" ".join(lines).split()), words
+
+
+def test_a_table_that_is_too_wide_for_columns_is_printed_as_paragraphs() -> None:
+    table = [["NAME", "KEY", "NOTE"], ["billing-api", "3f9a21c07b44", "-"]]
+    assert fit_table(table, 22, name_column=0) == [[], ["billing-api", "  key: 3f9a21c07b44"]]
+
+
+def test_progress_has_a_count_and_an_estimate() -> None:
+    assert format_progress("Targets", 10, 40, elapsed_seconds=15) == (
+        "Targets  [######------------------]  10/40  about 45s left"
+    )
+
+
+def test_rotating_many_targets_shows_progress_only_on_a_terminal(stand: Stand) -> None:
+    names = [f"app-{number}" for number in range(10)]
+    stand.write(names)
+    lines = on_a_terminal(stand, "rotate", *names)
+    assert any(re.search(r"\] +1/10  about \w+ left$", line) for line in lines)
+    results = [line.removeprefix("\x1b[K") for line in lines if "->" in line]
+    assert sorted(line.partition(":")[0] for line in results) == names
+    assert stand.call("rotate", *names).stderr == ""
+
+
+def test_usage_errors_and_prompts_wrap_between_words(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lines = on_a_terminal(stand, "reload")
+    assert lines[0].startswith("rotator: there is no command 'reload'")
+    assert all(len(line) <= 80 for line in lines)
+    monkeypatch.setenv("COLUMNS", "30")
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    assert wrap_prompt("Disable all old keys now?") == "Disable all old\n  keys now?"
 
 
 def test_a_long_line_breaks_between_words_and_never_within_a_command() -> None:

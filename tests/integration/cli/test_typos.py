@@ -16,7 +16,7 @@ def test_a_misspelled_command_suggests_the_closest_command(stand: Stand) -> None
     result = stand.call("statsu")
     assert result.exit_code == 2
     assert """there is no command 'statsu'; did you mean "status"?""" in result.stderr
-    assert stand.call("xyzzy").stderr.splitlines()[0] == "Error: there is no command 'xyzzy'"
+    assert stand.call("xyzzy").stderr.splitlines()[0] == "rotator: there is no command 'xyzzy'"
 
 
 def test_a_member_subcommand_without_its_group_suggests_the_full_command(stand: Stand) -> None:

@@ -85,7 +85,12 @@ def _print_table(listing: CustomerListing) -> None:
     if any(upcoming_changes(customer.settings.schedules, listing.now) for customer in customers):
         columns.append("NEXT")
     rows = (_table_cells(listing, customer) for customer in customers)
-    print_table(columns, [[row[column] for column in columns] for row in rows], flexible_column=0)
+    print_table(
+        columns,
+        [[row[column] for column in columns] for row in rows],
+        flexible_column=0,
+        detail_columns=("NEXT", "POLICY"),
+    )
     echo()
     echo(pluralize(len(customers), "customer"))
     if listing.outdated_limit_ids:

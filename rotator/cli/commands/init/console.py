@@ -42,7 +42,9 @@ class TerminalConsole:
         if total < _MIN_SECRETS_FOR_PROGRESS_BAR or not sys.stderr.isatty():
             yield from results
             return
-        with click.progressbar(results, total, "Reading secrets", file=sys.stderr) as bar:
+        with click.progressbar(
+            results, total, "Reading secrets", show_pos=True, width=24, file=sys.stderr
+        ) as bar:
             yield from bar
 
     def catch_interrupts(self) -> AbstractContextManager[Callable[[], bool]]:

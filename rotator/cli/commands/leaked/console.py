@@ -9,7 +9,7 @@ import click
 
 from rotator.cli.commands.leaked.input_reader import discard_late_input
 from rotator.cli.commands.leaked.report import print_stop_result
-from rotator.cli.output import echo, escape_controls, short_hash, warn
+from rotator.cli.output import echo, escape_controls, short_hash, warn, wrap_prompt
 from rotator.core.keys.leak_response import LeakAssessment, describe_leak
 from rotator.services.errors import CancelledError
 from rotator.services.leak_response.interaction import (
@@ -71,7 +71,7 @@ class LeakConsole:
         )  # the rest of a slow paste must not count as an answer
         if yes or not os.isatty(0):
             return yes
-        prompt = f"{question} [y/N]"
+        prompt = f"{wrap_prompt(question)} [y/N]"
         return bool(
             click.prompt(prompt, "n", show_default=False, err=True, value_proc=self._parse_answer)
         )
@@ -115,4 +115,4 @@ def _ask_for_target_name(target: str) -> bool:
     if not os.isatty(0):
         return False
     prompt = f"To delete the key anyway, enter the name of that target ({escape_controls(target)})"
-    return bool(click.prompt(prompt, "", show_default=False, err=True) == target)
+    return bool(click.prompt(wrap_prompt(prompt), "", show_default=False, err=True) == target)

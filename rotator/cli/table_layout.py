@@ -1,0 +1,112 @@
+"""Fits a table into the width of a terminal without breaking words.
+
+These steps are applied in order until the table fits:
+
+1. Move the detail columns to an indented line below their row.
+2. Truncate the names to a length that still identifies most of them.
+3. Wrap cells between words, the widest column first.
+4. Truncate the names further.
+5. Give up on columns, and print each row as a paragraph.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from itertools import zip_longest
+
+from rich.cells import cell_len, set_cell_size
+
+from rotator.cli.wrapping import wrap_line
+
+_GAP = "  "
+_COMFORTABLE_NAME_WIDTH = 32
+_MIN_NAME_WIDTH = 16
+_EMPTY_CELLS = ("", "-")
+
+
+def fit_table(
+    table: Sequence[Sequence[str]],
+    width: int,
+    *,
+    name_column: int,
+    right_aligned: Collection[int] = (),
+    detail_columns: Sequence[int] = (),
+) -> list[list[str]]:
+    """Return the lines of each row of a table, whose first row is the header.
+
+    Args:
+        name_column: the index of the only column that may be truncated.
+        detail_columns: the indexes of the columns that may move below their row, in that order.
+    """
+    header = table[0]
+    widths = {index: max(cell_len(row[index]) for row in table) for index in range(len(header))}
+
+    def excess() -> int:
+        return max(0, sum(widths.values()) + len(_GAP) * (len(widths) - 1) - width)
+
+    def truncate_names(min_width: int) -> None:
+        if widths.get(name_column, 0) > min_width:
+            widths[name_column] = max(min_width, widths[name_column] - excess())
+
+    for index in detail_columns:
+        if excess():
+            del widths[index]
+    truncate_names(_COMFORTABLE_NAME_WIDTH)
+    longest_words = {
+        index: max(cell_len(word) for row in table for word in row[index].split(" "))
+        for index in widths
+        if index != name_column
+    }
+    while excess() and (
+        wrappable := [index for index, word in longest_words.items() if widths[index] > word]
+    ):
+        widths[max(wrappable, key=widths.__getitem__)] -= 1
+    truncate_names(_MIN_NAME_WIDTH)
+    if excess():
+        others = range(1, len(header))
+        return [[], *([row[0], *_labeled_lines(header, row, others, width)] for row in table[1:])]
+
+    def column_lines(row: Sequence[str]) -> list[str]:
+        cells = [
+            [_truncate(row[index], size)] if index == name_column else _wrap_cell(row[index], size)
+            for index, size in widths.items()
+        ]
+        return [
+            _GAP.join(
+                _pad(text, size, right=index in right_aligned)
+                for text, (index, size) in zip(texts, widths.items(), strict=True)
+            ).rstrip()
+            for texts in zip_longest(*cells, fillvalue="")
+        ]
+
+    moved = sorted(set(detail_columns) - widths.keys())
+    rows = ([*column_lines(row), *_labeled_lines(header, row, moved, width)] for row in table[1:])
+    return [column_lines(header), *rows]
+
+
+def _labeled_lines(
+    header: Sequence[str], row: Sequence[str], indexes: Sequence[int], width: int
+) -> Iterator[str]:
+    """Yield an indented ``title: value`` for each of these cells that has a value."""
+    for index in indexes:
+        if row[index] not in _EMPTY_CELLS:
+            yield from wrap_line(f"  {header[index].lower()}: {row[index]}", width, 4).split("\n")
+
+
+def _wrap_cell(text: str, width: int) -> list[str]:
+    lines: list[str] = []
+    for word in text.split(" "):
+        if lines and cell_len(f"{lines[-1]} {word}") <= width:
+            lines[-1] += f" {word}"
+        else:
+            lines.append(word)
+    return lines
+
+
+def _truncate(text: str, width: int) -> str:
+    return text if cell_len(text) <= width else f"{set_cell_size(text, width - 1)}\u2026"
+
+
+def _pad(text: str, width: int, *, right: bool) -> str:
+    padding = " " * (width - cell_len(text))
+    return padding + text if right else text + padding

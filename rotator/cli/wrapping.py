@@ -1,0 +1,19 @@
+"""Wraps lines between words."""
+
+from __future__ import annotations
+
+import re
+
+_WORD = re.compile(r"\s*(?:`[^`]*`|\S)+")
+"""A word and its leading spaces. A command in backticks is one word, so that it can be copied."""
+
+
+def wrap_line(line: str, columns: int, indent: int) -> str:
+    """Wrap a line to `columns`, without breaking a word or a command in backticks."""
+    lines = [""]
+    for word in _WORD.findall(line):
+        if lines[-1].strip() and len(lines[-1]) + len(word) > columns:
+            lines.append(" " * indent + word.lstrip())
+        else:
+            lines[-1] += word
+    return "\n".join(lines)
