@@ -24,7 +24,7 @@ from rotator.errors import ConfigurationError, RejectedError, UnauthorizedError
 from rotator.ports import Clock
 from rotator.secret import Secret
 
-COMMANDS_WITHOUT_OPENROUTER = frozenset({"status", "hold", "release"})
+COMMANDS_WITHOUT_OPENROUTER = frozenset({"status", "hold", "release", "store"})
 """The commands that send no requests to OpenRouter, and therefore need no management key."""
 
 MANAGEMENT_KEY_CACHE_SECONDS = 300.0

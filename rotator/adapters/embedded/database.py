@@ -19,6 +19,7 @@ from rotator.adapters.embedded.errors import (
     translate_sqlite_error,
 )
 from rotator.adapters.embedded.files import StoreDirectory
+from rotator.adapters.embedded.move_marker import reject_if_moved
 from rotator.errors import STORE, RejectedError
 from rotator.wait_budget import WaitBudget
 
@@ -90,6 +91,7 @@ class Database:
         *,
         timeout: float,
         may_create: bool = True,
+        allow_moved: bool = False,
         wait_budget: WaitBudget | None = None,
     ) -> None:
         """Remember the settings. Nothing is opened yet.
@@ -99,12 +101,14 @@ class Database:
             timeout: seconds to wait for a lock.
             may_create: whether to create a missing database. If not, the store appears empty, so
                 that a command such as `status` leaves nothing behind at a misspelled path.
+            allow_moved: whether to use a store that has a move marker, as only a move may.
             wait_budget: shortens the wait for a lock in an emergency.
         """
         self.directory = StoreDirectory(directory)
         self.path = directory / DATABASE_NAME
         self._timeout = timeout
         self._may_create = may_create
+        self._allow_moved = allow_moved
         self._wait_budget = wait_budget or WaitBudget()
         self._reader, self._writer = _SharedConnection(), _SharedConnection()
         self._opened_file: tuple[int, int] | None = None
@@ -158,6 +162,9 @@ class Database:
                 with connection:
                     # Each time, because a newer rotator may upgrade the schema while this one runs.
                     self._check_schema_version(connection, operation)
+                    # After BEGIN, because a move holds the write lock while it sets the marker.
+                    if not self._allow_moved:
+                        reject_if_moved(self.directory)
                     yield connection
             except sqlite3.Error as error:
                 # Reconnect next time, so that no page of a damaged database stays cached.
@@ -210,6 +217,8 @@ class Database:
 
     def _connect(self, operation: str, timeout: float) -> sqlite3.Connection:
         """Open the database, and create its tables if it has none."""
+        if not self._allow_moved:
+            reject_if_moved(self.directory)
         try:
             with self._creation_lock:
                 location = self._prepare_file(operation)

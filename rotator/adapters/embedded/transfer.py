@@ -1,0 +1,154 @@
+"""Reads a whole store for a move, and copies it to another directory."""
+
+from __future__ import annotations
+
+import hashlib
+import sqlite3
+import stat
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from rotator.adapters.embedded.database import Database
+from rotator.adapters.embedded.errors import translate_os_error
+from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
+from rotator.adapters.embedded.move_marker import MoveMarker, read_move_marker, write_move_marker
+from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
+from rotator.core.target import FILE_SUFFIX
+from rotator.errors import STORE, RejectedError
+from rotator.ports import Clock
+
+_OPERATION = "move the store"
+
+
+class MovingStore:
+    """The source of a move. Unlike every other user of a store, it ignores the move marker."""
+
+    def __init__(
+        self, directory: Path, timeout: float, clock: Clock, customer_lists: Collection[str]
+    ) -> None:
+        self.database = Database(directory, timeout=timeout, may_create=False, allow_moved=True)
+        self.secrets = EmbeddedSecretStore(
+            self.database, clock.now, clock, lambda path: path not in customer_lists
+        )
+        self.ledgers = EmbeddedLedgerStore(self.database, clock.now)
+        self._timeout = timeout
+
+    def close(self) -> None:
+        self.database.close()
+
+    def read_marker(self) -> MoveMarker | None:
+        return read_move_marker(self.database.directory)
+
+    def write_marker(self, marker: MoveMarker | None) -> None:
+        """Set or remove the marker. Once it is set, no other process can commit a write."""
+        with self.database.writing(_OPERATION):
+            write_move_marker(self.database.directory, marker)
+
+    def import_edits(self, configured_paths: Iterable[str]) -> None:
+        """Make the database agree with the files, which an operator may have created or edited."""
+        for path in {*self.secrets.list_paths(), *configured_paths}:
+            self.secrets.metadata(path)
+
+    def list_files(self) -> dict[str, bytes]:
+        """Return the content of each secret's file, by its name in the store's directory."""
+        with self.database.reading(_OPERATION) as connection:
+            rows = connection.execute("SELECT path, content FROM files ORDER BY path")
+            return {f"{path}{FILE_SUFFIX}": content for path, content in rows}
+
+    def list_shared_files(self) -> tuple[Path, ...]:
+        """Return the secrets' files that users other than their owner may read."""
+        paths = (self.database.directory.path / name for name in self.list_files())
+        with _translating_os_errors(self.database.directory.path):
+            return tuple(
+                path for path in paths if path.lstat().st_mode & (stat.S_IRGRP | stat.S_IROTH)
+            )
+
+    def find_conflicts(self, directory: Path) -> tuple[Path, ...]:
+        """Return the files in a directory that a copy would overwrite with different data."""
+        with self._open(directory, may_create=False) as destination:
+            digest = _digest_rows(destination)
+            is_other_store = digest is not None and digest != _digest_rows(self.database)
+            names = (
+                name
+                for name, content in self.list_files().items()
+                if _read_file(destination, name) not in (None, content)
+            )
+            conflicts = tuple(directory / name for name in names)
+        return (destination.path, *conflicts) if is_other_store else conflicts
+
+    def copy_to(self, directory: Path) -> None:
+        """Copy what is missing in a directory without conflicts, and read everything back.
+
+        Raises:
+            ServiceError: the copy failed, or differs from this store.
+        """
+        files = self.list_files()
+        with (
+            self._open(directory, may_create=True) as destination,
+            self.database.reading(_OPERATION) as source,
+            # One transaction, so that the destination has all of the state or none of it.
+            destination.writing(_OPERATION) as connection,
+        ):
+            for name, content in files.items():
+                if _read_file(destination, name) is None:
+                    with _translating_os_errors(directory / name):
+                        destination.directory.install(name, content)
+            if next(_iter_rows(connection), None) is None:
+                for table, row in _iter_rows(source):
+                    values = ", ".join("?" * len(row))
+                    connection.execute(f'INSERT INTO "{table}" VALUES ({values})', row)  # noqa: S608 - rotator's own tables
+        with self._open(directory, may_create=False) as copy:
+            copy.verify()
+            if _digest_rows(copy) != _digest_rows(self.database) or any(
+                _read_file(copy, name) != content for name, content in files.items()
+            ):
+                detail = (
+                    f"the copy in {directory} differs from the original\n"
+                    "check that no other process uses that directory"
+                )
+                raise RejectedError(STORE, _OPERATION, detail)
+
+    @contextmanager
+    def _open(self, directory: Path, *, may_create: bool) -> Iterator[Database]:
+        database = Database(directory, timeout=self._timeout, may_create=may_create)
+        try:
+            yield database
+        finally:
+            database.close()
+
+
+def _iter_rows(connection: sqlite3.Connection) -> Iterator[tuple[str, tuple[object, ...]]]:
+    """Yield every row with its table's name, in an order that depends only on the content."""
+    tables = connection.execute("SELECT name FROM sqlite_master WHERE type = 'table' ORDER BY name")
+    for (table,) in tables.fetchall():
+        columns = connection.execute(
+            "SELECT cid + 1 FROM pragma_table_info(?) WHERE pk ORDER BY pk", (table,)
+        )
+        order = ", ".join(str(position) for (position,) in columns) or "1"
+        for row in connection.execute(f'SELECT * FROM "{table}" ORDER BY {order}'):  # noqa: S608 - rotator's own tables
+            yield table, row
+
+
+def _digest_rows(database: Database) -> bytes | None:
+    """Return a digest of a database's content, or None if it has no rows."""
+    digest, is_empty = hashlib.sha256(), True
+    with database.reading(_OPERATION) as connection:
+        for row in _iter_rows(connection):
+            digest.update(repr(row).encode())
+            is_empty = False
+    return None if is_empty else digest.digest()
+
+
+def _read_file(database: Database, name: str) -> bytes | None:
+    with _translating_os_errors(database.directory.path / name):
+        file = database.directory.read(name)
+    return None if file is None else file.data
+
+
+@contextmanager
+def _translating_os_errors(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise translate_os_error(_OPERATION, path, error) from None

@@ -1,0 +1,75 @@
+"""Another directory as the destination of a move. The copy is exact, with all versions."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable
+from pathlib import Path
+
+from rotator.adapters.embedded.move_marker import MARKER_NAME
+from rotator.adapters.embedded.transfer import MovingStore
+from rotator.config import Config
+from rotator.core.formatting import format_names
+from rotator.errors import OperatorActionRequiredError
+from rotator.services.connection import Caller
+from rotator.services.errors import InvalidRequestError
+from rotator.services.store_move.workflow import MovePlan, MoveResult, move_store
+
+
+def move_to_directory(
+    config: Config, directory: Path, caller: Caller, confirm: Callable[[MovePlan], bool]
+) -> MoveResult:
+    """Move the embedded store to another directory. Raises what `move_store` raises."""
+    # Links are not resolved: the daemon may be unable to use the path that systemd's link hides.
+    directory = Path(os.path.normpath(directory.absolute()))
+    return move_store(config, _DirectoryDestination(directory), caller, confirm)
+
+
+class _DirectoryDestination:
+    """Implements `Destination`."""
+
+    def __init__(self, directory: Path) -> None:
+        self.name, self.command = str(directory), "store move"
+        self._directory = directory
+
+    def check(self, source: MovingStore, *, is_resumed: bool) -> tuple[str, ...]:
+        del is_resumed
+        self._check_path(source.database.directory.path)
+        if conflicts := source.find_conflicts(self._directory):
+            raise OperatorActionRequiredError(
+                f"{self._directory} already has other data: {format_names(list(map(str, conflicts)))}"
+                ". Choose another directory, or move those files away if nothing uses them"
+            )
+        if shared := source.list_shared_files():
+            names = format_names(list(map(str, shared)))
+            return (f"the new files are private: grant read access again, as for {names}",)
+        return ()
+
+    def copy(self, source: MovingStore) -> tuple[str, ...]:
+        source.copy_to(self._directory)
+        return ()
+
+    def _check_path(self, source: Path) -> None:
+        """Reject a destination that cannot work, before the old store is closed."""
+        directory = self._directory
+        old, new = Path(os.path.realpath(source)), Path(os.path.realpath(directory))
+        if old == new:
+            raise InvalidRequestError(f"the store is already in {directory}")
+        if new.is_relative_to(old):
+            raise InvalidRequestError(f"{directory} is inside the old store: choose another one")
+        existing = next(path for path in (directory, *directory.parents) if os.path.lexists(path))
+        if not os.access(existing, os.W_OK | os.X_OK) or not existing.is_dir():
+            raise InvalidRequestError(
+                f"{existing} is not a directory that you can write to: "
+                "check the path, or run this command as root"
+            )
+        if existing == directory and directory.stat().st_mode & stat.S_IWOTH:
+            raise InvalidRequestError(
+                f"every user can write to {directory}: use a directory of its own for the store"
+            )
+        if (directory / MARKER_NAME).exists():
+            raise OperatorActionRequiredError(
+                f"{directory} has a store that was moved away. To use the directory again, delete "
+                f"its database, its secrets' files and {MARKER_NAME}"
+            )

@@ -1,0 +1,212 @@
+"""The steps of every move: check, confirm, close the old store, copy, and mark the move complete.
+
+The old store is closed before anything is copied. So at no time can two installations manage the
+same keys, and a repeated move finds the content that the interrupted one was copying.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.embedded.move_marker import MARKER_NAME, MoveMarker
+from rotator.adapters.embedded.transfer import MovingStore
+from rotator.config import Config
+from rotator.core.formatting import format_names
+from rotator.engine.context import ledger_document_name, walk_documents
+from rotator.engine.installation import read_installation
+from rotator.engine.storage.audit import audit_command, run_audited
+from rotator.engine.storage.liveness import read_last_run
+from rotator.errors import OperatorActionRequiredError, RotatorError
+from rotator.events import LedgerChange, Phase
+from rotator.services.connection import Caller, current_operator, open_runtime
+from rotator.services.errors import CancelledError, InvalidRequestError
+
+
+@dataclass(frozen=True, slots=True)
+class MovePlan:
+    """What a move copies, and what it leaves behind.
+
+    Attributes:
+        source: the old store's directory.
+        destination: the new store, as messages name it.
+        old_keys: the number of old keys that are not deleted yet.
+        files: the secrets' files, which stay for the applications that still read them.
+        is_resumed: whether an earlier attempt was interrupted.
+        warnings: what the move cannot keep.
+    """
+
+    source: Path
+    destination: str
+    secrets: int
+    targets: int
+    old_keys: int
+    files: tuple[Path, ...]
+    is_resumed: bool
+    warnings: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class MoveResult:
+    """The result of a move.
+
+    Attributes:
+        plan: None if the store had been moved to this destination before.
+        warnings: what the copy lacks, beyond the plan's warnings.
+    """
+
+    destination: str
+    plan: MovePlan | None
+    warnings: tuple[str, ...] = ()
+
+
+class Destination(Protocol):
+    """The new store.
+
+    Attributes:
+        name: identifies the store, in messages and in the old store's marker.
+        command: the command's name in the audit trail.
+    """
+
+    name: str
+    command: str
+
+    def check(self, source: MovingStore, *, is_resumed: bool) -> tuple[str, ...]:
+        """Return warnings, or raise `RotatorError` if the copy would fail or overwrite data."""
+
+    def copy(self, source: MovingStore) -> tuple[str, ...]:
+        """Copy what is missing, verify it by reading it back, and return warnings."""
+
+
+def move_store(
+    config: Config,
+    destination: Destination,
+    caller: Caller,
+    confirm: Callable[[MovePlan], bool],
+) -> MoveResult:
+    """Move the store that `config` names. After an interruption, another call continues.
+
+    Raises:
+        CancelledError: `confirm` returned False.
+        InvalidRequestError: the configuration names no embedded store, or one without state.
+        OperatorActionRequiredError: the store is in use, or the destination has other data.
+        RotatorError: the copy failed. The old store then stays closed.
+    """
+    with closing(_open_source(config)) as source:
+        marker = source.read_marker()
+        if marker == MoveMarker(destination.name, is_complete=True):
+            return MoveResult(destination.name, None)
+        if marker is not None and marker.destination != destination.name:
+            raise OperatorActionRequiredError(_describe_other_move(source, marker))
+        plan = _make_plan(config, source, destination, is_resumed=marker is not None)
+        if not confirm(plan):
+            raise CancelledError
+        with open_runtime(config, "store", caller) as runtime:
+            context = runtime.context(asks=False)  # This runtime cannot read a closed store.
+            runtime.audit_start(context)
+            detail = f"from {plan.source} to {plan.destination}"
+            audit_command(context, destination.command, None, current_operator(), detail)
+            intent = LedgerChange(
+                phase=Phase.INTENT, op=f"{context.new_id()}/move", change="move", base_version=0
+            )
+            warnings = run_audited(
+                context,
+                intent,
+                lambda: _copy(source, destination, caller),
+                precondition=lambda: _close_source(config, source, destination),
+            )
+    return MoveResult(
+        destination.name, plan, tuple(text for text in warnings if text not in plan.warnings)
+    )
+
+
+def _open_source(config: Config) -> MovingStore:
+    if config.store is None:
+        raise InvalidRequestError(
+            f"{config.source} has no [store] table: "
+            "give --config the configuration of the embedded store that you want to move"
+        )
+    lists = {path for group in config.groups for path in group.members}
+    timeout = config.store.timeout.total_seconds()
+    return MovingStore(config.store.path, timeout, SystemClock(), lists)
+
+
+def _describe_other_move(source: MovingStore, marker: MoveMarker) -> str:
+    directory = source.database.directory.path
+    if marker.is_complete:
+        return f"{directory} was already moved to {marker.destination}"
+    return (
+        f"the move of {directory} to {marker.destination} is not finished. Finish it, or abandon "
+        f"it: delete the partial copy, and then {directory / MARKER_NAME}"
+    )
+
+
+def _make_plan(
+    config: Config, source: MovingStore, destination: Destination, *, is_resumed: bool
+) -> MovePlan:
+    """Check that the store is idle and that the destination can take it, and return the plan."""
+    directory = source.database.directory.path
+    if read_installation(source.ledgers) is None:
+        raise InvalidRequestError(
+            f"there is no state to move in {directory}: check `store.path` in {config.source}"
+        )
+    last_run, description = read_last_run(source.ledgers, config.rules) or (None, "")
+    if last_run is not None and last_run.is_daemon_running(SystemClock().now()):
+        raise OperatorActionRequiredError(
+            f"{description}: stop it first. If it was killed, run this command again in ten minutes"
+        )
+    folder = ledger_document_name("")
+    targets, old_keys, claimed = 0, 0, list[str]()
+    for name in walk_documents(source.ledgers, [folder]):
+        ledger = source.ledgers.read(name).document or {}
+        targets, old_keys = targets + 1, old_keys + len(ledger.get("retiring") or ())
+        if ledger.get("claim") is not None:
+            claimed.append(name.removeprefix(folder))
+    if claimed:
+        raise OperatorActionRequiredError(
+            f"an operation on {format_names(claimed)} is in progress or was interrupted. Wait for "
+            "it, or run `rotator run --once` to finish it, and then run this command again"
+        )
+    source.import_edits(target.secret.path for target in config.targets)
+    return MovePlan(
+        source=directory,
+        destination=destination.name,
+        secrets=len(source.secrets.list_paths()),
+        targets=targets,
+        old_keys=old_keys,
+        files=tuple(directory / name for name in source.list_files()),
+        is_resumed=is_resumed,
+        warnings=destination.check(source, is_resumed=is_resumed),
+    )
+
+
+def _close_source(config: Config, source: MovingStore, destination: Destination) -> None:
+    """Close the old store, and check again: it may have changed while the operator read the plan."""
+    marker = source.read_marker()
+    if marker is not None and marker.destination != destination.name:
+        raise OperatorActionRequiredError(_describe_other_move(source, marker))
+    if marker is None:
+        source.write_marker(MoveMarker(destination.name, is_complete=False))
+    try:
+        _make_plan(config, source, destination, is_resumed=marker is not None)
+    except RotatorError:
+        if marker is None:  # Nothing has been copied, so the old store can stay in use.
+            source.write_marker(None)
+        raise
+
+
+def _copy(source: MovingStore, destination: Destination, caller: Caller) -> tuple[str, ...]:
+    try:
+        warnings = destination.copy(source)
+        source.write_marker(MoveMarker(destination.name, is_complete=True))
+    except BaseException:
+        caller.warn(
+            "the move is not finished. All keys keep working, but none is rotated until you run "
+            "this command again"
+        )
+        raise
+    return warnings
