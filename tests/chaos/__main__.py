@@ -12,8 +12,8 @@ from tests.chaos.run import ChaosOptions, run_chaos
 from tests.compatibility.history import COMMITS, HistoryMissingError, Release, unpack
 from tests.support.programs import find_program
 
-MODES = ("single", "raft", "releases")
-"""One Vault that is restarted, three whose leader is killed, or earlier releases running too."""
+MODES = ("single", "raft", "releases", "embedded")
+"""One Vault, three whose leader is killed, earlier releases running too, or the embedded store."""
 
 
 def main(arguments: list[str]) -> int:
@@ -21,12 +21,14 @@ def main(arguments: list[str]) -> int:
     minutes = float(arguments[0]) if arguments else 5.0
     mode = arguments[1] if len(arguments) > 1 else MODES[0]
     seed = int(arguments[2]) if len(arguments) > 2 else random.randrange(1_000_000)
-    vault = find_program("vault")
     if mode not in MODES:
         print(f"MODE is one of {', '.join(MODES)}")
         return 2
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that cleanup stops all processes
     print(f"seed {seed}: make chaos MINUTES={minutes:g} MODE={mode} SEED={seed}", flush=True)
+    if mode == "embedded":
+        return run(ChaosOptions(seconds=minutes * 60, seed=seed, embedded=True), None)
+    vault = find_program("vault")
     if mode != "releases":
         return run(ChaosOptions(seconds=minutes * 60, seed=seed, raft=mode == "raft"), vault)
     exit_code = 0
@@ -44,7 +46,7 @@ def main(arguments: list[str]) -> int:
     return exit_code
 
 
-def run(options: ChaosOptions, vault: Path) -> int:
+def run(options: ChaosOptions, vault: Path | None) -> int:
     """Do one run, print its statistics and violations, and return 0 if there are no violations."""
     folder = Path(tempfile.mkdtemp(prefix="rotator-chaos-"))
     outcome = run_chaos(options, vault, folder, lambda line: print(line, flush=True))

@@ -11,9 +11,11 @@ import subprocess
 import sys
 import threading
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Self
 
 from rotator.sandbox.consumers import ConsumerFleet, ConsumerTarget, Report
+from tests.chaos.env_files import read_env_file
 
 READ_TIMEOUT = 1.0
 """The timeout for Vault reads. A waiting consumer makes no calls, so its key would look idle."""
@@ -21,7 +23,10 @@ READ_TIMEOUT = 1.0
 
 @dataclass(frozen=True, slots=True)
 class ConsumerOptions:
-    """The consumers' options. The fields are the parameters of `ConsumerFleet`."""
+    """The consumers' options. The fields are the parameters of `ConsumerFleet`.
+
+    If `store` is set, the consumers read the files in that directory instead of Vault.
+    """
 
     targets: tuple[ConsumerTarget, ...]
     openrouter_url: str
@@ -29,13 +34,34 @@ class ConsumerOptions:
     vault_token: str
     rate: float
     cache_for: float
+    store: str | None = None
 
     def to_json(self) -> str:
         targets = [
             [target.name, target.mount, target.path, target.field] for target in self.targets
         ]
         fields = (self.openrouter_url, self.vault_url, self.vault_token, self.rate, self.cache_for)
-        return json.dumps([targets, *fields])
+        return json.dumps([targets, *fields, self.store])
+
+
+class FileConsumerFleet(ConsumerFleet):
+    """Consumers that read the embedded store's files.
+
+    A file is replaced atomically and has no outages. So a read that finds no key drops the cached
+    key, and fails the next call, as it would for an application that starts at that moment.
+    """
+
+    store: Path
+
+    def _read(self, vault: object, target: ConsumerTarget) -> str | None:
+        try:
+            key = read_env_file(self.store, target.mount, target.path).get(target.field)
+        except OSError:
+            key = None
+        with self._lock:
+            self._report.reads += 1
+            self._report.failed_reads += not key
+        return key or "no key in the file"
 
 
 class Consumers:
@@ -79,7 +105,7 @@ class Consumers:
 
     @property
     def reads(self) -> tuple[int, int]:
-        """The number of Vault reads, and how many of them failed."""
+        """The number of reads of secrets, and how many of them failed."""
         return self._report["reads"], self._report["failed_reads"]
 
     @property
@@ -121,10 +147,10 @@ def _print_report(report: Report) -> None:
 
 def main() -> None:
     """Run the consumers until standard input is closed."""
-    targets, openrouter_url, vault_url, vault_token, rate, cache_for = json.loads(
+    targets, openrouter_url, vault_url, vault_token, rate, cache_for, store = json.loads(
         sys.stdin.readline()
     )
-    fleet = ConsumerFleet(
+    fleet = (ConsumerFleet if store is None else FileConsumerFleet)(
         [ConsumerTarget(*fields) for fields in targets],
         openrouter_url=openrouter_url,
         vault_url=vault_url,
@@ -133,6 +159,8 @@ def main() -> None:
         cache_for=cache_for,
         read_timeout=READ_TIMEOUT,
     )
+    if store is not None:
+        fleet.store = Path(store)
     input_closed = threading.Event()
 
     def wait_for_end_of_input() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import random
 import signal
 import threading
@@ -12,6 +13,7 @@ from functools import partial
 from typing import Any, ClassVar
 
 from rotator.cli import exit_codes
+from tests.chaos.embedded import connect
 from tests.chaos.harness import CLAIM_SECONDS, Testbed
 from tests.chaos.tcp_proxy import LinkState
 from tests.e2e.harness import Installation, RotatorProcess, eventually
@@ -95,6 +97,14 @@ class FaultInjector(Actor):
             self._fail_openrouter,
             self._rate_limit_openrouter,
         ]
+        if testbed.store is not None:
+            self._kinds = [
+                self._lock_database,
+                self._drop_openrouter_responses,
+                self._stall_openrouter,
+                self._fail_openrouter,
+                self._rate_limit_openrouter,
+            ]
 
     def act(self) -> None:
         while not self._stop_event.is_set():
@@ -143,6 +153,15 @@ class FaultInjector(Actor):
 
     def _drop_vault_responses(self) -> None:
         self._drop_responses("vault")
+
+    # --- the embedded store ------------------------------------------------------------------------
+
+    def _lock_database(self) -> None:
+        """Hold the write lock as a stuck process would, unless a paused daemon already does."""
+        with contextlib.suppress(OSError), connect(self._testbed.store, "rw") as connection:
+            connection.execute("BEGIN IMMEDIATE")
+            self.count["database locked"] += 1
+            self._wait_between(0.5, CLAIM_SECONDS * 1.5)
 
     # --- OpenRouter --------------------------------------------------------------------------------
 
@@ -204,7 +223,8 @@ class FaultInjector(Actor):
     def finish(self) -> None:
         """Wait until the current fault is over, and make sure that no fault remains."""
         self.thread.join()
-        self._testbed.vault_link.set(LinkState.OPEN)
+        if self._testbed.store is None:
+            self._testbed.vault_link.set(LinkState.OPEN)
         self._testbed.sandbox.clear_faults()
         super().finish()
 
@@ -331,3 +351,13 @@ class Killer(Actor):
         self._kill(paused)
         self._stop_event.wait(self._random.uniform(0.0, 2.0))
         self._kill(other)
+
+
+class SecondKiller(Killer):
+    """Runs and kills another daemon all the time, so that two daemons compete for the store."""
+
+    seed_label = "second killer"
+
+    def act(self) -> None:
+        while not self._stop_event.is_set():
+            self._run_and_kill("b", self._lifetime())

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from tests.chaos.consumers import ConsumerOptions, Consumers
+from tests.chaos.embedded import STORE_FOLDER, EmbeddedInstallation
 from tests.chaos.tcp_proxy import TcpProxy
 from tests.compatibility.history import Release
 from tests.e2e.harness import (
@@ -139,7 +140,8 @@ class Testbed:
 
     Attributes:
         folder: the evidence, which is everything that any process wrote.
-        cluster: the real Vault.
+        store: the embedded store's directory, or None if the run uses Vault.
+        cluster: the real Vault. It and its links exist only if the run uses Vault.
         sandbox: the simulated OpenRouter.
         vault_link: the TCP proxy between rotator and Vault, which can be cut.
         recorders: the interceptor of each service's HTTP proxy.
@@ -151,7 +153,7 @@ class Testbed:
     def __init__(
         self,
         folder: Path,
-        vault: Path,
+        vault: Path | None,
         *,
         nodes: int,
         targets: int,
@@ -165,7 +167,9 @@ class Testbed:
         self.targets += CUSTOMERS if self._customers else ()
         self._seed = seed
         self._stack = ExitStack()
-        self.cluster = VaultCluster(vault, folder, nodes)
+        self.store = folder / STORE_FOLDER if vault is None else None
+        if vault is not None:
+            self.cluster = VaultCluster(vault, folder, nodes)
         self.recorders = {"openrouter": SecretRecorder(), "vault": SecretRecorder()}
         self.hosts: dict[str, Installation] = {}
 
@@ -181,21 +185,20 @@ class Testbed:
         self._stack.close()
 
     def _build(self) -> None:
-        stack, cluster = self._stack, self.cluster
-        stack.enter_context(cluster)
+        stack = self._stack
         self.sandbox = stack.enter_context(SandboxProcess())
-        self.vault_link = stack.enter_context(TcpProxy(cluster.ready, self._seed))
-        self.reliable_link = stack.enter_context(TcpProxy(cluster.ready, self._seed))
+        self.credentials = {self.sandbox.management_key}
         openrouter = stack.enter_context(Proxy(self.sandbox.url, record=False))
-        vault = stack.enter_context(Proxy(self.vault_link.url, record=False))
-        openrouter.meddle, vault.meddle = self.recorders["openrouter"], self.recorders["vault"]
+        openrouter.meddle = self.recorders["openrouter"]
+        self._reliable_vault = ReliableVault("", "")
+        vault_url = self._start_vault() if self.store is None else ""
         for name in ("shared", "a", "b"):
-            (self.folder / name).mkdir()
-            self.hosts[name] = self._make_installation(name, openrouter.url, vault.url)
+            (self.folder / name).mkdir(parents=True)
+            self.hosts[name] = self._make_installation(name, openrouter.url, vault_url)
             stack.callback(self.hosts[name].close)
         shared = self.hosts["shared"]
-        self.credentials = {cluster.secrets[0], cluster.secrets[1], self.sandbox.management_key}
-        self.credentials.add(shared.use_approle())
+        if self.store is None:
+            self.credentials.add(shared.use_approle())
         for installation in self.hosts.values():
             installation.auth, installation.environment = shared.auth, dict(shared.environment)
             installation.configure()
@@ -208,14 +211,26 @@ class Testbed:
             shared.write(shared.path_of(target), {OTHER_FIELD: f"of {target}"})
         self.watcher = RetryingWatcher(shared, pause=1.5)
 
+    def _start_vault(self) -> str:
+        """Start Vault and its proxies, and return the address that rotator uses."""
+        stack, cluster = self._stack, self.cluster
+        stack.enter_context(cluster)
+        self.credentials |= {cluster.secrets[0], cluster.secrets[1]}
+        self.vault_link = stack.enter_context(TcpProxy(cluster.ready, self._seed))
+        reliable_link = stack.enter_context(TcpProxy(cluster.ready, self._seed))
+        self._reliable_vault = ReliableVault(reliable_link.url, cluster.root_token)
+        proxy = stack.enter_context(Proxy(self.vault_link.url, record=False))
+        proxy.meddle = self.recorders["vault"]
+        return proxy.url
+
     def _make_installation(self, name: str, openrouter: str, vault: str) -> Installation:
-        installation = Installation(
+        installation = (Installation if self.store is None else EmbeddedInstallation)(
             folder=self.folder / name,
             instance="chaos",
             openrouter=openrouter,
             vault=vault,
             sandbox=self.sandbox,
-            real_vault=ReliableVault(self.reliable_link.url, self.cluster.root_token),
+            real_vault=self._reliable_vault,
             targets=self.targets,
             policy=POLICY,
             daemon=DAEMON,
@@ -255,10 +270,11 @@ class Testbed:
         options = ConsumerOptions(
             targets=tuple(map(self.installation.consumer_of, self.targets)),
             openrouter_url=self.sandbox.url,
-            vault_url=self.reliable_link.url,
-            vault_token=self.cluster.root_token,
+            vault_url=self._reliable_vault.address,
+            vault_token=self._reliable_vault.root_token,
             rate=RATE,
             cache_for=CACHE_FOR,
+            store=None if self.store is None else str(self.store),
         )
         self.consumers = self._stack.enter_context(Consumers(options))
         eventually(

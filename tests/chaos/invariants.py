@@ -127,7 +127,7 @@ def count_publishes(testbed: Testbed) -> int:
 
 
 def secrets_in_files(testbed: Testbed) -> tuple[list[str], int]:
-    """Return the files that contain a fragment of any secret, and the number of secrets."""
+    """Return the files outside the store with a fragment of any secret, and the number of secrets."""
     known = set(testbed.credentials)
     for recorder in testbed.recorders.values():
         known |= recorder.secrets
@@ -135,7 +135,10 @@ def secrets_in_files(testbed: Testbed) -> tuple[list[str], int]:
         json.dumps({target: testbed.ledger(target) for target in testbed.targets}, indent=1),
         encoding="utf-8",
     )
-    return find_secrets(testbed.folder, known), len(known)
+    leaks = find_secrets(testbed.folder, known)
+    if testbed.store is not None:
+        leaks = [leak for leak in leaks if not leak.startswith(f"a secret in {testbed.store}/")]
+    return leaks, len(known)
 
 
 def find_secrets(folder: Path, secrets: Iterable[str]) -> list[str]:

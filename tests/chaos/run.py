@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.chaos import invariants
-from tests.chaos.faults import Actor, FaultInjector, Killer, Operator
+from tests.chaos.faults import Actor, FaultInjector, Killer, Operator, SecondKiller
 from tests.chaos.harness import Testbed
 from tests.chaos.releases import AlternatingReleases, ConcurrentReleases, MixedReleaseOperator
 from tests.compatibility.history import Release
@@ -33,6 +33,7 @@ class ChaosOptions:
         raft: whether Vault has three nodes whose leader is killed, or one node that is restarted.
         release: an earlier release that runs concurrently or in turns with this version. No faults
             are injected into the services in that case.
+        embedded: whether to use the embedded store instead of Vault, with two daemons at a time.
         targets: the number of targets.
     """
 
@@ -40,6 +41,7 @@ class ChaosOptions:
     seed: int
     raft: bool = False
     release: Release | None = None
+    embedded: bool = False
     targets: int = 14
 
     @property
@@ -49,7 +51,9 @@ class ChaosOptions:
         An idle machine reaches several times these numbers.
         """
         minutes = self.seconds / 60
-        if self.release is None:
+        if self.embedded:
+            disturbed = {"kills": 17 * minutes, "database locked": minutes}
+        elif self.release is None:
             disturbed = {
                 "kills": 17 * minutes,
                 "leaders killed" if self.raft else "Vault killed": 2 * minutes,
@@ -95,20 +99,24 @@ class Outcome:
 
 
 def run_chaos(
-    options: ChaosOptions, vault: Path, folder: Path, log: Callable[[str], None] = lambda line: None
+    options: ChaosOptions,
+    vault: Path | None,
+    folder: Path,
+    log: Callable[[str], None] = lambda line: None,
 ) -> Outcome:
     """Do a run and check every invariant. If one is violated, keep the evidence in `folder`."""
     outcome = Outcome(folder)
     nodes = 3 if options.raft else 1
     with Testbed(
         folder,
-        vault,
+        None if options.embedded else vault,
         nodes=nodes,
         targets=options.targets,
         seed=options.seed,
         release=options.release,
     ) as testbed:
-        log(f"Vault with {nodes} node(s), {options.targets} targets; evidence in {folder}")
+        store = "the embedded store" if options.embedded else f"Vault with {nodes} node(s)"
+        log(f"{store}, {options.targets} targets; evidence in {folder}")
         _run_actors(testbed, options, outcome, log)
         log("no more faults: waiting until all targets are idle")
         began = time.monotonic()
@@ -161,7 +169,8 @@ def _run_actors(
     operator.finish()
     daemon.stop()
     for actor in actors:
-        outcome.stats |= dict(sorted(actor.count.items()))
+        for name, count in sorted(actor.count.items()):
+            outcome.stats[name] = outcome.stats.get(name, 0) + count
         outcome.problems += actor.problems
     outcome.problems += [
         f"too little happened: {shortfall}"
@@ -170,7 +179,7 @@ def _run_actors(
 
 
 def _actors(testbed: Testbed, options: ChaosOptions, stop: threading.Event) -> tuple[Actor, ...]:
-    """Return the actor that runs daemons, the operator, and the fault injector if there is one."""
+    """Return the actor that runs daemons, the operator, and the other actors if there are any."""
     if options.release is not None:
         if options.release.knows_customers:
             return ConcurrentReleases(testbed, options.seed, stop), MixedReleaseOperator(
@@ -183,6 +192,7 @@ def _actors(testbed: Testbed, options: ChaosOptions, stop: threading.Event) -> t
         Killer(testbed, options.seed, stop),
         Operator(testbed, options.seed, stop),
         FaultInjector(testbed, options.seed, stop, raft=options.raft),
+        *([SecondKiller(testbed, options.seed, stop)] if options.embedded else []),
     )
 
 

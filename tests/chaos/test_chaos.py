@@ -43,6 +43,18 @@ def test_no_call_fails_and_no_key_is_orphaned_when_the_raft_leader_is_killed_rep
     assert outcome.stats["keys left"] == 0
 
 
+@pytest.mark.full
+def test_no_call_fails_and_no_key_is_orphaned_when_two_daemons_share_the_embedded_store(
+    tmp_path: Path,
+) -> None:
+    options = ChaosOptions(SECONDS / 2, SEED, embedded=True)
+    outcome = run_chaos(options, None, tmp_path / "evidence", print)
+    print(outcome.table())
+    assert outcome.problems == [], f"make chaos MINUTES=1 MODE=embedded SEED={SEED}"
+    assert outcome.stats["failed calls"] == 0
+    assert outcome.stats["keys left"] == 0
+
+
 @pytest.mark.parametrize("number", side_by_side())
 def test_no_call_fails_and_no_target_stalls_while_an_earlier_release_runs_too(
     vault_binary: Path, tmp_path: Path, released: Callable[[int], Path], number: int

@@ -1,0 +1,60 @@
+"""An installation on the embedded store, inspected without any of rotator's store code."""
+
+from __future__ import annotations
+
+import json
+import re
+import sqlite3
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+from tests.chaos.env_files import read_env_file
+from tests.e2e.harness import MOUNT, Installation
+
+STORE_FOLDER = "store"
+"""The store's directory in the evidence. It is the only place that may contain keys."""
+
+
+@contextmanager
+def connect(store: Path, mode: str) -> Iterator[sqlite3.Connection]:
+    """Open the database. A lock that is not released raises `OSError`, like an outage of Vault."""
+    try:
+        uri = f"file:{store}/rotator.db?mode={mode}"
+        with closing(sqlite3.connect(uri, 1.0, uri=True, isolation_level=None)) as connection:
+            yield connection
+    except sqlite3.OperationalError as error:
+        raise OSError(str(error)) from None
+
+
+class EmbeddedInstallation(Installation):
+    """Uses ``[store]`` instead of ``[vault]``. All hosts of a run share one directory."""
+
+    @property
+    def store(self) -> Path:
+        return self.folder.parent / STORE_FOLDER
+
+    def configuration(self, **policy: str) -> str:
+        table = f'[store]\npath = "{self.store}"\ntimeout = "{self.timeout}"\n'
+        return re.sub(r"(?ms)^\[vault\]\n.*?(?=^\[)", table, super().configuration(**policy))
+
+    def ledger(self, target: str) -> dict[str, Any] | None:
+        with connect(self.store, "ro") as connection:
+            row = connection.execute(
+                "SELECT document FROM versions WHERE kind = 'state' AND path = ?"
+                " ORDER BY number DESC LIMIT 1",
+                (f"targets/{target}",),
+            ).fetchone()
+        return None if row is None else json.loads(row[0])
+
+    def read(self, path: str) -> dict[str, Any] | None:
+        """Return what is in a secret's file. A file has no version."""
+        return {"data": read_env_file(self.store, MOUNT, path), "metadata": {"version": 0}}
+
+    def write(self, path: str, data: Mapping[str, Any]) -> None:
+        self.store.mkdir(0o700, exist_ok=True)
+        file = self.store / MOUNT / f"{path}.env"
+        file.parent.mkdir(0o700, parents=True, exist_ok=True)
+        file.touch(0o600)
+        file.write_text("".join(f"{name}='{value}'\n" for name, value in data.items()))
