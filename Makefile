@@ -96,7 +96,7 @@ simulate: venv  ## run the simulator for SEEDS seeds, starting at FIRST
 pairs: venv  ## run a rotation with every pair of faults (an hour and a half)
 	$(BIN)/python -m tests.unit.engine.pairs $(ARGS)
 
-chaos: tools  ## kill the daemon for MINUTES beside a real Vault; MODE=raft or MODE=releases: see tests/README.md
+chaos: tools  ## kill the daemon for MINUTES beside a real Vault; MODE=raft, releases or embedded: see tests/README.md
 	$(BIN)/python -m tests.chaos $(MINUTES) $(MODE) $(SEED)
 
 day: tools  ## simulate operators beside a daemon with its defaults and a real Vault, for MINUTES
@@ -111,10 +111,12 @@ midnight: tools  ## apply scheduled changes to CHANGES (1000) of CUSTOMERS (5000
 coverage: tools  ## list the lines that `test` and `test-slow` never reach
 	$(PYTEST) -m "not full" --cov $(ARGS)
 
-bench: tools  ## what rotation, start and memory cost, beside bare calls and bare imports (10 minutes)
+bench: tools  ## what rotation, start and memory cost, beside bare calls and bare imports (20 minutes)
 	$(BIN)/python -m bench.start
 	$(BIN)/python -m bench.rotate
 	$(BIN)/python -m bench.daemon
+	$(BIN)/python -m bench.embedded rotations
+	$(BIN)/python -m bench.embedded memory
 
 lint: venv  ## check style, formatting, types, the direction of imports, workflows and the documentation
 	$(BIN)/ruff check .

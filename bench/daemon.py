@@ -68,11 +68,13 @@ def run_until_resynced(services: Servers, command: list[str]) -> Iterator[subpro
             if json.loads(line)["event"] == "resync":
                 break
         threading.Thread(target=daemon.stderr.read, daemon=True).start()
-        yield daemon
-        daemon.terminate()
+        try:
+            yield daemon
+        finally:
+            daemon.terminate()
 
 
-def measure_idle_memory(services: Servers, target_count: int) -> float:
+def measure_idle_memory(services: Servers, target_count: int, idle_seconds: float) -> float:
     """Return the memory in MiB of an idle daemon whose targets all serve a key."""
     names = [f"target-{number:05}" for number in range(target_count)]
     bearer = {"Authorization": f"Bearer {services.management_key}"}
@@ -89,7 +91,7 @@ def measure_idle_memory(services: Servers, target_count: int) -> float:
     with run_until_resynced(services, command):
         pass  # The first daemon only creates the ledgers.
     with run_until_resynced(services, command) as daemon:
-        threading.Event().wait(IDLE_SECONDS)
+        threading.Event().wait(idle_seconds)
         return resident_memory(daemon)
 
 
@@ -97,6 +99,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--runs", type=int, default=9)
     parser.add_argument("--targets", type=int, default=10_000)
+    parser.add_argument("--idle", type=float, default=IDLE_SECONDS, metavar="SECONDS")
     arguments = parser.parse_args()
     with start_servers() as services:
         command = [*services.configure(f"target-{number}" for number in range(1000)), "run"]
@@ -117,10 +120,8 @@ def main() -> None:
         libraries.communicate("\n")
     for targets in (arguments.targets // 10, arguments.targets):
         with start_servers() as services:
-            print(
-                f"  {targets:6} targets   {measure_idle_memory(services, targets):6.0f} MiB",
-                flush=True,
-            )
+            memory = measure_idle_memory(services, targets, arguments.idle)
+            print(f"  {targets:6} targets   {memory:6.0f} MiB", flush=True)
     print("  target: 150 MiB for 10,000 targets, growing linearly")
 
 

@@ -21,17 +21,19 @@ from tests.support.servers.vault_server import VaultServer
 
 FIELD = "OPENROUTER_API_KEY"
 CONFIG = """\
-instance = "bench"
+instance = "{instance}"
 [openrouter]
 base_url = "{openrouter}"
 management_key = {{ env = "BENCH_MANAGEMENT_KEY" }}
 writes_per_minute = 6000
+{store}[audit]
+path = "{audit}"
+"""
+VAULT = """\
 [vault]
 address = "{vault}"
 auth = {{ method = "token", token = {{ env = "BENCH_VAULT_TOKEN" }} }}
 state = "secret/rotator"
-[audit]
-path = "{folder}/audit.jsonl"
 """
 TARGET = '[[target]]\nname = "{name}"\nsecret = "secret/apps/{name}"\nfield = "{field}"\n'
 
@@ -46,10 +48,25 @@ class Servers:
     vault: str
     vault_token: str
 
-    def configure(self, names: Iterable[str]) -> list[str]:
-        """Write a configuration with these targets, and return the command line that uses it."""
-        path = self.folder / "config.toml"
-        head = CONFIG.format(openrouter=self.openrouter, vault=self.vault, folder=self.folder)
+    @property
+    def store(self) -> Path:
+        """The directory of the embedded store."""
+        return self.folder / "store"
+
+    def configure(self, names: Iterable[str], *, embedded: bool = False) -> list[str]:
+        """Write a configuration with these targets, and return the command line that uses it.
+
+        With `embedded`, it is that of a second installation, which uses the embedded store.
+        """
+        path = self.folder / ("embedded.toml" if embedded else "config.toml")
+        head = CONFIG.format(
+            instance="embedded" if embedded else "bench",
+            openrouter=self.openrouter,
+            store=f'[store]\npath = "{self.store}"\n'
+            if embedded
+            else VAULT.format(vault=self.vault),
+            audit=self.folder / ("embedded.jsonl" if embedded else "audit.jsonl"),
+        )
         path.write_text(head + "".join(TARGET.format(name=name, field=FIELD) for name in names))
         return [sys.executable, "-m", "rotator", "--config", str(path)]
 
