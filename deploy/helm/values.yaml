@@ -1,50 +1,56 @@
-# The image with its tag or digest. A release has its own here; from a checkout, name the one that you built.
+# The image, with its tag or digest. A released chart sets this value. In a checkout, set it to the
+# image that you built.
 image: ""
 
-# rotator's configuration: --set-file config=config.toml. In a file of values it is the text itself, indented:
+# rotator's configuration. On the command line, use --set-file config=config.toml. In a values file,
+# give the text of the configuration, not its file name:
 #   config: |
 #     instance = "main"
 #     ...
 config: ""
 
-# The name of a Secret that exists already. Each of its fields becomes a file in /run/secrets/rotator, to which the
-# configuration can refer: management_key = { file = "/run/secrets/rotator/management-key" }
+# The name of an existing Secret. Each of its keys is mounted as a file in /run/secrets/rotator, which
+# the configuration can refer to: management_key = { file = "/run/secrets/rotator/management-key" }
 secret: ""
 
-# A restart takes seconds and a rotation can wait for it, so one is enough. Several share the work.
+# One replica is usually enough, because a restart only delays rotations by seconds. Several replicas
+# share the work.
 replicas: 1
 
-# With a schedule such as "*/15 * * * *", a CronJob does what is due then, and there is no daemon.
+# A cron schedule, such as "*/15 * * * *". If set, the chart creates a CronJob that runs
+# `rotator run --once` instead of a Deployment.
 schedule: ""
 
 resources:
-  # No limit on processor time: rotator is idle most of the time.
+  # There is no CPU limit, because rotator is idle most of the time.
   requests:
     cpu: 20m
     memory: 96Mi
   limits:
     memory: 256Mi
 
-# The user and group that the pods run as. OpenShift chooses one for each namespace: there, use auto.
+# The user and group ID of the pods. On OpenShift, which assigns IDs to each namespace, use auto.
 user: 10001
 
-# More of the pod's specification: nodeSelector, tolerations, affinity, imagePullSecrets and so on.
+# Additional fields of the pod spec, such as nodeSelector, tolerations, affinity or imagePullSecrets.
 pod: {}
 
-# Lets the pods reach DNS, Vault and the internet (port 443).
+# Restricts egress to DNS, port 443 and the ports below, and ingress to the namespaces below.
 networkPolicy:
   enabled: true
-  # The namespaces that reach the metrics and the status page, at port 9464.
+  # The namespaces that may reach the metrics and the status page on port 9464.
   namespaces: [monitoring]
-  # Where Vault listens, and your proxy and mail server, if rotator uses them.
+  # Additional egress ports: Vault's, and those of your proxy and mail server if rotator uses them.
   ports: [8200]
 
-# Both need the Prometheus operator. It may ask for labels, such as `release: prometheus`.
+# serviceMonitor and prometheusRule require the Prometheus Operator. Your Prometheus may select them
+# by label, such as `release: prometheus`.
 serviceMonitor:
   enabled: false
   labels: {}
 prometheusRule:
   enabled: false
   labels: {}
-  # The address of the directory in which your team reads the runbook, such as https://example.com/rotator/
+  # The base URL for the alerts' runbook links, such as https://example.com/rotator/. The chart appends
+  # docs/runbook.md and the alert's anchor.
   runbook: ""

@@ -1,6 +1,6 @@
-# Alert rules for rotator. `rotator docs runbook` says what to do about each; `rotator docs metrics` explains the metrics.
+# Prometheus alert rules for rotator. Load this file with `rule_files` in prometheus.yml.
+# `rotator docs runbook` has an entry for each alert, and `rotator docs metrics` explains the metrics.
 # `rotator docs` also accepts the runbook_url of an alert, and prints that entry.
-# Load this file with `rule_files` in prometheus.yml.
 groups:
   - name: rotator-process
     rules:
@@ -9,8 +9,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: No rotator is running
-          description: Nothing is rotated, and no other alert can fire. Served keys keep working.
+          summary: rotator is not running or cannot be scraped
+          description: No keys may be rotated, and no other rotator alert can fire. Served keys keep working.
           runbook_url: docs/runbook.md#rotatorabsent
       - alert: RotatorDeadLoop
         expr: |
@@ -19,24 +19,24 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} hangs"
-          description: The process answers, but it has stopped looking for due targets, or a thread hangs in a call.
+          summary: rotator on {{ $labels.instance }} is stuck
+          description: The process responds, but its scheduler has stopped or a worker thread is stuck in a call.
           runbook_url: docs/runbook.md#rotatordeadloop
       - alert: RotatorNotReady
         expr: rotator_ready == 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot log in to Vault"
-          description: It has rotated nothing since it started.
+          summary: rotator on {{ $labels.instance }} is not ready
+          description: The daemon has rotated no keys since it started, usually because it cannot log in to Vault or open the embedded store.
           runbook_url: docs/runbook.md#rotatornotready
       - alert: RotatorManagementKeyRefused
         expr: rotator_management_key_refused == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: OpenRouter refuses the management key
-          description: No key is changed until it is replaced.
+          summary: OpenRouter rejects the management key
+          description: rotator cannot change any key until the management key is replaced. Served keys keep working.
           runbook_url: docs/runbook.md#rotatormanagementkeyrefused
       - alert: RotatorManagementKeyExpiring
         expr: |
@@ -45,7 +45,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The management key expires in less than 14 days
-          description: Without a valid management key, nothing is rotated.
+          description: When the management key expires, rotator can no longer rotate or revoke keys.
           runbook_url: docs/runbook.md#rotatormanagementkeyexpiring
       - alert: RotatorCreditEnding
         expr: |
@@ -55,62 +55,62 @@ groups:
         for: 2h
         labels: {severity: warning}
         annotations:
-          summary: The credit of the OpenRouter account ends in less than 7 days
-          description: Then OpenRouter refuses all calls, whatever the keys.
+          summary: OpenRouter credits will be exhausted in less than 7 days
+          description: When the credits are exhausted, OpenRouter rejects the requests of all applications.
           runbook_url: docs/runbook.md#rotatorcreditending
       - alert: RotatorCreditEnded
         expr: rotator_account_credit_ended == 1
         labels: {severity: critical}
         annotations:
-          summary: The credit of the OpenRouter account has ended
-          description: OpenRouter refuses all calls, whatever the keys.
+          summary: OpenRouter credits are exhausted
+          description: OpenRouter rejects the requests of all applications until you buy credits.
           runbook_url: docs/runbook.md#rotatorcreditended
       - alert: RotatorKeyChangesEnding
         expr: rotator_account_changes_share >= 0.8
         labels: {severity: warning}
         annotations:
-          summary: Most of the OpenRouter account's key changes of this day are used
-          description: The last tenth is kept for new customers and what is urgent. Schedules wait until midnight UTC.
+          summary: At least 80% of the daily quota of key changes is used
+          description: At 90%, scheduled rotations wait until midnight UTC, because the rest is reserved for new customers and urgent changes.
           runbook_url: docs/runbook.md#rotatorkeychangesending
       - alert: RotatorAuditFailing
         expr: rotator_audit_failing == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot write the audit trail"
-          description: It changes nothing that it cannot record, so nothing is rotated.
+          summary: rotator on {{ $labels.instance }} cannot write the audit trail
+          description: No keys are rotated until the audit trail is writable again. Served keys keep working.
           runbook_url: docs/runbook.md#rotatorauditfailing
       - alert: RotatorReloadFailing
         expr: rotator_config_reload_failing == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The new configuration of {{ $labels.instance }} is not valid
-          description: The previous one stays in force.
+          summary: rotator on {{ $labels.instance }} failed to reload its configuration
+          description: The daemon keeps running with its previous configuration.
           runbook_url: docs/runbook.md#rotatorreloadfailing
       - alert: RotatorResyncFailing
         expr: rotator_resync_failing == 1
         for: 2h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot compare its targets with the account"
-          description: Lost keys and keys of others may go unnoticed.
+          summary: rotator on {{ $labels.instance }} cannot compare its state with the OpenRouter account
+          description: Orphaned and unknown keys may go unnoticed. Scheduled rotations continue.
           runbook_url: docs/runbook.md#rotatorresyncfailing
       - alert: RotatorOrphanedKeys
         expr: rotator_account_keys{kind="orphan"} > 0
         for: 3h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} keys made by rotator are in no ledger"
-          description: They work, and nobody watches them.
+          summary: "{{ $value }} keys that rotator created are orphaned"
+          description: These keys work, but are in no ledger, so they will never be rotated or revoked.
           runbook_url: docs/runbook.md#rotatororphanedkeys
       - alert: RotatorTargetsWithoutSeries
         expr: rotator_targets_without_series > 0
         for: 1h
         labels: {severity: info}
         annotations:
-          summary: "{{ $value }} targets have no series of their own"
-          description: Alerts about single targets may miss them.
+          summary: "{{ $value }} targets have no per-target metrics"
+          description: The limit on time series is reached, so per-target alerts may miss these targets.
           runbook_url: docs/runbook.md#rotatortargetswithoutseries
 
   - name: rotator-customers
@@ -122,7 +122,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} customers of {{ $labels.group }} need attention ({{ $labels.state }})"
-          description: Customers have no series of their own, so the alerts below leave them out.
+          description: Their requests may be rejected, or their old keys may remain active. Per-target alerts do not cover customers.
           runbook_url: docs/runbook.md#rotatorcustomersneedattention
 
       - alert: RotatorCustomerListNeedsAttention
@@ -130,8 +130,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: A list of customers in Vault needs attention
-          description: Some customers do not follow their settings.
+          summary: A customer list needs attention
+          description: Some changes to the list are not applied. The affected customers keep their last valid settings.
           runbook_url: docs/runbook.md#rotatorcustomerlistneedsattention
 
   - name: rotator-targets
@@ -144,7 +144,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The key of {{ $labels.target }} is older than max_age
-          description: It keeps working, but the policy is broken.
+          description: The key keeps working, but it violates the rotation policy.
           runbook_url: docs/runbook.md#rotatortargetpastmaxage
       - alert: RotatorTargetOverdue
         expr: |
@@ -155,7 +155,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The rotation of {{ $labels.target }} is more than two hours late
-          description: The target is not on hold.
+          description: The target is not on hold, so its key should have been rotated. The served key keeps working.
           runbook_url: docs/runbook.md#rotatortargetoverdue
       - alert: RotatorServedKeyExpiring
         expr: |
@@ -166,8 +166,8 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: The key of {{ $labels.target }} expires in less than a day and was not replaced
-          description: Applications that use it will fail then.
+          summary: The key of {{ $labels.target }} expires in less than a day and has not been replaced
+          description: Applications that use the key will fail when it expires.
           runbook_url: docs/runbook.md#rotatorservedkeyexpiring
       - alert: RotatorTargetFailing
         expr: |
@@ -176,16 +176,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.target }} has failed for more than an hour"
-          description: Its served key keeps working. rotator keeps trying.
+          summary: Changes to {{ $labels.target }} have been failing for more than an hour
+          description: rotator keeps retrying. The failure does not affect a working served key.
           runbook_url: docs/runbook.md#rotatortargetfailing
       - alert: RotatorTargetNearLimit
         expr: rotator_target_limit_share >= 0.9
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.target }} has spent 90 % of its limit or more"
-          description: Once all of it is spent, OpenRouter refuses its calls until the limit resets.
+          summary: "{{ $labels.target }} has spent at least 90% of its limit"
+          description: At 100%, OpenRouter rejects the target's requests until the limit resets.
           runbook_url: docs/runbook.md#rotatortargetnearlimit
       - alert: RotatorOldKeyBlocked
         expr: rotator_target_attention{reason="blocked"} == 1
@@ -193,23 +193,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: An old key of {{ $labels.target }} is still in use after its deadline
-          description: Either an application never reads its new key, or somebody uses the old one who should not have it.
+          description: Either an application has not switched to the new key, or the old key has leaked.
           runbook_url: docs/runbook.md#rotatoroldkeyblocked
       - alert: RotatorForeignValue
         expr: rotator_target_attention{reason="foreign_value"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.target }} has a value that is not a key of this account"
-          description: It is not rotated.
+          summary: The secret of {{ $labels.target }} contains a value that is not a key of this account
+          description: rotator does not rotate this value, and applications that read it may fail.
           runbook_url: docs/runbook.md#rotatorforeignvalue
       - alert: RotatorWrongAccount
         expr: rotator_target_attention{reason="wrong_account"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: The key of {{ $labels.target }} belongs to another account than the management key
-          description: It is not rotated. If this affects many targets, the management key is the wrong one.
+          summary: The key of {{ $labels.target }} belongs to a different account than the management key
+          description: The key is not rotated. If many targets are affected, the management key is probably the wrong one.
           runbook_url: docs/runbook.md#rotatorwrongaccount
       - alert: RotatorTargetNeedsAttention
         expr: rotator_target_attention{reason!~"blocked|foreign_value|wrong_account"} == 1
@@ -217,5 +217,5 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.target }} needs attention ({{ $labels.reason }})"
-          description: rotator cannot solve this by itself.
+          description: rotator cannot fix this problem automatically. Run rotator status for the details.
           runbook_url: docs/runbook.md#rotatortargetneedsattention

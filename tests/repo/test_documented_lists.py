@@ -109,20 +109,18 @@ def test_every_table_that_a_reload_can_change_is_listed() -> None:
 
 
 def test_every_signal_is_listed() -> None:
-    table = part("docs/operations.md", "## What do signals do?\n\n")
+    table = part("docs/operations.md", "## Signals\n\n")
     signals = {*STOP_SIGNALS, RELOAD_SIGNAL, ROTATE_SIGNAL}
     assert set(re.findall(r"SIG\w+", table)) == {each.name for each in signals}
 
 
 def test_every_stage_of_an_old_key_is_listed() -> None:
-    told = SPAN.findall(part("docs/operations.md", "An old key is in one of these stages: "))
+    told = first_column(part("docs/operations.md", "An old key is in one of these stages:\n\n"))
     assert sorted(told) == sorted(RetirementStage)
 
 
 def test_every_state_that_needs_no_operator_is_listed() -> None:
-    told = SPAN.findall(
-        part("docs/operations.md", "a sentence below the table explains it. ", " |")
-    )
+    told = SPAN.findall(part("docs/operations.md", "These states need no action: "))
     assert set(told) == set(TargetState) - ATTENTION_STATES - FAILURE_STATES - {TargetState.UNSEEN}
 
 

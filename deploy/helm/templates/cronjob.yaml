@@ -10,9 +10,9 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      # The next run tries again what failed.
+      # The next run retries whatever failed.
       backoffLimit: 0
-      # One that hangs must not keep all others from starting.
+      # Runs never overlap, so a stuck run would block all later runs.
       activeDeadlineSeconds: 3600
       template:
         metadata:

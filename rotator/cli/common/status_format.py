@@ -181,7 +181,7 @@ def status_report_to_json(
     """Return the part of the JSON document that ``status`` and ``plan`` share.
 
     Fields of status:
-        question: a [decision that you must make](operations.md#i-restored-moved-or-copied-vault)
+        question: a [decision that you must make](backup.md#what-rotator-does-until-you-decide)
             before rotator changes any key
         attached_error: why rotator cannot read the
             [guardrails and allowlists](rotation.md#guardrails) of keys

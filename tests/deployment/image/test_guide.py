@@ -101,7 +101,7 @@ def test_following_the_guide_leads_to_a_daemon_that_rotates(
         )
         stop = next(given)
         assert list(given) == []
-        (look,) = blocks("operations.md", "Remove rotator")
+        (look,) = blocks("uninstall.md", "Preview the removal")
         allow = suggested_command(shell.run_block(f"{stop}{look.strip()} || true"))
         (again,) = (each for each in stop.splitlines() if each.startswith("rotator()"))
         told = shell.run_block(f"{again}\n{allow}\n{look}rotator uninstall --yes")

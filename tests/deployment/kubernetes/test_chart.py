@@ -17,8 +17,8 @@ import yaml
 from rotator.config import load
 from rotator.sandbox.server import Sandbox
 from tests.deployment import containers
-from tests.deployment.guides import blocks, run_quickstart
-from tests.support.paths import ROOT
+from tests.deployment.guides import blocks, prepend_to_path, run_quickstart
+from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 
@@ -43,7 +43,8 @@ def config(tmp_path_factory: pytest.TempPathFactory) -> Path:
     with VaultServer(vault) as server, Sandbox(with_vault=False) as sandbox:
         run_quickstart(folder, server, sandbox)
     (block,) = (each for each in blocks("install-kubernetes.md") if "> cluster.toml" in each)
-    subprocess.run(["bash", "-c", block], check=True, cwd=folder)
+    environment = prepend_to_path(os.environ, EXECUTABLE.parent)
+    subprocess.run(["bash", "-c", block], check=True, cwd=folder, env=environment)
     return folder / "cluster.toml"
 
 

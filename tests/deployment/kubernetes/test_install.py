@@ -191,7 +191,7 @@ def test_the_rest_of_the_guide_changes_the_configuration_and_uninstalls(
     first_hour = (
         f"ROTATOR_CONFIG=config.toml OPENROUTER_MANAGEMENT_KEY={installed.sandbox.management_key}"
     )
-    (look,) = blocks("operations.md", "Remove rotator")
+    (look,) = blocks("uninstall.md", "Preview the removal")
     assert "documents at rotator/main" in installed.shell.run_block(f"export {first_hour}\n{look}")
     words = ("get", "deployment,configmap,serviceaccount,networkpolicy", "--namespace", NAMESPACE)
     left = installed.cluster.kubectl(*words, "--selector=app.kubernetes.io/name=rotator")

@@ -83,7 +83,7 @@ def test_following_the_guide_installs_a_service_that_rotates_and_then_removes_it
     host.follow(host.remaining_blocks, until="pip install")
     assert machine.property("ActiveState") == "active"
     host.follow(host.remaining_blocks, until="systemctl disable")
-    (look,) = blocks("operations.md", "Remove rotator")
+    (look,) = blocks("uninstall.md", "Preview the removal")
     machine.run_block("rotator vault-policy | vault policy write rotator -")
     allow = suggested_command(machine.run("bash", "-c", look, check=False).stdout)
     assert "billing-api" in machine.run_block(f"{allow}\n{look}")

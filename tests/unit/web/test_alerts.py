@@ -33,9 +33,11 @@ def test_every_alert_has_an_entry_in_the_runbook_and_every_entry_an_alert() -> N
     assert [rule["alert"] for rule in load_alert_rules()] == list(entries())
 
 
-def test_an_entry_says_what_to_do() -> None:
-    """What an alert means and what harm it does is in its own text."""
-    assert [name for name, entry in entries().items() if len(entry.split()) < 10] == []
+def test_every_entry_gives_impact_diagnosis_and_fix() -> None:
+    for section in re.split(r"^##+ ", RUNBOOK, flags=re.MULTILINE)[1:]:
+        heading = section.partition("\n")[0]
+        parts = re.findall(r"^\*\*(\w+):\*\* \S", section, re.MULTILINE)
+        assert parts == ([] if heading == "Alerts" else ["Impact", "Diagnosis", "Fix"]), heading
 
 
 @pytest.mark.parametrize("rule", load_alert_rules(), ids=lambda rule: rule["alert"])

@@ -1,0 +1,132 @@
+"""The commands of the how-to pages run, and do what the pages say."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shlex
+import shutil
+import subprocess
+
+import pytest
+
+from tests.deployment.guides import blocks
+from tests.support.embedded import EmbeddedStand
+from tests.support.stand import Stand
+
+
+@pytest.fixture(params=["stand", "embedded"])
+def either(request, monkeypatch) -> Stand:
+    """A stand with a first key, for each store."""
+    stand = request.getfixturevalue(request.param)
+    monkeypatch.chdir(stand.folder)
+    assert stand.call("run", "--once").exit_code == 0
+    return stand
+
+
+def follow(stand: Stand, page: str, section: str = "") -> None:
+    """Run the shell blocks of a page or section. rotator runs in this process, to save time."""
+    lines = "".join(blocks(page, section)).splitlines()
+    assert lines
+    for line in lines:
+        if line.startswith("rotator "):
+            result = stand.call(*shlex.split(line.partition(">")[0])[1:])
+            assert result.exit_code == 0, (line, result.output)
+        else:
+            environment = {"PATH": os.environ["PATH"], "STORE": str(stand.folder / "store")}
+            subprocess.run(["bash", "-c", line], check=True, cwd=stand.folder, env=environment)
+
+
+def revoke_from_file(stand: Stand, key: str):
+    """Run the documented command for a report that contains `key`."""
+    (block,) = blocks("leaked-key.md", "Revoke every key in a file")
+    command, _, name = block.partition("<")
+    report = stand.folder / name.strip()
+    report.write_text(f'{{"secret": "{key}"}}')
+    # The command reads file descriptor 0, which click's test runner does not replace.
+    original = os.dup(0)
+    try:
+        with report.open("rb") as file:
+            os.dup2(file.fileno(), 0)
+        return stand.call(*command.split()[1:])
+    finally:
+        os.dup2(original, 0)
+        os.close(original)
+
+
+def works(stand: Stand, key: str) -> bool:
+    return stand.sandbox.account.works(hashlib.sha256(key.encode()).hexdigest())
+
+
+def test_the_everyday_commands_run(either: Stand) -> None:
+    first = either.value()
+    follow(either, "operations.md")
+    assert either.value() == first, "the rotation was rolled back"
+    assert len(either.issued()) == 2
+
+
+def test_uninstalling_keeps_the_served_key(either: Stand) -> None:
+    served = either.value()
+    follow(either, "uninstall.md")
+    assert either.value() == served
+    assert works(either, served)
+
+
+def test_a_leaked_key_is_replaced_and_revoked(either: Stand) -> None:
+    leaked = either.value()
+    result = revoke_from_file(either, leaked)
+    assert result.exit_code == 0, result.output
+    assert not works(either, leaked)
+    assert works(either, either.value())
+
+
+def test_a_leaked_key_is_deleted_while_the_database_is_damaged(embedded: EmbeddedStand) -> None:
+    embedded.call("run", "--once")
+    leaked = embedded.value()
+    (embedded.store / "rotator.db").write_bytes(b"damaged" * 1000)
+    result = revoke_from_file(embedded, leaked)
+    assert result.exit_code == 3, result.output
+    assert embedded.issued()[embedded.served()]["deleted"]
+
+
+@pytest.mark.parametrize("lost", ["database", "directory"])
+def test_a_backup_of_the_embedded_store_can_be_restored(embedded: EmbeddedStand, lost: str) -> None:
+    embedded.call("run", "--once")
+    backed_up = embedded.value()
+    follow(embedded, "backup.md", "Back up the embedded store")
+    assert (embedded.folder / "rotator-backup.db").stat().st_mode & 0o777 == 0o600
+    embedded.call("rotate", "billing-api")
+    newer = embedded.value()
+    assert newer != backed_up
+    if lost == "directory":
+        shutil.rmtree(embedded.store)
+        embedded.store.mkdir(0o700)
+    else:
+        (embedded.store / "rotator.db").write_bytes(b"damaged" * 1000)
+
+    follow(embedded, "backup.md", "Restore the embedded store")
+    follow(embedded, "backup.md", "After a restore")
+
+    assert embedded.value() == (backed_up if lost == "directory" else newer)
+    assert works(embedded, backed_up)
+    assert works(embedded, newer)
+    (target,) = embedded.document("status")["targets"]
+    assert {key["hash"] for key in (target["served"], *target["retiring"])} == {*embedded.issued()}
+
+
+def test_the_files_alone_recover_the_served_key(embedded: EmbeddedStand) -> None:
+    embedded.call("run", "--once")
+    served = embedded.value()
+    for file in embedded.store.glob("rotator.db*"):
+        file.unlink()
+    follow(embedded, "backup.md", "After a restore")
+    assert embedded.value() == served
+
+
+def test_a_store_that_was_moved_manually_keeps_its_key(embedded: EmbeddedStand) -> None:
+    embedded.call("run", "--once")
+    served, moved = embedded.served(), embedded.folder / "moved"
+    embedded.store.rename(moved)
+    embedded.path.write_text(embedded.path.read_text().replace(str(embedded.store), str(moved)))
+    follow(embedded, "backup.md", "After a restore")
+    assert embedded.document("status")["targets"][0]["served"]["hash"] == served
