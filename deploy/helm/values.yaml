@@ -52,5 +52,5 @@ prometheusRule:
   enabled: false
   labels: {}
   # The base URL for the alerts' runbook links, such as https://example.com/rotator/. The chart appends
-  # docs/runbook.md and the alert's anchor.
+  # each alert's relative runbook_url.
   runbook: ""
