@@ -1,4 +1,4 @@
-"""Generates the reference tables, reasons.json and the audit event schema: ``make docs``.
+"""Generates the reference tables, cli.md, reasons.json and the audit schema: ``make docs``.
 
 The text of each row comes from the source code, next to what the row describes. A page marks each
 generated table with a comment such as ``<!-- table: reasons from superseded -->``. The table starts
@@ -28,6 +28,7 @@ from pydantic import Field, TypeAdapter
 from pydantic.fields import FieldInfo
 from pydantic.json_schema import GenerateJsonSchema
 
+from docs.cli_reference import render_cli_reference
 from rotator.adapters.audit.schema import event_models
 from rotator.config.errors import iter_table_models
 from rotator.config.load import TABLE_MODELS, TopLevelTable
@@ -320,6 +321,7 @@ def find_outdated_files(docs: Path = DOCS) -> dict[Path, str]:
     assert not unmatched, (
         f'each "Fields of …:" needs a "<!-- table: fields of … -->", and vice versa: {unmatched}'
     )
+    expected[docs / "cli.md"] = render_cli_reference()
     expected[docs / "audit-event.schema.json"] = render_audit_schema()
     meanings = {str(reason): reason.meaning for reason in Reason}
     expected[docs / "reasons.json"] = json.dumps(meanings, indent=2, ensure_ascii=False) + "\n"

@@ -1,0 +1,115 @@
+"""Renders cli.md, the command reference, from the help texts and options of the commands.
+
+It does not use click's formatter, whose output depends on the width of the terminal.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+import textwrap
+from collections.abc import Iterator, Sequence
+
+import click
+
+from rotator.cli.app import COMMAND_SECTIONS, cli
+
+LINE_WIDTH = 100
+UNWRAPPED_MARKER = "\b\n"
+"""Starts a paragraph of a help text that click prints as it is, such as the examples."""
+
+INTRODUCTION = """\
+# Commands
+
+This page lists every command with its options and examples. It is generated from the text that
+`rotator COMMAND --help` prints. A command that lists no exit codes of its own uses the
+[common exit codes](json.md#exit-codes)."""
+
+
+def render_cli_reference() -> str:
+    """Return the text of cli.md."""
+    root = click.Context(cli, info_name="rotator")
+    blocks = [INTRODUCTION, _render_overview(), "## Global options", *_render_command(root)]
+    for context in _iter_subcommands(root):
+        level = "##" if context.parent is root else "###"
+        blocks += [f"{level} {_command_name(context)}", *_render_command(context)]
+    return "\n\n".join(blocks) + "\n"
+
+
+def _iter_subcommands(parent: click.Context) -> Iterator[click.Context]:
+    """Yield a context for each visible command below a group, depth first."""
+    if not isinstance(parent.command, click.Group):
+        return
+    for name in parent.command.list_commands(parent):
+        command = parent.command.get_command(parent, name)
+        if command is not None and not command.hidden:
+            context = click.Context(command, parent, name)
+            yield context
+            yield from _iter_subcommands(context)
+
+
+def _command_name(context: click.Context) -> str:
+    parent = f"{_command_name(context.parent)} " if context.parent else ""
+    return f"{parent}{context.info_name}"
+
+
+def _render_overview() -> str:
+    rows = [
+        (title if index == 0 else "", f"[`{name}`](#rotator-{name})", summary)
+        for title, commands in COMMAND_SECTIONS.items()
+        for index, (name, (_, summary)) in enumerate(commands.items())
+    ]
+    return _render_table(("task", "command", "summary"), rows)
+
+
+def _render_command(context: click.Context) -> Iterator[str]:
+    """Yield the Markdown blocks of a command: summary, usage, description, options and examples."""
+    command = context.command
+    summary, *paragraphs = inspect.cleandoc(command.help or "").split("\n\n")
+    usage = " ".join([_command_name(context), *command.collect_usage_pieces(context)])
+    yield _render_prose(summary)
+    yield f"```text\n{usage}\n```"
+    yield from (_render_prose(text) for text in paragraphs if not text.startswith(UNWRAPPED_MARKER))
+    options = (option for option in command.params if isinstance(option, click.Option))
+    if records := [record for option in options if (record := option.get_help_record(context))]:
+        rows = [(_render_flags(flags), _mark_code(text)) for flags, text in records]
+        yield _render_table(("option", "meaning"), rows)
+    for text in paragraphs:
+        if text.startswith(UNWRAPPED_MARKER):
+            yield _render_unwrapped(text.removeprefix(UNWRAPPED_MARKER))
+
+
+def _render_flags(flags: str) -> str:
+    """Format an option. Choices are listed without pipes, which would end the table cell."""
+    if match := re.fullmatch(r"(.+) \[(.+\|.+)\]", flags):
+        return f"`{match[1]}` " + ", ".join(f"`{choice}`" for choice in match[2].split("|"))
+    return f"`{flags}`"
+
+
+def _render_unwrapped(text: str) -> str:
+    """Render a titled block of a help text, such as the examples or the exit codes."""
+    title, _, body = text.partition("\n")
+    if not title.endswith(":"):
+        return f"```text\n{textwrap.dedent(text)}\n```"
+    language = "sh" if title == "Examples:" else "text"
+    return f"{_render_prose(title)}\n\n```{language}\n{textwrap.dedent(body)}\n```"
+
+
+def _render_prose(text: str) -> str:
+    return textwrap.fill(
+        _mark_code(text), LINE_WIDTH, break_long_words=False, break_on_hyphens=False
+    )
+
+
+def _mark_code(text: str) -> str:
+    """Join the lines of a text, and format its options, TOML tables and patterns as code."""
+    code = r"`[^`]*`|(?<![\w-])--[a-z][a-z-]*|\[\[?[a-z]+\]\]?(?= (?:table|section))|[\w/.-]*\*[\w/*-]*"
+    return re.sub(code, lambda match: f"`{match[0].strip('`')}`", " ".join(text.split()))
+
+
+def _render_table(header: tuple[str, ...], rows: Sequence[tuple[str, ...]]) -> str:
+    first, *others = (
+        "| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |"
+        for row in (header, *rows)
+    )
+    return "\n".join([first, "|---" * len(header) + "|", *others])
