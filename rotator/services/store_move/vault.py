@@ -177,6 +177,10 @@ class _VaultDestination:
     def check(self, source: MovingStore, *, is_resumed: bool) -> tuple[str, ...]:
         content = _read_content(source)
         self._require_capabilities(content)
+        if read_installation(source.ledgers) is None:
+            raise InvalidRequestError(
+                "rotator has not run on this store yet: run `rotator run --once` first"
+            )
         if (installation := read_installation(self._runtime.ledgers)) is not None:
             if is_resumed and installation == read_installation(source.ledgers):
                 return ()

@@ -150,7 +150,8 @@ def _make_plan(
 ) -> MovePlan:
     """Check that the store is idle and that the destination can take it, and return the plan."""
     directory = source.database.directory.path
-    if read_installation(source.ledgers) is None:
+    # Right after `rotator init`, a store has secrets but no installation record.
+    if read_installation(source.ledgers) is None and not source.secrets.list_paths():
         raise InvalidRequestError(
             f"there is no state to move in {directory}: check `store.path` in {config.source}"
         )

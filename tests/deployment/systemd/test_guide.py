@@ -171,7 +171,7 @@ def test_from_an_env_file_to_the_service_and_rotations_without_a_rejected_call(
     follow(DELIVERY, "Restart a service")
     assert served_key() != first
     wait_for_call_with(served_key())
-    machine.run("rotator", "retire", "billing", "--yes")
+    machine.run("rotator", "retire", "billing")
     assert sandbox.account.works(first) is None
 
     # An unprivileged user cannot open the file, but systemd can pass it as a credential.

@@ -13,9 +13,11 @@ from datetime import UTC, datetime, timedelta
 import hvac
 import pytest
 
-from rotator.adapters.embedded.database import Database
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.embedded.database import DATABASE_NAME, Database
 from rotator.adapters.embedded.files import StoreDirectory
 from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
+from rotator.adapters.embedded.transfer import MovingStore
 from rotator.adapters.vault import VaultLedgerStore, VaultSecretStore
 from rotator.core.model.liveness import LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
@@ -317,3 +319,15 @@ def test_an_edit_before_the_move_is_noticed_in_vault(embedded):
 
 def test_a_chunked_document_refers_to_the_copies_of_its_parts():
     assert rebase_parts({"parts": [7, 9], "targets": {}}) == {"parts": [1, 1], "targets": {}}
+
+
+def test_a_store_on_which_rotator_has_not_run_yet_moves_to_a_directory_but_not_to_vault(embedded):
+    key, new = embedded.make_key(), embedded.folder / "new"
+    embedded.put(key)
+    twin = vault_twin(embedded)
+    with closing(MovingStore(embedded.store, 5, SystemClock(), ())) as store:
+        store.database.directory.create_file_if_missing(DATABASE_NAME)
+        store.import_edits(["secret/apps/billing-api"])  # This is what `init` leaves behind.
+    assert "run --once" in run(embedded, "store", "move-to-vault", twin.path, "--yes", code=2)
+    run(embedded, "store", "move", new, "--yes")
+    assert key in (new / "secret/apps/billing-api.env").read_text()
