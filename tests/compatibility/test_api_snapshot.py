@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from rotator.engine.selftest.calls import ProbeCallRunner
+from rotator.sandbox.demo.result import DemoResult, TargetCounts
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.compatibility.api_snapshot import fields, snapshot
 from tests.compatibility.stored_state import FIXTURES, GROUP, restore
@@ -57,6 +58,9 @@ def printed(stand: Stand) -> dict[str, set[str]]:
         ask(command)
     leaked = stand.run("leaked", "--yes", "--json", given=stand.value())
     found["leaked"] = set(fields(json.loads(leaked.stdout)))
+    # The demo takes too long to run here. test_installed_package.py checks its real output.
+    demo = DemoResult([TargetCounts("app", 0, 0, 0, 0, 0)], 0, True, 0, None, [])
+    found["demo"] = set(fields(demo.to_json()))
     lines = stand.audit.read_text().splitlines(keepends=True)
     begun = max(number for number, line in enumerate(lines) if '"phase":"intent"' in line)
     del lines[begun + 2 :], lines[3]  # one is gone, one intent is open

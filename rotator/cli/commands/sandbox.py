@@ -92,7 +92,7 @@ def sandbox(
                 f"  rotator init --yes --store store --base-url {services.openrouter_url} \\",
                 f"    {env_file.name}",
                 "  rotator rotate chatbot",
-                "  rotator status",
+                "  cat store/secret/chatbot.env",
                 "",
                 "Or, to rotate a key in the simulated Vault:",
                 f"  export ROTATOR_CONFIG={shlex.quote(str(config))}",

@@ -17,7 +17,7 @@ from rich.text import Text
 from rotator.cli.output import escape_controls
 from rotator.sandbox.consumers import Report
 from rotator.sandbox.demo.audit_events import SHORT_HASH_LENGTH, DemoEvent
-from rotator.sandbox.demo.story import EVENT_LEGEND, INTRODUCTION, STAGE_LEGEND, WIDTH
+from rotator.sandbox.demo.story import EVENT_LEGEND, INTRODUCTION, STAGE_LABELS, STAGE_LEGEND, WIDTH
 from rotator.sandbox.demo.targets import TARGET_NAMES
 
 _BAR_WIDTH = 10
@@ -193,8 +193,9 @@ def _render_target(name: str, target: Any, report: Report, now: datetime) -> lis
     old_keys = []
     for key in target["retiring"]:
         seconds_left = -_seconds_since(key["until"], now)
+        stage = STAGE_LABELS.get(key["stage"], key["stage"])
         old_keys.append(
-            f"{key['hash'][:SHORT_HASH_LENGTH]} {key['stage']}"
+            f"{key['hash'][:SHORT_HASH_LENGTH]} {stage}"
             + (f" {seconds_left:.0f}s" if seconds_left > 0.5 else "")
         )
     return [

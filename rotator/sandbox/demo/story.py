@@ -24,13 +24,16 @@ EVENT_LEGEND = {
 }
 """The events in the life of a key, in order. Each explanation fits the note column."""
 
-STAGE_LEGEND = "Old keys: grace = still works, draining = until unused, quarantine = disabled"
+STAGE_LEGEND = "Old keys: grace = still works, drain = until unused, quarantine = disabled"
+
+STAGE_LABELS = {"look": "drain", "disable": "disabling", "delete": "deleting"}
+"""The labels for the short intermediate stages of an old key, which the legend does not explain."""
 
 NEXT_STEPS = (
     "Next steps:",
     "  rotator sandbox   try the commands yourself, still without an account",
     "  rotator init      set up rotator for your own keys",
-    "  rotator docs      read the manual",
+    "  rotator docs      read the manual, starting with `rotator docs quickstart`",
 )
 
 
