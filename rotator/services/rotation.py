@@ -17,6 +17,7 @@ from rotator.engine.context import Context
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import ServiceError
+from rotator.wiring import Runtime
 from rotator.services.connection import Caller
 from rotator.services.errors import CancelledError
 from rotator.services.operation_runner import OperationResults, run_operations
@@ -178,9 +179,17 @@ def _rotate(
         rotate_target,
         timeout=request.timeout,
         emergency=request.compromised,
+        prepare=_require_unlocked_database if request.compromised else lambda *_: None,
         confirm=confirm_texts if request.overwrite_foreign else lambda *_: None,
         on_outcome=on_outcome,
     )
+
+
+def _require_unlocked_database(runtime: Runtime, _: Context) -> None:
+    """Fail if the embedded store is locked, instead of retrying while a leaked key still works."""
+    if runtime.database is not None:
+        with runtime.database.writing("lock the database"):
+            pass
 
 
 def _confirm_text_overwrites(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 from pathlib import Path
@@ -38,3 +39,8 @@ class EmbeddedStand(Stand):
         self.file(name).parent.mkdir(0o700, parents=True, exist_ok=True)
         self.file(name).touch(0o600)
         self.file(name).write_text(f"{FIELD}={value}\n")
+
+    def works(self, key: str) -> bool:
+        """Return whether a key exists and is enabled at OpenRouter."""
+        issued = self.issued()[hashlib.sha256(key.encode()).hexdigest()]
+        return not (issued["disabled"] or issued["deleted"])

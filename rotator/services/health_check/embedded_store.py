@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from rotator.adapters.audit.writer import is_disk_full
 from rotator.adapters.embedded import permissions
 from rotator.adapters.embedded.database import Database
 from rotator.core.formatting import pluralize
@@ -24,6 +25,9 @@ def check_database(database: Database) -> CheckResult:
         database.verify()
     except ServiceError as error:
         return CheckResult("store", False, error.detail, suggest_fix(error, "`store.path`"))
+    if database.path.exists() and is_disk_full(database.path):
+        hint = "free some space: no key is changed until then"
+        return CheckResult("store", False, f"the disk of {database.path} is full", hint)
     if database.path.exists():
         return CheckResult("store", True, f"{database.path} is intact and writable")
     existing = next(parent for parent in database.path.parents if parent.exists())

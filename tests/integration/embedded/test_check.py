@@ -8,6 +8,8 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.services.health_check import embedded_store
+
 
 @pytest.fixture
 def served(embedded):
@@ -53,6 +55,12 @@ def test_a_readable_path_is_reported_with_the_command_that_fixes_it(served, name
     (command,) = re.findall(r"`(chmod .+)`", find_problems(served, code)[0]["hint"])
     subprocess.run(["sh", "-c", command], check=True)
     assert find_problems(served, 0) == []
+
+
+def test_a_full_disk_fails_the_check_although_the_database_can_be_read(served, monkeypatch):
+    monkeypatch.setattr(embedded_store, "is_disk_full", lambda _: True)
+    (problem,) = find_problems(served, 1)
+    assert problem["detail"] == f"the disk of {served.store}/rotator.db is full"
 
 
 def test_access_for_a_group_is_not_reported(served):
