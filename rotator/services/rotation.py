@@ -17,10 +17,10 @@ from rotator.engine.context import Context
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import ServiceError
-from rotator.wiring import Runtime
 from rotator.services.connection import Caller
 from rotator.services.errors import CancelledError
 from rotator.services.operation_runner import OperationResults, run_operations
+from rotator.wiring import Runtime
 
 
 @dataclass(frozen=True, slots=True)

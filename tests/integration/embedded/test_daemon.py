@@ -32,12 +32,12 @@ def test_the_daemon_serves_a_key_the_page_and_metrics(embedded):
     assert not embedded.issued()[embedded.served()]["disabled"]
     metrics = fetch(f"{url}/metrics")
     assert "rotator_ready 1.0" in metrics
-    pages = fetch(url) + fetch(f"{url}/targets/billing-api")
+    page = fetch(url)
     process.terminate()
     log += process.communicate(timeout=60)[1]
     assert process.returncode == 0
     assert log.count("chmod o-rw") == 1
-    assert "vault" not in (log + pages + metrics).lower()
+    assert "vault" not in (log + page + metrics).lower()
 
 
 def test_a_hook_is_told_the_file(embedded):

@@ -77,8 +77,9 @@ def test_all_commands_work(embedded):
     run(embedded, "customer", "import", str(customers))
     run(embedded, "run", "--once")
     assert embedded.issued()[embedded.served("customers/beta")]["limit"] == 30
-    for command in ("customer list", "spend", "keys", "history customers/beta"):
+    for command in ("customer list", "spend", "keys"):
         assert "beta" in run(embedded, *command.split())
+    assert "first key" in run(embedded, "history", "customers/beta")
     for command in ("hold billing-api --why test", "release billing-api", "audit verify", "check"):
         run(embedded, *command.split())
 
