@@ -12,7 +12,7 @@ from itertools import groupby
 
 import click
 
-from rotator.cli.output import wrap_line
+from rotator.cli.wrapping import wrap_line
 
 _CODE_BLOCK = re.compile(r"^ *```.*\n((?:.*\n)*?) *```$", re.MULTILINE)
 _PAGE_LINK = re.compile(r"\[([^\]]+)\]\(([\w-]+)\.md(?:#[^)]*)?\)")
