@@ -70,11 +70,11 @@ def test_following_the_guide_installs_a_service_that_rotates_and_then_removes_it
     assert "billing-api" in wrote(host, "rotator plan")
     assert "active (running)" in wrote(host, "systemctl status --no-pager")
     first = host.wait_for_key("billing")
-    assert host.sandbox.account.works(first) is not None, "the key from the quickstart"
+    assert host.sandbox.account.works(first), "the key from the quickstart"
     machine.run("tar", "-cPf", "/opt/kept.tar", "/etc/rotator", *INSTALLED)
     host.follow(host.remaining_blocks, until="rotator status")
     second = host.wait_for_key("billing", other_than=first)
-    assert host.sandbox.account.works(second) is not None
+    assert host.sandbox.account.works(second)
     assert "billing-api" in wrote(host, "rotator status")
     known = machine.run("rotator", "status", "--json").stdout
     assert sha256(first.encode()).hexdigest() in known, "the quickstart's key is not forgotten"
@@ -172,7 +172,7 @@ def test_from_an_env_file_to_the_service_and_rotations_without_a_rejected_call(
     assert served_key() != first
     wait_for_call_with(served_key())
     machine.run("rotator", "retire", "billing")
-    assert sandbox.account.works(first) is None
+    assert not sandbox.account.works(first)
 
     # An unprivileged user cannot open the file, but systemd can pass it as a credential.
     as_user = ("systemd-run", "--quiet", "--pipe", "--wait", "--property=DynamicUser=yes")

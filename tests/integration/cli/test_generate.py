@@ -200,3 +200,17 @@ def test_the_delivery_page_shows_the_examples_as_they_are_shipped() -> None:
     examples = [path for path in (ROOT / "examples/delivery").rglob("*") if path.is_file()]
     assert examples
     assert [path for path in examples if path.read_text(encoding="utf-8") not in page] == []
+
+
+def test_the_example_hook_passes_the_key_to_gh_on_standard_input(embedded, tmp_path: Path) -> None:
+    gh, token, call = tmp_path / "gh", tmp_path / "token", tmp_path / "call"
+    gh.write_text(f'#!/bin/sh\necho "$* with $GH_TOKEN: $(cat)" > {call}\n')
+    gh.chmod(0o755)
+    token.write_text("T\n")
+    assert embedded.call("run", "--once").exit_code == 0
+    script = ROOT / "examples/delivery/github-secret"
+    embedded.write(more=f'[[hook]]\non = "published"\ncall = ["{script}", "{token}", "a/b"]\n')
+    result = embedded.call("rotate", "billing-api", PATH=f"{tmp_path}:{os.environ['PATH']}")
+    assert result.exit_code == 0, result.output
+    expected = f"secret set OPENROUTER_API_KEY --repo a/b with T: {embedded.value()}\n"
+    assert call.read_text() == expected
