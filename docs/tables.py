@@ -161,7 +161,7 @@ def format_setting_value(value: object) -> str:
 
 def event_rows() -> Iterator[Row]:
     """Yield the header and a row for each audit event, with its docstring up to ``Attributes:``."""
-    yield "event", "what happens"
+    yield "event", "meaning"
     for event in EVENT_TYPES:
         text, _, _ = (inspect.getdoc(event) or "").partition("\n\nAttributes:")
         yield f"`{event.name}`", text
@@ -243,7 +243,7 @@ def load_alert_rules() -> list[dict[str, Any]]:
 
 def alert_rows() -> Iterator[Row]:
     """Yield the header and a row for each alert, with placeholders for its template variables."""
-    yield "alert", "severity", "what happened"
+    yield "alert", "severity", "summary"
     for rule in load_alert_rules():
         name, summary = rule["alert"], rule["annotations"]["summary"]
         summary = re.sub(r"{{ *\$labels\.(\w+).*?}}", lambda match: match[1].upper(), summary)

@@ -6,11 +6,13 @@ import ast
 import inspect
 import re
 import shutil
+from http import HTTPMethod
 from pathlib import Path
 
 import pytest
 
 from docs.tables import DOCS, find_outdated_files, parse_field_entries
+from rotator.adapters import hooks
 from rotator.adapters.audit.verify import AuditFindingKind
 from rotator.adapters.hooks import _INHERITED_ENV_VARS
 from rotator.config.load import TABLE_MODELS
@@ -70,21 +72,23 @@ def test_fields_that_no_page_documents_are_detected(tmp_path: Path) -> None:
 
 
 def test_every_environment_variable_is_listed() -> None:
-    told = first_column(part("docs/configuration.md", "**Environment variables**", "\n## "))
+    told = first_column(part("docs/configuration.md", "## Environment variables\n", "\n## "))
     modules = (each for each in product_files() if each.name != "hooks.py")
     reading = [each for each in modules if "environ" in each.read_text(encoding="utf-8")]
-    used = set().union(*map(literals, reading)) - {"MANAGEMENT_KEY", "URL"}  # those are examples
+    placeholders = {"MANAGEMENT_KEY", "URL"}
+    used = set().union(*map(literals, reading)) - placeholders - set(HTTPMethod)
     assert told == used | {"SSL_CERT_DIR", "SSL_CERT_FILE"}  # OpenSSL reads these by itself
 
 
 def test_the_variables_of_a_hook_are_listed() -> None:
-    told = set(SPAN.findall(part("docs/configuration.md", "A command gets ", "A request has")))
+    told = first_column(part("docs/configuration.md", "gets these environment variables:\n\n"))
     facts = re.findall(r'^ {8}"(\w+)":', inspect.getsource(run_hooks), re.MULTILINE)
+    facts += re.findall(r'\*\*facts, "(\w+)":', inspect.getsource(hooks))  # added by the adapter
     assert told == {f"ROTATOR_{each.upper()}" for each in facts} | set(_INHERITED_ENV_VARS)
 
 
 def test_every_reference_to_a_secret_is_listed() -> None:
-    told = first_column(part("docs/configuration.md", "A setting refers to one:\n\n"))
+    told = first_column(part("docs/configuration.md", "one of these references:\n\n"))
     assert {each.split()[1] for each in told} == set(SecretSource.model_fields)
 
 
@@ -125,7 +129,7 @@ def test_every_state_that_needs_no_operator_is_listed() -> None:
 
 
 def test_every_finding_of_audit_verify_is_listed() -> None:
-    assert first_column(part("docs/audit.md", "| found |")) == set(AuditFindingKind)
+    assert first_column(part("docs/audit.md", "| finding |")) == set(AuditFindingKind)
 
 
 def test_the_readme_lists_the_pages_in_the_order_of_the_site() -> None:
