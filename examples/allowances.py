@@ -1,4 +1,8 @@
-"""Reads what each customer spent, for your own pages. Needs httpx, and the last right of `rotator vault-policy --sign-up GROUP`."""
+"""Read each customer's spending from Vault, to show it in your application. Requires httpx.
+
+VAULT_TOKEN needs the permission in the last line of `rotator vault-policy --sign-up GROUP`, which
+is commented out by default. See `rotator docs spending`.
+"""
 
 import os
 from typing import Any
@@ -12,13 +16,13 @@ vault = httpx.Client(
 
 
 def read(name: str) -> dict[str, Any]:
-    """Return one document."""
+    """Return one of rotator's spending documents from Vault."""
     found: dict[str, Any] = vault.get(name).raise_for_status().json()["data"]["data"]
     return found
 
 
 def allowances() -> dict[str, Any]:
-    """Return what each customer may see, by `GROUP/CUSTOMER`. A long list is in several documents."""
+    """Return the allowances by `GROUP/CUSTOMER`, merging the parts of a large document."""
     first = read("so-far")
     found = dict(first.get("allowances", {}))
     for number, _ in enumerate(first.get("parts", []), start=2):

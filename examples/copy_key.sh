@@ -6,13 +6,18 @@
 #   targets = ["billing-api"]
 #   call = ["/etc/rotator/copy_key.sh", "/etc/rotator/copy_key.conf"]
 #
-# rotator passes no secrets on, so copy_key.conf has them: VAULT_ADDR, ROLE_ID and SECRET_ID of an
-# AppRole that may read secret/data/apps/billing, PLATFORM (the address of the platform's variable),
-# and PLATFORM_TOKEN. If the copy fails, `rotator status` shows the last line that this prints. Needs curl and jq.
+# rotator does not pass secrets to hooks, so copy_key.conf must set these variables:
+#
+#   VAULT_ADDR           the address of Vault
+#   ROLE_ID, SECRET_ID   an AppRole that can read secret/data/apps/billing
+#   PLATFORM             the URL of the variable on the hosting platform
+#   PLATFORM_TOKEN       the token for the platform's API
+#
+# If the copy fails, `rotator status` shows the script's last line of output. Requires curl and jq.
 set -eu
 . "$1"
 
-ask() {  # secrets come by standard input, since everybody here can read arguments
+ask() {  # pass secrets on standard input, because every local user can read arguments
     who=$1 && shift
     answer=$(curl --silent --show-error --fail --max-time 9 "$@" 2>&1) || {
         echo "$who: ${answer#curl: (*) }" >&2
@@ -23,7 +28,7 @@ ask() {  # secrets come by standard input, since everybody here can read argumen
 ask "login to Vault" --data @- "$VAULT_ADDR/v1/auth/approle/login" <<END
 {"role_id": "$ROLE_ID", "secret_id": "$SECRET_ID"}
 END
-# The API has data/ after the engine's name: secret/data/apps/billing.
+# Vault's API needs data/ after the mount: secret/data/apps/billing.
 ask "Vault" --header @- "$VAULT_ADDR/v1/${ROTATOR_SECRET%%/*}/data/${ROTATOR_SECRET#*/}" <<END
 X-Vault-Token: $(printf %s "$answer" | jq -r .auth.client_token)
 END

@@ -1,10 +1,10 @@
-"""Gives an HTTP client the key that Vault has now. Needs httpx and hvac.
+"""Authenticate httpx requests with the current key from Vault. Requires httpx and hvac.
 
 vault = hvac.Client(url="https://vault.example.com:8200", token=...)
 client = httpx.Client(auth=OpenRouterKey(vault, "secret", "apps/billing"))
 openrouter = OpenRouter(api_key="", client=client)  # the official SDK
 
-An async application reads Vault as sign_up.py does, because hvac would hold up its other calls.
+In an async application, read Vault as sign_up.py does, because hvac would block the event loop.
 """
 
 import time
@@ -16,11 +16,11 @@ import requests
 
 
 class BeingPrepared(Exception):
-    """The first key is not there yet. Try again in a minute, and tell a visitor so."""
+    """rotator has not created the first key yet. Ask the user to try again in a minute."""
 
 
 class OpenRouterKey(httpx.Auth):
-    """Reads the key again after five minutes, and at once if OpenRouter refuses it."""
+    """Caches the key for five minutes, and reads it again immediately if OpenRouter rejects it."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class OpenRouterKey(httpx.Auth):
             self._key = secret["data"]["data"][self._field]
         except (hvac.exceptions.VaultError, requests.RequestException, KeyError) as error:
             if self._key:
-                return  # Vault is away: the key that we have still works
+                return  # Vault is unavailable, so keep using the cached key
             if isinstance(error, hvac.exceptions.InvalidPath | KeyError):
                 where = f"{self._mount}/{self._path}"
                 raise BeingPrepared(f"no key in {where} yet: it is being prepared") from None

@@ -1,8 +1,11 @@
-"""A shop that gives each customer an OpenRouter key, in a few plain pages. Needs fastapi, httpx and jinja2.
+"""A small web application that gives each customer an OpenRouter key.
+
+Requires Vault, fastapi, httpx and jinja2. Run it with:
 
 VAULT_ADDR=… VAULT_TOKEN=… ALLOWANCES_TOKEN=… uvicorn sign_up:app
 
-`rotator docs customers` has the plans (step 1) and the policies of VAULT_TOKEN (steps 2 and 3), `rotator docs spending` the other token.
+See `rotator docs customers` for the group and its plans, `rotator docs customer-signup` for the two
+Vault policies that VAULT_TOKEN needs, and `rotator docs spending` for ALLOWANCES_TOKEN.
 """
 
 import logging
@@ -19,7 +22,7 @@ from fastapi import Cookie, Depends, FastAPI, HTTPException, Request, Response
 from fastapi.responses import HTMLResponse, RedirectResponse
 from jinja2 import Environment
 
-# Async calls and short limits: a service that is away never holds up a page that does not need it.
+# Async clients with timeouts, so that an unavailable service cannot block unrelated pages.
 vault = httpx.AsyncClient(
     base_url=f"{os.environ['VAULT_ADDR']}/v1/secret",
     headers={"X-Vault-Token": os.environ["VAULT_TOKEN"]},
@@ -34,7 +37,7 @@ openrouter = httpx.AsyncClient(
     base_url=os.environ.get("OPENROUTER_URL", "https://openrouter.ai/api/v1"), timeout=60
 )
 
-# autoescape: what visitors and models write stays text.
+# autoescape prevents HTML injection through visitors' input and the model's output.
 PAGE = Environment(autoescape=True).from_string("""<!doctype html>
 <html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">
 <title>Shop</title><style>body { font: 1rem/1.6 sans-serif; max-width: 40rem; margin: 2rem auto; padding: 0 1rem }</style>
@@ -65,18 +68,18 @@ class Customer:
     company: str
     plan: str = "free"
     key: str = field(default="", repr=False)
-    # Never what a visitor typed: that could be another customer.
+    # The id is generated, because a visitor could otherwise enter another customer's id.
     id: str = field(default_factory=lambda: f"c{secrets.token_hex(8)}")
 
 
-customers: dict[str, Customer] = {}  # by session; yours are in your database
+customers: dict[str, Customer] = {}  # by session id; use your database in production
 log = logging.getLogger("uvicorn.error")
 app = FastAPI()
 Session = Annotated[str, Cookie()]
 
 
 async def signed_in(session: Session = "") -> Customer:
-    """Return who asks. Only the session says it, never an address or a form."""
+    """Return the signed-in customer. Trust only the session, never the URL or a form field."""
     if session not in customers:
         raise HTTPException(303, headers={"Location": "/"})
     return customers[session]
@@ -101,33 +104,33 @@ async def away(request: Request, error: httpx.HTTPError) -> Response:
 
 
 async def save(customer: Customer, plan: str) -> None:
-    """Write a customer's plan into the list that rotator follows. To repeat it does no harm."""
-    # Without a state, a customer whom you suspended stays suspended.
+    """Write a customer's plan to the customer list in Vault. The write is safe to repeat."""
+    # Omit `state`, so that a suspended customer stays suspended.
     change: dict[str, object] = {"data": {customer.id: {"plan": plan}}}
     merge = {"Content-Type": "application/merge-patch+json"}
     while (answer := await vault.patch("/data/customers", json=change, headers=merge)).is_error:
         if answer.status_code != 400 or "check-and-set" not in answer.text:
             answer.raise_for_status()
-        # Vault wants the version that is there; another write may have come between.
+        # Vault requires check-and-set, or another write came first. Retry with the current version.
         current = (await vault.get("/metadata/customers")).raise_for_status().json()["data"]
         change["options"] = {"cas": current["current_version"]}
     customer.plan = plan
 
 
 async def read_key(customer: Customer) -> str:
-    """Return the key that Vault has now, or "" while the first one is being prepared."""
+    """Return the customer's current key, or "" until rotator has created the first key."""
     try:
         answer = await vault.get(f"/data/customer-keys/{customer.id}", timeout=1)
         if answer.status_code != 404:
             found = answer.raise_for_status().json()["data"]["data"]
             customer.key = found.get("OPENROUTER_API_KEY", "")
     except httpx.HTTPError as error:
-        log.error("%r", error)  # the key that we have still works
+        log.error("%r", error)  # keep using the cached key
     return customer.key
 
 
 async def left(customer: Customer) -> Any:
-    """Return what the customer has spent, and of what; None if rotator does not answer at once."""
+    """Return the customer's spending and limit, or None if rotator does not respond in time."""
     with suppress(httpx.HTTPError):
         answer = await rotator.get(f"/allowances/customers/{customer.id}")
         return answer.raise_for_status().json()
@@ -136,7 +139,7 @@ async def left(customer: Customer) -> Any:
 
 @app.post("/sign-up")
 async def sign_up(request: Request, form: Form, session: Session = "") -> Response:
-    # Confirm an e-mail address first, or a program signs up a thousand times.
+    # In production, verify an email address first, so that a bot cannot create thousands of keys.
     customer = customers.get(session) or Customer(form.get("company", ""))
     await save(customer, customer.plan)
     customers[session := secrets.token_urlsafe()] = customer
@@ -148,7 +151,7 @@ async def sign_up(request: Request, form: Form, session: Session = "") -> Respon
 
 @app.get("/")
 async def account(session: Session = "") -> Response:
-    """Answer 202 while the customer's key is being prepared, and then 200."""
+    """Show the account page, with status 202 until the customer's key exists."""
     customer = customers.get(session)
     if customer is None:
         return page()
@@ -163,7 +166,8 @@ async def ask(customer: SignedIn, form: Form) -> Response:
     answer = await openrouter.post(
         "/chat/completions",
         headers={"Authorization": f"Bearer {await read_key(customer)}"},
-        # OpenRouter refuses a call whose longest answer costs more than is left.
+        # Set max_tokens, because OpenRouter rejects a request whose longest possible response
+        # would cost more than the key's remaining limit.
         json={"model": "openrouter/auto", "messages": [question], "max_tokens": 1000},
     )
     if answer.status_code in (401, 402, 403):
@@ -175,7 +179,7 @@ async def ask(customer: SignedIn, form: Form) -> Response:
 
 @app.post("/upgrade")
 async def upgrade(customer: SignedIn) -> Response:
-    # Your payment page comes first. Take the plan from what was paid, never from the request.
+    # In production, collect the payment first. Take the plan from the payment, not the request.
     await save(customer, "pro")
     return RedirectResponse("/", 303)
 

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Gives a customer an OpenRouter key with nothing but HTTP: ./sign_up.sh acme
-# `rotator vault-policy --sign-up customers` prints the policy for VAULT_TOKEN. Needs curl and jq.
+# Adds a customer through Vault's HTTP API, and waits for the key: ./sign_up.sh acme
+# `rotator vault-policy --sign-up customers` prints the policy for VAULT_TOKEN. Requires curl and jq.
 set -eu
 name=$1
 case $name in
@@ -9,7 +9,7 @@ case $name in
         exit 2 ;;
 esac
 
-vault() {  # the token comes by a pipe, since everybody here can read arguments
+vault() {  # pass the token through a pipe, because every local user can read arguments
     printf 'X-Vault-Token: %s' "$VAULT_TOKEN" | curl --fail --silent --show-error -H @- "$@"
 }
 
@@ -18,10 +18,11 @@ add() {
           -d "$(jq -n --arg name "$name" --argjson options "$1" '{$options, data: {($name): {}}}')" > /dev/null
 }
 
-# No settings: a new customer has those of the group, and one who is suspended stays so.
-# If Vault requires check-and-set, it wants the version, too.
+# Send no settings, so that a new customer gets the group's defaults and a suspended customer stays
+# suspended. If Vault requires check-and-set, retry with the list's current version.
 add '{}' 2> /dev/null || add "$(vault "$VAULT_ADDR/v1/secret/metadata/customers" | jq '{cas: .data.current_version}')"
 
-# It takes two heartbeats of rotator, if nothing fails. The secret of a customer who returns is there before its key.
+# Wait for the secret, which normally takes two of the daemon's heartbeats. For a returning customer,
+# the secret already exists, so this can finish before the new key is in it.
 vault --retry 60 --retry-delay 1 --retry-all-errors "$VAULT_ADDR/v1/secret/metadata/customer-keys/$name" > /dev/null
 echo "the key of $name is in secret/customer-keys/$name"

@@ -17,7 +17,7 @@ auto_auth {
 }
 
 template_config {
-  static_secret_render_interval = "5m" # how often it looks for a new key
+  static_secret_render_interval = "5m" # how often the agent polls for a new key
 }
 
 env_template "OPENROUTER_API_KEY" {

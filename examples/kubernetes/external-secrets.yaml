@@ -1,4 +1,4 @@
-# With the External Secrets operator, which copies the key from Vault into a Secret, and Reloader, which restarts the
+# The External Secrets Operator copies the key from Vault into a Secret, and Reloader restarts the
 # pods when the Secret changes.
 #
 # The pods' service account `billing` needs a role in Vault:
@@ -28,7 +28,7 @@ kind: ExternalSecret
 metadata:
   name: billing-openrouter
 spec:
-  refreshInterval: 5m    # how often it looks for a new key
+  refreshInterval: 5m    # how often the operator polls for a new key
   secretStoreRef:
     name: vault
   data:

@@ -1,4 +1,4 @@
-# With HashiCorp's Vault Secrets Operator, which copies the key from Vault into a Secret and restarts the pods.
+# HashiCorp's Vault Secrets Operator copies the key from Vault into a Secret and restarts the pods.
 #
 # The pods' service account `billing` needs a role in Vault:
 #
@@ -34,7 +34,7 @@ spec:
   type: kv-v2
   mount: secret
   path: apps/billing
-  refreshAfter: 5m    # how often it looks for a new key
+  refreshAfter: 5m    # how often the operator polls for a new key
   destination:
     create: true
     name: billing-openrouter

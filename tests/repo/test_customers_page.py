@@ -1,4 +1,4 @@
-"""docs/customers.md: its configuration loads, and its commands work in sequence."""
+"""The pages on customers: their configurations load, and their commands work in sequence."""
 
 from __future__ import annotations
 
@@ -17,44 +17,59 @@ from tests.integration.daemon.test_customers import GROUP
 from tests.support.paths import ROOT
 from tests.support.stand import CALM, Stand
 
-PAGE = (ROOT / "docs" / "customers.md").read_text(encoding="utf-8")
+
+def blocks(language: str, page: str = "customers") -> list[str]:
+    text = (ROOT / "docs" / f"{page}.md").read_text(encoding="utf-8")
+    return re.findall(rf"^```{language}\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
 
 
-def blocks(language: str) -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
-
-
-def commands() -> list[list[str]]:
-    lines = "\n".join(blocks("sh")).splitlines()
-    return [
-        shlex.split(line.partition(" | ")[0], comments=True)[1:]
-        for line in lines
-        if line.startswith("rotator ")
-    ]
-
-
-def test_each_command_works_with_the_configuration_of_the_page(stand: Stand) -> None:
-    stand.write([], policy=CALM, more="\n".join(blocks("toml")))
-    for name in ("beta", "gamma"):
-        assert stand.call("member", "add", name).exit_code == 0
-    (sample,) = blocks("csv")
-    (stand.folder / "customers.csv").write_text(sample, encoding="utf-8")
-    told = []
-    for shown in commands():
-        if "--month" in shown:
-            continue  # there are no figures of a month in which nothing ran
-        words = [str(stand.folder / each) if each.endswith(".csv") else each for each in shown]
+def run_commands(stand: Stand, page: str) -> list[str]:
+    """Run a page's rotator commands in order, and return the output of each."""
+    script = "\n".join(blocks("sh", page))
+    script = script.replace("2027-", f"{datetime.now(UTC).year + 2}-")  # keep dates in the future
+    outputs = []
+    for line in re.findall(r"^rotator ([^>\n]*)", script, re.MULTILINE):
+        words = [
+            str(stand.folder / word) if word.endswith(".csv") else word
+            for word in shlex.split(line, comments=True)
+        ]
         result = stand.call(*words)
         assert result.exit_code == 0, (words, result.output)
-        told.append(" ".join(result.output.split()))
-    assert len(told) > 8
-    assert any("2 changed" in each for each in told), "the list is read"
+        outputs.append(result.output)
+    return outputs
+
+
+def test_the_commands_of_the_customers_page_work(stand: Stand) -> None:
+    group, policy, second_group = blocks("toml")
+    stand.write([], policy=CALM, more=group + policy)
+    assert stand.call("customer", "add", "beta", "gamma").exit_code == 0
+    assert len(run_commands(stand, "customers")) > 8
+    stand.write([], policy=CALM, more=group + second_group)
+    assert stand.call("run", "--once").exit_code == 0
+    assert stand.sandbox.vault.read("background-keys/acme")["data"]
+
+
+def test_the_commands_of_the_plans_page_work(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=blocks("toml")[0] + blocks("toml", "customer-plans")[0])
+    assert len(run_commands(stand, "customer-plans")) > 8
+    acme, _ = stand.document("customer", "list")["members"]
+    assert (acme["state"], acme["plan"], acme["limit"]) == ("active", "credit", 40)
+
+
+def test_the_import_page_shows_the_real_preview_and_its_commands_work(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=blocks("toml")[0])
+    assert stand.call("customer", "add", "acme", "--plan", "pro").exit_code == 0
+    assert stand.call("customer", "add", "beta").exit_code == 0
+    (sample,) = blocks("csv", "customer-import")
+    (stand.folder / "customers.csv").write_text(sample, encoding="utf-8")
+    preview, _, export = run_commands(stand, "customer-import")
+    assert [preview] == blocks("text", "customer-import")
+    assert "gamma,active,free" in export
 
 
 def test_a_key_that_was_mailed_to_a_student_works_until_the_course_is_over(stand: Stand) -> None:
-    (policy,) = re.findall(r"\*\*If people copy their keys\*\*.* set (.*) in their policy", PAGE)
-    lines = "\n".join(re.findall("`(.*?)`", policy))
-    stand.write([], more=f'{GROUP}policy = "course"\n[policy.course]\n{lines}\n')
+    (policy,) = (block for block in blocks("toml") if "[policy.course]" in block)
+    stand.write([], more=f'{GROUP}policy = "course"\n{policy}')
     students = [f"student{each}@example.com" for each in range(30)]
     file = stand.folder / "students.csv"
     file.write_text("\n".join(["member", *students]), encoding="utf-8")
@@ -83,7 +98,7 @@ def test_the_bulk_scripts_increase_every_limit_temporarily_and_suspend_one_plan(
         assert stand.call("member", "add", name, "--plan", plan).exit_code == 0
     later = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%d}"
     assert stand.call("member", "set", "cat", "--limit", "100", "--until", later).exit_code == 0
-    script = "".join(each for each in blocks("sh") if "xargs" in each)
+    script = "".join(each for each in blocks("sh", "customer-plans") if "xargs" in each)
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     environment = {"PATH": path, "ROTATOR_CONFIG": str(stand.path), **stand.environment}
     subprocess.run(

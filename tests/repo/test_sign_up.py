@@ -93,13 +93,14 @@ def by_curl(name: str) -> str:
 
 
 def sample(part: str) -> str:
-    """Return the commands of the page on customers that have some text in them."""
+    """Return the only shell block of the sign-up and import pages that contains `part`."""
     (found,) = re.findall(rf"^```sh\n([^`]*{part}[^`]*)^```$", page(), re.MULTILINE)
     return str(found)
 
 
 def page() -> str:
-    return (EXAMPLES.parent / "docs" / "customers.md").read_text(encoding="utf-8")
+    names = ("customer-signup.md", "customer-import.md")
+    return "".join((EXAMPLES.parent / "docs" / name).read_text(encoding="utf-8") for name in names)
 
 
 def by_the_page(hands: hvac.Client, name: str) -> str:
@@ -153,6 +154,10 @@ def test_a_customer_signs_up_and_has_a_key(
         visitor.cookies.clear()
         for sign_up in ways[:2]:
             sign_up("later")
+    monkeypatch.setenv("VAULT_TOKEN", real_vault.root_token)
+    subprocess.run(["bash", "-euc", sample("keys.csv")], cwd=stand.folder, check=True)
+    exported = dict(row.split(",") for row in (stand.folder / "keys.csv").read_text().split())
+    assert hashlib.sha256(exported["later"].encode()).hexdigest() == served(hands, "later")
     hands.adapter.close()
 
 
