@@ -11,8 +11,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from rotator.sandbox.__main__ import SETTINGS
 
+from rotator.sandbox.samples import SETTINGS
 from tests.integration.daemon.test_customers import GROUP
 from tests.support.paths import ROOT
 from tests.support.stand import CALM, Stand
@@ -56,15 +56,16 @@ def test_the_commands_of_the_plans_page_work(stand: Stand) -> None:
     assert (acme["state"], acme["plan"], acme["limit"]) == ("active", "credit", 40)
 
 
-def test_the_import_page_shows_the_real_preview_and_its_commands_work(stand: Stand) -> None:
-    stand.write([], policy=CALM, more=blocks("toml")[0])
-    assert stand.call("customer", "add", "acme", "--plan", "pro").exit_code == 0
-    assert stand.call("customer", "add", "beta").exit_code == 0
+def test_the_import_page_works_on_the_embedded_store(embedded: Stand) -> None:
+    embedded.write([], policy=CALM, more=blocks("toml")[0])
+    assert embedded.call("customer", "add", "acme", "--plan", "pro").exit_code == 0
+    assert embedded.call("customer", "add", "beta").exit_code == 0
     (sample,) = blocks("csv", "customer-import")
-    (stand.folder / "customers.csv").write_text(sample, encoding="utf-8")
-    preview, _, export = run_commands(stand, "customer-import")
+    (embedded.folder / "customers.csv").write_text(sample, encoding="utf-8")
+    preview, *_, export = run_commands(embedded, "customer-import")
     assert [preview] == blocks("text", "customer-import")
     assert "gamma,active,free" in export
+    assert (embedded.store / "secret/customer-keys/gamma.env").is_file()
 
 
 def test_a_key_that_was_mailed_to_a_student_works_until_the_course_is_over(stand: Stand) -> None:

@@ -189,7 +189,7 @@ def _customer_json(listing: CustomerListing, customer: ListedCustomer) -> dict[s
     Fields of member list:
         limit, raised_until: the limit in effect, as a number or `"unlimited"`, and when a temporary
             limit increase expires
-        next: the [scheduled changes](customers.md#settings-of-a-customer) of settings
+        next: the [scheduled changes](customers.md#customer-settings) of settings
         can_spend: what the served key can still spend until its limit resets. It is 0 if the key is
             disabled, and null if there are more than 200 customers
     """
