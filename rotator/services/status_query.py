@@ -483,13 +483,16 @@ def build_status_report(
         }
         return replace(report, customer_settings=settings_by_target)
     if report.listing is not None:
-        known = {group.name for group in config.groups}
-        known |= {
-            target.customer_id for target in runtime.customers.targets() if target.customer_id
-        }
+        group_names = {group.name for group in config.groups}
+        # A customer who is in a configured group's list has moved there, and is not lost.
+        customer_ids = {target.customer_id for target in runtime.customers.targets()}
         with_key = find_targets_with_working_key(report.listing, report.now)
         customers = (ref for ref in map(parse_customer_ref, with_key) if ref is not None)
-        without_group = [str(ref) for ref in customers if not known & {ref.group, ref.customer_id}]
+        without_group = [
+            str(ref)
+            for ref in customers
+            if ref.group not in group_names and ref.customer_id not in customer_ids
+        ]
         warning = f"The configuration has no [[group]] for {format_names(sorted(without_group))}: {_LOST_GROUP_HINT}"
         report = replace(report, missing_group_warning=warning if without_group else None)
     working: frozenset[str] | None = None

@@ -81,6 +81,13 @@ def test_customers_whose_group_is_missing_from_the_configuration_are_reported(
         told = newcomer.rotator(word)
         assert told.exit_code == 0
         assert "The configuration has no [[group]] for clients/acme, clients/beta" in told.output
+    # The new group "acme" is named like a lost customer, and its customer "clients" like the lost
+    # group. Only "gamma" and "llm" have really moved to it.
+    newcomer.sandbox.vault.write("partners", {"clients": {}, "gamma": {}})
+    other_group = CUSTOMERS.replace('"clients"', '"acme"').replace("/clients", "/partners")
+    newcomer.file.write_text(newcomer.file.read_text() + other_group)
+    output = " ".join(newcomer.rotator("status").output.split())
+    assert "The configuration has no [[group]] for clients/acme, clients/beta: " in output
 
 
 def test_one_customers_console_limit_does_not_become_the_limit_of_a_recovered_group(newcomer):
