@@ -223,7 +223,10 @@ def _reconcile_target(
     changes: Mapping[str, CustomerChange],
     operation: Operation,
 ) -> Outcome:
-    """Make one target's keys match the saved settings. If saving them failed, raise that error."""
+    """Make one target's keys match the saved settings. If saving them failed, raise that error.
+
+    A resume also clears a manual suspension, and replaces a key that was disabled outside rotator.
+    """
     if (error := changes[require_customer_ref(operation.name).customer_id].error) is not None:
         raise error
     if request.is_resume:

@@ -147,6 +147,7 @@ def _reconcile_and_notify(runtime: Runtime, context: Context, caller: Caller) ->
 
 
 def _summarize(report: ReconcileReport) -> ReconciledTarget:
+    """Return one target's result: its status, actions, failure and overdue old keys."""
     return ReconciledTarget(
         name=report.target.name,
         status=report.status,

@@ -185,7 +185,11 @@ def _compute_current_month(
     is_requested: Callable[[str], bool],
     warn: Callable[[str], None],
 ) -> SpendReport:
-    """Compute the current month's report from a new key listing and the stored usage."""
+    """Compute the current month's report from a new key listing and the stored usage.
+
+    Args:
+        is_requested: returns whether to include the target with this name.
+    """
     keys = fetch_keys_by_hash(runtime.issuer, warn)
     context, targets = runtime.load_targets(runtime.context())
     usage, missing = collect_current_usage(

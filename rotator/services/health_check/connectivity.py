@@ -155,6 +155,7 @@ def _check_hooks(runtime: Runtime) -> Iterator[CheckResult]:
     """Warn about hook executables that are missing on this machine.
 
     This is not a failure, because the daemon may run on another machine or with another PATH.
+    If any hook is configured, a final passing result says that the check does not run hooks.
     """
     for hook in runtime.config.hooks:
         if isinstance(hook.call, tuple) and (problem := describe_missing_program(hook.call[0])):
