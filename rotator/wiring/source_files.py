@@ -22,13 +22,18 @@ def parse_variables(text: Secret) -> dict[str, Secret]:
     return {name: Secret(value.strip()) for name, value in parse_env_file(text.reveal()).items()}
 
 
+def digest_assigned_keys(text: Secret) -> frozenset[str]:
+    """Return the SHA-256 of each key in the values of a file's variables."""
+    values = parse_variables(text).values()
+    return frozenset(key.sha256() for value in values for key in value.extract_keys())
+
+
 def read_key_digests(path: str) -> frozenset[str]:
     """Return the SHA-256 of each key that a file assigns, or nothing if it cannot be read.
 
     A missing file is normal after a switch, and a hardened daemon cannot read home directories.
     """
     try:
-        values = parse_variables(read_source_file(Path(path))).values()
+        return digest_assigned_keys(read_source_file(Path(path)))
     except OSError:
         return frozenset()
-    return frozenset(key.sha256() for value in values for key in value.extract_keys())

@@ -40,7 +40,9 @@ from rotator.services.init.env_files import (
     suggest_name,
 )
 from rotator.services.init.files import choose_audit_path, write_config_file
+from rotator.services.init.vault_environment import read_text_or_empty
 from rotator.wait_budget import WaitBudget
+from rotator.wiring.source_files import digest_assigned_keys
 from rotator.wiring.state_path import choose_new_instance, resolve_instance_name
 from rotator.wiring.stores import open_embedded_stores
 
@@ -140,7 +142,7 @@ def import_env_files(
     """
     with _open_store(request.store, read_only=True) as (secrets, ledgers):
         plan = _plan_import(request, secrets, ledgers, access, keys, console)
-        targets = _propose_targets(plan, keys, console.report)
+        targets = _propose_targets(plan, request.texts, keys, console.report)
         switchovers = tuple(_list_switchovers(plan, secrets))
         if not targets:
             path = _find_free_path(_FIRST_TARGET_PATH, secrets, plan)
@@ -162,7 +164,7 @@ def import_env_files(
         )
     )
     parse(text.encode(), request.file)  # an unusable path must fail before a key is copied
-    _write_secrets(request.store, plan.new_secrets)
+    _write_secrets(request.store, plan.new_secrets, console.warn)
     write_config_file(request.file, text)
     copied = {source.key_hash for source, ref in plan.destinations if ref.path in plan.new_secrets}
     return ImportResult(targets, switchovers, len(copied))
@@ -260,7 +262,10 @@ def _find_free_path(path: str, secrets: EmbeddedSecretStore, plan: _ImportPlan) 
 
 
 def _propose_targets(
-    plan: _ImportPlan, keys: Mapping[str, IssuedKey], report: Callable[[str], None]
+    plan: _ImportPlan,
+    texts: Mapping[Path, Secret],
+    keys: Mapping[str, IssuedKey],
+    report: Callable[[str], None],
 ) -> tuple[ProposedTarget, ...]:
     """Return a target for each field with a key, and the groups of an existing installation."""
     if not plan.locations:
@@ -269,21 +274,24 @@ def _propose_targets(
     for note in discovery.notes:
         report(note)
     targets = (
-        replace(target, imported_from=_list_sources(target, plan.destinations))
+        replace(target, imported_from=_list_sources(target, plan.destinations, texts))
         for target in discovery.targets
     )
     return (*targets, *plan.groups)
 
 
 def _list_sources(
-    target: ProposedTarget, destinations: Sequence[tuple[KeyAssignment, SecretRef]]
+    target: ProposedTarget,
+    destinations: Sequence[tuple[KeyAssignment, SecretRef]],
+    texts: Mapping[Path, Secret],
 ) -> tuple[str, ...]:
-    """Return every file that has the target's key, because disabling the key affects them all."""
+    """Return every file that has the target's key, because disabling the key affects them all.
+
+    That includes a file whose assignment was skipped, for example because the key is in a URL.
+    """
     ref = SecretRef(target.secret, target.field)
     hashes = {found.key_hash for found, destination in destinations if destination == ref}
-    return tuple(
-        dict.fromkeys(str(found.file) for found, _ in destinations if found.key_hash in hashes)
-    )
+    return tuple(str(file) for file, text in texts.items() if hashes & digest_assigned_keys(text))
 
 
 def _list_switchovers(plan: _ImportPlan, secrets: EmbeddedSecretStore) -> Iterator[Switchover]:
@@ -295,13 +303,29 @@ def _list_switchovers(plan: _ImportPlan, secrets: EmbeddedSecretStore) -> Iterat
             yield Switchover(source, tuple(names), file)
 
 
-def _write_secrets(directory: Path, new_secrets: Mapping[str, SecretFields]) -> None:
+def _write_secrets(
+    directory: Path, new_secrets: Mapping[str, SecretFields], warn: Callable[[str], None]
+) -> None:
     """Create the store if it is missing, and write secrets that do not exist yet."""
-    is_new = not directory.exists()
+    is_empty = not any(directory.glob("*"))
     with _open_store(directory, read_only=False) as (secrets, _):
         secrets.list_paths()  # creates the directory, which the audit trail needs too
-        if is_new:
-            with suppress(OSError):  # a directory inside a repository must not be committed
-                (directory / ".gitignore").write_text("*\n", encoding="utf-8")
+        _hide_from_git(directory, warn, is_dedicated=is_empty)
         for path, fields in new_secrets.items():
             secrets.write(path, fields, cas=0)
+
+
+def _hide_from_git(directory: Path, warn: Callable[[str], None], *, is_dedicated: bool) -> None:
+    """Make Git ignore the store, or warn if that would also hide the user's own files."""
+    file = directory / ".gitignore"
+    if is_dedicated:
+        with suppress(OSError), file.open("x", encoding="utf-8") as stream:
+            stream.write("*\n")
+    is_in_repository = any(
+        os.path.lexists(folder / ".git") for folder in (directory, *directory.parents)
+    )
+    if is_in_repository and "*" not in read_text_or_empty(file).splitlines():
+        warn(
+            f"{directory} is in a Git repository, so its keys could be committed: add "
+            f"`rotator.db*` and `secret/` to {file}"
+        )

@@ -237,3 +237,24 @@ def test_revocation_does_not_wait_for_the_file(user, notifications, command):
     user.run(*command.split())
     assert not user.account.works(user.hash)
     assert NOT_SWITCHED not in user.run("status")
+
+
+def test_file_whose_assignment_is_skipped_is_still_watched(user):
+    worker = user.write("worker/.env", f"URL=https://host/?key={user.key}\n")
+    assert f"URL in {worker} is skipped" in user.init(".env", worker)
+    user.env.unlink()
+    user.run("rotate", "billing")
+    assert f"The old key is still in {worker}" in user.run("status", code=3)
+
+
+def test_empty_directory_is_hidden_from_git(user):
+    (user.stand.folder / ".git").mkdir()
+    user.stand.store.mkdir(0o700)
+    assert "Git repository" not in user.init(".env")
+    assert (user.stand.store / ".gitignore").read_text() == "*\n"
+
+
+def test_store_among_the_files_of_a_repository_gets_a_warning(user):
+    (user.stand.folder / ".git").mkdir()
+    assert "is in a Git repository" in user.init(".env", store=".")
+    assert not user.env.with_name(".gitignore").exists()
