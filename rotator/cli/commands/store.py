@@ -128,7 +128,7 @@ def _run_move(
         ),
         "Run `rotator check`, and start the daemon.",
         (
-            f"Delete {old}/rotator.db* and the .env files below {old}, because they contain keys. "
+            f"Delete {old}/rotator.db* and the old files of the secrets, because they contain keys. "
             "Keep moved.json, which stops rotator from using that directory."
         ),
     )

@@ -7,6 +7,8 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
+from rotator.adapters.embedded.database import DATABASE_NAME
+from rotator.adapters.embedded.errors import translate_os_error
 from rotator.adapters.embedded.move_marker import MARKER_NAME
 from rotator.adapters.embedded.transfer import MovingStore
 from rotator.config import Config
@@ -49,6 +51,15 @@ class _DirectoryDestination:
     def copy(self, source: MovingStore) -> tuple[str, ...]:
         source.copy_to(self._directory)
         return ()
+
+    def has_store(self) -> bool:
+        database = self._directory / DATABASE_NAME
+        try:
+            return database.stat().st_size > 0
+        except FileNotFoundError:
+            return False
+        except OSError as error:
+            raise translate_os_error("find the moved store", database, error) from None
 
     def _check_path(self, source: Path) -> None:
         """Reject a destination that cannot work, before the old store is closed."""

@@ -222,6 +222,9 @@ class _VaultDestination:
         copy_document(INSTALLATION_DOCUMENT)
         return _warn_of_lost_rollback(chain.from_iterable(lost for _, lost in copied))
 
+    def has_store(self) -> bool:
+        return read_installation(self._runtime.ledgers) is not None
+
     def _map(self, function: Callable[[A], T], items: Iterable[A]) -> list[T]:
         return map_in_threads(self._runtime.config.daemon.workers, function, items)
 

@@ -81,6 +81,9 @@ class Destination(Protocol):
     def copy(self, source: MovingStore) -> tuple[str, ...]:
         """Copy what is missing, verify it by reading it back, and return warnings."""
 
+    def has_store(self) -> bool:
+        """Return whether a store exists here. It may have changed since it was copied."""
+
 
 def move_store(
     config: Config,
@@ -99,6 +102,9 @@ def move_store(
     with closing(_open_source(config)) as source:
         marker = source.read_marker()
         if marker == MoveMarker(destination.name, is_complete=True):
+            # Check, because the result tells the operator to delete the old store.
+            if not destination.has_store():
+                raise OperatorActionRequiredError(_describe_missing_copy(source, destination))
             return MoveResult(destination.name, None)
         if marker is not None and marker.destination != destination.name:
             raise OperatorActionRequiredError(_describe_other_move(source, marker))
@@ -133,6 +139,15 @@ def _open_source(config: Config) -> MovingStore:
     lists = {path for group in config.groups for path in group.members}
     timeout = config.store.timeout.total_seconds()
     return MovingStore(config.store.path, timeout, SystemClock(), lists)
+
+
+def _describe_missing_copy(source: MovingStore, destination: Destination) -> str:
+    directory = source.database.directory.path
+    return (
+        f"{directory} was moved to {destination.name}, but the copy is no longer there. Do not "
+        "delete the old store. Restore the copy from a backup or, if no key has changed since the "
+        f"move, delete {directory / MARKER_NAME} and run this command again"
+    )
 
 
 def _describe_other_move(source: MovingStore, marker: MoveMarker) -> str:

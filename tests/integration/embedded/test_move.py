@@ -22,6 +22,7 @@ from rotator.adapters.vault import VaultLedgerStore, VaultSecretStore
 from rotator.core.model.liveness import LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from rotator.errors import TransientError
+from rotator.ports import LedgerRecord
 from rotator.resources import find_shipped_file
 from rotator.services.store_move.references import rebase_parts
 from tests.support.stand import FIELD, Stand
@@ -331,3 +332,20 @@ def test_a_store_on_which_rotator_has_not_run_yet_moves_to_a_directory_but_not_t
     assert "run --once" in run(embedded, "store", "move-to-vault", twin.path, "--yes", code=2)
     run(embedded, "store", "move", new, "--yes")
     assert key in (new / "secret/apps/billing-api.env").read_text()
+
+
+@pytest.mark.parametrize("command", ["move", "move-to-vault"])
+def test_a_repeated_move_fails_if_the_copy_is_gone(embedded, monkeypatch, command):
+    run(embedded, "rotate", "billing-api")
+    new = embedded.folder / "new"
+    move = ("store", command, new if command == "move" else vault_twin(embedded).path, "--yes")
+    run(embedded, *move)
+    assert "already moved" in run(embedded, *move)
+    if command == "move":
+        (new / DATABASE_NAME).unlink()
+    else:
+        empty = LedgerRecord(0, None, datetime.now(UTC), document=None)
+        monkeypatch.setattr(VaultLedgerStore, "read", lambda *_: empty)
+    output = run(embedded, *move, code=3)
+    assert "the copy is no longer there" in output
+    assert "Do not delete" in output
