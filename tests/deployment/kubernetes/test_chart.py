@@ -6,6 +6,7 @@ import json
 import os
 import re
 import subprocess
+import textwrap
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -150,9 +151,10 @@ def test_argo_cd_renders_the_same_from_a_file_of_values_that_has_the_configurati
     helm: Helm, config: Path
 ) -> None:
     guide = (ROOT / "docs/install-kubernetes.md").read_text(encoding="utf-8")
-    (command,) = re.findall(r"`(.+ >> values\.yaml)`", guide)
-    subprocess.run(["bash", "-c", command], check=True, cwd=config.parent)
+    (first_line,) = re.findall(r"`(config: .+?)`", guide)
+    indented = textwrap.indent(config.read_text(encoding="utf-8"), "  ")
     values = config.with_name("values.yaml")
+    values.write_text(f"{first_line}\n{indented}", encoding="utf-8")
     assert helm("template", file=values).stdout == helm("template").stdout
     values.write_text("config: cluster.toml\n", encoding="utf-8")
     told = helm("template", check=False, file=values).stderr
