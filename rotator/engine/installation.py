@@ -168,6 +168,7 @@ def _recover_expired_installation(
 
 
 def _list_keys(context: Context, config: InstallationConfig) -> Collection[IssuedKey]:
+    """List the keys of the default workspace and the configured workspaces at OpenRouter."""
     return list_account_keys(context, config.workspaces).keys.values()
 
 
@@ -278,10 +279,12 @@ def _is_installation_id(value: object) -> bool:
 
 
 def _parse_adopted_until(document: Mapping[str, Any]) -> datetime | None:
+    """Return the document's `adopted_until` time, or None if it is missing or invalid."""
     with suppress(KeyError, TypeError, ValueError):
         return parse_timestamp(document["adopted_until"])
     return None
 
 
 def _build_read_error(cause: str) -> RejectedError:
+    """Build the error for an installation document that cannot be used."""
     return RejectedError(STORE, f"read {INSTALLATION_DOCUMENT} under the state prefix", cause)

@@ -132,7 +132,10 @@ class RateLimiter:
             return self._blocked_reason
 
     def record_create_rejection(self, error_message: str) -> None:
-        """Record that OpenRouter rejected the creation of a key with this error message."""
+        """Record that OpenRouter rejected the creation of a key with this error message.
+
+        This starts or extends the backoff that `create_backoff_until` returns for the message.
+        """
         now = self._clock.now()
         with self._lock:
             streak = self._create_rejections.get(
@@ -185,7 +188,11 @@ class RateLimiter:
                     self._queue.remove(ticket)
 
     def _try_acquire(self, ticket: tuple[WritePriority, int]) -> float:
-        """Take the permit and return 0 if the ticket is due, or else return the seconds to wait."""
+        """Take the permit and return 0 if the ticket is due, or else return the seconds to wait.
+
+        Taking the permit dequeues the ticket and counts one write against the daily quota. A wait
+        of more than `MAX_WAIT_SECONDS` raises `TransientError`.
+        """
         # One critical section, so that two workers cannot both take the same permit.
         with self._lock:
             wait = self._compute_wait_seconds(ticket)
@@ -237,6 +244,7 @@ class RateLimiter:
         )
 
     def _reset_quota_if_new_day(self) -> None:
+        """Zero the write counters if the UTC day has changed. The caller holds the lock."""
         today = self._clock.now().date()
         if today != self._day:
             self._day, self._unsynced_writes, self._synced_writes, self._non_sign_up_writes = (

@@ -56,6 +56,8 @@ def update_usage(
     """Update the cached usage from a listing, and return each target's spending against its limit.
 
     The usage is saved only if a key has disappeared and `snapshots` is not empty.
+
+    The cache is left unchanged if it has no figures for today yet, or around midnight UTC.
     """
     observed, previous = tuple(snapshots), context.fleet.usage.latest
     current = _advance_usage_with_listing(previous, _index_ledgers_by_target(observed), account)
@@ -93,6 +95,7 @@ def _advance_usage_with_listing(
 
 
 def _index_ledgers_by_target(snapshots: Iterable[Snapshot]) -> Mapping[str, Ledger]:
+    """Return the snapshots' ledgers by target name, skipping targets that have none."""
     return {
         snapshot.target.name: snapshot.ledger
         for snapshot in snapshots
@@ -106,6 +109,9 @@ def save_usage(
     """Store the usage of all keys, the daily report, and the report of each period that has closed.
 
     This is best effort: errors are logged, and a later call saves the figures.
+
+    The cached usage is updated too. Nothing is saved if the local clock is skewed, or if the
+    listing is outdated or from around midnight UTC.
 
     Args:
         snapshots: the snapshots of all targets that could be observed.
@@ -238,6 +244,9 @@ def collect_current_usage(
     is_requested: Callable[[str], bool] = lambda _: True,
 ) -> tuple[UsageSnapshot, Mapping[str, Finding]]:
     """Compute the targets' current spending from a key listing and their ledgers. Writes nothing.
+
+    The result has only the targets whose name passes the filter `is_requested`, and the total of
+    unmanaged keys.
 
     Args:
         targets: the configured targets. Others are found by the markers in their keys' names.

@@ -107,6 +107,8 @@ def _read_attachment_listings(
 ) -> AttachmentListings:
     """Read the guardrail and allowlist listings from which the old key's attachments are copied.
 
+    In an `emergency`, a forbidden guardrail listing is not checked against the served key's budget.
+
     Raises:
         RejectedError: a listing is forbidden, and the old key is known to have such an attachment,
             which the new key would silently lose.
@@ -143,6 +145,8 @@ def _read_guardrail_policies(
     emergency: bool = False,
 ) -> dict[str, frozenset[Attachment]]:
     """Read the old key's guardrail policies, and warn about those that cannot be copied.
+
+    In an `emergency`, forbidden policies are not checked against the served key's budget.
 
     Returns:
         The policies by key hash. If the old key is unguarded, those of its predecessor are
@@ -436,7 +440,7 @@ def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
 
 
 def _attach_unless_deleted(attempt: ActionAttempt, key: ServedKey, attachment: Attachment) -> bool:
-    """Apply one attachment to a key, and return False if that attachment no longer exists.
+    """Apply one attachment to a key. Return True, or False if that attachment no longer exists.
 
     Raises:
         ServiceError: the request failed, or the missing attachment is the configured guardrail.

@@ -217,7 +217,11 @@ class ActionAttempt:
         return max(clock.now(), self.snapshot.vault_now + VAULT_CLOCK_RESOLUTION + elapsed)
 
     def build_intent(self, event_type: type[E], step: str, **fields: Any) -> E:
-        """Build the audit event that announces one step of this action."""
+        """Build the audit event that announces one step of this action.
+
+        `step` is appended to the operation id. `fields` add to or override the target and the
+        reason.
+        """
         defaults = {"target": self.snapshot.target.name, "reason": self.reason}
         return event_type(
             phase=Phase.INTENT, op=f"{self.operation_id}/{step}", **(defaults | fields)
@@ -454,7 +458,7 @@ class ActionAttempt:
         )
 
     def _reload_after_conflict(self) -> None:
-        """Re-read the ledger after a check-and-set conflict.
+        """Re-read the ledger into `observed_ledger` after a check-and-set conflict.
 
         Raises:
             ActionFailedError: the ledger does not have our claim.
@@ -475,7 +479,12 @@ class ActionAttempt:
         self.observed_ledger = current
 
     def _write_ledger_version(self, ledger: Ledger, edit: LedgerEdit) -> None:
-        """Write the edited ledger by audited check-and-set, and remember the new version."""
+        """Write the edited ledger by audited check-and-set, and remember the new version.
+
+        `edit` only names the change in the audit trail. The write also stores the audit trail's
+        head and a configured target's retirement policy. Without `published` hooks, it marks the
+        served key as announced.
+        """
         context, target, base_version = (
             self.context,
             self.snapshot.target,

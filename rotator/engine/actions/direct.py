@@ -19,6 +19,8 @@ def set_key_disabled(
 ) -> None:
     """Disable or enable a key, and audit both the command and the change.
 
+    A disable also records for how long OpenRouter may still accept the key.
+
     Args:
         by: the operator, as ``account@host``.
         command: the command to audit, if it is not ``keys disable`` or ``keys enable``.
@@ -54,6 +56,8 @@ def set_key_disabled(
 
 def force_delete_key(context: Context, key: IssuedKey, target: str | None) -> None:
     """Delete a disabled key permanently, even if a target still serves it, and audit the change.
+
+    The caller must check that the key is disabled. `target` only labels the audit event.
 
     Raises:
         ServiceError, AuditUnavailableError: see `set_key_disabled`.

@@ -81,6 +81,8 @@ def execute_plan(context: Context, observation: Observation, plan: Plan) -> Acti
 def _dispatch_action(attempt: ActionAttempt, action: Action) -> None:
     """Call the function that implements an action.
 
+    While writes to OpenRouter are blocked, only ledger updates, hooks, recoveries and fences start.
+
     Raises:
         ShutdownRequestedError: the process is stopping, so the action was not started.
         ActionFailedError: the action failed, or needs a management key that OpenRouter rejects.
@@ -177,6 +179,9 @@ def record_unreadable_secret(context: Context, target: Target) -> None:
 
     Before other targets disable a key, they wait for this secret, but for one resync interval at
     most. The start time is stored because `run --once` does not live long enough to measure that.
+
+    The secret is read once more first, and nothing is recorded if that succeeds. A missing ledger
+    is created, and an existing start time is kept.
     """
     try:
         observation = observe_unreadable_target(context, target)
@@ -198,7 +203,7 @@ def record_unreadable_secret(context: Context, target: Target) -> None:
 
 
 def _try_edit_ledger(attempt: ActionAttempt, edit: edits.LedgerEdit) -> None:
-    """Edit the ledger, and only log an error."""
+    """Edit the ledger. If that fails, log the error instead of raising it."""
     try:
         attempt.edit_ledger(edit)
     except (RotatorError, ServiceError) as error:

@@ -40,6 +40,8 @@ def run_hooks(
 ) -> None:
     """Run the target's hooks for an event, if it has any, and audit the run.
 
+    `version` is the secret version that contains the key, or None to pass no version to the hooks.
+
     Raises:
         ActionFailedError: a hook failed.
     """

@@ -82,6 +82,8 @@ def fence_secret(attempt: ActionAttempt, action: FenceSecret) -> None:
 def _rewrite_secret_unchanged(attempt: ActionAttempt) -> None:
     """Fence the secret: rewrite the observed version unchanged, and base the claim on the new one.
 
+    The claim is renewed in the ledger, and the new version is stored in `attempt.written_secret`.
+
     Raises:
         ActionFailedError: the secret has changed since it was observed, or the claim is about to
             expire.

@@ -68,6 +68,8 @@ def disable_old_key(attempt: ActionAttempt, action: DisableOldKey) -> None:
     If the key turns out to be served after all, it is enabled again, unless it is compromised or
     the target is deactivated.
 
+    Afterwards, the key is removed from its allowlists, unless it is compromised.
+
     Raises:
         ActionFailedError: the key is served or in use, the secret has changed, other targets could
             not be checked, or the request failed. The claim is released, unless the outcome of the
@@ -111,6 +113,8 @@ def disable_old_key(attempt: ActionAttempt, action: DisableOldKey) -> None:
 def delete_old_key(attempt: ActionAttempt, action: DeleteOldKey) -> None:
     """Delete a disabled retiring key that no target serves, and record the deletion.
 
+    The key is removed from its guardrail before the delete, and from its allowlists after it.
+
     Raises:
         ActionFailedError: see `disable_old_key`.
     """
@@ -152,7 +156,10 @@ def enable_served_key(attempt: ActionAttempt, action: EnableServedKey) -> None:
 
 
 def _reenable_key(attempt: ActionAttempt, key_hash: str) -> None:
-    """Send the audited request that enables a key, unless the snapshot has become too old."""
+    """Send the audited request that enables a key, unless the snapshot has become too old.
+
+    An outdated snapshot raises `ActionFailedError`.
+    """
     event = attempt.build_intent(
         KeyEnable, "enable", reason=Reason.DISABLED_BY_US, key_hash=key_hash
     )

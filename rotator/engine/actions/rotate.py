@@ -115,6 +115,9 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
 def execute_rollback(attempt: ActionAttempt, action: RollBackKey) -> None:
     """Serve a retiring key again: enable it if necessary, verify it, publish it and record it.
 
+    The key gets the served key's attachments on a best-effort basis. A successful rollback also
+    clears the key's `compromised` flag in this target's ledger.
+
     Raises:
         ActionFailedError, ServiceError: the rollback stopped at the step that the error names.
     """
@@ -152,6 +155,8 @@ def _require_still_compromised(attempt: ActionAttempt) -> None:
     """Re-read peer ledgers before a rotation copies their `compromised` flag for the served key.
 
     An operator may have cleared the flag with a rollback since this process last read them.
+
+    Does nothing for any other rotation.
 
     Raises:
         ActionFailedError: no ledger marks the key as compromised any more.
@@ -368,7 +373,10 @@ def _probe_key(attempt: ActionAttempt, secret: Secret) -> ServiceError | None:
 
 
 def _is_served_key_accepted(attempt: ActionAttempt) -> bool:
-    """Return whether OpenRouter accepts the currently served key, or True if there is none."""
+    """Return whether OpenRouter accepts the currently served key, or True if there is none.
+
+    This reads the secret and authenticates with its key. A failed request counts as False.
+    """
     if attempt.snapshot.ledger.served is None:
         return True
     try:
@@ -419,6 +427,9 @@ def _write_key_to_secret(attempt: ActionAttempt, secret: SecretRef) -> ObservedS
     """Try once to publish: read the secret, set the target's field, and write it by check-and-set.
 
     The other fields of the secret are preserved.
+
+    Returns the version that contains the key. If the current version already does, nothing is
+    written. If the secret has changed since the claim, see `_rebase_claim_or_abandon`.
     """
     current = attempt.context.secrets.read(secret.path)
     if _contains_candidate_key(attempt, secret, current):
@@ -469,6 +480,8 @@ def _confirm_publish(attempt: ActionAttempt, secret: SecretRef, written: Observe
     """Read the secret back and, if it contains the candidate key, record that in `written_secret`.
 
     Commands rely on this read to report that the key is served.
+
+    A failed read, or one that returns another version than `written`, is ignored.
 
     Raises:
         ActionFailedError: the version that we wrote does not contain the key.

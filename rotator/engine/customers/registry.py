@@ -116,6 +116,8 @@ class CustomerRegistry:
     def _sync_groups(self, context: Context, groups: Iterable[Group]) -> None:
         """Update the cache for each outdated list of these groups. The caller holds `_lock`.
 
+        A writable registry also writes the rosters. Any difference sets `_changed`.
+
         Raises:
             ServiceError: the first error, after all lists have been tried.
         """
@@ -463,7 +465,10 @@ class CustomerRegistry:
         changed: Mapping[str, Any],
         limit_increases: Mapping[str, LimitIncrease | None] | None,
     ) -> bool:
-        """Return whether a list and its roster each fit into a secret after the changes."""
+        """Return whether a list and its roster each fit into a secret after the changes.
+
+        `secret` is the list's current version, and `changed` has the new entries by customer id.
+        """
         old_fields = reveal_list_fields(secret)
         new_fields, roster = {**old_fields, **changed}, self._roster_for_path(group, path)
         requested = sync_roster(

@@ -119,7 +119,10 @@ class CustomerList:
     ignored_stops: Mapping[str, str] = field(default_factory=dict)
 
     def is_current(self, metadata: SecretMetadata) -> bool:
-        """Return whether this result is still valid, given the list's current metadata."""
+        """Return whether this result is still valid, given the list's current metadata.
+
+        A result with deferred stops, or with a scheduled change that is due, is never current.
+        """
         synced = (self.version, self.created_time, self.live)
         if self.next_change_at is not None and self.next_change_at <= metadata.vault_time:
             return False

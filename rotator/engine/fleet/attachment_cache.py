@@ -65,7 +65,10 @@ class AttachmentCache:
     def update_key(
         self, scope: ListingScope, key_hash: str, attachments: frozenset[Attachment]
     ) -> None:
-        """Replace one key's attachments in a listing that is already cached."""
+        """Replace one key's attachments in a listing that is already cached.
+
+        Raises `KeyError` if the scope has no cached listing.
+        """
         with self._lock:
             listing = self._listings[scope]
             by_key = {**listing.by_key, key_hash: attachments}

@@ -111,7 +111,7 @@ class KeyIndex:
             self._set_served_key(target, key_hash)
 
     def _set_served_key(self, target: str, key_hash: str | None) -> None:
-        """Update both directions of the relation. The caller holds the lock."""
+        """Set the key that a target serves, or clear it with None. The caller holds the lock."""
         serving = self._serving_targets_by_key
         previous = self._served_key_by_target.pop(target, None)
         if previous is not None:
@@ -125,7 +125,10 @@ class KeyIndex:
     def targets_not_observed_since(
         self, since: float, *, excluding: str | None = None
     ) -> tuple[Target, ...]:
-        """Return the configured targets that were last observed before `since`, or never."""
+        """Return the configured targets that were last observed before `since`, or never.
+
+        `since` is a monotonic time, and `excluding` is the name of a target to leave out.
+        """
         with self._lock:
             observed_at = self._observed_at
             return tuple(
@@ -171,6 +174,8 @@ class KeyIndex:
 
         For an unconfigured target, trust the ledger's served key, because no reconcile observes
         that secret.
+
+        Does nothing if `ledger` is None.
         """
         if ledger is None:
             return

@@ -38,6 +38,7 @@ class PeerScan:
 
     @property
     def last_result(self) -> PeerScanResult:
+        """The last finished scan. Before the first one, its `started_at` is ``-inf``."""
         with self._lock:
             return self._last_result
 

@@ -162,7 +162,10 @@ def look_up_policies(
     keys: Iterable[TrackedKey | None],
     timeout: float,
 ) -> dict[str, frozenset[Attachment]]:
-    """Look up each key's own guardrail policies, and return them by hash. None is skipped.
+    """Look up each key's own guardrail policies, and return them by hash.
+
+    Entries of `keys` that are None are skipped. The results are also cached, and `timeout` applies
+    to each key separately.
 
     Raises:
         ServiceError: a lookup failed.
@@ -313,6 +316,7 @@ def _oldest_usable_listing_time(context: Context, snapshot: Snapshot) -> float:
 
 
 def _is_on_allowlist(served: ServedKey) -> bool:
+    """Return whether the ledger records an allowlist among the key's attachments."""
     return any(attachment.kind.is_allowlist for attachment in served.attached)
 
 
@@ -363,6 +367,9 @@ def _look_up_rotated_key_policies(
 
     The rotation may have used an outdated listing, or been made by a release that copies no
     policies. The most recent rotations are checked first.
+
+    The results go into the policy cache. At most `MAX_POLICY_COMPARISONS` of the `rotated` targets
+    are looked up.
     """
     lookups_left = MAX_POLICY_COMPARISONS
     for served, snapshot in sorted(rotated, key=lambda pair: pair[0].published_at, reverse=True):

@@ -51,6 +51,8 @@ def find_keys_in_secret(
 def recover_groups(ledgers: LedgerStore, keys: Mapping[str, IssuedKey]) -> Iterable[ProposedTarget]:
     """Reconstruct from the stored rosters and ledgers the groups whose customers have keys.
 
+    `keys` has the account's keys by hash. Each group's limit is inferred from a few served keys.
+
     Raises:
         ServiceError: a read failed or was forbidden.
         ValueError: a roster is damaged, or a newer rotator wrote it.

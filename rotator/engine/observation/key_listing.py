@@ -45,7 +45,10 @@ class AccountListing:
         workspaces: frozenset[str],
         installation: str,
     ) -> AccountListing:
-        """Build a listing, grouping the keys by the target in their markers."""
+        """Build a listing, grouping the keys by the target in their markers.
+
+        Only keys with the id `installation` are grouped. Keys of its copies set `copy_created_at`.
+        """
         markers = {key.hash: marker for key in keys.values() if (marker := parse_marker(key.name))}
         installations = {(marker.installation, marker.instance) for marker in markers.values()}
         copy_ids = {

@@ -35,6 +35,8 @@ def poll_key_listing(
 ) -> tuple[AccountListing, tuple[str, ...]]:
     """List the account's keys, and compare them with each target's last snapshot.
 
+    This also updates the fleet's record of invalid served keys and unknown workspaces.
+
     Returns:
         The listing, and the names of the targets that need a reconcile.
 
@@ -78,7 +80,10 @@ def update_dead_keys(
 
 
 def _is_served_key_dead(snapshot: Snapshot, account: AccountListing, now: datetime) -> bool:
-    """Return whether a listing shows an active target's key as deleted, disabled or expired."""
+    """Return whether a listing shows an active target's key as deleted, disabled or expired.
+
+    A key that rotator disabled itself, or that may be in an unlisted workspace, does not count.
+    """
     served = snapshot.served
     if served is None or snapshot.ledger.paused is not None:
         return False
@@ -101,6 +106,8 @@ def _needs_reconcile(
     Planning 10,000 targets takes four seconds of processor time. The planner therefore runs only if
     something relevant has changed: one of the target's keys, another ledger's entry for one of
     them, or whether the limit is exhausted.
+
+    A retiring key that was enabled or disabled always counts. A target without a ledger never does.
     """
     if snapshot.observed_ledger.ledger is None:
         return False

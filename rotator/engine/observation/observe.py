@@ -606,6 +606,8 @@ def look_up_key(context: Context, observation: Observation, key_hash: str) -> No
     A management key cannot be found by hash. If the lookup finds nothing and the key is the
     target's value, that value is therefore used to authenticate, which shows whether it is a
     management key.
+
+    If the key does not exist, the stored usage is loaded too, which shows what the key had spent.
     """
     key, value = context.issuer.get(key_hash), observation.secret_value
     is_management_key = False
@@ -629,7 +631,10 @@ def look_up_key(context: Context, observation: Observation, key_hash: str) -> No
 
 
 def _probe_served_key(context: Context, observation: Observation) -> None:
-    """Authenticate with the served value, and record whether OpenRouter accepts it."""
+    """Authenticate with the served value, and record whether OpenRouter accepts it.
+
+    The secret is read first if necessary. An empty field counts as not accepted.
+    """
     if observation.secret_value is None:
         read_secret_value(context, observation)
     is_accepted = (

@@ -54,7 +54,11 @@ def read_workspace_policies(
 def _fetch_listing(
     context: Context, workspace: str | None, previous: WorkspacePolicies | None, seconds: float
 ) -> WorkspacePolicies:
-    """List a workspace's policies. A missing permission is part of the result, not an error."""
+    """List a workspace's policies. A missing permission is part of the result, not an error.
+
+    If the `previous` listing had no policies in use, the timeout (`seconds`) is shortened, and any
+    other failure keeps that listing.
+    """
     now = context.clock.monotonic()
     had_none = (
         previous is not None
@@ -144,7 +148,7 @@ def needs_policy_lookup(context: Context, old_key: TrackedKey, replaced_at: floa
 def update_cached_policies(
     context: Context, key: TrackedKey, attached: Collection[Attachment]
 ) -> None:
-    """Update a key's cached lookup after policies were assigned to it."""
+    """Replace the policies in a key's cached lookup, if it has one, with those in `attached`."""
     context.fleet.policies.update_lookup(key.hash, filter_policies(attached))
 
 

@@ -15,6 +15,8 @@ _MAX_OBSERVATION_ROUNDS = 12
 def resolve_plan(context: Context, observation: Observation) -> Plan:
     """Return a plan that needs no more reads, adding the requested ones to `observation`.
 
+    If the planner has the served key probed, the fleet's record of invalid keys is updated too.
+
     Raises:
         ServiceError: a read failed, or the planner kept requesting more.
     """

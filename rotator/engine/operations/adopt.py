@@ -19,7 +19,10 @@ from rotator.engine.reconcile import ReconcileReport
 
 
 def adopt_key(operation: Operation) -> Outcome:
-    """Start to manage the served key, without replacing it."""
+    """Audit the request, and reconcile until the served key is managed, without replacing it.
+
+    The result is `UNCHANGED` if rotator created that key itself.
+    """
     operation.audit("adopt")
     return run_until(operation, OperatorRequest(adopt=True), partial(_check_adopted, operation))
 

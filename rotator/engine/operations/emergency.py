@@ -98,6 +98,9 @@ def with_wait_budget(context: Context) -> Context:
 
     Each step reads the targets that it does not know yet. Without a shared budget, thousands of
     targets would delay every step.
+
+    A budget is started if the context has none. Once it is spent, the context's `run_in_parallel`
+    does nothing, except on its first call.
     """
     budget = context.wait_budget
     if budget.remaining_seconds == inf:
@@ -204,7 +207,11 @@ class _EmergencyRotation:
         return replace(outcome, keys=hashes, detail=outcome.detail or warnings)
 
     def _check_deactivated(self, report: ReconcileReport, ledger: Ledger) -> Outcome | None:
-        """Handle a target that gets no new key. Other targets must still stop serving its keys."""
+        """Finish the emergency for a suspended or ended target, which gets no new key.
+
+        Its leaked keys are replaced in the other targets that serve them, and flagged in their
+        ledgers. Returns the outcome, or None to reconcile again.
+        """
         operation = self._operation
         hashes = tuple(key.hash for key in ledger.list_tracked_keys() if key.compromised)
         observe_stale_peers(self._follow_up_context, operation.name, EMERGENCY_WAIT_SECONDS)
@@ -268,7 +275,11 @@ class _EmergencyRotation:
                 )
 
     def _external_use_warnings(self, disabled: Collection[RetiringKey]) -> Iterator[str]:
-        """Yield warnings about unconfigured applications that may use disabled keys."""
+        """Yield warnings about unconfigured applications that may use disabled keys.
+
+        Also yields a warning if parts of the configuration were left out. This may scan the ledgers
+        of other configurations.
+        """
         target, index = self._operation.target, self._operation.context.fleet.index
         has_unread_peers = (
             scan_peer_ledgers(self._follow_up_context, EMERGENCY_WAIT_SECONDS) is not None
@@ -327,7 +338,10 @@ def _left_behind_outcome(outcome: Outcome, leaked: RetiringKey) -> Outcome:
 
 
 def _add_leak_advice(operation: Operation, outcome: Outcome) -> Outcome:
-    """If a leaked key is still enabled, add to the outcome how to stop it without a replacement."""
+    """If a leaked key is still enabled, add to the outcome how to stop it without a replacement.
+
+    If the rotation published no new key, this observes the target again to find the exposed keys.
+    """
     if outcome.reason in _REASONS_WITHOUT_ADVICE or outcome.verdict is ResultCode.ROTATED:
         return outcome
     cause = outcome.detail.rstrip(".")

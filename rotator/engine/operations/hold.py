@@ -20,6 +20,8 @@ from rotator.engine.reconcile import reconcile
 def place_hold(operation: Operation, why: str, until: datetime | None = None) -> Outcome:
     """Stop scheduled rotations, disables and deletes, and return once no change is in progress.
 
+    If another process's change outlasts the timeout, the outcome is a failure, but the hold stays.
+
     Args:
         why: the operator's reason for the hold.
         until: when the hold expires, or None if it lasts until it is released.
@@ -66,7 +68,10 @@ def release_hold(operation: Operation, *, apply_settings: bool = False) -> Outco
 
 
 def is_backing_off(operation: Operation) -> bool:
-    """Return whether the target is waiting to retry after a failure, and is not on hold."""
+    """Return whether the target is waiting to retry after a failure, and is not on hold.
+
+    This observes the target. Any failure in its ledger counts, even if the retry is already due.
+    """
     snapshot = observe(operation.context, operation.target).snapshot
     ledger = snapshot.observed_ledger.ledger
     return ledger is not None and ledger.failure is not None and snapshot.hold is None

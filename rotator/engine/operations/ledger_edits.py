@@ -43,6 +43,8 @@ def edit_ledger(context: Context, target: Target, edit: edits.LedgerEdit) -> Non
 
     An existing claim is kept: its holder reads the ledger again and continues.
 
+    A target that has no ledger gets one first.
+
     Raises:
         RejectedError: the ledger is unusable.
         ActionFailedError: other processes keep changing the ledger.

@@ -65,6 +65,8 @@ def run_until(
 ) -> T | Outcome:
     """Reconcile the target until `check` returns a result, and return that result.
 
+    In an emergency, another process's claim is preempted once the wait budget is spent.
+
     Args:
         request: the request for the planner, or None if the ledger or the settings contain it.
         check: is called after each reconcile, and returns None to wait and reconcile again.

@@ -52,6 +52,9 @@ class Operation:
     def audit(self, command: str, detail: str = "", key: str | None = None) -> None:
         """Record in the audit trail who requested the operation.
 
+        `detail` is free text such as the command's flags, and `key` is the hash of the key
+        concerned.
+
         Raises:
             AuditUnavailableError: the event could not be written.
         """

@@ -32,6 +32,9 @@ def confirm_published(
 
     The secret is read again only if the report does not contain its value.
 
+    On success, the outcome's detail has the warnings about hooks, attachments and inherited
+    settings. The last of these are removed from the fleet, so that they are reported once.
+
     Args:
         old_hash: hash of the key that was served before the operation.
         result_code: the result if the check passes. Otherwise the outcome is a failure.

@@ -18,6 +18,8 @@ from rotator.engine.reconcile import ReconcileReport
 def retire_keys(operation: Operation, prefix: str | None) -> Outcome:
     """Disable old keys now, even if they are in use, and return once they are disabled.
 
+    The result is `UNCHANGED` if all selected keys are already disabled.
+
     Args:
         prefix: the start of one retiring key's hash, or None for all retiring keys.
 

@@ -40,6 +40,9 @@ _NON_RETRYABLE_ROLLBACK = NON_RETRYABLE | {
 def roll_back_key(operation: Operation, prefix: str | None) -> Outcome:
     """Publish an old key again, and return once the secret contains it.
 
+    A leaked key that is named by `prefix` loses its `compromised` flag, in other targets' ledgers
+    too. If the rollback is blocked or times out, the outcome says why.
+
     Args:
         prefix: the start of the key's hash, or None for the key that was served most recently.
 
@@ -114,6 +117,8 @@ def _check_rolled_back(
     report: ReconcileReport,
 ) -> Outcome | None:
     """Return the outcome once the key is served or cannot be, or None to keep trying.
+
+    If the key is served but marked as leaked, this reconciles once to replace it, and fails.
 
     Args:
         earlier_failure: the failure that the ledger recorded before the rollback, which is ignored.

@@ -33,7 +33,11 @@ SKIP_REASONS = frozenset(
 
 
 def check_rotated(operation: Operation, report: ReconcileReport) -> Outcome | None:
-    """Return the outcome once a new key is served or cannot be, or None to keep trying."""
+    """Return the outcome once a new key is served or cannot be, or None to keep trying.
+
+    If the new key has a limit and other targets still serve the old key, the outcome warns that the
+    limit now applies to each target separately.
+    """
     if (ledger := ledger_if_rotated(report)) is None:
         return check_blocked(operation, report)
     if may_serve_leaked_key(report):
@@ -68,6 +72,8 @@ def check_blocked(
     operation: Operation, report: ReconcileReport, *, fail_fast: bool = False
 ) -> Outcome | None:
     """Return the outcome if retrying the rotation is useless, or None to keep trying.
+
+    A state in `SKIP_REASONS` gives `HELD`, or `ATTENTION` if the request names the target.
 
     Args:
         fail_fast: also give up after a retryable failure, once the wait budget is spent.

@@ -38,7 +38,11 @@ class _DisableByNameFallback:
         self.disabled_keys = set[str]()
 
     def run_if_due(self, *, immediately: bool = False) -> ServiceError | None:
-        """Disable the keys once the wait budget is spent, and return the error if that fails."""
+        """Disable the keys once the wait budget is spent, and return the error if that fails.
+
+        `immediately` skips the wait. None is returned after a success, but also if the fallback is
+        not due or finds no keys: check `has_succeeded`.
+        """
         context, target = self._operation.context, self._operation.target
         if self.has_succeeded or not (immediately or context.clock.monotonic() >= self._due_at):
             return None
@@ -97,6 +101,8 @@ def _suspend_through_ledger(
     operation: Operation, suspension: Deactivation, fallback: _DisableByNameFallback
 ) -> Outcome:
     """Record the suspension in the ledger, and reconcile until the keys are disabled.
+
+    If that takes too long, `fallback` disables the keys by name, and the ledger records those too.
 
     Raises:
         ActionFailedError, RejectedError, ServiceError: as `edit_ledger`.

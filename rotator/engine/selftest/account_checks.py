@@ -16,7 +16,10 @@ _INVALID_KEY = Secret(f"sk-or-v1-{NO_SUCH_HASH}")
 
 
 def check_management_key_lookup(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """``GET /key`` describes a management key. The listing has shown that this one is valid."""
+    """``GET /key`` describes a management key. The listing has shown that this one is valid.
+
+    The response's fields are stored in `run.management_key`.
+    """
     check, response = SelftestCheck.MANAGEMENT_KEY_LOOKUP, run.calls.read(run.probe.current_key)
     run.management_key = data = response.data
     if not data:
@@ -48,6 +51,8 @@ def check_listing(run: SelftestRun) -> Iterator[AssumptionResult]:
     """The listing has a stable order, and only its last page is short.
 
     Only two pages are read, because a daemon on this machine shares the rate limit for listings.
+
+    Yields a result for the order and one for the page size.
     """
     for _ in range(2):
         first = run.list_hashes()

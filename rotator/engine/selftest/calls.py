@@ -104,7 +104,10 @@ class ProbeCallRunner:
             yield elapsed
 
     def sleep(self, seconds: float) -> None:
-        """Wait, and raise `ShutdownRequestedError` as soon as the process is asked to stop."""
+        """Wait, and raise `ShutdownRequestedError` as soon as the process is asked to stop.
+
+        With zero or negative `seconds`, this only checks for the stop.
+        """
         deadline = self.clock.monotonic() + seconds
         while not self._stopping():
             remaining = deadline - self.clock.monotonic()

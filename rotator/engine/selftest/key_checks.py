@@ -41,7 +41,11 @@ _SETTING_FIELDS = (
 
 
 def check_key_creation(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """A key is created as requested, is named by its SHA-256, and is usable immediately."""
+    """A key is created as requested, is named by its SHA-256, and is usable immediately.
+
+    Yields one result for each of these, and one for the permission probe. If the key has the
+    requested limit and expiry, it becomes `run.primary`.
+    """
     probed = run.keys.update_missing_key()
     try:
         key = run.keys.create(NewKeySpec("primary", MAX_LIMIT_DOLLARS))
@@ -79,7 +83,10 @@ def check_key_creation(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def _check_permission_probe(probed: ProbeResponse, *, may_create: bool) -> AssumptionResult:
-    """Check that an update of an unknown key gets 403 exactly if keys may not be created."""
+    """Check that an update of an unknown key gets 403 exactly if keys may not be created.
+
+    `probed` is the response to that update, and `may_create` is whether a create then succeeded.
+    """
     denied = probed.status == HTTPStatus.FORBIDDEN and probed.documented_error
     detail = (
         f"the management key {'may' if may_create else 'may not'} create keys, "
@@ -90,7 +97,10 @@ def _check_permission_probe(probed: ProbeResponse, *, may_create: bool) -> Assum
 
 
 def _check_first_use(run: SelftestRun, key: ThrowawayKey) -> Iterator[AssumptionResult]:
-    """Check that a new key is readable, listed and accepted by ``GET /key`` without delay."""
+    """Check that a new key is readable, listed and accepted by ``GET /key`` without delay.
+
+    Yields a result for the visibility and one for ``GET /key``, and sets `run.primary_accepted`.
+    """
     lookup, lookup_lag = wait_until_accepted(run, key)
     run.primary_accepted = lookup.ok
     lags = {"readable": key.read_lag, "accepted": lookup_lag if lookup.ok else 0.0}
@@ -132,7 +142,10 @@ def wait_until_accepted(run: SelftestRun, key: ThrowawayKey) -> tuple[ProbeRespo
 
 
 def check_long_name(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """The longest name, with every special character of a marker, is stored unchanged."""
+    """The longest name, with every special character of a marker, is stored unchanged.
+
+    The test key that this creates becomes `run.spare`.
+    """
     run.require_primary()
     try:
         template = NewKeySpec("name/Ann.Lee_1+test@example.com/", MAX_LIMIT_DOLLARS)
@@ -209,7 +222,10 @@ def check_partial_update(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def check_zero_limit(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """A limit of 0 is accepted, and blocks paid requests."""
+    """A limit of 0 is accepted, and blocks paid requests.
+
+    Yields one result for each. With `--paid-model`, this sends one request to that model.
+    """
     run.require_primary()
     try:
         key = run.keys.create(NewKeySpec("zero", 0.0))
@@ -274,7 +290,10 @@ def _is_key_limit_error(response: ProbeResponse) -> bool:
 
 
 def check_key_creator(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """The creator of an existing key is shown, and a new key can have the same creator."""
+    """The creator of an existing key is shown, and a new key can have the same creator.
+
+    This creates a test key for each of up to `MAX_CREATORS` creators.
+    """
     check, primary = SelftestCheck.KEY_CREATOR, run.require_primary()
     if "creator_user_id" not in primary.stored:
         yield check.failed("keys have no creator_user_id field")
@@ -305,7 +324,10 @@ def check_key_creator(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def _find_creators(run: SelftestRun) -> dict[str, str]:
-    """Return the creators of enabled keys, each with one of its keys. rotator's keys come first."""
+    """Return the creators of enabled keys, each with one of its keys. rotator's keys come first.
+
+    The values are labels for messages. If no key shows a creator, the management key's is returned.
+    """
     enabled = [row for row in run.existing_keys if not row.get("disabled")]
     enabled.sort(key=lambda row: parse_marker(str(row.get("name"))) is None)
     creators: dict[str, str] = {}

@@ -76,6 +76,8 @@ def run_selftest(
 ) -> SelftestReport:
     """Run all checks, and delete the test keys.
 
+    An interrupt is not raised: the report marks the remaining checks as skipped.
+
     Args:
         run_id: random hex digits that identify this run's keys.
 
@@ -137,7 +139,11 @@ def _run_steps(run: SelftestRun, record: Callable[[AssumptionResult], None]) -> 
 
 
 def _list_existing_keys(probe: Probe, calls: ProbeCallRunner) -> tuple[JsonObject, ...]:
-    """List the keys, or raise. The cleanup needs listings to find a key whose hash was lost."""
+    """Return the first page of the key listing, or raise a `ServiceError`.
+
+    The run must not start without listings: the cleanup needs them to find a key whose hash was
+    lost.
+    """
     operation = "list keys"
     try:
         response = calls.read(probe.list_keys)

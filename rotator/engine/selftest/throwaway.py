@@ -95,6 +95,8 @@ class ThrowawayKeys:
     def create(self, template: NewKeySpec, *, pad_name_to: int = 0) -> ThrowawayKey:
         """Create a key with a short expiry, and wait until it can be read.
 
+        `pad_name_to` is the length to which the name is padded with ``x``.
+
         Args:
             template: its name is appended to the run's prefix.
 
@@ -203,7 +205,10 @@ class ThrowawayKeys:
                 pending.reason = f"the delete failed: {response.summary}"
 
     def _find_lost_keys(self) -> list[_PendingKey]:
-        """Search the listing for keys whose hash is unknown, and return those that are found."""
+        """Search the listing for keys whose hash is unknown, and return those that are found.
+
+        Their hashes are recorded, so that they can be deleted.
+        """
         lost = [pending for pending in self._pending if pending.hash is None]
         offset = 0
         with suppress(InconclusiveError):
@@ -219,7 +224,10 @@ class ThrowawayKeys:
         return [pending for pending in lost if pending.hash is not None]
 
     def _match_lost_key(self, row: JsonObject, lost: list[_PendingKey]) -> None:
-        """Identify a listed key by its run id and serial: the rest of its name may have changed."""
+        """If the listed key `row` is one of `lost`, record its hash and count it as created.
+
+        Only the run id and the serial are compared, because the rest of the name may have changed.
+        """
         name = "".join(filter(str.isalnum, str(row.get("name")).lower()))
         for pending in lost:
             if pending.hash is None and f"{self._run_id}{pending.serial}" in name:

@@ -73,7 +73,10 @@ class _PropagatingChange:
 
 
 def check_propagation(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """A disable, a delete and an enable take effect within the time that OpenRouter announces."""
+    """A disable, a delete and an enable take effect within the time that OpenRouter announces.
+
+    This deletes a spare key (`run.deleted`), and disables and re-enables the primary key.
+    """
     primary = run.require_primary()
     if not run.primary_accepted:
         raise NotApplicableError("needs GET /key, and key_lookup did not pass")
@@ -135,7 +138,10 @@ def _poll_changes(
     changes: list[_PropagatingChange],
     results: dict[SelftestCheck, AssumptionResult],
 ) -> bool:
-    """Look up each key whose change has no result yet. Returns whether all have one now."""
+    """Look up each key whose change has no result yet. Returns whether all have one now.
+
+    Each new result is added to `results`.
+    """
     for change in changes:
         if change.check not in results:
             elapsed = run.calls.clock.monotonic() - change.at
@@ -145,7 +151,10 @@ def _poll_changes(
 
 
 def check_deleted_key_not_found(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """Reading a deleted key gives 404."""
+    """Reading a deleted key gives 404.
+
+    If no earlier check has deleted a test key, this one does.
+    """
     check, key = SelftestCheck.DELETED_KEY_NOT_FOUND, run.deleted
     if key is None:
         key = run.spare or run.require_primary()
@@ -185,7 +194,10 @@ def check_last_used_at(run: SelftestRun) -> Iterator[AssumptionResult]:
 def _use_until_recorded(
     run: SelftestRun, key: ThrowawayKey, model: str, previous: object
 ) -> tuple[object, float] | None:
-    """Use a key once a minute until `last_used_at` changes. Returns the new value and the delay."""
+    """Use a key once a minute until `last_used_at` changes. Returns the new value and the delay.
+
+    Returns None if the field is still `previous` after `_LAST_USED_TIMEOUT_SECONDS`.
+    """
     next_call = 0.0
     for elapsed in run.calls.polls(_LAST_USED_TIMEOUT_SECONDS, interval=10.0):
         if next_call <= elapsed < _LAST_USED_TIMEOUT_SECONDS:

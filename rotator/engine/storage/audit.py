@@ -41,6 +41,8 @@ def run_audited(
 ) -> T:
     """Audit an intent, make the call, audit its outcome, and return the call's result.
 
+    A 429 from OpenRouter also pauses further writes, and a rejected management key blocks them.
+
     Args:
         intent: the event, in its intent phase.
         call: makes the change.
@@ -114,7 +116,10 @@ def audit_command(
     detail: str = "",
     key: str | None = None,
 ) -> None:
-    """Audit that the operator `by` ran a command. Call this before the command changes anything."""
+    """Audit that the operator `by` ran a command. Call this before the command changes anything.
+
+    `target` is None for a command that names no single target, and `key` is a key's hash.
+    """
     from rotator.events import OperatorCommand, Phase, Result
 
     event = OperatorCommand(
@@ -133,7 +138,10 @@ def audit_command(
 def audit_attention(
     context: Context, target: str, detail: str, reason: str | None = None, key: str | None = None
 ) -> None:
-    """Audit that a target needs an operator's attention."""
+    """Audit that a target needs an operator's attention.
+
+    `detail` is the message, `reason` its stable code, and `key` the hash of the key concerned.
+    """
     from rotator.events import Phase, Result, TargetAttention
 
     event = TargetAttention(

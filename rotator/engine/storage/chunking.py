@@ -69,6 +69,9 @@ def write_chunked_document(
 ) -> bool:
     """Write a document by check-and-set on `version`, in as many parts as it needs.
 
+    `operation` is the step's name in the audit trail. If Vault rejects a part as too large, the
+    process switches to Consul's smaller size limit and writes again.
+
     Returns:
         False if another process has written the document first.
 

@@ -19,6 +19,8 @@ def write_document(
 ) -> WrittenVersion | None:
     """Write a document by check-and-set on `version`, with an audit event.
 
+    `version` is 0 to create the document. `operation` is the step's name in the audit trail.
+
     Returns:
         The new version, or None if another process has written the document first.
 

@@ -27,6 +27,8 @@ def write_liveness(context: Context, *, rules_digest: str, is_daemon: bool) -> f
     The write is skipped while a running daemon's record is recent and has the same content, so that
     several processes together write no more often than one. Errors are only logged.
 
+    The record also says whether the audit trail is writable, which is checked here.
+
     Args:
         rules_digest: the digest of the configuration in use.
         is_daemon: whether this process is a daemon, and so promises another record.
@@ -78,6 +80,8 @@ def mark_daemon_stopped(context: Context) -> None:
 
 def read_last_run(ledgers: LedgerStore, rules_digest: str) -> tuple[LastRun | None, str] | None:
     """Return the liveness record and a message that describes it.
+
+    `rules_digest` is the digest of the caller's configuration, to compare with the record's.
 
     Returns:
         None if rotator was never set up, or if the read fails. The record in the pair is None if
