@@ -105,6 +105,10 @@ class AccountWatcher:
         The listing is skipped if it would exceed `MAX_LISTING_REQUESTS_PER_MINUTE`. It also updates
         the usage, and tests the management key: writes are blocked when OpenRouter rejects the key,
         and unblocked when a listing succeeds again.
+
+        Each run first adds this process's writes to the shared daily count. If writes were blocked
+        or the last resync was incomplete, a successful listing starts a resync instead of queuing
+        targets.
         """
         state, context = self._state, self._state.context
         if context is None or not state.may_act():
@@ -166,6 +170,8 @@ class AccountWatcher:
 
         If the keys cannot be listed, the listing job restarts the resync after its next success. A
         complete resync also looks up when the management key expires.
+
+        The customer lists are synced first. Nothing is done during a Vault outage or a shutdown.
         """
         state, context = self._state, self._state.context
         if context is None or not state.may_act():

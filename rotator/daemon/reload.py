@@ -95,6 +95,8 @@ def _reject_reload(
 ) -> None:
     """Record why a reload was rejected. Repeating the last rejection only logs one short line.
 
+    The problems are stored in `state.reload_error`, logged and audited.
+
     Args:
         new: the rejected configuration, or None if the file could not be loaded.
     """

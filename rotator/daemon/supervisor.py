@@ -75,6 +75,9 @@ def supervise(daemon: Daemon, signals: SignalQueue) -> None:
 
     The shutdown waits for changes in progress. A second stop signal during that wait, or exceeding
     `daemon.shutdown_grace`, aborts the process with exit code 1.
+
+    While the daemon runs, SIGHUP reloads the configuration, SIGUSR1 rotates all targets, and
+    systemd is kept informed. A daemon that stays unhealthy aborts the process.
     """
     systemd = SystemdNotifier(os.environ, daemon.state.clock)
     daemon.start()

@@ -62,7 +62,10 @@ class SystemdNotifier:
             self._last_status = line
 
     def _send(self, text: str) -> bool:
-        """Send one datagram, and return False if that fails. Consecutive failures log only once."""
+        """Send one datagram, and return False if that fails. Consecutive failures log only once.
+
+        Without a socket, nothing is sent and the result is True.
+        """
         if not self._address:
             return True
         try:

@@ -171,7 +171,10 @@ class Reconciler:
     def _run_and_record(
         self, target: Target, request: OperatorRequest | None, work: Callable[[], ReconcileReport]
     ) -> ReconcileReport:
-        """Run `work`, and record and return its report. An exception becomes a failure report."""
+        """Run `work`, and record and return its report. An exception becomes a failure report.
+
+        A report with neither a plan nor a failure is returned, but not recorded.
+        """
         with log_context(target=target.name):
             try:
                 report = work()

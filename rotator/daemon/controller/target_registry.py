@@ -211,6 +211,8 @@ class TargetRegistry:
         The entry may have changed while the reconcile ran. The report is ignored if the target was
         removed or its secret has moved. New settings or a new request make the target due again.
 
+        A served key that a command or another process has published is also logged.
+
         Args:
             target: the target as it was when the reconcile started.
             min_delay: the delay to use if the target is due again immediately, to prevent a busy

@@ -21,6 +21,7 @@ class _NoCatchUpIntervalTrigger(IntervalTrigger):  # type: ignore[misc]
     """
 
     def get_next_fire_time(self, previous_fire_time: datetime | None, now: datetime) -> datetime:  # noqa: ARG002
+        """Return one interval after `now`, regardless of when the trigger last fired."""
         return now + timedelta(seconds=self.interval_length)
 
 
