@@ -164,7 +164,11 @@ class ConsumerFleet:
         self.stop()
 
     def _run(self, target: ConsumerTarget, delay: float) -> None:
-        """Run one consumer until the fleet stops. `delay` staggers the consumers' requests."""
+        """Run one consumer until the fleet stops. `delay` staggers the consumers' requests.
+
+        The consumer calls OpenRouter at the fleet's rate, and reads its key again when the cache
+        expires.
+        """
         vault = _Connection(self._vault_url, self._read_timeout)
         provider = _Connection(self._openrouter_url, self._timeout)
         key, read_at = None, 0.0

@@ -124,7 +124,10 @@ class Faults:
         return self._rules[number].hits
 
     def trigger(self, api: str, method: str, path: str) -> list[_Rule]:
-        """Return the rules that affect a request, and count a hit for each of them."""
+        """Return the rules that affect a request, and count a hit for each of them.
+
+        These are all matching latency faults, and the first matching fault of another kind.
+        """
         triggered: list[_Rule] = []
         has_failure = False
         with self._lock:
@@ -204,7 +207,10 @@ class FaultyApi:
     async def __call__(
         self, transport: asyncio.Transport, scope: Scope, receive: Receive, send: Send
     ) -> None:
-        """Handle one request. `transport` is its connection, which a fault may close."""
+        """Handle one request. `transport` is its connection, which a fault may close.
+
+        Paths under ``/_sandbox/`` bypass the log, the rate limits and the faults.
+        """
 
         async def send_with_date(message: Message) -> None:
             if message["type"] == "http.response.start":

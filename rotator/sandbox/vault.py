@@ -102,6 +102,7 @@ class _Token:
     expires_at: datetime | None
 
     def seconds_left(self, now: datetime) -> int:
+        """Return the seconds until the token expires, or 0 if it never does."""
         return 0 if self.expires_at is None else round((self.expires_at - now).total_seconds())
 
 
@@ -148,7 +149,10 @@ class SimulatedVault:
             return {"data": deepcopy(stored.data), "metadata": metadata}
 
     def write(self, path: str, data: Mapping[str, Any], cas: int | None = None) -> dict[str, Any]:
-        """Add a version and return its metadata. `cas`, if given, must be the current version."""
+        """Add a version and return its metadata. `cas`, if given, must be the current version.
+
+        A `cas` of 0 only creates the secret. Versions beyond the last `MAX_VERSIONS` are dropped.
+        """
         with self.lock:
             versions = self.secrets.get(path, {})
             current = max(versions, default=0)
@@ -248,6 +252,7 @@ class SimulatedVault:
             return token
 
     def revoke(self, token: str) -> None:
+        """Invalidate a token. An unknown token is ignored."""
         with self.lock:
             self._tokens.pop(token, None)
 
@@ -490,6 +495,7 @@ def _apply_merge_patch(old: Any, patch: Any) -> Any:
 
 
 def _success_response(data: Any = None, auth: Any = None) -> Response:
+    """Return a 200 response with `data` and `auth` in Vault's envelope."""
     return JSONResponse(_envelope(data, auth))
 
 

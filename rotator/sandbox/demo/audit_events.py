@@ -87,6 +87,7 @@ class AuditFollower:
         return events
 
     def _count(self, record: dict[str, Any]) -> None:
+        """Add a successful audit record to `created`, `deleted` or `rotations`, by its event."""
         if record.get("result") != "done":
             return
         match record["event"]:

@@ -44,7 +44,10 @@ class Daemon:
             self._process.communicate()
 
     def stop(self) -> int | None:
-        """Send SIGTERM and return the exit code, or None if the daemon had to be killed."""
+        """Send SIGTERM and return the exit code, or None if the daemon had to be killed.
+
+        The daemon gets ten seconds to exit.
+        """
         assert self._process is not None
         self._process.terminate()
         try:

@@ -75,7 +75,10 @@ class DemoResult:
 
 
 def has_completed_lifecycles(trail: AuditFollower, lost: str | None) -> bool:
-    """Return whether every target has had an old key deleted, and the lost key is deleted too."""
+    """Return whether every target has had an old key deleted, and the lost key is deleted too.
+
+    `lost` is the hash of the key that the crash orphaned, or None. It does not count as an old key.
+    """
     return is_lost_key_deleted(trail, lost) and all(
         trail.deleted[name] - {lost} for name in TARGET_NAMES
     )
@@ -92,6 +95,8 @@ def check_outcome(
     """Check for failed requests, invalid served keys, orphaned keys and a broken audit chain.
 
     Call this after the daemon and the applications have stopped.
+
+    It is also a problem if a target had no old key deleted, or if the lost key still exists.
 
     Args:
         lost: the hash of the key whose creation the crash interrupted, if any.
@@ -140,10 +145,12 @@ def check_outcome(
 
 
 def pluralize(count: int, name: str) -> str:
+    """Format a count with its noun, such as ``1 request`` or ``1,200 requests``."""
     return f"{count:,} {name}{'' if count == 1 else 's'}"
 
 
 def _read_ledger(sandbox: Sandbox, name: str) -> Ledger | None:
+    """Return a target's ledger from the simulated Vault, or None if it has none yet."""
     try:
         return decode_ledger(sandbox.vault.read(f"rotator/{ledger_document_name(name)}")["data"])
     except VaultError:  # The target has no ledger yet.

@@ -41,7 +41,11 @@ _MAX_OVERTIME_SECONDS = 40.0
 
 
 def run_demo(folder: Path, seconds: int, screen: Screen) -> DemoResult:
-    """Run the demo, with its configuration, audit trail and log in the empty directory `folder`."""
+    """Run the demo, with its configuration, audit trail and log in the empty directory `folder`.
+
+    The demo lasts `seconds`, plus up to 40 more until every target has had an old key deleted. With
+    at least 15 `seconds`, the daemon is killed and restarted once.
+    """
     with ExitStack() as stack:
         return _Demo(stack, folder, seconds, screen).run()
 
@@ -50,6 +54,7 @@ class _Demo:
     """One run of the demo: the sandbox, the applications, the daemon and the display."""
 
     def __init__(self, stack: ExitStack, folder: Path, seconds: int, screen: Screen) -> None:
+        """Start the sandbox and the applications, and catch signals, until `stack` closes."""
         self._seconds = seconds
         self._sandbox = stack.enter_context(Sandbox())
         create_initial_keys(self._sandbox)
@@ -70,6 +75,7 @@ class _Demo:
             stack.callback(signal.signal, signal_number, previous_handler)
 
     def _handle_signal(self, *_: object) -> None:
+        """Ask the demo to end early. A second signal raises `KeyboardInterrupt`."""
         if self._interrupted:
             raise KeyboardInterrupt  # A second Ctrl-C quits immediately.
         self._interrupted = True
@@ -99,7 +105,11 @@ class _Demo:
         return replace(result, problems=problems + result.problems, interrupted=self._interrupted)
 
     def _is_over(self) -> bool:
-        """Return whether to stop: on a signal, an unplanned daemon exit, or when time is up."""
+        """Return whether to stop: on a signal, an unplanned daemon exit, or when time is up.
+
+        The time is extended by up to 40 seconds while no request has failed, and a target has had
+        no old key deleted or the lost key still exists.
+        """
         if self._interrupted or (self._daemon.exit_code() is not None and not self._killed):
             return True
         elapsed = time.monotonic() - self._start
@@ -110,6 +120,7 @@ class _Demo:
         return elapsed > self._seconds + (0 if finished else _MAX_OVERTIME_SECONDS)
 
     def _show_new_events(self) -> None:
+        """Read new audit records, which updates the counts, and display their events."""
         for event in self._trail.read():
             self._screen.add_event(event)
 
@@ -131,6 +142,8 @@ class _Demo:
 
         The worst moment is after OpenRouter has created a key, but before the daemon has received
         the response. That response is the only place where the key's plaintext ever appears.
+
+        A demo of less than 15 seconds has no crash.
         """
         if self._seconds < 15:
             return

@@ -158,13 +158,17 @@ def create_screen() -> Screen:
 
 
 def _render_call_counts(calls: int, failed: int) -> Text:
+    """Render the total and failed request counts, the latter in red if it is not zero."""
     return Text(f"{calls:5,} requests  ").append(
         f"{failed:,} failed", "bold red" if failed else "green"
     )
 
 
 def _render_target(name: str, target: Any, report: Report, now: datetime) -> list[Text]:
-    """Render a target as two rows: the served key, and the old keys that are retiring."""
+    """Render a target as two rows: the served key, and the old keys that are retiring.
+
+    `target` is its entry in ``rotator status --json``, or None before the first status.
+    """
     calls = _render_call_counts(*report.counts_for(name))
     label = Text(f"{name:{_NAME_WIDTH}}  ", "bold")
     if target is None or target["served"] is None:

@@ -38,6 +38,7 @@ NEXT_STEPS = (
 
 
 def describe_crash(target: str, key_hash: str) -> str:
+    """Return the announcement that the demo killed the daemon and orphaned a key."""
     return (
         f"CRASH: The demo killed rotator just as OpenRouter created key "
         f"{key_hash[:SHORT_HASH_LENGTH]} for {target}. That key is now orphaned. "
@@ -46,6 +47,7 @@ def describe_crash(target: str, key_hash: str) -> str:
 
 
 def describe_recovery(key_hash: str) -> str:
+    """Return the announcement that the restarted daemon has deleted the orphaned key."""
     return (
         f"RECOVERY: After its restart, rotator found the orphaned key "
         f"{key_hash[:SHORT_HASH_LENGTH]} and deleted it, without any help from an operator."

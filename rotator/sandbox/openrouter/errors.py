@@ -27,6 +27,7 @@ class ApiError(Exception):
         self.headers = headers
 
     def body(self) -> dict[str, Any]:
+        """Return the JSON body in OpenRouter's error format."""
         error: dict[str, Any] = {"code": self.status, "message": self.message}
         if self.metadata is not None:
             error["metadata"] = dict(self.metadata)

@@ -103,6 +103,7 @@ class GuardrailEndpoints(AccountState):
             return {"unassigned_count": len(assigned)}
 
     def _require_guardrail(self, guardrail_id: str) -> None:
+        """Raise a 404 unless the guardrail exists and is in the management key's scope."""
         guardrail = self._guardrails.get(guardrail_id)
         if guardrail is None or not self._is_in_scope(guardrail["workspace_id"]):
             raise ApiError(404, "Resource not found")
@@ -123,11 +124,16 @@ class GuardrailEndpoints(AccountState):
         return known
 
     def _unassign(self, hash_: str) -> None:
+        """Remove a key's guardrail, if any, and the policies that were migrated from it."""
         self._sync_policies(hash_, None)
         self._assignments.pop(hash_, None)
 
     def _sync_policies(self, hash_: str, guardrail: str | None) -> None:
-        """Replace the policies migrated from a key's current guardrail with those of another."""
+        """Replace the policies migrated from a key's current guardrail with those of another.
+
+        `guardrail` is the ID of the new guardrail, or None to only remove policies. Call this
+        before the assignment changes.
+        """
         current = self.guardrail_of(hash_)
         for policy in self._policies.values():
             if guardrail is not None and policy.synced_from == guardrail:
@@ -136,6 +142,7 @@ class GuardrailEndpoints(AccountState):
                 policy.assigned.discard(hash_)
 
     def _assign(self, guardrail_id: str, hash_: str) -> None:
+        """Replace a key's guardrail, and the policies that were migrated from it."""
         key = self._keys[hash_]
         self._sync_policies(hash_, guardrail_id)
         self._assignments[hash_] = {

@@ -22,7 +22,10 @@ class KeyEndpoints(AccountState):
     def add_management_key(
         self, plaintext: str | None = None, *, expires_at: datetime | None = None
     ) -> str:
-        """Create a management key and return its plaintext."""
+        """Create a management key and return its plaintext.
+
+        A random key is generated unless `plaintext` is given.
+        """
         with self._lock:
             plaintext = plaintext or f"sk-or-mgmt-{self._random_bytes(32).hex()}"
             key = self._add_key(plaintext, "management", self.default_workspace or "")
@@ -122,6 +125,8 @@ class KeyEndpoints(AccountState):
         """PATCH /keys/{hash}: change the fields in the body. Unknown fields are ignored.
 
         Only the request that disables an enabled key returns `propagation_seconds`.
+
+        A key that moves to another workspace loses its guardrail and its policies.
         """
         with self._lock:
             key = self._writable_key(authorization, hash_)
@@ -152,7 +157,10 @@ class KeyEndpoints(AccountState):
         return self._key(hash_)
 
     def _patch_values(self, request: KeyChange) -> dict[str, Any]:
-        """Return the values that a PATCH stores, by attribute of the key."""
+        """Return the values that a PATCH stores, by attribute of the key.
+
+        Raises a 400 if the request has no fields, or names an unknown workspace.
+        """
         names = set(request.model_fields_set)
         if not names:
             raise ApiError(400, "No update fields provided")
@@ -170,7 +178,10 @@ class KeyEndpoints(AccountState):
         return changes
 
     def _stored_limit(self, limit: float | None) -> float | None:
-        """Return the limit to store for a requested limit, after applying the deviations."""
+        """Return the limit to store for a requested limit, after applying the deviations.
+
+        None means no limit. With `zero_limit_refused`, a limit of 0 raises a 400.
+        """
         if limit == 0 and self.deviations.zero_limit_refused:
             raise ApiError(400, "Invalid request parameters: limit: must be greater than 0")
         if limit is None or (limit == 0 and self.deviations.zero_limit_stored_as_null):
@@ -194,6 +205,7 @@ class KeyEndpoints(AccountState):
             policy.opted_out.discard(key.hash)
 
     def _set_disabled(self, key: Key, *, disabled: bool) -> None:
+        """Disable or enable a key, and start the delay until authentication reflects the change."""
         if disabled:
             self._begin_revocation(key)
         elif key.disabled:
@@ -201,6 +213,7 @@ class KeyEndpoints(AccountState):
         key.disabled = disabled
 
     def _delete(self, key: Key) -> None:
+        """Mark a key as deleted and start its propagation delay. The record is kept."""
         self._begin_revocation(key)
         key.deleted = True
 

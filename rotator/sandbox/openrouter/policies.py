@@ -166,6 +166,10 @@ class PolicyEndpoints(AccountState):
     def _require_policy_access(
         self, authorization: str | None, path: str, *, writes: bool = False
     ) -> None:
+        """Raise unless the caller may read `path`, or with `writes` change it.
+
+        An account without guardrail policies gets a 404.
+        """
         self._require_permission(authorization, path)
         if not self.policies_available:
             raise ApiError(404, "Resource not found")
@@ -189,6 +193,7 @@ class PolicyEndpoints(AccountState):
         return self._keys[hash_]
 
     def _policy(self, policy_id: str, workspace: str, policy_type: PolicyType) -> Policy:
+        """Return the policy with this ID, workspace and type, or raise a 404."""
         policy = self._policies.get(policy_id)
         if policy is None or (policy.workspace_id, policy.type) != (workspace, policy_type):
             raise ApiError(404, "Resource not found")

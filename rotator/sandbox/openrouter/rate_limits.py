@@ -25,7 +25,11 @@ def rate_limit_bucket(method: str, path: str) -> str:
 
 class RateLimits(AccountState):
     def admit(self, method: str, path: str, authorization: str | None, address: str) -> None:
-        """Count a request, even one that fails later, and raise a 429 if it exceeds a limit."""
+        """Count a request, even one that fails later, and raise a 429 if it exceeds a limit.
+
+        The limit per minute applies to each endpoint and client IP `address`. A management key's
+        writes to key endpoints also count toward the account's daily quota.
+        """
         endpoint = rate_limit_bucket(method, path)
         with self._lock:
             now = self.now()

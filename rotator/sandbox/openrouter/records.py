@@ -125,18 +125,25 @@ class Key:
         )
 
     def spend(self, usd: float, byok: float, now: datetime) -> None:
+        """Add credit spending (`usd`) and BYOK spending, both in USD, to the UTC day of `now`."""
         day = window_start("daily", now)
         before = self.spent.get(day, (0.0, 0.0))
         self.spent[day] = (before[0] + usd, before[1] + byok)
 
     def usage(self, reset: Reset | None, now: datetime) -> tuple[float, float]:
-        """Return the credit spending and the BYOK spending in the current window."""
+        """Return the credit spending and the BYOK spending in the current window.
+
+        With `reset` None, the window is the key's lifetime.
+        """
         start = window_start(reset, now)
         days = [spent for day, spent in self.spent.items() if day >= start]
         return sum(usd for usd, _ in days), sum(byok for _, byok in days)
 
     def remaining(self, now: datetime) -> float | None:
-        """Return the unspent part of the limit, which is negative if the limit was exceeded."""
+        """Return the unspent part of the limit, which is negative if the limit was exceeded.
+
+        Returns None if the key has no limit.
+        """
         if self.limit is None:
             return None
         return self.limit - self.counted_usage(
@@ -144,7 +151,10 @@ class Key:
         )
 
     def counted_usage(self, reset: Reset | None, now: datetime, *, byok: bool) -> float:
-        """Return the spending that counts toward a limit or budget in its current window."""
+        """Return the spending that counts toward a limit or budget in its current window.
+
+        `byok` is whether BYOK spending counts in addition to credits.
+        """
         return sum(self.usage(reset, now)[: 2 if byok else 1])
 
     def _common_fields(self, now: datetime) -> dict[str, Any]:
@@ -199,6 +209,7 @@ class Key:
 
 
 def _is_before(now: datetime, deadline: datetime | None) -> bool:
+    """Return whether `deadline` is still ahead. None counts as passed."""
     return deadline is not None and now < deadline
 
 

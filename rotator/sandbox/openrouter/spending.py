@@ -22,7 +22,10 @@ _BUDGET_ERRORS = {
 
 class SpendingEndpoints(AccountState):
     def spend(self, hash_: str, usd: float, *, byok: float = 0.0) -> None:
-        """Record spending and a use of a key, without a request."""
+        """Record spending and a use of a key, without a request.
+
+        `usd` is charged to the account's credits, and `byok` is the BYOK spending in USD.
+        """
         with self._lock:
             self._keys[hash_].spend(usd, byok, self.now())
             self._record_use(self._keys[hash_])
@@ -102,6 +105,7 @@ class SpendingEndpoints(AccountState):
             key.unreported_uses.clear()
 
     def _require_allowed_model(self, key: Key, model: str) -> None:
+        """Raise a 403 if the key's assigned or inherited policy does not allow the model."""
         assigned, inherited = self._policies_for(key, "model_availability")
         for policy in assigned + inherited:
             allowed = policy.config.get("allowed_models")

@@ -161,6 +161,7 @@ class AccountState:
         return False
 
     def _require_management(self, authorization: str | None, *, writes: bool = False) -> None:
+        """Raise a 401 or 403 without a management key, or for `writes` with a read-only one."""
         if not self._authenticate(authorization).management:
             raise ApiError(403, "Only management keys can perform this operation")
         if writes and self.read_only:

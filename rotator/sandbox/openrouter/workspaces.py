@@ -42,7 +42,10 @@ class WorkspaceEndpoints(AccountState):
             self._workspaces[workspace]["io_logging_api_key_ids"] = [1]
 
     def delete_workspace(self, workspace_id: str) -> None:
-        """Delete a workspace in the console. The default workspace can be deleted too."""
+        """Delete a workspace in the console. The default workspace can be deleted too.
+
+        Its keys are not deleted.
+        """
         with self._lock:
             del self._workspaces[workspace_id]
             if workspace_id == self.default_workspace:
