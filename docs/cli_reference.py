@@ -22,7 +22,7 @@ INTRODUCTION = """\
 # Commands
 
 This page lists every command with its options and examples. It is generated from the text that
-`rotator COMMAND --help` prints. A command that lists no exit codes of its own uses the
+`rotator help COMMAND` prints. A command that lists no exit codes of its own uses the
 [common exit codes](json.md#exit-codes)."""
 
 

@@ -375,14 +375,14 @@ def report_error(error: RotatorError) -> int:
 )
 @click.pass_context
 def cli(ctx: click.Context, path: Path, log_level: str | None) -> None:
-    """Rotate OpenRouter API keys on a schedule, and publish them in Vault.
+    """Rotate OpenRouter API keys on a schedule, and publish them in Vault or files.
 
-    Applications read their key from a field of a Vault secret. Each field that rotator manages is
-    called a target, and the key that is currently in the field is its served key. After a rotation,
-    the old key keeps working for a grace period. Once it is no longer used, rotator disables it and
-    later deletes it.
+    Applications read their key from a field of a secret, in Vault or in a .env file. Each field
+    that rotator manages is called a target, and the key that is currently in the field is its
+    served key. After a rotation, the old key keeps working for a grace period. Once it is no longer
+    used, rotator disables it and later deletes it.
 
-    Run `rotator COMMAND --help` for the details of a command.
+    Run `rotator help COMMAND` for the details of a command.
 
     \b
     Examples:

@@ -54,6 +54,8 @@ def test_the_samples_cover_exactly_the_commands_that_accept_json() -> None:
     """What several commands of a group print in the same shape is shown once, under its name."""
     found = (name for name, options in api_snapshot.commands(cli, "rotator") if "--json" in options)
     names = [name.removeprefix("rotator ").replace("run", "run --once") for name in found]
+    # The samples keep the released name of the `customer` command.
+    names = [re.sub(r"^customers? ", "member ", name) for name in names]
     shown = {name if name in SHOWN else name.rpartition(" ")[0] for name in names}
     assert shown == set(SHOWN)
 
