@@ -115,7 +115,10 @@ class Hook:
             self._run_command(self.call, facts)
 
     def _run_command(self, command: tuple[str, ...], facts: Mapping[str, str]) -> None:
-        """Run a command with a minimal environment, plus a ``ROTATOR_*`` variable per fact."""
+        """Run a command with a minimal environment, plus a ``ROTATOR_*`` variable per fact.
+
+        Raises `TransientError` if the command cannot start, times out or exits with an error.
+        """
         inherited = {name: os.environ[name] for name in _INHERITED_ENV_VARS if name in os.environ}
         environment = inherited | {
             f"ROTATOR_{name.upper()}": value for name, value in facts.items()
@@ -231,9 +234,14 @@ class ConfiguredHooks:
         self._locate_file = locate_file
 
     def events(self, target: str) -> frozenset[HookEvent]:
+        """Return the events for which a target has hooks."""
         return frozenset(hook.on for hook in self._hooks if hook.applies_to(target))
 
     def run(self, event: HookEvent, target: str, facts: Mapping[str, str]) -> None:
+        """Run a target's hooks for an event in order. The first failure raises `TransientError`.
+
+        If the secret in `facts` has a file, its path is added as the fact ``file``.
+        """
         if "secret" in facts and (file := self._locate_file(facts["secret"])) is not None:
             facts = {**facts, "file": str(file)}
         for hook in self._hooks:

@@ -171,7 +171,11 @@ _FAILURE_LOG_HANDLER = _FailureLogHandler(logging.WARNING)
 
 @contextmanager
 def _delivery_scope(url: Secret, *, probe: bool = False) -> Iterator[list[str]]:
-    """Route apprise's requests and log messages in this block to one delivery. Yield its causes."""
+    """Route apprise's requests and log messages in this block to one delivery. Yield its causes.
+
+    The list collects why the delivery failed. With `probe`, each HTTP request is replaced by a HEAD
+    request for the server's root page, so that no notification is sent.
+    """
     log = logging.getLogger("apprise")
     # No other handler may see apprise's messages, because they can contain the URL.
     log.handlers, log.propagate = [_FAILURE_LOG_HANDLER], False
@@ -186,7 +190,10 @@ def _delivery_scope(url: Secret, *, probe: bool = False) -> Iterator[list[str]]:
 
 
 def _load_destination(url: Secret) -> tuple[Any, list[str]]:
-    """Return an `Apprise` object for one destination (None for an invalid URL) and any warnings."""
+    """Return an `Apprise` object for one destination (None for an invalid URL) and any warnings.
+
+    Unless the URL says otherwise, an overlong text will be split, or truncated for a pager.
+    """
     import apprise
 
     # apprise 1 would lose `_current_delivery` in its thread pool.

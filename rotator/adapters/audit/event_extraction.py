@@ -82,13 +82,15 @@ class _EventExtractor(ABC):
             yield line
 
     @abstractmethod
-    def _extract_events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]: ...
+    def _extract_events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]:
+        """Yield the events among the lines, and record findings about the other lines."""
 
 
 class AuditFileExtractor(_EventExtractor):
     """Reads an audit file, in which every line must be an event unless a crash tore it."""
 
     def _extract_events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]:
+        """Yield each event, and record a `tampered` or `torn` finding for any other lines."""
         strays: deque[bytes] = deque(maxlen=_MAX_TORN_LINES)
         first_stray, number, raw = 1, 0, b""
         for number, raw in enumerate(lines, 1):
@@ -124,7 +126,11 @@ class AuditFileExtractor(_EventExtractor):
     def _find_sealed_lines(
         self, number: int, record: dict[str, Any], strays: list[bytes]
     ) -> list[bytes]:
-        """Return the preceding lines that an `audit.sealed` event of the first release covers."""
+        """Return the preceding lines that an `audit.sealed` event of the first release covers.
+
+        `strays` are the non-event lines just before `record`, which is on line `number`. Any other
+        event covers none. If the seal matches no lines, a `tampered` finding is recorded.
+        """
         if record["event"] != TornLineSealed.name:
             return []
         seal = record.get("torn_sha256")
@@ -141,7 +147,11 @@ class AuditFileExtractor(_EventExtractor):
         return []
 
     def _report_non_events(self, numbers: range, torn: list[bytes], *, sealed: bool) -> None:
-        """Report consecutive non-event lines, of which the last ones are `torn`."""
+        """Report consecutive non-event lines, of which the last ones are `torn`.
+
+        The `torn` lines get a `torn` finding, and the lines before them a `tampered` finding.
+        `sealed` is whether an event follows the lines, for the first release's JSON output.
+        """
         if unexplained := numbers[: len(numbers) - len(torn)]:
             detail = "this is not an event"
             if len(unexplained) > 1:
@@ -163,6 +173,7 @@ class RecordingExtractor(_EventExtractor):
     """Reads a log. Other lines are ignored, unless they may contain an event."""
 
     def _extract_events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]:
+        """Yield the events in a log, and record findings for overlong lines and damaged events."""
         # By chain and sequence number: the index of an incomplete event's finding, and its length.
         incomplete: dict[tuple[str, int], tuple[int, int]] = {}
         for number, raw in join_partial_lines(lines):

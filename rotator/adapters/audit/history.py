@@ -160,7 +160,11 @@ class _OperationSummary:
     interrupted: bool = False
 
     def add_outcome(self, record: AuditRecord, step: str, at: datetime) -> None:
-        """Update the summary with the outcome of one step."""
+        """Update the summary with the outcome of one step.
+
+        A success can set the entry's kind and key, and an unexpected failure sets its failure
+        message. `step` is the part of the record's ``op`` after the slash.
+        """
         reason, result = _get_text_field(record, "reason"), record.get("result")
         # A recovery's reason would hide why the operation was started.
         if reason != Reason.CLAIM_EXPIRED:

@@ -76,6 +76,8 @@ class AuditHistory:
     ) -> Iterator[dict[str, Any]]:
         """Yield the outcome events of the period, oldest first.
 
+        A read error or a damaged line is not raised, but added to `unreadable_files`.
+
         Args:
             targets: select the events of these targets.
             changes: the successful ledger changes to include. The rest are left out, because they
@@ -122,7 +124,10 @@ class AuditHistory:
                 self.unreadable_files[str(path)] = _describe_read_error(error)
 
     def _select_file_ranges(self, max_bytes: float) -> list[tuple[Path, int]]:
-        """Return the files and start offsets that cover the last `max_bytes`, oldest first."""
+        """Return the files and start offsets that cover the last `max_bytes`, oldest first.
+
+        Unless `max_bytes` is infinite, a compressed file and all older files are left out.
+        """
         ranges: list[tuple[Path, int]] = []
         for path in reversed(self.files):
             size = path.stat().st_size if max_bytes < inf else 0
@@ -233,6 +238,7 @@ def _seek_to_next_line(file: BinaryIO, offset: int) -> None:
 
 
 def _describe_read_error(error: Exception) -> str:
+    """Return the cause of a read error, with the fix if a permission is missing."""
     cause = getattr(error, "strerror", None) or str(error)
     if isinstance(error, PermissionError):
         return f"{cause}: run this as root or as rotator's user"

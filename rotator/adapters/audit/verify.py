@@ -195,6 +195,7 @@ class _FileScan:
                 self._match_intent_and_outcome(record, at)
 
     def _add_finding(self, kind: AuditFindingKind, detail: str) -> None:
+        """Record a finding about the line that is being checked."""
         self.findings.append(AuditFinding(self.name, self.line, kind, detail))
 
     def _check_link(self, position: ChainPosition, prev: str, at: datetime) -> None:
@@ -202,6 +203,8 @@ class _FileScan:
 
         In an audit file, chains must be consecutive. In a recording, they may be interleaved and
         may start at any sequence number.
+
+        A broken link is recorded as a finding, not raised.
         """
         chain = self.chains.get(position.chain)
         current = next(reversed(self.chains.values()), None)
@@ -242,7 +245,10 @@ class _FileScan:
         chain.last, chain.until = position, at
 
     def _match_intent_and_outcome(self, record: dict[str, Any], at: datetime) -> None:
-        """Record an intent as open, or close the open intent that an outcome belongs to."""
+        """Record an intent as open, or close the open intent that an outcome belongs to.
+
+        An outcome without an intent in this file is kept in `unmatched_outcomes`.
+        """
         op = record["op"]
         if record["phase"] == Phase.INTENT:
             detail = f"{op[:80]!a} has an intent, but no outcome"
@@ -297,6 +303,9 @@ def _check_intent_outcome_pairs(
     """Match intents and outcomes across files, and yield a finding for each that stays unmatched.
 
     An outcome without an intent is accepted if `finding_kinds` shows that older files are missing.
+
+    An intent without an outcome is only a note (`open`), unless an audit file continues for longer
+    than `MAX_OPEN_INTENT_AGE` after it. Matched intents are removed from the scans.
     """
     for scan in scans:
         for op, finding in scan.unmatched_outcomes.items():

@@ -67,6 +67,7 @@ class _BaseAuditTrail:
     def __init__(
         self, where: str, instance: str, clock: Clock, after: str = GENESIS_DIGEST
     ) -> None:
+        """Start a chain that links to the digest `after`. `where` names the trail in errors."""
         self._location = where
         self._instance = instance
         self._clock = clock
@@ -155,6 +156,8 @@ class FileAuditTrail(_BaseAuditTrail):
     def check(self) -> None:
         """Check that the file can be locked and its disk has space, without writing an event.
 
+        As with an append, a partial line that a crash left behind is truncated.
+
         Raises:
             AuditUnavailableError: the audit trail is not writable.
         """
@@ -191,6 +194,8 @@ class FileAuditTrail(_BaseAuditTrail):
         """Write all queued events with one `fsync`, and give each future its digest or error.
 
         The caller holds both the thread lock and the file lock.
+
+        If the write fails, the whole batch is truncated from the file, and nothing is raised here.
         """
         size, position, lines = os.fstat(fd).st_size, self._position, b""
         written: list[tuple[Future[str], str]] = []
@@ -361,6 +366,7 @@ class FileAuditTrail(_BaseAuditTrail):
                 os.fchown(fd, directory.st_uid, directory.st_gid)
 
     def _close(self) -> None:
+        """Close the descriptor if it is open, ignoring errors. The caller holds the thread lock."""
         if self._fd is not None:
             with suppress(OSError):
                 os.close(self._fd)

@@ -67,6 +67,7 @@ class _SharedConnection:
     connection: sqlite3.Connection | None = None
 
     def close(self) -> None:
+        """Close the connection if it is open, after trying to empty the write-ahead log."""
         if self.connection is not None:
             # Empty the write-ahead log unless that means waiting. SQLite's own close does not do so
             # if another connection is open, or if the database has been moved. The log would keep
@@ -149,7 +150,12 @@ class Database:
     def _transaction(
         self, shared: _SharedConnection, begin: str, operation: str
     ) -> Iterator[sqlite3.Connection]:
-        """Commit the block if it ends normally, and roll it back otherwise."""
+        """Run the block in a transaction: commit if it ends normally, and roll back otherwise.
+
+        The connection is locked, and opened if necessary. `begin` is the SQL statement that starts
+        the transaction. A moved store or a newer schema is rejected. A SQLite error closes the
+        connection and is raised as a `ServiceError`.
+        """
         seconds = self._wait_budget.attempt_timeout(self._timeout)
         self._close_if_replaced(operation, seconds)
         with self._holding(shared, operation, seconds):
@@ -244,7 +250,11 @@ class Database:
         return connection
 
     def _prepare_file(self, operation: str) -> Path | str:
-        """Return what to open, after creating the database file with the right owner and mode."""
+        """Return the path to open, after creating the database file if that is allowed.
+
+        If the file is missing and may not be created, the result is ``:memory:``, an empty store. A
+        deleted database, a world-writable directory or an irregular file raises `ServiceError`.
+        """
         if self._may_create and self._opened_file is None:
             self.directory.create_file_if_missing(DATABASE_NAME)
         try:
@@ -286,6 +296,7 @@ class Database:
         return bool(tables)
 
     def _check_schema_version(self, connection: sqlite3.Connection, operation: str) -> None:
+        """Raise `RejectedError` if the database has the schema of a newer rotator."""
         (version,) = connection.execute("PRAGMA user_version").fetchone()
         if version > SCHEMA_VERSION:
             detail = (
@@ -295,6 +306,7 @@ class Database:
             raise RejectedError(STORE, operation, detail)
 
     def _create_schema(self, connection: sqlite3.Connection, operation: str) -> None:
+        """Create the tables in one transaction, unless another process has just created them."""
         connection.execute("BEGIN IMMEDIATE")
         with connection:
             # Check again under the write lock: another process may have been faster.

@@ -109,6 +109,7 @@ def translate_os_error(operation: str, path: Path, error: OSError) -> ServiceErr
 
 
 def _is_disk_full(directory: Path) -> bool:
+    """Return whether less than `_NEARLY_FULL_BYTES` are free, or False if that is unknown."""
     try:
         return shutil.disk_usage(directory).free < _NEARLY_FULL_BYTES
     except OSError:

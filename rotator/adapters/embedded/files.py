@@ -88,7 +88,10 @@ class StoreDirectory:
                 raise
 
     def install(self, name: str, data: bytes) -> None:
-        """Replace a file atomically, with the staged file if that has the right content."""
+        """Replace a file atomically, with the staged file if that has the right content.
+
+        Otherwise `data` is staged first. A missing file is created.
+        """
         folder, slash, leaf = name.rpartition("/")
         staged = self.read(folder + slash + _staged_name(leaf))
         if staged is None or staged.data != data:
@@ -99,7 +102,11 @@ class StoreDirectory:
 
     @contextmanager
     def _open_parent(self, name: str, *, create: bool = False) -> Iterator[tuple[int, str]]:
-        """Yield the descriptor of the directory that contains a file, and the file's name in it."""
+        """Yield the descriptor of the directory that contains a file, and the file's name in it.
+
+        With `create`, missing subdirectories are created. A name that leaves the store, or passes
+        through a symbolic link, raises `OSError`.
+        """
         *folders, leaf = parts = name.split("/")
         if not {"", ".", ".."}.isdisjoint(parts) or "\0" in name:
             raise OSError(errno.EINVAL, "not a path inside the store")
@@ -116,10 +123,12 @@ class StoreDirectory:
 
 
 def _staged_name(leaf: str) -> str:
+    """Return the name of the hidden file that holds a file's next content."""
     return f".{leaf}.new"
 
 
 def _create_with_parents(path: Path, mode: int) -> None:
+    """Create a directory with `mode`, and any missing parents with mode 0755."""
     if not path.parent.exists():
         _create_with_parents(path.parent, _PARENT_DIRECTORY)
     parent = os.open(path.parent, _OPEN_DIRECTORY)
@@ -130,6 +139,10 @@ def _create_with_parents(path: Path, mode: int) -> None:
 
 
 def _create_directory(parent: int, name: str, mode: int = _PRIVATE_DIRECTORY) -> None:
+    """Create a directory in the open directory `parent`, unless the name exists.
+
+    If root creates it in another user's directory, that user becomes its owner.
+    """
     with suppress(FileExistsError):
         os.mkdir(name, mode, dir_fd=parent)
         if owner := _owner_to_inherit(parent):
@@ -138,7 +151,11 @@ def _create_directory(parent: int, name: str, mode: int = _PRIVATE_DIRECTORY) ->
 
 
 def _create_file(parent: int, name: str) -> int:
-    """Create a private file that does not exist yet, and return its descriptor."""
+    """Create a private file that does not exist yet, and return its descriptor.
+
+    `parent` is a directory's descriptor. If root creates the file in another user's directory, that
+    user becomes its owner.
+    """
     descriptor = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _PRIVATE_FILE, dir_fd=parent)
     try:
         if owner := _owner_to_inherit(parent):
@@ -162,6 +179,10 @@ def _copy_read_access(parent: int, leaf: str, descriptor: int) -> None:
     """Let those who can read a file also read the new file that will replace it.
 
     If there is no file yet, as for a new customer, the group of a setgid directory may read it.
+
+    `leaf` names the current file in the directory `parent`, and `descriptor` is the new file. Read
+    bits, group and ACL are copied, and root also copies the owner. `OSError` is raised if the group
+    cannot be kept.
     """
     try:
         current = os.open(leaf, _OPEN_FILE, dir_fd=parent)

@@ -87,13 +87,19 @@ class EmbeddedSecretStore:
             return self._versions.list_paths(connection)
 
     def metadata(self, path: str) -> SecretMetadata:
-        """Return the number and the time of the current version."""
+        """Return the number and the time of the current version.
+
+        Like every read, this imports an edited file and restores a missing or outdated file.
+        """
         record = self._read(path, None)
         is_live = record.document is not None
         return SecretMetadata(record.version, record.created_time, record.vault_time, live=is_live)
 
     def read(self, path: str, version: int | None = None) -> SecretVersion:
-        """Return the current version with its fields, or the given one."""
+        """Return the current version with its fields, or the given one.
+
+        Like every read, this imports an edited file and restores a missing or outdated file.
+        """
         record = self._read(path, version)
         fields = None if record.document is None else SecretFields(record.document)
         return SecretVersion(record.version, record.created_time, record.vault_time, fields=fields)
@@ -121,7 +127,10 @@ class EmbeddedSecretStore:
         return written
 
     def _read(self, path: str, version: int | None) -> LedgerRecord:
-        """Read a version, and take the write lock only if file and database disagree."""
+        """Read a version (None for the current one), after making file and database agree.
+
+        Only if they disagree is the write lock taken, to import an edit or to restore the file.
+        """
         operation = f"read {path}"
         with self._translating_os_errors(operation, path):
             with self._database.reading(operation) as connection:
@@ -137,7 +146,11 @@ class EmbeddedSecretStore:
             return self._versions.read(connection, path, version)
 
     def _synchronize(self, connection: sqlite3.Connection, path: str) -> bytes | None:
-        """Make file and database agree. Return the file's content, or None if there is no file."""
+        """Make file and database agree. Return the file's content, or None if there is no file.
+
+        An edited file is imported as the next version. A deleted or outdated file is rewritten from
+        the database. The caller holds the write lock.
+        """
         expected = _read_expected_file(connection, path)
         file = self._directory.read(f"{path}{FILE_SUFFIX}")
         if file is not None and (expected is None or file.data not in expected):
@@ -157,7 +170,11 @@ class EmbeddedSecretStore:
         file: FileContent,
         expected: _ExpectedFile | None,
     ) -> bytes:
-        """Record an edited file as the next version, and return its content."""
+        """Record an edited file as the next version, and return its content.
+
+        An edit that changes no field creates no version. A file that is malformed raises
+        `RejectedError`, and one that was just truncated raises `TransientError`.
+        """
         operation, location = f"read {path}", self.locate_file(path)
         age = self._clock.now().timestamp() - file.modified_at
         if expected is not None and not file.data and abs(age) < _EDITOR_SECONDS:
@@ -193,6 +210,9 @@ class EmbeddedSecretStore:
         """Stage the file for new fields, and return whether it differs from the current one.
 
         An unchanged file is left alone, so that a fence does not restart whatever watches the file.
+
+        `current` is the file's content, or None if there is no file. The new content is also
+        recorded in the database, so that `_synchronize` installs it.
         """
         content = update_env_file((current or b"").decode(), fields.reveal()).encode()
         if content == current:
@@ -203,6 +223,7 @@ class EmbeddedSecretStore:
 
     @contextmanager
     def _writing(self, operation: str, path: str) -> Iterator[sqlite3.Connection]:
+        """Run a write transaction, and translate an `OSError` about the secret's file."""
         with (
             self._translating_os_errors(operation, path),
             self._database.writing(operation) as connection,
@@ -211,6 +232,7 @@ class EmbeddedSecretStore:
 
     @contextmanager
     def _translating_os_errors(self, operation: str, path: str) -> Iterator[None]:
+        """Raise an `OSError` in the block as a `ServiceError` that names the secret's file."""
         try:
             yield
         except OSError as error:
@@ -218,6 +240,10 @@ class EmbeddedSecretStore:
 
 
 def _read_expected_file(connection: sqlite3.Connection, path: str) -> _ExpectedFile | None:
+    """Return what a secret's file must contain, or None if the database has no record of a file.
+
+    Raises `RejectedError` if another secret's path differs from `path` only in case.
+    """
     row = connection.execute(
         "SELECT path, content, replaces FROM files WHERE path = ?", (path,)
     ).fetchone()
@@ -233,4 +259,5 @@ def _read_expected_file(connection: sqlite3.Connection, path: str) -> _ExpectedF
 
 
 def _write_expected_file(connection: sqlite3.Connection, path: str, file: _ExpectedFile) -> None:
+    """Record in the database what a secret's file must contain. The file is not touched."""
     connection.execute("INSERT OR REPLACE INTO files VALUES (?, ?, ?)", (path, *file))

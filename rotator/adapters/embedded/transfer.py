@@ -38,6 +38,7 @@ class MovingStore:
         self.database.close()
 
     def read_marker(self) -> MoveMarker | None:
+        """Return the move marker, or None if no move has started."""
         return read_move_marker(self.database.directory)
 
     def write_marker(self, marker: MoveMarker | None) -> None:
@@ -65,7 +66,10 @@ class MovingStore:
             )
 
     def find_conflicts(self, directory: Path) -> tuple[Path, ...]:
-        """Return the files in a directory that a copy would overwrite with different data."""
+        """Return the files in a directory that a copy would overwrite with different data.
+
+        The database is among them if the directory already contains a different store.
+        """
         with self._open(directory, may_create=False) as destination:
             digest = _digest_rows(destination)
             is_other_store = digest is not None and digest != _digest_rows(self.database)
@@ -111,6 +115,7 @@ class MovingStore:
 
     @contextmanager
     def _open(self, directory: Path, *, may_create: bool) -> Iterator[Database]:
+        """Yield the database of the store in another directory, and close it afterwards."""
         database = Database(directory, timeout=self._timeout, may_create=may_create)
         try:
             yield database
@@ -141,6 +146,7 @@ def _digest_rows(database: Database) -> bytes | None:
 
 
 def _read_file(database: Database, name: str) -> bytes | None:
+    """Return the content of a file in the database's directory, or None if it does not exist."""
     with _translating_os_errors(database.directory.path / name):
         file = database.directory.read(name)
     return None if file is None else file.data
@@ -148,6 +154,7 @@ def _read_file(database: Database, name: str) -> bytes | None:
 
 @contextmanager
 def _translating_os_errors(path: Path) -> Iterator[None]:
+    """Raise an `OSError` in the block as a `ServiceError` that names `path`."""
     try:
         yield
     except OSError as error:

@@ -51,6 +51,8 @@ class Versions:
 
         An unchanged document gets a new version too: a fence relies on that.
 
+        Only the newest `KEPT_VERSIONS` versions are kept, and older ones are deleted.
+
         Raises:
             CheckAndSetConflictError: `cas` is not the current version.
             RejectedError: the document is not JSON, or too large.

@@ -91,6 +91,7 @@ class _BestEffortHandler(logging.Handler):
             self._dropped_lines = 0 if self._write(line) else self._dropped_lines + 1
 
     def format(self, record: logging.LogRecord) -> str:
+        """Format a record as JSON or console text, creating the formatter on first use."""
         if self._lazy_formatter is None:  # most commands log nothing, and need no structlog
             from rotator.adapters.logs.format import create_formatter
 

@@ -94,6 +94,9 @@ class AttachmentsApi:
 
         Paging follows the total count. A short page does not mark the end, because deleted keys are
         omitted from it.
+
+        With `glance`, only the first page is read. Listing log destinations also updates
+        `destinations_using_key_names`.
         """
         operation = f"read which keys have a {kind.replace('_', ' ')}"
         time_left, attachments = (
@@ -136,7 +139,11 @@ class AttachmentsApi:
             raise TransientError(SERVICE, operation, _KEY_NOT_VISIBLE_MESSAGE)
 
     def detach(self, key_hash: str, place: Attachment, new: str | None, seconds: float) -> None:
-        """Remove a key from a guardrail or an allowlist; see `KeyIssuer.detach`."""
+        """Remove a key from a guardrail or an allowlist; see `KeyIssuer.detach`.
+
+        On an allowlist, the key with the hash `new`, if given, replaces it. An allowlist is never
+        emptied.
+        """
         if not place.kind.is_allowlist:
             operation, body = f"remove a key from the {place}", {"key_hashes": [key_hash]}
             path = f"/guardrails/{place.id}/assignments/keys/remove"
@@ -161,6 +168,9 @@ class AttachmentsApi:
 
         OpenRouter rejects an allowlist that contains deleted keys, so after a 400 those are looked
         up and dropped.
+
+        Nothing is written if the allowlist is empty or would become empty, because an empty
+        allowlist allows all keys.
 
         Raises:
             TransientError: the timeout passed, or the key to add is not visible yet.
@@ -230,6 +240,7 @@ def start_countdown(clock: Clock, operation: str, seconds: float) -> Callable[[]
 
 
 def _parse_success_body(result: RequestResult) -> Mapping[str, Any] | None:
+    """Return the JSON object of a complete 2xx response, or None for any other result."""
     return result.success_body
 
 

@@ -61,6 +61,7 @@ class OpenRouterClient:
         transport_config: TransportConfig,
         transport: httpx.BaseTransport | None,
     ) -> None:
+        """Create the pool, and silence httpx's debug logs. `transport` replaces it in tests."""
         _silence_library_logs()
         self._base_url, self._endpoint_description = (
             base_url.rstrip("/"),
@@ -249,9 +250,11 @@ class _DeadlineStream(httpcore.NetworkStream):
         self._stream = stream
 
     def read(self, max_bytes: int, timeout: float | None = None) -> bytes:  # noqa: ARG002
+        """Read within the request's deadline. `timeout` is ignored."""
         return self._stream.read(max_bytes, _current_request.remaining_seconds())
 
     def write(self, buffer: bytes, timeout: float | None = None) -> None:  # noqa: ARG002
+        """Write within the request's deadline, and record that the request may have been sent."""
         remaining = _current_request.remaining_seconds()
         # CONNECT goes only to the proxy. After any other write, OpenRouter may have the request.
         if buffer and not buffer.startswith(b"CONNECT "):
@@ -267,6 +270,7 @@ class _DeadlineStream(httpcore.NetworkStream):
         server_hostname: str | None = None,
         timeout: float | None = None,  # noqa: ARG002
     ) -> httpcore.NetworkStream:
+        """Start TLS within the request's deadline. `timeout` is ignored."""
         return _DeadlineStream(
             self._stream.start_tls(
                 ssl_context, server_hostname, _current_request.remaining_seconds()
@@ -288,6 +292,7 @@ class _DeadlineBackend(httpcore.SyncBackend):
         local_address: str | None = None,
         socket_options: Iterable[Any] | None = None,
     ) -> httpcore.NetworkStream:
+        """Open a deadline-bound connection, and record that the request is not sent yet."""
         _current_request.connecting = True
         source = None if local_address is None else (local_address, 0)
         try:

@@ -266,6 +266,7 @@ def _parse_retry_after_header(text: str, now: datetime) -> float | None:
 
 
 def _parse_finite_float(text: str) -> float | None:
+    """Parse a number, or return None if the text is malformed, infinite or NaN."""
     try:
         value = float(text)
     except ValueError:

@@ -81,6 +81,10 @@ class PoliciesApi:
     def _list_policies_of_kind(
         self, kind: AttachmentKind, workspace: str | None, time_left: Callable[[], float]
     ) -> list[PolicySummary]:
+        """Fetch all pages of one policy type. Pages overlap, so a policy can appear twice.
+
+        `time_left` returns the seconds that remain for the whole listing.
+        """
         operation, path = f"list {_ROUTES[kind]} policies", f"{_POLICIES_PATH}/{_ROUTES[kind]}"
         summaries: list[PolicySummary] = []
         offset = 0
@@ -97,7 +101,10 @@ class PoliciesApi:
     def get_assignment(
         self, key_hash: str, kind: AttachmentKind, workspace: str | None, seconds: float
     ) -> PolicyAssignment:
-        """Return a key's assignment for one policy type; see `KeyIssuer.policy_assignment`."""
+        """Return a key's assignment for one policy type; see `KeyIssuer.policy_assignment`.
+
+        A deleted key has an empty assignment.
+        """
         operation = f"read the {kind.replace('_', ' ')} of a key"
         time_left = start_countdown(self._clock, operation, seconds)
         try:
@@ -153,6 +160,7 @@ class PoliciesApi:
         workspace: str | None,
         seconds: float,
     ) -> _AssignmentState:
+        """Fetch a key's assignments for one policy type. `seconds` is the timeout."""
         query = {"policy_type": _policy_type(kind), **_workspace_params(workspace)}
         return self._request(
             operation, _assignment_path(key_hash), _parse_assignment_state, query, seconds
@@ -167,14 +175,17 @@ def _assignment_path(key_hash: str) -> str:
 
 
 def _policy_type(kind: AttachmentKind) -> str:
+    """Return the API's name of a policy type, such as ``budget``."""
     return kind.removesuffix("_policy")
 
 
 def _workspace_params(workspace: str | None) -> dict[str, str]:
+    """Return the ``workspace_id`` parameter, or nothing for the default workspace (None)."""
     return {"workspace_id": workspace} if workspace else {}
 
 
 def _parse_success_body(result: RequestResult) -> Mapping[str, Any] | None:
+    """Return the JSON object of a complete 2xx response, or None for any other result."""
     return result.success_body
 
 

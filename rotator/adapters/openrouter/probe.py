@@ -66,9 +66,11 @@ class OpenRouterProbe:
         self._client.close()
 
     def current_key(self, secret: Secret | None = None) -> ProbeResponse:
+        """Request the details of the key `secret`, or of the management key if it is None."""
         return self._send("GET", "/key", credential=secret)
 
     def list_keys(self, offset: int = 0) -> ProbeResponse:
+        """Request one page of the workspace's keys, including disabled and expired keys."""
         query = {"include_disabled": "true", "include_expired": "true", "offset": str(offset)}
         if self._workspace is not None:
             query["workspace_id"] = self._workspace
@@ -78,6 +80,7 @@ class OpenRouterProbe:
         return self._send("GET", f"/keys/{key_hash}")
 
     def create_key(self, new: NewKeySpec) -> ProbeResponse:
+        """Create a key in the probe's workspace, whichever workspace `new` names."""
         body = build_create_body(replace(new, workspace_id=self._workspace))
         return self._send("POST", "/keys", body=body)
 
@@ -88,6 +91,7 @@ class OpenRouterProbe:
         return self._send("DELETE", f"/keys/{key_hash}")
 
     def complete(self, secret: Secret, model: str) -> ProbeResponse:
+        """Request a one-token chat completion with the key `secret`, which may cost credits."""
         body = {"model": model, "messages": [{"role": "user", "content": "Hi"}], "max_tokens": 1}
         return self._send("POST", "/chat/completions", credential=secret, body=body)
 
@@ -130,6 +134,7 @@ class OpenRouterProbe:
 
 
 def _summarize_response(response: OpenRouterResponse, credential: Secret) -> str:
+    """Return a response's status and any error message as one line, with identifiers masked."""
     if response.error is not None:
         return f"HTTP {response.status}: {_mask_identifiers(response.error['message'], credential)}"
     if response.success_body is not None:
@@ -138,4 +143,5 @@ def _summarize_response(response: OpenRouterResponse, credential: Secret) -> str
 
 
 def _mask_identifiers(text: str, credential: Secret) -> str:
+    """Sanitize a text, and mask the credential and anything that may be a key or an id."""
     return sanitize_message(_IDENTIFIER_PATTERN.sub(MASK, text), credential.reveal())

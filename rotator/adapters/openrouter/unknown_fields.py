@@ -69,6 +69,8 @@ def _has_value(value: Any, levels: int) -> bool:
 
     Zero counts as a value, so that a counter that starts at zero on a new key is not reported as
     missing there.
+
+    `levels` is how many levels of nested objects are searched. A deeper object counts as a value.
     """
     if isinstance(value, dict) and levels:
         return any(_has_value(inner, levels - 1) for inner in value.values())

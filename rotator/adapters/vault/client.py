@@ -196,6 +196,9 @@ class VaultClient:
         """Wait until Vault accepts a newly issued token, and return whether it does.
 
         A lagging standby rejects a token that the active node has just issued.
+
+        The wait ends after the maximum replication lag, and is not repeated for the same token. A
+        token with a use limit is not checked, and the result is False.
         """
         if cached_token.grant.max_uses:
             return False  # each lookup would consume one of the token's uses

@@ -238,6 +238,7 @@ class VaultConnection:
         return self._session
 
     def _stat_tls_files(self) -> list[tuple[int, int, int] | None]:
+        """Return the `_file_signature` of each configured TLS file, to detect a replacement."""
         files = (self._settings.ca_cert, self._settings.client_cert, self._settings.client_key)
         return [_file_signature(file) for file in files if file is not None]
 
@@ -338,6 +339,7 @@ def _build_transport_config(settings: VaultSettings) -> TransportConfig:
 
 
 def _describe_certificate_error(error: Exception) -> str:
+    """Return why the client certificate or its key cannot be loaded."""
     if isinstance(error, ssl.SSLError) or not isinstance(error, OSError):
         return "is not a usable PEM certificate or key"
     return error.strerror or "cannot be read"
@@ -388,6 +390,7 @@ class _TrackedHttpConnection(urllib3.connection.HTTPConnection):
             raise NewConnectionError(self, "failed to connect") from error
 
     def connect(self) -> None:
+        """Connect, clear the `discarded` flag, and remember the peer's IP address."""
         super().connect()
         self.discarded = False
         with suppress(OSError, AttributeError):  # already reset, or TLS inside a proxy's TLS

@@ -49,7 +49,12 @@ class ReadConsistency:
                 self._newest_versions[path] = cas + 1, self._clock.monotonic()
 
     def read(self, path: str, fetch: Callable[[], V], version: int | None = None) -> V:
-        """Call `fetch` for the current or the given version, and retry while it is stale."""
+        """Call `fetch` for the current or the given version, and retry while it is stale.
+
+        If the retries run out, the stale result is returned, and the versions known for all paths
+        are forgotten, because Vault may have been restored. A `version` other than the newest known
+        one is not retried.
+        """
         expected, started_at = self._expected_version(path), self._clock.monotonic()
         result = fetch()
         if version is not None and version != expected:
@@ -82,6 +87,7 @@ class ReadConsistency:
             pause = min(2 * pause, _MAX_RETRY_DELAY_SECONDS)
 
     def _expected_version(self, path: str) -> int:
+        """Return the newest version that this process knows a path to have, or 0 if none."""
         return self._newest_versions.get(path, (0, 0.0))[0]
 
     def _forget_versions_known_before(self, cutoff: float) -> None:

@@ -246,6 +246,7 @@ def _iter_strings(values: Iterable[Any]) -> Iterator[str]:
 
 
 def _parse_json_object(body: bytes) -> Mapping[str, Any] | None:
+    """Parse a JSON object, or return None if the body is anything else."""
     try:
         value = json.loads(body)
     except (ValueError, RecursionError):

@@ -88,7 +88,11 @@ class VaultSecretStore:
         )
 
     def write(self, path: str, fields: SecretFields, cas: int) -> WrittenVersion:
-        """Write all fields by check-and-set; see `SecretStore.write`."""
+        """Write all fields by check-and-set; see `SecretStore.write`.
+
+        `cas` is the version that must be current, or 0 for a new secret. A new secret is rejected
+        if its path has a stray ``data/`` after the mount.
+        """
         if not cas and (problem := _find_path_problem(self._vault, path)):
             raise RejectedError(SERVICE, f"write {path}", problem)
         return _write_with_failover(self._vault, path, fields.reveal(), cas)
@@ -342,6 +346,7 @@ def is_same_json(read: object, sent: object) -> bool:
 
 
 def _to_canonical_json(value: object) -> str:
+    """Encode a value for comparison, with sorted keys and with every integer as a float."""
     return json.dumps(json.loads(json.dumps(value), parse_int=float), sort_keys=True)
 
 
@@ -381,6 +386,7 @@ def _parse_timestamp(value: object) -> datetime | None:
 
 
 def _is_version_number(value: object) -> TypeGuard[int]:
+    """Return whether a value is a positive integer, and not a bool."""
     return isinstance(value, int) and not isinstance(value, bool) and value > 0
 
 

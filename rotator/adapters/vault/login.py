@@ -90,6 +90,7 @@ class AppRoleLogin:
     unwrapper: SecretIdUnwrapper | None = None
 
     def log_in(self, vault: VaultConnection) -> TokenGrant:
+        """Read the role ID and the secret ID, unwrap the latter if it is wrapped, and log in."""
         role_id, secret_id = self.role_id(), self.secret_id()
         if self.unwrapper is not None:
             secret_id = self.unwrapper.unwrap(vault, secret_id, self.mount)

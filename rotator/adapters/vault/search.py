@@ -179,6 +179,8 @@ class VaultSearch:
         """Call `request` for each path in rate-limited parallel batches. Yield results in order.
 
         An error that `_call_with_retries` returns is yielded in place of the result.
+
+        No further batch is started once `stopping` returns True.
         """
         remaining_paths = iter(paths)
         with ThreadPoolExecutor(SEARCH_THREADS, thread_name_prefix="search") as pool:
@@ -212,6 +214,7 @@ class VaultSearch:
 
 
 def _engine_kind(engine: object) -> str:
+    """Return ``kv-v2``, ``kv-v1`` or Vault's own type name for an entry of the mount listing."""
     kind = engine.get("type") if isinstance(engine, dict) else None
     options = engine.get("options") if isinstance(engine, dict) else None
     if kind not in {"kv", "generic"}:
@@ -220,6 +223,7 @@ def _engine_kind(engine: object) -> str:
 
 
 def _is_valid_path(path: str) -> bool:
+    """Return whether `validate_secret_path` accepts a path."""
     try:
         validate_secret_path(path)
     except RejectedError:

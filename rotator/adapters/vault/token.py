@@ -154,7 +154,10 @@ class VaultTokenManager:
             )
 
     def revoke_own_tokens(self) -> None:
-        """Revoke the tokens from rotator's own logins, unless Vault is slow or unavailable."""
+        """Revoke the tokens from rotator's own logins, unless Vault is slow or unavailable.
+
+        This is for shutdown only, because it limits all later requests to one second.
+        """
         self._connection.shorten_timeout()
         while self._tokens_to_revoke:
             try:
@@ -245,7 +248,10 @@ class VaultTokenManager:
         return self._cache_token(grant, stamp)
 
     def _cache_token(self, grant: TokenGrant, stamp: object) -> CachedToken:
-        """Make `grant` the current token, and schedule its renewal with jitter."""
+        """Make `grant` the current token, and schedule its renewal with jitter.
+
+        One use of the token is counted, for the calling thread's request.
+        """
         now = self._clock.monotonic()
         renew_at = expires_at = math.inf
         if not grant.is_ttl_known:
