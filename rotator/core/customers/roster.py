@@ -229,6 +229,7 @@ def encode_roster(
 
 
 def _encode_customer(customer: Customer) -> dict[str, Any]:
+    """Encode a customer for the stored roster, omitting the settings that are not set."""
     since, stopped_at = customer.since, customer.stopped_at
     document: dict[str, Any] = {"state": str(customer.access), "since": _encode_timestamp(since)}
     if stopped_at != _default_stopped_at(customer.access, since):
@@ -280,6 +281,7 @@ def decode_roster(document: Mapping[str, Any], version: int = 0) -> Roster:
 
 
 def _decode_customer(value: Any) -> Customer:
+    """Decode a customer of the stored roster. A damaged entry raises an exception."""
     settings = {
         name: parse(value[name])
         for name, parse in SETTING_PARSERS.items()

@@ -113,8 +113,10 @@ def format_upcoming_changes(schedules: Mapping[str, str], now: datetime) -> str:
 
 
 def _format_value(value: Any) -> str:
+    """Format one value for a setting's schedule. A whole number has no decimal point."""
     return f"{value:.15g}" if isinstance(value, float) else str(value)
 
 
 def _parse_value(name: str, value: str) -> Any:
+    """Convert an amount of the setting `limit` to a float. Any other value stays text."""
     return float(value) if name == "limit" and _AMOUNT.fullmatch(value) else value

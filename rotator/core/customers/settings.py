@@ -183,6 +183,7 @@ def _match_setting_name(name: str) -> str | None:
 
 
 def _normalize_name(name: str) -> str:
+    """Return a name in lowercase with only its letters and digits, for loose comparison."""
     return re.sub(r"[\W_]", "", name.lower())
 
 
@@ -243,6 +244,7 @@ def encode_setting(value: Any) -> Any:
 
 
 def _parse_limit(value: Any) -> float:
+    """Parse US dollars, or "unlimited" as infinity. Raises `InvalidSettingError`."""
     if value == UNLIMITED:
         return inf
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
@@ -261,12 +263,14 @@ def _parse_limit_reset(value: Any) -> LimitReset | Literal["never"]:
 
 
 def _parse_policy(value: Any) -> str:
+    """Require a string, without checking that a policy of that name exists."""
     if not isinstance(value, str):
         raise InvalidSettingError(UNKNOWN_POLICY_MESSAGE)
     return value
 
 
 def _parse_plan(value: Any) -> str:
+    """Require a string, without checking that a plan of that name exists."""
     if not isinstance(value, str):
         raise InvalidSettingError("plan must be the name of a plan")
     return value

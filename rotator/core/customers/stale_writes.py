@@ -166,6 +166,7 @@ def _entry_matches(
 
 
 def _try_parse_settings(value: Any) -> Mapping[str, Any] | None:
+    """Parse one customer's settings, or return None if they are invalid."""
     try:
         return parse_settings(value)
     except InvalidSettingError:

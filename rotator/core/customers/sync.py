@@ -158,6 +158,7 @@ def sync_roster(
 
 
 def _limit_settings(customer: Customer) -> tuple[object, ...]:
+    """Return the customer's plan, limit and reset period, for comparison."""
     return customer.plan, customer.limit, customer.limit_reset
 
 

@@ -326,6 +326,7 @@ def _describe_unmanageable_fields(
 
 
 def _is_unlimited(key: IssuedKey) -> bool:
+    """Return whether a key is known to have no spending limit."""
     return key.limits_known and key.limit is None
 
 

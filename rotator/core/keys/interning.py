@@ -19,4 +19,5 @@ def intern_value(value: HashableT) -> HashableT:
 
 @lru_cache(maxsize=256, typed=True)
 def _get_cached_instance(value: Hashable) -> Hashable:
+    """Return the cached equal value. `lru_cache` does the work: a new value is added to it."""
     return value

@@ -42,6 +42,7 @@ class LeakAssessment:
 
     @property
     def is_in_another_account(self) -> bool:
+        """Whether the key works, but is neither in the key listing nor a management key."""
         return self.works and not self.is_listed and not self.is_management_key
 
     @property
@@ -240,6 +241,7 @@ def describe_leak(leak: LeakAssessment) -> str:
 
 
 def _describe_owner(leak: LeakAssessment) -> str:
+    """Return a sentence or two on whose key leaked and who may use it, or that it is gone."""
     role, target = leak.owner.role, leak.owner.target or ""
     owner = f"{target} (a customer)" if parse_customer_ref(target) else target
     if leak.management_key_source is not None:

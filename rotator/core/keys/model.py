@@ -117,6 +117,7 @@ class SpendCounters:
     def _combine(
         self, other: SpendCounters, operation: Callable[[float | None, float | None], float | None]
     ) -> SpendCounters:
+        """Apply `operation` to each pair of corresponding counters, where None means unknown."""
         return SpendCounters(
             operation(self.total, other.total),
             operation(self.daily, other.daily),
@@ -310,6 +311,7 @@ def describe_spec_mismatch(spec: NewKeySpec, key: IssuedKey) -> str:
 
 
 def _format_optional_limit(amount: float | None, reset: LimitReset | None) -> str:
+    """Format a limit and its reset period. An `amount` of None is "unlimited"."""
     if amount is not None:
         return format_limit(amount, reset)
     return f"unlimited ({reset} reset)" if reset else "unlimited"

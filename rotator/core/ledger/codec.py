@@ -86,6 +86,7 @@ class LedgerDecodeError(ValueError):
     """
 
     def __init__(self, detail: str, *, newer: bool = False) -> None:
+        """Create the error. `newer` means that the ledger has the format of a newer rotator."""
         super().__init__(detail)
         self.is_newer_format = newer
 

@@ -103,6 +103,7 @@ Earlier releases reject a ledger in which these fields are set, so they are clea
 
 
 def _is_awaiting_disable(entry: RetiringKey) -> bool:
+    """Return whether a key is to be disabled after its grace period, and is not disabled yet."""
     return entry.removal is RemovalMode.AFTER_GRACE and entry.disabled_at is None
 
 
@@ -129,6 +130,7 @@ class MarkCompromised:
     all_keys: bool = True
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Flag the served key as leaked, and with `all_keys` the retiring keys too."""
         if ledger.served is not None:
             ledger = replace(ledger, served=replace(ledger.served, compromised=True))
         for entry in ledger.retiring if self.all_keys else ():
@@ -145,6 +147,7 @@ class MarkKeyCompromised:
     key: str
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Flag the served or retiring key as leaked. An untracked key changes nothing."""
         if ledger.served is not None and ledger.served.hash == self.key:
             return replace(ledger, served=replace(ledger.served, compromised=True))
         entry = ledger.find_retiring_key(self.key)
@@ -160,6 +163,7 @@ class ClearKeyCompromised:
     key: str
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Clear the leaked flag. A retiring key also returns to removal after its grace period."""
         if ledger.served is not None and ledger.served.hash == self.key:
             return replace(ledger, served=replace(ledger.served, compromised=False))
         why, removal = Reason.MAYBE_SERVED, RemovalMode.AFTER_GRACE
@@ -299,6 +303,11 @@ class AcquireClaim:
     mark_compromised: MarkCompromised | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Record the claim, and flag the keys as leaked or the claim's key as being removed.
+
+        A disable claim also forgets an earlier disable of a retiring key. A delete claim also
+        records the key's spending.
+        """
         ledger = replace(ledger, claim=self.claim)
         if self.mark_compromised is not None:
             return self.mark_compromised.apply(ledger)
@@ -338,6 +347,7 @@ class RenewClaim:
     value_sha256: str | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Rebase the claim, if there is one, and record any new key hash and digest."""
         if ledger.claim is None:
             return ledger
         claim = replace(
@@ -360,6 +370,7 @@ class TakeOverClaim:
     at: datetime
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Change the claim's holder, and restart its timeout. Does nothing without a claim."""
         if ledger.claim is None:
             return ledger
         claim = replace(ledger.claim, holder=self.holder, started_at=self.at, written_at=None)
@@ -382,6 +393,7 @@ class ReleaseClaim:
     nonce: str | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Clear the claim, and record any failure and the nonce of an unresolved attempt."""
         if self.nonce is not None:
             ledger = ledger.with_abandoned_nonce(f"?{self.nonce}")
         return replace(ledger, claim=None, failure=self.failure or ledger.failure)
@@ -399,6 +411,7 @@ class CreateLedger:
     ledger: Ledger
 
     def apply(self, ledger: Ledger | None) -> Ledger:
+        """Return the new ledger, ignoring the given one."""
         del ledger
         return self.ledger
 
@@ -421,6 +434,11 @@ class PromoteKey:
     clears_compromised: bool = False
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Serve the key, retire its predecessor, and clear the claim and any failure.
+
+        If the field was empty, the grace period and deadline of the last retired key restart,
+        unless that key is due for immediate removal. The claim's `lost_limit` moves to the ledger.
+        """
         # Take the flag from the ledger that is being edited, not from `self.served`: another
         # process may have marked the key as leaked since this edit was built.
         leaked = any(
@@ -480,6 +498,12 @@ class RecordSecretDrift:
     lost_limit: LostLimit | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Record what the field now contains, and retire the key that it no longer contains.
+
+        The keys in `restart_grace_for` get a new grace period. A hold that is in force is kept. If
+        rotator created the served key but has no record of it, the spending history is marked as
+        incomplete.
+        """
         previous = ledger.served
         if previous is not None and (self.served is None or self.served.hash != previous.hash):
             ledger = _retire_served_key(ledger, since=self.at, why=self.why)
@@ -523,6 +547,7 @@ class RecordPathChange:
     at: datetime
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Switch to the new path, and retire the served key as left behind at the former one."""
         ledger = _retire_served_key(ledger, since=self.at, why=Reason.LEFT_BEHIND)
         return replace(ledger, secret=self.secret, foreign=None, vacant=None, put_back=None)
 
@@ -547,6 +572,7 @@ class AbandonAttempt:
     failure: FailureRecord | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Record the nonce as abandoned, release the claim, and add any failure and created key."""
         ledger = replace(
             ledger.with_abandoned_nonce(self.nonce),
             claim=None,
@@ -570,6 +596,7 @@ class AddRetiringKeys:
     failure: FailureRecord | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Add the untracked keys as retiring keys, release the claim, and record any failure."""
         for key in self.keys:
             if not ledger.tracks_key(key.hash):
                 ledger = ledger.with_retiring_key(key)
@@ -596,6 +623,10 @@ class RecordKeyDisabled:
     at: datetime
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Start a retiring key's quarantine, release the claim, and normally clear the failure.
+
+        For the served key of a deactivated target, record instead that rotator disabled it.
+        """
         failure = _get_remaining_failure(ledger, ledger.find_retiring_key(self.key))
         ledger = replace(ledger, claim=None, failure=failure)
         served, paused = ledger.served, ledger.paused
@@ -646,6 +677,7 @@ def _add_deleted_spending(
 def _add_readings(
     earlier: SpendingReading | None, later: SpendingReading | None
 ) -> SpendingReading | None:
+    """Add two readings. If either is None, return the other."""
     return earlier + later if earlier is not None and later is not None else earlier or later
 
 
@@ -667,6 +699,11 @@ class RecordKeyDeleted:
     spent: SpendingReading | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Drop the retiring key, release the claim, and normally clear the failure.
+
+        The key's spending is added to that of the deleted keys. If the key may have been served, it
+        is remembered in `Ledger.deleted`, and unknown spending marks the history as incomplete.
+        """
         entry, spent_by_others = (
             ledger.find_retiring_key(self.key),
             ledger.get_deleted_spending(excluding={self.key}),
@@ -701,6 +738,7 @@ class MarkLeftBehind:
     key: str
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Mark the retiring key as never to be removed, and release the claim."""
         return _update_retiring_key(
             replace(ledger, claim=None),
             self.key,
@@ -721,6 +759,7 @@ class RecordOtherRefs:
     refs: tuple[SecretRef, ...]
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Replace the `elsewhere` references of the served or retiring key."""
         served = ledger.served
         if served is not None and served.hash == self.key:
             return replace(ledger, served=replace(served, elsewhere=self.refs))
@@ -748,6 +787,10 @@ class RestartGrace:
     keeps_deadline: bool = False
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Restart the key's grace period, release the claim, and record any failure.
+
+        An earlier disable is forgotten. So is a pending immediate removal, unless the key leaked.
+        """
         ledger = replace(ledger, claim=None, failure=self.failure or ledger.failure)
         entry = ledger.find_retiring_key(self.key)
         if entry is None:
@@ -789,6 +832,10 @@ class SetDeactivation:
     already_disabled: frozenset[str] = frozenset()
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Set or clear the deactivation. Replacing a locked deactivation keeps the lock.
+
+        A served key that is in `already_disabled` is recorded as disabled by rotator.
+        """
         if ledger.served is not None and ledger.served.hash in self.already_disabled:
             ledger = replace(ledger, served=replace(ledger.served, disable_claimed=True))
         deactivation, previous = self.deactivation, ledger.paused
@@ -807,6 +854,7 @@ class RecordHooksRun:
     key: str
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Record the key for which the hooks ran, and clear the failure if it was a hook's."""
         failure = ledger.failure
         hook_failed = failure is not None and failure.reason is Reason.HOOK_FAILED
         return replace(ledger, announced=self.key, failure=None if hook_failed else failure)
@@ -832,6 +880,10 @@ class RecordAttachments:
     is_pending: bool = False
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Record the attachments if the key is still served.
+
+        Unless they are pending, this also clears a failure to attach the key.
+        """
         served, failure = ledger.served, ledger.failure
         if served is None or served.hash != self.key:
             return ledger
@@ -878,6 +930,7 @@ class RecordKeyTerms:
     terms: KeyTerms
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Replace the key's recorded terms, if the key is still served."""
         if ledger.served is None or ledger.served.hash != self.key:
             return ledger
         return replace(ledger, served=replace(ledger.served, terms=self.terms))
@@ -909,6 +962,7 @@ class ForceRetireKeys:
     keys: frozenset[str]
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Mark the keys for immediate removal. A manually enabled key counts as not disabled."""
         for entry in ledger.retiring:
             if entry.hash in self.keys:
                 retired = replace(
@@ -934,6 +988,7 @@ class AdoptServedKey:
     at: datetime
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Count the key's age from `at` for the schedule, if the key is still served."""
         if ledger.served is None or ledger.served.hash != self.key:
             return ledger  # the key was replaced concurrently
         return replace(ledger, served=replace(ledger.served, due_from=self.at))

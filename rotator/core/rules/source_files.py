@@ -64,5 +64,6 @@ def _is_awaiting_drain(snapshot: Snapshot, entry: RetiringKey) -> bool:
 
 
 def _format_switch_advice(snapshot: Snapshot) -> str:
+    """Return the advice to point an application at the target's file or secret."""
     location = snapshot.secret_file or f"the secret {snapshot.target.secret.path}"
     return f"Make the application load {location} instead, and restart it."

@@ -288,6 +288,10 @@ def _iter_cron_times(expression: str, zone: ZoneInfo, after: datetime) -> Iterat
 
 @lru_cache(maxsize=256)
 def _sample_cron_expression(expression: str, zone: ZoneInfo) -> tuple[datetime, ...]:
+    """Return up to `_SAMPLE_SIZE` consecutive cron times from a fixed start date.
+
+    Raises `ValueError` if the expression matches fewer than two times.
+    """
     sample: list[datetime] = []
     for cron_time in _iter_cron_times(expression, zone, _SAMPLE_START - _MICROSECOND):
         if len(sample) >= 2 and (cron_time > _SAMPLE_END or len(sample) == _SAMPLE_SIZE):

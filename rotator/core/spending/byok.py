@@ -57,6 +57,7 @@ def build_byok_alerts(snapshot: Snapshot) -> dict[str, str]:
 
 
 def _build_finding(warning: LimitWarning) -> Finding:
+    """Build the finding that a target exceeds its limit if BYOK spending is counted."""
     detail = (
         f"With BYOK, it has spent {format_money(warning.spent)} of {format_exact_money(warning.limit)}. To enforce the "
         "limit on both, configure `limit` together with `include_byok_in_limit = true`."

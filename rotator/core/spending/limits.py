@@ -160,6 +160,7 @@ class Budget:
         return limit if limit.matches_key(key) else replace(limit, amount=clamp_limit(limit.amount))
 
     def _build_limit(self, amount: float) -> KeyLimit:
+        """Return this budget's limit with another amount. Infinity means no limit."""
         finite_amount = None if amount == inf else amount
         return KeyLimit(finite_amount, self.limit.reset, self.limit.include_byok)
 
@@ -172,6 +173,7 @@ def count_against_limit(limit: KeyLimit, spent: SpendingReading | IssuedKey) -> 
 
 
 def _get_uncounted_byok(limit: KeyLimit, spent: SpendingReading) -> float:
+    """Return the BYOK spending in the limit's period, or 0 if the limit counts BYOK."""
     return 0.0 if limit.include_byok else spent.byok.get_period_amount(limit.reset) or 0.0
 
 

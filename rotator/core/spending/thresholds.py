@@ -226,6 +226,7 @@ def check_limit_exhausted(snapshot: Snapshot) -> Finding | None:
 
 
 def _rejects_requests(snapshot: Snapshot, budget: Budget) -> bool:
+    """Return whether the budget is exhausted, by a current lookup or because the limit is 0."""
     # Without a lookup, the figures are old and the period is a guess. A limit of 0 needs neither.
     return budget.is_exhausted() and (
         budget.limit_amount == 0 or get_observed_served_key(snapshot) is not None
@@ -235,6 +236,10 @@ def _rejects_requests(snapshot: Snapshot, budget: Budget) -> bool:
 def _build_limit_reached_finding(
     snapshot: Snapshot, limit: float, reset: LimitReset | None, source: str
 ) -> Finding:
+    """Build the finding that requests are rejected until the limit resets.
+
+    `source` is text that is appended to the message verbatim.
+    """
     resets_at = get_limit_period_end(reset, snapshot.earliest_now) if limit else None
     detail = f"{format_exact_money(limit)} limit reached. Requests are rejected {format_until_reset(resets_at)}.{source}"
     return Finding(Reason.LIMIT_SPENT, detail)

@@ -277,6 +277,7 @@ class UsageSnapshot:
         return figures, self.attributed_to
 
     def to_json(self) -> dict[str, Any]:
+        """Return the stored document, with packed readings and without empty optional sections."""
         document: dict[str, Any] = {
             "at": self.observed_at.isoformat(),
             "targets": {
@@ -328,6 +329,7 @@ def _get_retention_start(at: datetime) -> datetime:
 
 
 def _get_total_spent(key: KeyUsage) -> float:
+    """Return a key's lifetime credits plus BYOK spending. An unknown figure counts as 0."""
     return (key.spent.credits.total or 0.0) + (key.spent.byok.total or 0.0)
 
 
