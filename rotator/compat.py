@@ -107,7 +107,10 @@ MEMBER_ALIASES: Mapping[str, Mapping[str, str]] = {
 
 
 def released_names(module: str) -> Callable[[str], Any]:
-    """Return the ``__getattr__`` function that resolves the aliases of a module."""
+    """Return the ``__getattr__`` function that resolves the aliases of a module.
+
+    Resolving an alias of a class in `MEMBER_ALIASES` also adds its released members to the class.
+    """
     aliases = ALIASES[module]
 
     def resolve_alias(name: str) -> Any:

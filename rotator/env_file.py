@@ -54,6 +54,8 @@ def update_env_file(text: str, fields: Mapping[str, Any]) -> str:
 
     Comments and unchanged assignments are kept byte for byte, because quoting them differently could
     change what an application reads. New fields that a file cannot represent are left out.
+
+    Variables that are not in `fields` are removed.
     """
     current = parse_env_file(text)
     changed = {name: value for name, value in fields.items() if current.get(name, ...) != value}
@@ -78,7 +80,10 @@ def update_env_file(text: str, fields: Mapping[str, Any]) -> str:
 
 
 def _rewrite_assignment(line: Binding, value: Any) -> str:
-    """Return an assignment with a new value, and with its original layout if possible."""
+    """Return an assignment with a new value, and with its original layout if possible.
+
+    Returns "", which removes the line, if a file cannot represent the value.
+    """
     assert line.key is not None
     if isinstance(value, str) and line.value:
         # A rotation changes only the key inside the value, so only that part needs replacing.
@@ -102,8 +107,10 @@ def _count_common_prefix(first: str, second: str) -> int:
 
 
 def _quote(value: str) -> str:
+    """Put a value in single quotes if it needs them. Nothing is escaped: see `can_represent`."""
     return value if _BARE_VALUE.fullmatch(value) else f"'{value}'"
 
 
 def _parse_lines(text: str) -> Iterator[Binding]:
+    """Yield dotenv's statements, including comments and invalid lines, without a leading BOM."""
     return parse_stream(io.StringIO(text.removeprefix(_BOM), newline=""))

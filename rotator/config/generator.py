@@ -219,6 +219,7 @@ def _render_comment(sentence: str) -> list[str]:
 
 
 def _render_value(value: object) -> str:
+    """Render a secret reference as an inline table, and any other value as a TOML string."""
     return (
         _render_secret_source(value) if isinstance(value, SecretSource) else _render_string(value)
     )

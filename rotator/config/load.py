@@ -411,7 +411,10 @@ class _ConfigBuilder:
     def _read_table(
         self, model: type[TableT], key: str, default: dict[str, Any] | None = None
     ) -> TableT | None:
-        """Validate one top-level table. Without a `default`, a missing table is an error."""
+        """Validate one top-level table. Without a `default`, a missing table is an error.
+
+        Returns None if the table is missing or unusable. Errors are added to `problems`.
+        """
         value = self._document.get(key, default)
         if value is None:
             self.problems.append(ConfigProblem((key,), f"the table [{key}] is required"))
@@ -477,7 +480,10 @@ class _ConfigBuilder:
         return tables
 
     def _run_cross_checks(self) -> None:
-        """Check for unknown tables, conflicting settings, and secrets pasted into the file."""
+        """Check for unknown tables, conflicting settings, and secrets pasted into the file.
+
+        Errors are added to `problems`, not raised.
+        """
         for key in self._document:
             if key not in TABLE_MODELS and key != "instance":
                 self.problems.append(unknown_key_problem((key,), ["instance", *TABLE_MODELS]))
@@ -525,6 +531,7 @@ class _ConfigBuilder:
         )
 
     def _build_policies(self) -> dict[str, RotationPolicy | None]:
+        """Convert the policy tables to policies by name, with None for an unusable table."""
         return {
             name: None if table is None else table.to_policy()
             for name, table in self._policies.items()
@@ -557,6 +564,7 @@ def _iter_strings(value: object, path: KeyPath) -> Iterator[tuple[KeyPath, str]]
 
 
 def _is_world_readable(file: Path) -> bool:
+    """Return whether a file's mode lets every user read it, or False if the mode is unknown."""
     try:
         return bool(file.stat().st_mode & _WORLD_READABLE_BIT)
     except OSError:

@@ -57,6 +57,7 @@ def parse_name(text: str) -> str:
 
 
 def parse_environment_name(text: str) -> str:
+    """Validate the name of an environment variable, without looking the variable up."""
     if not _ENVIRONMENT_NAME_PATTERN.fullmatch(text):
         raise ValueError(
             "must be the name of an environment variable (letters, digits and underscores), "
@@ -73,6 +74,7 @@ def parse_credential_name(text: str) -> str:
 
 
 def parse_absolute_path(text: str) -> Path:
+    """Validate that a path is one line and starts with a slash. The path need not exist."""
     parse_single_line(text)
     if not text.startswith("/"):
         raise ValueError("must be an absolute path, which starts with /")

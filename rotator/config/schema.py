@@ -207,6 +207,7 @@ class SecretSource(ConfigTable):
     @model_validator(mode="before")
     @classmethod
     def _reject_plaintext(cls, value: object) -> object:
+        """Reject any value that is not a table, because it may be the secret itself."""
         if not isinstance(value, dict):
             raise ValueError(  # noqa: TRY004 - pydantic expects ValueError
                 "must be a reference, because the secret itself does not belong in this file: "

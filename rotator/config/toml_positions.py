@@ -66,6 +66,7 @@ class _TomlScanner:
         self._table_array_lengths: dict[KeyPath, int] = {}
 
     def scan_document(self) -> None:
+        """Scan the whole text, and fill `lines` and `spans`."""
         table: KeyPath = ()
         while self._peek_token():
             if self.text.startswith("[[", self.offset):
@@ -89,6 +90,7 @@ class _TomlScanner:
         self.offset += len(token)
 
     def _record_line(self, path: KeyPath, offset: int) -> None:
+        """Record the line of a character offset for a key path, unless the path has a line."""
         self.lines.setdefault(path, bisect_right(self._line_starts, offset))
 
     def _scan_header(self, opening: str, closing: str) -> KeyPath:
@@ -109,6 +111,7 @@ class _TomlScanner:
         return path
 
     def _scan_key_value(self, table: KeyPath) -> None:
+        """Consume ``key = value`` in the table at `table`, and record the key's line."""
         self._peek_token()
         start = self.offset
         path = table
@@ -119,6 +122,7 @@ class _TomlScanner:
         self._scan_value(path)
 
     def _scan_dotted_key(self) -> list[str]:
+        """Consume a key such as ``a.b``, and return its unquoted segments."""
         keys = [self._scan_key()]
         while self._peek_token() == ".":
             self.offset += 1
@@ -141,6 +145,7 @@ class _TomlScanner:
         return match.group()
 
     def _scan_value(self, path: KeyPath) -> None:
+        """Consume the value at `path`, and record its characters in `spans`."""
         first, start = self._peek_token(), self.offset
         if first == "[":
             self._scan_array(path)
@@ -154,6 +159,7 @@ class _TomlScanner:
         self.spans[path] = slice(start, self.offset)
 
     def _scan_array(self, path: KeyPath) -> None:
+        """Consume the array at `path`, and record the line of each element."""
         self._expect("[")
         index = 0
         while self._peek_token() != "]":
@@ -176,6 +182,7 @@ class _TomlScanner:
         self._expect("}")
 
     def _scan_string(self) -> None:
+        """Skip a basic, literal or multi-line string, without decoding it."""
         quote = self.text[self.offset]
         closing = quote * 3 if self.text.startswith(quote * 3, self.offset) else quote
         self.offset += len(closing)

@@ -386,7 +386,7 @@ def _matches_path_template(path: str, prefix: str, suffix: str) -> bool:
 def _validate_outside_state_path(
     path: KeyPath, secret: str, vault: VaultConfig | None
 ) -> Iterator[ConfigProblem]:
-    """Reject a secret path that is under `vault.state`."""
+    """Yield an error for the setting at `path` if the path `secret` is under `vault.state`."""
     if vault is not None and f"{secret}/".startswith(f"{vault.state}/"):
         yield ConfigProblem(
             path,

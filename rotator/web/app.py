@@ -123,6 +123,10 @@ class WebApp:
             return WebResponse(500, b"internal error\n")
 
     def _route(self, request: WebRequest) -> WebResponse:
+        """Serve a health check, the metrics, an allowance, or the status page and its assets.
+
+        The page and its assets are served only if the page is enabled and the ``Host`` is allowed.
+        """
         match request.path:
             case "/healthz":
                 unhealthy_reason = self._state.unhealthy_reason()
@@ -182,6 +186,7 @@ class WebApp:
         return WebResponse(200, body, {"Content-Type": "application/json"})
 
     def _serve_page_or_asset(self, request: WebRequest) -> WebResponse:
+        """Serve the status page, its stylesheet or an icon, or else a 404."""
         from rotator.web import page
 
         if request.path == "/":

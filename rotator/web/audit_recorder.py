@@ -98,6 +98,7 @@ class AuditRecorder:
 
 
 def _format_event_details(event: Event) -> str:
+    """Return a resync's key counts, or the values of another event's descriptive fields."""
     if isinstance(event, Resync):
         return f"{event.keys} keys, {event.orphans} orphans, {event.foreign} foreign"
     names = ("change", "error", "detail", "command", "mode", "share")

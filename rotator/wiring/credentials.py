@@ -69,6 +69,7 @@ def rejected_token_advice(source: SecretSource) -> str:
 def _build_approle_login(
     auth: AppRoleAuth, resolver: SecretResolver, namespace: str | None
 ) -> AppRoleLogin:
+    """Build an AppRole login that reads its credentials at each login. Nothing is read yet."""
     sources = [auth.secret_id]
     if isinstance(auth.role_id, SecretSource):
         sources.append(auth.role_id)

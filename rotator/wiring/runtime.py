@@ -71,12 +71,15 @@ class ReadOnlyAuditSink:
     """The audit sink of read-only commands. It rejects every event, so audited writes fail."""
 
     def append(self, event: Event) -> str:
+        """Raise `AuditUnavailableError`, because a read-only command must change nothing."""
         raise AuditUnavailableError(f"a read-only command cannot record {event.name}")
 
     def head(self) -> AuditHead:
+        """Return a placeholder without a name, and with a digest of zeros."""
         return AuditHead("", "0" * 64)
 
     def check(self) -> None:
+        """Always raise `AuditUnavailableError`, because no audit trail is open."""
         raise AuditUnavailableError("a read-only command does not open the audit trail")
 
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
@@ -167,7 +170,10 @@ class Runtime:
         return self._build_context(self._open_installation() if asks else PLACEHOLDER_INSTALLATION)
 
     def _open_installation(self) -> Installation:
-        """Read or create the installation record. Only `run` adds a missing instance name to it."""
+        """Read or create the installation record. Only `run` adds a missing instance name to it.
+
+        With the embedded store, this may first ask OpenRouter for the time.
+        """
         is_run_command = self.mode.startswith("run")
         self._set_embedded_clock()
         return open_installation(
@@ -181,6 +187,9 @@ class Runtime:
 
         Until the first response, the store has only this machine's clock. If that clock is ahead,
         the first observation of a target would find its grace period over.
+
+        Nothing is sent if the time is known, if Vault is used, in an emergency, or for a command
+        that changes no keys. A failed request is ignored.
         """
         is_emergency = self.wait_budget.remaining_seconds < inf
         if self.database is None or is_emergency or self.mode in _COMMANDS_WITHOUT_KEY_CHANGES:
@@ -257,6 +266,7 @@ class Runtime:
         return replace(context, refresh_target=partial(self.customers.refresh_target, context))
 
     def _build_identity(self, installation: Installation) -> ProcessIdentity:
+        """Return this process's identity. A recorded instance name takes precedence."""
         return ProcessIdentity(
             installation.instance or self.config.instance,
             installation.id,
@@ -296,7 +306,7 @@ class Runtime:
         return replace(context, settings=build_planner_settings(self.config, len(targets))), targets
 
     def audit_start(self, context: Context) -> None:
-        """Append the `process.start` event to the audit trail."""
+        """Append the `process.start` event, and add the context to `started_contexts`."""
         from rotator.events import Phase, ProcessStart, Result
 
         event = ProcessStart(
@@ -312,7 +322,10 @@ class Runtime:
         self.started_contexts.append(context)
 
     def audit_stop(self, context: Context) -> None:
-        """Append the `process.stop` event, after saving the write count if that is large."""
+        """Append the `process.stop` event, after saving the write count if that is large.
+
+        This also clears `started_contexts`, even if the event cannot be written.
+        """
         from rotator.events import Phase, ProcessStop, Result
 
         # Clear first, so that cleanup code does not try again if the audit write fails.
@@ -332,6 +345,7 @@ class Runtime:
         return self.vault
 
     def close(self) -> None:
+        """Close the clients and the audit file, and revoke the Vault tokens of rotator's logins."""
         self.issuer.close()
         for connection in (self.vault, self.database):
             if connection is not None:
@@ -451,6 +465,7 @@ def _build_hooks(
 
 
 def _build_notifier(config: Config, resolver: SecretResolver) -> Notifier | None:
+    """Build the notifier, or return None if the configuration has no ``[notify]`` table."""
     table = config.notify
     if table is None:
         return None

@@ -30,6 +30,7 @@ class _UnconfiguredStore:
     """Stands in for both the secret store and the ledger store, and rejects every call."""
 
     def read(self, *args: Any, **_: Any) -> NoReturn:
+        """Raise `RejectedError`. The store's other methods are aliases of this one."""
         raise RejectedError(
             STORE, f"read {args[0]}", "no store is available without a configuration file"
         )
