@@ -193,6 +193,7 @@ class LazyCommandGroup(click.Group):
     """A click group that imports a command only to run it, so help and completion are fast."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the arguments after `normalize_args`. An empty ``ROTATOR_CONFIG`` is an error."""
         if os.environ.get("ROTATOR_CONFIG") == "":
             ctx.fail("ROTATOR_CONFIG is empty: set it to a file, or unset it")
         with _sanitize_click_errors():
@@ -203,6 +204,10 @@ class LazyCommandGroup(click.Group):
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Import a command by name or alias, and make it reject empty arguments.
+
+        Returns None for an unknown name.
+        """
         del ctx
         cmd_name = COMMAND_ALIASES.get(cmd_name, cmd_name)
         if cmd_name not in COMMANDS:
@@ -213,6 +218,7 @@ class LazyCommandGroup(click.Group):
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the help's command list from `COMMAND_SECTIONS`, without importing any command."""
         del ctx
         name_width = max(map(len, COMMANDS))
         for title, commands in COMMAND_SECTIONS.items():
@@ -321,6 +327,7 @@ def _reject_empty_arguments(command: click.Command) -> None:
 
 
 def _validate_not_empty(ctx: click.Context, parameter: click.Parameter, value: Any) -> Any:
+    """Return an argument's value, or raise a usage error if it is or includes an empty string."""
     del ctx
     if value == "" or (isinstance(value, tuple) and "" in value):
         message = "is empty: check for an unset variable in your script"

@@ -127,6 +127,7 @@ def is_terminal() -> bool:
 
 
 def terminal_width() -> int:
+    """Return the terminal's width in columns, or 80 if it is unknown."""
     return shutil.get_terminal_size((80, 24)).columns
 
 

@@ -75,6 +75,7 @@ def format_progress(label: str, done: int, total: int, elapsed_seconds: float) -
 
 
 def _write(text: str) -> None:
+    """Write to standard error without a newline, and flush."""
     sys.stderr.write(text)
     sys.stderr.flush()
 

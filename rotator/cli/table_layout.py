@@ -42,9 +42,11 @@ def fit_table(
     widths = {index: max(cell_len(row[index]) for row in table) for index in range(len(header))}
 
     def excess() -> int:
+        """Return by how many columns the table is currently too wide, or 0 if it fits."""
         return max(0, sum(widths.values()) + len(_GAP) * (len(widths) - 1) - width)
 
     def truncate_names(min_width: int) -> None:
+        """Narrow the name column in `widths` until the table fits, but not below `min_width`."""
         if widths.get(name_column, 0) > min_width:
             widths[name_column] = max(min_width, widths[name_column] - excess())
 
@@ -67,6 +69,7 @@ def fit_table(
         return [[], *([row[0], *_labeled_lines(header, row, others, width)] for row in table[1:])]
 
     def column_lines(row: Sequence[str]) -> list[str]:
+        """Return the lines of one row, without the columns that were moved below it."""
         cells = [
             [_truncate(row[index], size)] if index == name_column else _wrap_cell(row[index], size)
             for index, size in widths.items()
@@ -94,6 +97,7 @@ def _labeled_lines(
 
 
 def _wrap_cell(text: str, width: int) -> list[str]:
+    """Split a cell into lines between words. A word that is wider than `width` is not broken."""
     lines: list[str] = []
     for word in text.split(" "):
         if lines and cell_len(f"{lines[-1]} {word}") <= width:
@@ -104,6 +108,7 @@ def _wrap_cell(text: str, width: int) -> list[str]:
 
 
 def _truncate(text: str, width: int) -> str:
+    """Shorten a text to `width` terminal cells, including the ellipsis that marks the cut."""
     return text if cell_len(text) <= width else f"{set_cell_size(text, width - 1)}\u2026"
 
 

@@ -69,6 +69,8 @@ def open_runtime(
 
     An invalid or cancelled request counts as an orderly stop. Any other exception does not.
 
+    Unless the command is read-only, also warn if other users can read the embedded store.
+
     Args:
         mode: the command's name, which decides whether the runtime is read-only.
         emergency: whether the command disables keys urgently, and therefore waits only briefly for

@@ -168,6 +168,7 @@ def _suggest_ids(unknown_ids: Collection[str], roster: Roster) -> tuple[str, ...
 
 
 def _format_targets(group: Group, ids: Collection[str]) -> str:
+    """Return the customers' ``group/id`` names for a message. A long list is shortened."""
     return format_names([f"{group.name}/{customer}" for customer in ids], _MAX_IDS_IN_MESSAGE)
 
 

@@ -159,5 +159,6 @@ def observe_customers(
 
 
 def _is_suspended_by_operator(snapshot: Snapshot) -> bool:
+    """Return whether the target's ledger records a deactivation that names an operator."""
     deactivation = snapshot.ledger.paused
     return deactivation is not None and bool(deactivation.by)

@@ -84,6 +84,7 @@ class CustomerUpdateRequest:
 
     @property
     def is_resume(self) -> bool:
+        """Whether the request sets existing customers to the active state."""
         return self.settings.get("state") == AccessState.ACTIVE and not self.add
 
     @property
@@ -250,7 +251,12 @@ def _save_changes(
     *,
     confirmed: bool,
 ) -> dict[str, CustomerChange]:
-    """Validate the request for all customers, then write it. Return the changes by customer."""
+    """Validate the request for all customers, then write it. Return the changes by customer.
+
+    A failure to write an existing customer is returned in `CustomerChange.error`. For a new
+    customer, the error is raised. Unless `confirmed`, `check_mass_stop` may interrupt the attempt
+    before the write.
+    """
     customers, group = request.customers, request.customers.primary_group
     runtime.customers.sync(context)
     roster, now = runtime.customers.roster(group), context.clock.now()
@@ -294,6 +300,9 @@ def _locate_keys(
     """Return the key location of each target to report on, and the targets served by siblings.
 
     The second value maps a target name to the sibling group's target that serves its key.
+
+    If groups share a field, the customer lists are read again first. A resume reports on the
+    serving target instead of the requested one.
     """
     locations, groups = request.customers.key_locations(), runtime.config.groups
     if all(len(groups_sharing_field(groups, group)) == 1 for group in request.customers.groups):
@@ -309,7 +318,10 @@ def _locate_keys(
 def _settings_to_write(
     request: CustomerUpdateRequest, roster: Roster, now: datetime
 ) -> SettingsByCustomer:
-    """Return the values to write to the customer list, with any dates encoded as schedules."""
+    """Return the values to write to the customer list, with any dates encoded as schedules.
+
+    A temporary limit increase gives empty settings, because only the roster stores it.
+    """
     ids = request.customers.ids
     if request.is_limit_increase:
         return {customer: {} for customer in ids}
@@ -324,6 +336,8 @@ def _limit_increases(
     request: CustomerUpdateRequest, roster: Roster
 ) -> dict[str, LimitIncrease | None]:
     """Return, by customer, the temporary limit increase to set, or None to end the current one.
+
+    The result is empty if the request leaves the current increases alone.
 
     Raises:
         InvalidRequestError: a temporary limit is relative, such as ``+10``.

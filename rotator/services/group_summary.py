@@ -44,6 +44,7 @@ class GroupSummary:
 
     @property
     def is_healthy(self) -> bool:
+        """Whether no customer is overdue for a key and there are no `notes`. Ignores `warnings`."""
         return not (self.without_key or self.notes)
 
 

@@ -118,7 +118,10 @@ def read_recent_entries(
 
 
 def _collect_history(runtime: Runtime, names: Collection[str], since: datetime) -> HistoryResult:
-    """Merge the entries of the audit trail with the older ones that the ledger versions imply."""
+    """Merge the entries of the audit trail with the older ones that the ledger versions imply.
+
+    Empty `names` means all targets. An unknown name raises `InvalidRequestError`.
+    """
     from rotator.adapters.audit.history import (
         REPORTED_LEDGER_CHANGES,
         build_history_entries,

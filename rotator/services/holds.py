@@ -97,6 +97,7 @@ def release_target(config: Config, request: ReleaseRequest, caller: Caller) -> O
     approved: list[str] = []
 
     def approve_deferred_stop(runtime: Runtime, context: Context) -> None:
+        """For a customer's target, approve any deferred stop, and add the id to `approved`."""
         if (customer := parse_customer_ref(request.name)) is None:
             return
         for group in config.groups:
@@ -136,12 +137,14 @@ def release_group(
     released: tuple[str, ...] = ()
 
     def approve_deferred_stops(runtime: Runtime, context: Context) -> None:
+        """Audit the command, approve the deferred stops, and store their ids in `released`."""
         nonlocal released
         audit_command(context, "release", group.name, current_operator())
         if released := runtime.customers.release_deferred_stops(context, group):
             on_released(released)
 
     def retry_if_failed(operation: Operation) -> Outcome:
+        """Release a customer of the group who is backing off. Leave any other target unchanged."""
         if operation.target.group == group.name and is_backing_off(operation):
             return release_hold(operation)
         return Outcome(operation.name, ResultCode.UNCHANGED)

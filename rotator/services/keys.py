@@ -56,7 +56,11 @@ class KeyListEntry:
         return None if self.key.limit is None else max(0.0, self.key.limit_remaining or 0.0)
 
     def is_idle(self, duration: timedelta) -> bool:
-        """Return whether the key is known to have been unused for at least `duration`."""
+        """Return whether the key is known to have been unused for at least `duration`.
+
+        A key that was never used counts from its creation. A key that has spent credits this month
+        is never idle.
+        """
         last_activity = self.key.last_used_at or self.key.created_at
         if last_activity is None or self.key.credits.monthly:
             return False
@@ -135,6 +139,7 @@ def change_key_state(
 
 
 def _find_all_owners(runtime: Runtime) -> KeyOwners:
+    """Load all targets, including customers, and find out which keys belong to each."""
     return find_owners(*runtime.load_targets(runtime.context()))
 
 

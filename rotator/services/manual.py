@@ -41,9 +41,11 @@ class Page:
 
     @property
     def title(self) -> str:
+        """The first heading, or the page's name if there is no heading."""
         return next((section.title for section in self.sections()), self.name)
 
     def sections(self) -> Iterator[Section]:
+        """Yield a section for each heading outside code blocks. Skips text before the first one."""
         headings = []
         lines = self.text.splitlines(keepends=True)
         in_code_block = False
@@ -90,6 +92,7 @@ def search_manual(query: str) -> list[Section]:
     patterns = [re.compile(rf"(?<![^\W_]){term}", re.IGNORECASE) for term in terms]
 
     def relevance(section: Section) -> tuple[int, int]:
+        """Return the number of terms in the title, and how often the body has the rarest term."""
         return (
             sum(bool(pattern.search(section.title)) for pattern in patterns),
             min(len(pattern.findall(section.body)) for pattern in patterns),

@@ -103,6 +103,8 @@ def operate_on_targets(
     A failed request or audit write becomes a failed outcome for that target. The arguments are
     those of `run_operations`.
 
+    At the end, warns if OpenRouter may still accept a key that was disabled.
+
     Raises:
         InvalidRequestError: a target does not have the key that was named.
     """

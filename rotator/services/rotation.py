@@ -217,4 +217,5 @@ def _confirm_text_overwrites(
 
 
 def _is_blocked(outcome: Outcome) -> bool:
+    """Return whether a ledger from a newer release blocked the rotation. No other cause counts."""
     return outcome.reason is Reason.LEDGER_NEWER

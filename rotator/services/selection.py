@@ -31,6 +31,8 @@ def validate_target_names(config: Config, names: Iterable[str]) -> None:
 
     For a customer's target, only the group is checked, because the customer list is not read yet.
 
+    A group's own name is rejected too, because it is not a target.
+
     Raises:
         InvalidRequestError: a name is unknown.
     """

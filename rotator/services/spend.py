@@ -83,6 +83,7 @@ class SpendRow:
         return self.allowance.spent_fraction if self.allowance is not None else None
 
     def __add__(self, other: SpendRow) -> SpendRow:
+        """Add up two rows. Keep this row's name, and the allowance that is closest to its limit."""
         allowances = [
             allowance for allowance in (self.allowance, other.allowance) if allowance is not None
         ]
@@ -146,6 +147,7 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendR
     requested = {row_name(name) for name in request.names}
 
     def is_requested(target: str) -> bool:
+        """Return whether to report a target. Grouping by customer includes only customers."""
         name = row_name(target)
         is_named = not requested or name in requested or config_entry_name(name) in requested
         return is_named and (not by_customer or parse_customer_ref(target) is not None)
@@ -222,6 +224,7 @@ def _compute_current_month(
 
 
 def _monthly_amount(spending: SpendingReading) -> SpendAmount:
+    """Return this month's credit and BYOK spending. An unknown amount counts as zero."""
     return SpendAmount(spending.credits.monthly or 0.0, spending.byok.monthly or 0.0)
 
 
@@ -229,6 +232,9 @@ def _read_closed_period(
     runtime: Runtime, period: str, is_requested: Callable[[str], bool]
 ) -> SpendReport:
     """Read the report that was stored at the end of a week or month.
+
+    `period` is a name such as ``2026-11`` or ``2026-W51``. `is_requested` returns whether to
+    include the target with a given name.
 
     Raises:
         NoSpendReportError: no report is stored for the period.

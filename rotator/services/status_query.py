@@ -209,7 +209,10 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
 
 
 def _add_account_warnings(context: Context, status: StatusReport) -> StatusReport:
-    """Add missing guardrail permissions and spend anomalies to the status of all targets."""
+    """Add missing guardrail permissions and spend anomalies to the status of all targets.
+
+    Returns a new report. If the usage cannot be read, the anomalies are silently left out.
+    """
     status = replace(
         status, attachment_error=status.attachment_error or describe_missing_permissions(context)
     )
@@ -397,7 +400,10 @@ def _fetch_key_listing(
     observed: Iterable[Observation | ServiceError],
     errors: list[ServiceError],
 ) -> AccountListing | None:
-    """List the keys in the targets' workspaces. On failure, append to `errors` and return None."""
+    """List the keys in the targets' workspaces. On failure, append to `errors` and return None.
+
+    Also records in the fleet which served keys are invalid, and which workspaces are gone.
+    """
     snapshots = [result.snapshot for result in observed if isinstance(result, Observation)]
     workspaces = frozenset(
         workspace for snapshot in snapshots for workspace in snapshot.list_workspaces()
@@ -415,6 +421,7 @@ def _fetch_key_listing(
 
 
 def _needed_lookups(plan: Plan) -> tuple[NeedKeyLookup, ...]:
+    """Return only the key lookups among the plan's needs, and not, for example, secret reads."""
     return tuple(need for need in plan.needs if isinstance(need, NeedKeyLookup))
 
 

@@ -173,7 +173,12 @@ def _suspend(
     *,
     lists_are_known: bool,
 ) -> tuple[Outcome, ...]:
-    """Make the writes of a suspension, in an order that is safe to interrupt after any of them."""
+    """Make the writes of a suspension, in an order that is safe to interrupt after any of them.
+
+    Disables the keys, updates the customer lists, clears the ledgers' manual suspension unless the
+    request locks it, and audits the change. Returns one outcome for each subject. `lists_are_known`
+    says whether every customer list could be read.
+    """
     config, groups = runtime.config, request.customers.groups
     start_operation = partial(
         Operation.start,
@@ -184,6 +189,7 @@ def _suspend(
     )
 
     def disable_keys(subject: _Subject) -> Outcome:
+        """Record the suspension in one target's ledger, and disable the target's keys."""
         operation = start_operation(subject.target)
         try:
             outcome = suspend_customer(operation, listed=lists_are_known, lock=request.lock)

@@ -100,6 +100,7 @@ def generate_vault_policy(config: Config, request: VaultPolicyRequest) -> VaultP
 
 
 def _explain_vault_is_needed(config: Config, request: VaultPolicyRequest) -> str:
+    """Return the error for a policy request in a configuration that uses the embedded store."""
     uses_store = f"but {config.source} uses the embedded store"
     if request.sign_up_group is not None:
         return (
@@ -153,6 +154,7 @@ def _reject_templates(rules: Iterable[VaultPolicyRule]) -> None:
 
 
 def _format_header(config: Config, request: VaultPolicyRequest) -> Iterator[str]:
+    """Yield the comment lines, without ``#``, that say whom the policy is for and its namespace."""
     subject = "rotator"
     if request.sign_up_group is not None:
         subject = "a sign-up service"

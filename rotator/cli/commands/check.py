@@ -81,6 +81,7 @@ def _result_to_json(result: CheckResult) -> dict[str, Any]:
 
 
 def _print_result(result: CheckResult) -> None:
+    """Print one check's status and detail, and its hint on a second line."""
     mark = "FAIL" if not result.ok else "warn" if result.warning else "ok"
     echo(f"{mark:4}  {result.name}: {result.detail}", indent=6)
     if result.hint:

@@ -65,6 +65,10 @@ def demo(*, seconds: int, keep: Path | None, as_json: bool) -> int:
 
 
 def _create_empty_directory(path: Path) -> Path:
+    """Create a directory, or accept an empty one, and return its resolved path.
+
+    Also creates ``daemon.log`` in it. A non-empty or unwritable directory is a usage error.
+    """
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         if any(path.iterdir()):

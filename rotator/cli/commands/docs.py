@@ -51,6 +51,7 @@ def docs(*, words: tuple[str, ...], search: bool) -> int:
 
 
 def _print_contents() -> None:
+    """Print the name and title of each page of the manual."""
     pages = load_pages()
     width = max(map(len, pages), default=0) + 2
     for name, page in pages.items():
@@ -59,7 +60,10 @@ def _print_contents() -> None:
 
 
 def _find_text(words: tuple[str, ...]) -> str:
-    """Return the page or the section that the arguments name."""
+    """Return the page or the section that the arguments name.
+
+    The first word may be a link with an anchor. An unknown page or section is a usage error.
+    """
     path, _, anchor = words[0].lower().partition("#")
     name = path.rpartition("/")[2].removesuffix(".md")
     anchor = "-".join(words[1:]).lower().replace(" ", "-") or anchor
@@ -77,6 +81,10 @@ def _find_text(words: tuple[str, ...]) -> str:
 
 
 def _print_search_results(query: str) -> int:
+    """Search the manual, print the matches, and return the exit code, which is 1 without a match.
+
+    On a terminal, only the best `_MAX_SEARCH_RESULTS` matches are printed.
+    """
     sections = search_manual(query)
     if not sections:
         warn(f"no section of the manual matches {query!r}; try fewer or shorter words")

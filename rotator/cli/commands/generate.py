@@ -32,6 +32,7 @@ _executable_option = click.option(
 
 
 def _output_options(command: Callable[..., int | None]) -> Callable[..., int | None]:
+    """Add ``--output`` and ``--force`` to a command."""
     output = click.option(
         "-o",
         "--output",
@@ -199,6 +200,10 @@ def examples(*, output: Path | None, force: bool) -> None:
 
 
 def _inspect(session: CliSession, executable: Path | None) -> ServiceSettings:
+    """Load the configuration, return the service's settings, and print their warnings.
+
+    `executable` is the program that the service runs, or None for the running one.
+    """
     settings = inspect_installation(session.load_config(), executable)
     for warning in settings.warnings:
         warn(warning)

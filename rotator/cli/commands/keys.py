@@ -115,6 +115,7 @@ def keys(
 
 
 def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
+    """Print a row for each key. On a terminal, a long list is shortened unless `show_all`."""
     shown_entries = entries if show_all or not is_terminal() else entries[:_MAX_ROWS_ON_TERMINAL]
     has_several_workspaces = len({entry.workspace for entry in entries}) > 1
     has_owners = any(entry.owner is not None for entry in entries)
@@ -151,6 +152,7 @@ def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
 
 
 def _format_owner(owner: KeyOwner | None) -> str:
+    """Return the OWNER cell: the key's target with a note on its role, or "unknown"."""
     if owner is None or owner.target is None:
         return "unknown"
     notes = {
@@ -162,7 +164,10 @@ def _format_owner(owner: KeyOwner | None) -> str:
 
 
 def _print_summary(entries: list[KeyListEntry], idle: timedelta) -> None:
-    """Print the account's totals: the number of keys, their spending, and how many are unused."""
+    """Print the account's totals: the number of keys, their spending, and how many are unused.
+
+    A working key counts as unused if it has not been used for `idle`.
+    """
     working = [entry for entry in entries if entry.state == "works"]
     workspace_count = len({entry.workspace for entry in entries})
     in_workspaces = f" in {workspace_count} workspaces" if workspace_count > 1 else ""

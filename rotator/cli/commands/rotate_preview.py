@@ -44,6 +44,7 @@ def print_preview(preview: RotationPreview, *, compromised: bool, as_json: bool)
 
 
 def _describe(target: TargetPreview, *, compromised: bool) -> str:
+    """Return what a rotation would do to one target, or why the target would not be rotated now."""
     row = target.row
     if target.prediction is not Prediction.ROTATE or not isinstance(row.plan.action, RotateKey):
         return f"{_INTRODUCTIONS[target.prediction]} {target.detail}"

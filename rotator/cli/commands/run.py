@@ -68,6 +68,7 @@ def run(session: CliSession, *, once: bool, as_json: bool) -> int:
 
 
 def _run_daemon(session: CliSession) -> int:
+    """Run the daemon in the foreground until a signal stops it, and return the exit code."""
     # Imported here, because `--once` needs neither the scheduler nor the HTTP server.
     from rotator.services.daemon_run import ConfigLoader, run_daemon
 
@@ -81,6 +82,7 @@ def _run_daemon(session: CliSession) -> int:
 
 
 def _run_once(session: CliSession, *, as_json: bool) -> int:
+    """Reconcile all targets once, print the result, and return the exit code."""
     config = session.load_config(log_level=None)
     with InterruptFlag().catch_signals() as stopping:
         result = reconcile_all_once(config, terminal_caller(stopping))
@@ -95,6 +97,11 @@ def _run_once(session: CliSession, *, as_json: bool) -> int:
 
 
 def _choose_exit_code(result: SingleRunResult) -> int:
+    """Return the exit code of ``run --once`` from the targets' states and failures.
+
+    An interrupt or a failed key listing gives 1, but a rejected management key gives 3 unless the
+    run was interrupted. Warnings turn 0 into 3.
+    """
     states = {target.status.state for target in result.targets}
     if any(target.status.failure for target in result.targets):
         states.add(TargetState.FAILING)
@@ -117,6 +124,7 @@ def _result_to_json(result: SingleRunResult) -> dict[str, Any]:
 
 
 def _print_result(result: SingleRunResult) -> None:
+    """Print what ``run --once`` did and its warnings. Unchanged, idle targets are only counted."""
     idle = 0
     for target in result.targets:
         if not target.actions and target.status.state in _IDLE_STATES:

@@ -50,12 +50,14 @@ _INDENT = 9
 
 
 def _parse_free_model(value: str) -> str:
+    """Validate ``--free-model``: a name of the form ``VENDOR/MODEL:free``."""
     if not _MODEL_PATTERN.fullmatch(value) or not value.endswith(":free"):
         raise click.BadParameter("must be a model that costs nothing, such as VENDOR/MODEL:free")
     return value
 
 
 def _parse_paid_model(value: str) -> str:
+    """Validate ``--paid-model``: a name of the form ``VENDOR/MODEL`` that is not marked as free."""
     if not _MODEL_PATTERN.fullmatch(value) or value.endswith((":free", "/free")):
         raise click.BadParameter("must be a model that is not free, in the form VENDOR/MODEL")
     return value
@@ -205,6 +207,7 @@ class _SelftestPrinter:
     quiet: bool
 
     def on_result(self, result: AssumptionResult) -> None:
+        """Print one check's verdict and, after a failure, its impact. Prints nothing if `quiet`."""
         if self.quiet:
             return
         failed = result.verdict is SelftestVerdict.FAIL
@@ -222,6 +225,7 @@ class _SelftestPrinter:
 
 
 def _print_summary(report: SelftestReport) -> None:
+    """Print the counts of verdicts and test keys, and what the operator still has to do."""
     passed, failed, skipped = map(report.count, SelftestVerdict)
     keys = (
         f"{pluralize(len(report.leftover_keys), 'test key')} may remain"
@@ -244,6 +248,7 @@ def _print_summary(report: SelftestReport) -> None:
 
 
 def _report_to_json(report: SelftestReport, *, custom_base_url: bool) -> dict[str, Any]:
+    """Return the ``--json`` document. It says whether a custom URL was tested, but not the URL."""
     return {
         **attributes_to_json(report, "ok", "complete", "interrupted"),
         "version": __version__,

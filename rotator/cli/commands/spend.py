@@ -138,6 +138,7 @@ def _print_caveats(report: SpendReport, *, include_other_keys: bool) -> None:
 
 
 def _amounts_to_json(row: SpendRow) -> dict[str, Any]:
+    """Return a row's name and rounded amounts. Their order is also that of the CSV columns."""
     return {
         "name": row.name,
         "spent": round(row.spent.credits, 6),
@@ -148,6 +149,7 @@ def _amounts_to_json(row: SpendRow) -> dict[str, Any]:
 
 
 def _csv_cells(row: SpendRow) -> tuple[object, ...]:
+    """Return a row's name and amounts, its limit, the share spent, and the credits in cents."""
     limit, cents = row.allowance and row.allowance.limit, round(100 * row.spent.credits)
     return *_amounts_to_json(row).values(), limit, row.limit_share, cents
 

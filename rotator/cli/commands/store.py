@@ -100,7 +100,12 @@ def _run_move(
     dry_run: bool,
     yes: bool,
 ) -> int:
-    """Run a move. `describe_switch` says how to configure rotator for the destination."""
+    """Run a move. `describe_switch` says how to configure rotator for the destination.
+
+    Prints the plan, asks for confirmation, prints the next steps, and returns the exit code.
+    `service` performs the move, and takes the confirmation callback. A dry run declines the plan
+    and succeeds.
+    """
 
     def confirm(plan: MovePlan) -> bool:
         _print_plan(plan)
@@ -138,6 +143,7 @@ def _run_move(
 
 
 def _print_plan(plan: MovePlan) -> None:
+    """Print what the move copies, which files stay behind, and the plan's warnings."""
     verb = "finishes the interrupted move of" if plan.is_resumed else "moves"
     echo(f"This {verb} the store in {plan.source} to {plan.destination}:")
     echo(

@@ -88,7 +88,10 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
 
 
 def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
-    """Print what uninstalling will remove and what it will keep."""
+    """Print what uninstalling will remove and what it will keep.
+
+    A `plan` of None means that there is no stored state.
+    """
     if plan is None:
         echo(f"rotator has no data at {config.backend.state}")
         return

@@ -17,6 +17,7 @@ def attributes_to_json(value: object, *names: str) -> Any:
 
 
 def _to_json_value(value: object) -> object:
+    """Convert a time or a string enum to a plain string. Return any other value unchanged."""
     if isinstance(value, datetime):
         return format_timestamp(value)
     return str(value) if isinstance(value, str) else value  # a StrEnum becomes a plain str

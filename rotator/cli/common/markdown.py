@@ -37,6 +37,7 @@ def render_markdown(text: str, columns: int) -> str:
 
 
 def _render_paragraph(lines: list[str], columns: int) -> Iterator[str]:
+    """Join the lines of each paragraph, list item or heading, and yield it wrapped to `columns`."""
     items: list[str] = []
     for line in lines:
         if not items or items[-1].startswith("#") or _LIST_MARKER.match(line):

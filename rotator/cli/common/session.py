@@ -79,11 +79,16 @@ class InterruptFlag:
 
 
 def terminal_caller(stopping: Callable[[], bool] = lambda: False) -> Caller:
-    """Return the callbacks that connect a service to this command's terminal."""
+    """Return the callbacks that connect a service to this command's terminal.
+
+    `stopping` returns whether the operator has asked the service to stop. Must be called inside a
+    click command, at whose end the progress bar is erased.
+    """
     context = click.get_current_context()
     context.call_on_close(progress_bar.close)  # an error may leave a task unfinished
 
     def on_audit_fallback(error: AuditUnavailableError) -> None:
+        """Warn that audit events go to standard error, and turn exit code 0 into 3."""
         context.meta[exit_codes.AUDIT_FALLBACK_META_KEY] = True
         advice = "Save the following lines, because they are the only audit record"
         warn(
@@ -114,7 +119,12 @@ def resolve_names(
 
 
 def _open_audit_stream(config: Config, mode: str) -> AbstractContextManager[BinaryIO | None]:
-    """Open the daemon's standard output if possible, so that all audit events reach one log."""
+    """Open the daemon's standard output if possible, so that all audit events reach one log.
+
+    Otherwise warn, and use this process's standard output: the context manager then yields None,
+    and `echo` is redirected to standard error. `mode` is the command's name. The daemon itself
+    ("run") always uses its own output, without a warning.
+    """
     output = None
     if mode != "run" and (output := open_daemon_stdout(config.source)) is None:
         warn(
@@ -131,7 +141,10 @@ def is_confirmed(question: str, *, yes: bool = False) -> bool:
 
 
 def confirm_or_abort(question: str, *, yes: bool) -> None:
-    """Ask on a terminal, and abort the command if the operator declines. Scripts are not asked."""
+    """Ask on a terminal, and abort the command if the operator declines. Scripts are not asked.
+
+    Without a terminal, or with `yes`, the command continues as if the operator had agreed.
+    """
     if os.isatty(0) and not is_confirmed(question, yes=yes):
         raise click.Abort
 

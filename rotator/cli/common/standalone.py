@@ -26,6 +26,7 @@ DEFAULT_BASE_URL = "https://openrouter.ai/api/v1"
 
 
 def parse_base_url(value: str) -> str:
+    """Validate ``--base-url``, and reject a URL that is not safe to send the management key to."""
     try:
         return parse_secure_url(value)
     except ValueError as error:
@@ -74,7 +75,11 @@ def read_management_key(session: CliSession, key_file: Path | None) -> Secret:
 def read_standalone_access(
     session: CliSession, base_url: str, key_file: Path | None
 ) -> StandaloneAccess:
-    """Return what a service needs to reach OpenRouter without a configuration."""
+    """Return what a service needs to reach OpenRouter without a configuration.
+
+    Also sets up logging. The management key comes from `key_file`, or from the environment if that
+    is None.
+    """
     return StandaloneAccess(
         base_url, read_management_key(session, key_file), management_key_source(key_file)
     )

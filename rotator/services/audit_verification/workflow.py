@@ -91,6 +91,7 @@ def verify_audit_trail(
     """
 
     def open_lines(name: str) -> Iterable[bytes]:
+        """Return the lines of a file, or of standard input if `name` is "-"."""
         if name == "-":
             return decode_lines(sys.stdin.buffer)
         return track_progress(name, read_lines(Path(name)))

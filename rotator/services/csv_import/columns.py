@@ -150,7 +150,10 @@ def _is_other_unit(words: str) -> bool:
 def _find_misspelled_setting(
     title: str, cells: Collection[str], present: Collection[str]
 ) -> str | None:
-    """Return a missing setting that resembles the title and accepts one of the cells, or None."""
+    """Return a missing setting that resembles the title and accepts one of the cells, or None.
+
+    A setting is missing if it is not in `present`, the settings that other columns provide.
+    """
     missing = (name for name in find_similar_settings(title) if name not in present)
     return next((name for name in missing if has_valid_cell(name, cells)), None)
 
@@ -172,7 +175,11 @@ class _Concern:
 
 
 def _find_concern(words: str, cells: Collection[str], present: Collection[str]) -> _Concern | None:
-    """Return what an unknown column seems to restrict, or None for a harmless column."""
+    """Return what an unknown column seems to restrict, or None for a harmless column.
+
+    `words` is the column's normalized title, and `present` names the settings that other columns
+    already provide.
+    """
     if re.search(_DESCRIPTIVE_TITLE, words) and not _is_setting_anyway(words, cells):
         return None
     return _find_access_concern(words, cells, present) or _find_money_concern(words, cells, present)
@@ -182,6 +189,8 @@ def _is_setting_anyway(words: str, cells: Collection[str]) -> bool:
     """Return whether a column is a setting despite its descriptive title.
 
     An example is ``marketing budget`` with only numbers in its cells.
+
+    `words` is the normalized title, and `cells` are the column's distinct values.
     """
     if _contains_word(words, "old|previous|former|last|id|code|mfa|2 fa|sso|newsletter"):
         return False
@@ -192,7 +201,10 @@ def _is_setting_anyway(words: str, cells: Collection[str]) -> bool:
 def _find_access_concern(
     words: str, cells: Collection[str], present: Collection[str]
 ) -> _Concern | None:
-    """Return a concern if a column seems to suspend customers or to set an expiry date."""
+    """Return a concern if a column seems to suspend customers or to set an expiry date.
+
+    The arguments are those of `_find_concern`. A harmless column gives None.
+    """
     stops, allows = (
         _contains_word(words, f"(?:is)?(?:{STOPPED_PATTERN})"),
         _contains_word(words, f"(?:is)?(?:{ALLOWED_PATTERN})"),
@@ -216,7 +228,10 @@ def _find_access_concern(
 def _find_money_concern(
     words: str, cells: Collection[str], present: Collection[str]
 ) -> _Concern | None:
-    """Return a concern if a column seems to set a limit, its period, its currency or a plan."""
+    """Return a concern if a column seems to set a limit, its period, its currency or a plan.
+
+    The arguments are those of `_find_concern`. A harmless column gives None.
+    """
     if _contains_word(words, _PERIOD_WORDS) and any(
         re.fullmatch(r"daily|(?:day|week|month|year)(?:ly)?", cell.lower()) for cell in cells
     ):
@@ -274,8 +289,10 @@ def format_option(option: str, value: str) -> str:
 
 
 def _format_map_option(title: str, name: str) -> str:
+    """Return the `--map-column` option that reads the column `title` as `name`, for a message."""
     return format_option("--map-column", f"{' '.join(title.split())}={name}")
 
 
 def _format_ignore_option(title: str) -> str:
+    """Return the `--ignore-column` option that skips the column `title`, for a message."""
     return format_option("--ignore-column", " ".join(title.split()))

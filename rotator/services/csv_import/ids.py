@@ -20,6 +20,8 @@ def resolve_ids(
 ) -> CustomerFile:
     """Return the file with an error for each new id that is a sum row or a reformatted existing id.
 
+    A row that resolves to the same customer as an earlier row is dropped, and is an error too.
+
     Args:
         match_ids: whether to replace a reformatted id with the existing id, instead of an error.
         confirmed_new_ids: ids that the operator confirmed as new customers.
@@ -57,6 +59,7 @@ def _canonical_id(customer: str) -> str:
 
 
 def _describe_reformatted_id(customer: str, matches: Collection[str]) -> str:
+    """Return the error for a new id that differs only in format from the existing ids `matches`."""
     match_hint = ", or add `--match-ids` to use existing ids" if len(matches) == 1 else ""
     return (
         f'"{customer}" would be a new customer, but differs from {format_names(matches)} only in leading zeros, '

@@ -108,7 +108,11 @@ def preview_import(
     confirmed_new_ids: Collection[str],
     caller: Caller,
 ) -> ImportPreview:
-    """Compare the current and the predicted roster, and find customers cut off by a lower limit."""
+    """Compare the current and the predicted roster, and find customers cut off by a lower limit.
+
+    Looks up the spending of customers who get a lower limit, unless there are too many. `predicted`
+    is the roster after the import. Ids in `confirmed_new_ids` are not reported as possible typos.
+    """
     rows, now = customer_file.rows, context.clock.now()
     old, new = _customer_states(group, roster), _customer_states(group, predicted.roster)
     active = [customer for customer in rows if customer in old and old[customer].is_active]
@@ -148,6 +152,7 @@ def preview_import(
 
 
 def _customer_states(group: Group, roster: Roster) -> dict[str, _CustomerState]:
+    """Return the settings and the resulting target of each customer in a roster, by customer id."""
     return {
         customer: _CustomerState(settings, group.build_target(customer, settings))
         for customer, settings in roster.customers.items()

@@ -91,11 +91,13 @@ def read_limited(stream: IO[bytes], size: int = 0) -> bytes:
 
 
 def _check_size(size: int) -> None:
+    """Raise `InvalidCsvError` if the input's size in bytes exceeds `MAX_BYTES`."""
     if size > MAX_BYTES:
         raise _file_error(f"the file is larger than {MAX_BYTES // 2**20} MiB. {_SPLIT_FILE_HINT}")
 
 
 def _file_error(message: str) -> InvalidCsvError:
+    """Return an error that concerns the whole file instead of one line."""
     return InvalidCsvError([CsvProblem(0, message)])
 
 
@@ -144,6 +146,7 @@ def read_records(data: bytes, expected: Collection[str]) -> Iterator[CsvRecord]:
 
 
 def _iter_lines(text: str) -> Iterator[str]:
+    """Yield the lines with their line endings, which may be LF, CRLF or CR."""
     # `StringIO` would copy the text at four bytes per character.
     return (line[0] for line in _LINE.finditer(text))
 

@@ -72,12 +72,16 @@ def write_files(
 
 
 def _is_current(file: GeneratedFile, directory: Path) -> bool:
+    """Return whether the directory has this file with the same content. Ignores the mode."""
     path = directory / file.name
     return path.is_file() and path.read_bytes() == file.text.encode()
 
 
 def _replace_file(path: Path, file: GeneratedFile) -> None:
-    """Replace a file atomically, because a shell may be executing the wrapper at this moment."""
+    """Replace a file atomically, because a shell may be executing the wrapper at this moment.
+
+    Missing parent directories are created, and are readable by everyone.
+    """
     for directory in reversed(path.parents):
         if not directory.exists():
             directory.mkdir()

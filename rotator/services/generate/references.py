@@ -27,6 +27,7 @@ def format_setting(path: KeyPath) -> str:
 
 
 def _search(value: object, path: KeyPath) -> Iterator[tuple[KeyPath, SecretSource]]:
+    """Yield each secret reference in or below `value`, whose own path is `path`. Skips defaults."""
     if isinstance(value, SecretSource):
         yield path, value
     elif isinstance(value, ConfigTable):

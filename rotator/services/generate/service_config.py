@@ -44,6 +44,8 @@ class ServiceConfig:
 def adapt_config(config: Config, platform: Platform, *, keep_token: bool) -> ServiceConfig:
     """Change the secret references, the Vault login and the paths. Keep all other text.
 
+    Returns the adapted text and the operator's next steps. No file is written.
+
     Args:
         keep_token: keep a login with a Vault token. By default it is replaced, because the token
             that `rotator init` found is an operator's own, which expires.
@@ -112,6 +114,7 @@ def _choose_reference(path: KeyPath, platform: Platform) -> dict[str, str]:
 
 
 def _choose_login(platform: Platform) -> dict[str, Any]:
+    """Return the `vault.auth` table for a platform: Kubernetes auth, or else AppRole."""
     if platform is Platform.KUBERNETES:
         jwt = {"file": "/run/secrets/vault/token"}
         return {"method": "kubernetes", "role": "rotator", "jwt": jwt}
@@ -164,6 +167,7 @@ def _set_value(text: str, path: KeyPath, value: object) -> str:
 
 
 def _render_value(value: object) -> str:
+    """Return a value as TOML. A dictionary becomes an inline table."""
     if isinstance(value, dict):
         pairs = (f"{key} = {_render_value(inner)}" for key, inner in value.items())
         return "{ " + ", ".join(pairs) + " }"

@@ -45,7 +45,7 @@ class ServiceSettings:
 
 
 def inspect_installation(config: Config, executable: Path | None) -> ServiceSettings:
-    """Collect the settings of the service.
+    """Collect the settings of the service, and warnings about what will not work in its sandbox.
 
     Args:
         executable: the program that the service runs, or None for the running one.
@@ -81,14 +81,17 @@ def inspect_installation(config: Config, executable: Path | None) -> ServiceSett
 
 
 def generate_units(settings: ServiceSettings) -> list[GeneratedFile]:
+    """Return the shipped systemd units with this installation's paths and credentials filled in."""
     return [_fill_in(read_shipped_file(f"deploy/systemd/{name}", name), settings) for name in UNITS]
 
 
 def generate_wrapper(settings: ServiceSettings) -> GeneratedFile:
+    """Return the script with which root runs commands with the service's user and credentials."""
     return _fill_in(read_shipped_file("deploy/systemd/rotator-admin", "rotator"), settings)
 
 
 def _fill_in(file: GeneratedFile, settings: ServiceSettings) -> GeneratedFile:
+    """Return a shipped file with this installation's executable, configuration and credentials."""
     text = _CREDENTIAL_LINES.sub(
         lambda match: "".join(match[1] + name + match[2] for name in settings.credentials),
         file.text,
@@ -125,7 +128,7 @@ def _find_obstacle(path: Path) -> str | None:
 
 
 def _warn(config: Config) -> Iterator[str]:
-    """Yield the settings that do not work in the units as they are shipped."""
+    """Yield a warning for each setting that does not work in the units as they are shipped."""
     fix = "`rotator generate service-config` adapts the configuration"
     for path, source in find_secret_references(config).items():
         setting = format_setting(path)

@@ -221,7 +221,10 @@ def _check_vault_health(runtime: Runtime) -> CheckResult:
 
 
 def _check_vault_token(runtime: Runtime) -> CheckResult:
-    """Check that rotator can log in to Vault, and warn about a login that will stop working."""
+    """Check that rotator can log in to Vault, and warn about a login that will stop working.
+
+    If the login uses a wrapped secret id, this check uses it up.
+    """
     try:
         token = runtime.require_vault().token()
     except ServiceError as error:
@@ -320,7 +323,11 @@ def _describe_missing_capabilities(
 
 
 def _check_customers(runtime: Runtime) -> Iterator[CheckResult]:
-    """Read the customer lists, and report their warnings and any limits above `max_limit`."""
+    """Read the customer lists, and report their warnings and any limits above `max_limit`.
+
+    Also yields a passing result with the number of customers, or only a failure if the lists cannot
+    be read.
+    """
     try:
         runtime.customers.sync(runtime.context())
     except ServiceError as error:
@@ -365,7 +372,10 @@ def _check_customers(runtime: Runtime) -> Iterator[CheckResult]:
 
 
 def _check_management_key(runtime: Runtime) -> tuple[CheckResult, datetime | None]:
-    """Check that the management key works and may change keys. Also return OpenRouter's time."""
+    """Check that the management key works and may change keys. Also return OpenRouter's time.
+
+    The time is None if a request failed, or if the response had no time.
+    """
     name = "management key"
     try:
         key_info = runtime.issuer.whoami_management()
@@ -382,7 +392,11 @@ def _check_management_key(runtime: Runtime) -> tuple[CheckResult, datetime | Non
 
 
 def _check_credit(runtime: Runtime) -> Iterator[CheckResult]:
-    """Check that the account's credits are not exhausted."""
+    """Check that the account's credits are not exhausted.
+
+    Yields a warning if the balance cannot be read, and nothing if the account has never bought
+    credits.
+    """
     try:
         credit = read_credit(runtime.issuer, runtime.clock)
     except ServiceError as error:
@@ -480,7 +494,11 @@ def _check_last_run(runtime: Runtime) -> Iterator[CheckResult]:
 def _check_targets(
     runtime: Runtime, names: Collection[str], warn: Callable[[str], None]
 ) -> Iterator[CheckResult]:
-    """Observe the targets, and check their attachments, their ownership and their served keys."""
+    """Observe the targets, and check their attachments, their ownership and their served keys.
+
+    Also warns about unreadable peer ledgers, and about customers whose group is not configured. All
+    targets are checked. The keys of those in `names` are also probed individually.
+    """
     try:
         named_rows = build_status_report(runtime, warn, names).rows if names else ()
         report = build_status_report(runtime, warn)
@@ -530,7 +548,10 @@ def _state_setting(runtime: Runtime) -> str:
 
 
 def _find_operator_question(report: StatusReport) -> str | None:
-    """Return a pending operator decision about who owns the account's keys, or None."""
+    """Return a pending operator decision about who owns the account's keys, or None.
+
+    A key that no ledger explains also counts as such a decision.
+    """
     untracked = {
         row.target.name: finding.sentence
         for row in report.rows
@@ -544,7 +565,10 @@ def _find_operator_question(report: StatusReport) -> str | None:
 
 
 def _evaluate_management_key(name: str, key_info: KeySelfInfo, now: datetime) -> CheckResult:
-    """Return a failure if the key is not a management key, and a warning if it expires soon."""
+    """Return a failure if the key is not a management key, and a warning if it expires soon.
+
+    Otherwise the result passes. `name` is the name of the check, not of the key.
+    """
     if not key_info.is_management_key:
         hint = "an ordinary API key cannot create keys: create a management key at OpenRouter"
         return CheckResult(name, False, "this is not a management key", hint, attention=True)

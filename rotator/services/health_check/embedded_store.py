@@ -39,7 +39,10 @@ def check_database(database: Database) -> CheckResult:
 
 
 def check_store_permissions(database: Database) -> Iterator[CheckResult]:
-    """Warn if other users can read the directory, and fail if they can read the database."""
+    """Warn if other users can read the directory, and fail if they can read the database.
+
+    Also fail if the database has the wrong owner. Yields nothing if there is no problem.
+    """
     directory = database.directory.path
     if problem := permissions.inspect_directory(directory):
         yield _report(problem, ok=True)
@@ -50,7 +53,10 @@ def check_store_permissions(database: Database) -> Iterator[CheckResult]:
 
 
 def check_secret_files(runtime: Runtime, database: Database) -> Iterator[CheckResult]:
-    """Check that the file of each target and customer is usable, and not readable by everybody."""
+    """Check that the file of each target and customer is usable, and not readable by everybody.
+
+    Also checks each file's owner. Only the first problems are reported individually.
+    """
     targets = (*runtime.config.targets, *runtime.customers.targets())
     problems, files = list[CheckResult](), list[Path]()
     for path in dict.fromkeys(target.secret.path for target in targets):
@@ -74,6 +80,7 @@ def check_secret_files(runtime: Runtime, database: Database) -> Iterator[CheckRe
 
 
 def _shorten(problems: Sequence[CheckResult]) -> Iterator[CheckResult]:
+    """Yield the first `_MAX_REPORTED_FILES` problems, and a warning that counts the others."""
     yield from problems[:_MAX_REPORTED_FILES]
     if omitted := len(problems[_MAX_REPORTED_FILES:]):
         hint = "fix the problems above, and run `rotator check` again"
@@ -81,5 +88,6 @@ def _shorten(problems: Sequence[CheckResult]) -> Iterator[CheckResult]:
 
 
 def _report(problem: permissions.PermissionProblem, *, ok: bool) -> CheckResult:
+    """Turn a permission problem into a check result: a warning if `ok`, and otherwise a failure."""
     hint = f"run `{problem.command}`"
     return CheckResult("store permissions", ok, problem.detail, hint, warning=ok)

@@ -34,7 +34,10 @@ def check_inheritance(
 
 
 def _check_opt_outs(fleet: Fleet, ledgers: dict[str, Ledger]) -> Iterator[CheckResult]:
-    """Warn about policy opt-outs that the last rotation has lost, or that the next will lose."""
+    """Warn about policy opt-outs that the last rotation has lost, or that the next will lose.
+
+    With many targets, also yields a passing result that says that not all of them were checked.
+    """
 
     def opted_out(key: TrackedKey | None) -> frozenset[AttachmentKind]:
         lookup = fleet.policies.get_lookup(key.hash) if key is not None else None

@@ -327,6 +327,9 @@ def _probe_keys(context: Context, rows: Iterable[StatusRow]) -> Iterator[CheckRe
     """Authenticate with each target's served key, and report rejections and exhausted budgets.
 
     One rejected key is a warning, because it may be a glitch. Two or more are a failure.
+
+    Rows without a usable key are skipped. A transient or store error ends the probing with a
+    warning.
     """
     rejected: list[str] = []
     for name, row in {row.target.name: row for row in rows if _has_usable_key(row)}.items():
@@ -376,7 +379,11 @@ def _sample_one_per_workspace(rows: Iterable[StatusRow]) -> tuple[StatusRow, ...
 
 
 def _probe_served_key(context: Context, row: StatusRow) -> KeySelfInfo | None:
-    """Authenticate with the served key. Return the key's details, or None if it is rejected."""
+    """Authenticate with the served key. Return the key's details, or None if it is rejected.
+
+    If the secret has changed since it was observed, nothing is sent, and a placeholder that counts
+    as accepted is returned.
+    """
     assert row.view.served is not None
     secret = row.target.secret
     value = extract_key(context.secrets.read(secret.path).fields, secret)

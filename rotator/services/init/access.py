@@ -143,6 +143,7 @@ def resolve_access(
 
 
 def _clean_variables(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return all variables, with surrounding whitespace and quotes removed from their values."""
     return {name: strip_quotes(value.strip()) for name, value in environ.items()}
 
 

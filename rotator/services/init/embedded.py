@@ -132,6 +132,9 @@ def import_env_files(
     No secret is overwritten, and a key that the store knows is not copied again. The configuration
     is written last, so the same request can be repeated after a failure.
 
+    Also saves a management key that was entered at a prompt. If there are neither files to import
+    nor keys in the store, the configuration gets one target for a first key.
+
     Args:
         keys: the account's keys by hash.
 
@@ -174,6 +177,7 @@ def import_env_files(
 def _open_store(
     directory: Path, *, read_only: bool
 ) -> Iterator[tuple[EmbeddedSecretStore, LedgerStore]]:
+    """Open the embedded store without a configuration, and yield its secrets and its ledgers."""
     stores = open_embedded_stores(
         StoreConfig.model_construct(path=directory),
         SystemClock(),
@@ -196,7 +200,11 @@ def _plan_import(
     keys: Mapping[str, IssuedKey],
     console: InitConsole,
 ) -> _ImportPlan:
-    """Read the store, and choose a field for each key in the files."""
+    """Read the store, and choose a field for each key in the files.
+
+    Writes nothing. A key that the store already has in a field of the same name keeps that field.
+    Raises `InvalidRequestError` if there are files, but no key in them can be imported.
+    """
     locations = [
         location
         for path in secrets.list_paths()
@@ -218,13 +226,13 @@ def _plan_import(
     }
     installation_id = plan.installation.id if plan.installation is not None else None
     new = []
-    for found in find_assignments(
+    for assignment in find_assignments(
         request.texts, keys, installation_id, access.openrouter, console.warn
     ):
-        if path := known.get((found.key_hash, found.variable)):
-            plan.destinations.append((found, SecretRef(path, found.variable)))
+        if path := known.get((assignment.key_hash, assignment.variable)):
+            plan.destinations.append((assignment, SecretRef(path, assignment.variable)))
         else:
-            new.append(found)
+            new.append(assignment)
     if request.texts and not new and not plan.destinations:
         raise InvalidRequestError(
             "found no key to import, so nothing was written. To let rotator create a first key, "
@@ -233,10 +241,14 @@ def _plan_import(
     for group in group_by_readers(new):
         path = _find_free_path(f"secret/{suggest_name(group[0].file)}", secrets, plan)
         plan.new_secrets[path] = SecretFields(
-            {found.variable: found.value.reveal() for found in group}
+            {assignment.variable: assignment.value.reveal() for assignment in group}
         )
-        plan.locations += [KeyLocation(path, found.variable, found.key_hash) for found in group]
-        plan.destinations += [(found, SecretRef(path, found.variable)) for found in group]
+        plan.locations += [
+            KeyLocation(path, assignment.variable, assignment.key_hash) for assignment in group
+        ]
+        plan.destinations += [
+            (assignment, SecretRef(path, assignment.variable)) for assignment in group
+        ]
     return plan
 
 
@@ -290,14 +302,17 @@ def _list_sources(
     That includes a file whose assignment was skipped, for example because the key is in a URL.
     """
     ref = SecretRef(target.secret, target.field)
-    hashes = {found.key_hash for found, destination in destinations if destination == ref}
+    hashes = {assignment.key_hash for assignment, destination in destinations if destination == ref}
     return tuple(str(file) for file, text in texts.items() if hashes & digest_assigned_keys(text))
 
 
 def _list_switchovers(plan: _ImportPlan, secrets: EmbeddedSecretStore) -> Iterator[Switchover]:
+    """Yield the variables to move, for each source file and each store file that replaces it."""
     variables: dict[tuple[Path, Path], list[str]] = {}
-    for found, ref in plan.destinations:
-        variables.setdefault((found.file, secrets.locate_file(ref.path)), []).append(found.variable)
+    for assignment, ref in plan.destinations:
+        variables.setdefault((assignment.file, secrets.locate_file(ref.path)), []).append(
+            assignment.variable
+        )
     for (source, file), names in variables.items():
         if source.resolve() != file.resolve():
             yield Switchover(source, tuple(names), file)
@@ -306,7 +321,11 @@ def _list_switchovers(plan: _ImportPlan, secrets: EmbeddedSecretStore) -> Iterat
 def _write_secrets(
     directory: Path, new_secrets: Mapping[str, SecretFields], warn: Callable[[str], None]
 ) -> None:
-    """Create the store if it is missing, and write secrets that do not exist yet."""
+    """Create the store if it is missing, and write secrets that do not exist yet.
+
+    Also makes Git ignore the store, or warns if its keys could be committed. Writing a secret that
+    already exists fails.
+    """
     is_empty = not any(directory.glob("*"))
     with _open_store(directory, read_only=False) as (secrets, _):
         secrets.list_paths()  # creates the directory, which the audit trail needs too

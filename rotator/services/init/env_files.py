@@ -56,16 +56,19 @@ def find_assignments(
 ) -> Iterator[KeyAssignment]:
     """Yield the keys that can be imported, and warn about everything else that looks like a key.
 
+    A key that is not in `keys`, the account's keys by hash, is sent to OpenRouter to find out what
+    it is.
+
     Args:
         installation_id: the id of the installation in an existing store, or None.
     """
     for file, text in texts.items():
         seen: set[str] = set()
         for variable, value in parse_variables(text).items():
-            if not (found := value.extract_keys()):
+            if not (extracted := value.extract_keys()):
                 continue
-            seen.update(key.sha256() for key in found)
-            key = found[0]
+            seen.update(key.sha256() for key in extracted)
+            key = extracted[0]
             if problem := _check_assignment(variable, value) or (
                 _check_owner(keys[key.sha256()], installation_id)
                 if key.sha256() in keys
@@ -107,7 +110,10 @@ def _check_owner(key: IssuedKey, installation_id: str | None) -> str | None:
 
 
 def _describe_unlisted_key(key: Secret, openrouter: StandaloneAccess) -> str:
-    """Return what a key is that the account's key listing does not include."""
+    """Return what a key is that the account's key listing does not include.
+
+    Authenticates with the key at OpenRouter to find out.
+    """
     with suppress(ServiceError), openrouter.open_issuer() as issuer:
         caller = issuer.whoami(key)
         if caller is None:

@@ -71,7 +71,11 @@ def resolve_search_roots(
 
 
 def _validate_search_root(path: str, engines: Mapping[str, str], usable: list[str]) -> str:
-    """Return the path without empty segments, if it is in one of the usable engines."""
+    """Return the path without empty segments, if it is in one of the usable engines.
+
+    Otherwise raise `InvalidRequestError`. `engines` has each engine's type by mount, and `usable`
+    has the mounts of KV version 2.
+    """
     root = "/".join(segment for segment in path.split("/") if segment)
     containing = [mount for mount in engines if f"{root}/".startswith(f"{mount}/")]
     mount = max(containing, key=len, default="")
@@ -161,6 +165,7 @@ def _report_denied_paths(listing: SecretListing, console: InitConsole) -> None:
 
 
 def _explain_kv1(mount: str) -> str:
+    """Return why a KV version 1 engine cannot be used, and what to do about it."""
     return f"it is KV version 1, and rotator needs version 2; {kv1_advice(mount)}"
 
 

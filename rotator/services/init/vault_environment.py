@@ -72,12 +72,14 @@ class VaultEnvironment:
         self.home = Path(variables.get("HOME") or "/").absolute()
 
     def _get_address(self, command: str) -> str:
+        """Return the address that `command` ("vault" or "bao") would use, or "" if none."""
         agent, server = (
             self._get_value(name, command) for name in ("VAULT_AGENT_ADDR", "VAULT_ADDR")
         )
         return (agent or server).rstrip("/")
 
     def _get_value(self, name: str, command: str) -> str:
+        """Return a ``VAULT_`` variable's value under the prefix of `command`, or "" if unset."""
         return self._variables.get(_prefix_variable_name(name, command), "")
 
     def get(self, *names: str) -> EnvironmentVariable | None:
@@ -178,6 +180,7 @@ class VaultEnvironment:
             yield from self._list_token_warnings()
 
     def _list_proxy_warnings(self, address: str) -> Iterator[str]:
+        """Yield a warning if a proxy variable is set that rotator ignores for this address."""
         if variable := self.get("VAULT_PROXY_ADDR", "VAULT_HTTP_PROXY"):
             if address.startswith("http://"):
                 yield f"{variable.name} is not supported with an http:// address: rotator connects directly"
@@ -190,6 +193,7 @@ class VaultEnvironment:
             )
 
     def _list_token_warnings(self) -> Iterator[str]:
+        """Yield a warning for each unsupported token source: a token helper, or an agent."""
         for command in self._commands:
             file = Path(self._get_value("VAULT_CONFIG_PATH", command) or self.home / f".{command}")
             if _TOKEN_HELPER_PATTERN.search(read_text_or_empty(file)):

@@ -101,6 +101,9 @@ def create_configuration(
 ) -> InitResult:
     """Search Vault for the account's keys, and write a configuration. Nothing in Vault is changed.
 
+    Also saves a management key that was entered at a prompt. If the search ends early but has found
+    a target, the partial configuration is written, and the result has a `resume_hint`.
+
     Args:
         keys: the account's keys by hash.
         prompts: None if the operator cannot be asked.
@@ -125,7 +128,12 @@ def _inspect_vault(
     console: InitConsole,
     prompts: InitPrompts | None,
 ) -> InitResult:
-    """Search Vault, and choose the targets and the state path."""
+    """Search Vault, and choose the targets and the state path.
+
+    If no key is found, choose one target for a first key, which may prompt the operator. Also
+    report secrets that the token may not write. Raises what `create_configuration` raises, except
+    `ConfigWriteError`.
+    """
     search = VaultSearch(vault, SystemClock())
     engines = search.engines()
     paths = tuple(strip_api_data_segment(vault, path.strip("/")) for path in request.paths)
@@ -190,7 +198,11 @@ def _discover_targets(
 def _suggest_first_secret(
     paths: Sequence[str], mounts: Sequence[str], folders: Collection[str]
 ) -> str:
-    """Return the default path for a first key: the first path below a mount, or a new one."""
+    """Return the default path for a first key: the first path below a mount, or a new one.
+
+    `paths` are the paths that the operator asked to search. If the chosen path is one of `folders`,
+    which have secrets below them, ``/openrouter`` is appended.
+    """
     below_mounts = [path.strip("/") for path in paths if path.strip("/") not in mounts]
     mount = next((mount for mount in mounts if mount != DEFAULT_MOUNT), "secret")
     secret = below_mounts[0] if below_mounts else f"{mount}/apps/openrouter"
@@ -242,6 +254,7 @@ def _report_unwritable_secrets(
 def _render_config(
     file: Path, access: InitAccess, key_source: SecretSource, result: InitResult
 ) -> str:
+    """Return the text of the configuration. `file` only determines where the audit trail goes."""
     vault = InitialVault(
         address=access.vault.address,
         token=access.token_source,

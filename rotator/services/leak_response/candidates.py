@@ -165,7 +165,11 @@ def find_candidates(data: bytes) -> LeakCandidates:
 
 
 def _find_keys(layers: tuple[bytes, ...]) -> tuple[list[KeyCandidate], list[MaskedKey]]:
-    """Return the keys and masked keys in the layers, without partial copies of whole keys."""
+    """Return the keys and masked keys in the layers, without partial copies of whole keys.
+
+    `layers` are the normalized input and its base64 decodings. Raises `InvalidRequestError` if
+    there are more than `MAX_KEYS`.
+    """
     text = b"\0".join(layers).decode()
     whole = dict.fromkeys(API_KEY_PATTERN.findall(text), "")
     text = API_KEY_PATTERN.sub("\0", text)
@@ -180,6 +184,7 @@ def _find_keys(layers: tuple[bytes, ...]) -> tuple[list[KeyCandidate], list[Mask
     ordered = sorted(whole)
 
     def beginning_with(prefix: str) -> list[str]:
+        """Return the whole keys of the input that begin with `prefix`."""
         return ordered[bisect_left(ordered, prefix) : bisect_left(ordered, f"{prefix}\x7f")]
 
     keys = [_build_key_candidate(key, if_unknown) for key, if_unknown in whole.items()]
@@ -202,11 +207,13 @@ def _find_keys(layers: tuple[bytes, ...]) -> tuple[list[KeyCandidate], list[Mask
 
 
 def _build_key_candidate(key: str, if_unknown: str) -> KeyCandidate:
+    """Return the candidate for a key's value. `if_unknown` is `KeyCandidate.error_if_unknown`."""
     secret = Secret(key)
     return KeyCandidate(secret.sha256(), secret, if_unknown)
 
 
 def _validate_key_count(count: int) -> None:
+    """Raise `InvalidRequestError` if the input names more than `MAX_KEYS` keys."""
     if count > MAX_KEYS:
         cause = f"the input names {count:,} keys, and the limit is {MAX_KEYS:,}"
         raise InvalidRequestError(

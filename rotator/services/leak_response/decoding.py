@@ -61,7 +61,11 @@ def detect_compression(data: bytes) -> str | None:
 
 
 def normalize_text(data: bytes) -> bytes:
-    """Return the input as ASCII, with escape sequences resolved."""
+    """Return the input as ASCII, with escape sequences resolved.
+
+    Also removes color codes and undoes typographic substitutions. An input with NUL bytes appears
+    twice in the result, the second time without them, because it may mix UTF-8 and UTF-16.
+    """
     text = decode_text(data)
     if b"\0" in data:
         # PowerShell's `>>` appends UTF-16 to a UTF-8 file, so no single codec reads all of it.
@@ -80,6 +84,7 @@ def normalize_text(data: bytes) -> bytes:
 
 
 def _unescape(match: re.Match[str]) -> str:
+    """Resolve one match of `_ESCAPE_PATTERN`. An escaped tab or line ending becomes a newline."""
     url, unicode, byte, control, entity_hex, entity = match.groups()
     if digits := url or unicode or byte or entity_hex:
         return chr(int(digits, 16))

@@ -109,7 +109,12 @@ class KeyIdentifier:
         )
 
     def _inspect(self, candidate: KeyCandidate) -> IdentifiedKey:
-        """Test the key, look it up at OpenRouter, and find its owner."""
+        """Test the key, look it up at OpenRouter, and find its owner.
+
+        Raises `UnidentifiedKeyError` if nothing knows the key and the candidate has an
+        `error_if_unknown`. For a hash that was disabled recently, also records the propagation
+        deadline.
+        """
         scope, context = self._scope, self._scope.context
         placeholder = IssuedKey(candidate.hash, "", disabled=True)
         key_info = (
@@ -157,6 +162,7 @@ class KeyIdentifier:
 
     @cached_property
     def _listing(self) -> Mapping[str, IssuedKey]:
+        """The keys of all visible workspaces by hash, fetched from OpenRouter on first use."""
         return fetch_keys_by_hash(self._scope.context.issuer, self._scope.caller.warn)
 
     @cached_property
@@ -188,7 +194,10 @@ def _record_recent_disable(context: Context, key: IssuedKey) -> bool:
 def _with_unconfigured_target(
     context: Context, leak: LeakAssessment, key_hash: str
 ) -> LeakAssessment:
-    """Search the ledgers of other configurations for a target that may serve the key."""
+    """Search the ledgers of other configurations for a target that may serve the key.
+
+    Returns `leak` with the first such target, if any, and with whether the search was incomplete.
+    """
     incomplete = scan_peer_ledgers(context, EMERGENCY_WAIT_SECONDS) is not None
     targets = [*context.fleet.index.unmanaged_references(key_hash).values()]
     if incomplete and leak.owner.role is KeyRole.LEFT_BEHIND:  # the key's name contains its target

@@ -34,6 +34,9 @@ def is_stopped(context: Context, key: KeyCandidate, *, retry: bool = True) -> bo
     """Return whether the key is rejected, or will be once the disable has propagated.
 
     The wait for the propagation comes after all keys are stopped, so that it delays none of them.
+
+    If another process has disabled the key, record a propagation deadline for it. `retry` is as for
+    `_is_rejected`.
     """
     if not context.propagation.has_deadline(key.hash):
         if key.secret is not None and _is_rejected(context, key, retry=False):
@@ -66,7 +69,11 @@ def _is_rejected(context: Context, key: KeyCandidate, *, retry: bool = True) -> 
 def await_propagation(
     scope: LeakScope, results: Sequence[CandidateResult], callbacks: LeakCallbacks
 ) -> LeakReport:
-    """Wait once for all propagating keys, then check them again and return the final results."""
+    """Wait once for all propagating keys, then check them again and return the final results.
+
+    Keys that need more than `MAX_WAIT_SECONDS` are not waited for, and an interrupt ends the wait.
+    Such keys are reported as still propagating.
+    """
     context, clock = scope.context, scope.context.clock
     pending = {
         index: result

@@ -92,7 +92,10 @@ class KeyStopper:
         self,
         strategy: ReplaceStrategy | RetireStrategy | DisableStrategy | OtherInstallationStrategy,
     ) -> StopResult:
-        """Stop the key, and also delete it if a target may be left serving the disabled key."""
+        """Stop the key, and also delete it if a target may be left serving the disabled key.
+
+        Without a configuration, the key is always deleted, because its targets are unknown.
+        """
         leak = self._key.leak
         if isinstance(strategy, ReplaceStrategy | RetireStrategy):
             result = self._stop_through_target(strategy)
@@ -181,7 +184,10 @@ class KeyStopper:
         return replace(result, replaced=replaced, targets_without_key=tuple(sorted(without_key)))
 
     def _disable(self, result: StopResult) -> StopResult:
-        """Disable the key at OpenRouter, even if a target serves it, and verify the effect."""
+        """Disable the key at OpenRouter, even if a target serves it, and verify the effect.
+
+        Returns `result` with `stopped` updated, and with advice if the key still works.
+        """
         set_key_disabled(
             self._context, self._key.issued, disabled=True, by=current_operator(), command="leaked"
         )

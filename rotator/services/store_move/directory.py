@@ -36,6 +36,7 @@ class _DirectoryDestination:
         self._directory = directory
 
     def check(self, source: MovingStore, *, is_resumed: bool) -> tuple[str, ...]:
+        """Reject an unusable directory or one with other data. Warn about lost permissions."""
         del is_resumed
         self._check_path(source.database.directory.path)
         if conflicts := source.find_conflicts(self._directory):
@@ -49,6 +50,7 @@ class _DirectoryDestination:
         return ()
 
     def copy(self, source: MovingStore) -> tuple[str, ...]:
+        """Copy the whole store into the directory. There are never any warnings to return."""
         source.copy_to(self._directory)
         return ()
 

@@ -72,6 +72,7 @@ class SecretCopy:
         return [SecretFields(others | version) for version in versions]
 
     def _list_versions(self, old_values: Iterable[OldValue]) -> list[dict[str, Any]]:
+        """Return the versions to write, in order: one for each old key, then the current one."""
         current = self.current.reveal()
         return [*(current | old.content.reveal() for old in old_values), current]
 
@@ -81,9 +82,12 @@ class SecretCopy:
             return 0
         selected, versions = self._select(existing), self._list_versions(self.old_values)
         numbered = enumerate(versions, 1)
-        return max((count for count, each in numbered if is_same_json(selected, each)), default=0)
+        return max(
+            (count for count, fields in numbered if is_same_json(selected, fields)), default=0
+        )
 
     def _select(self, existing: SecretFields | None) -> Mapping[str, Any]:
+        """Return the revealed fields of Vault's secret that the move owns. None means no secret."""
         fields = {} if existing is None else existing.reveal()
         return {name: value for name, value in fields.items() if name in self.names}
 

@@ -127,6 +127,10 @@ class _Content:
 
 
 def _read_content(source: MovingStore) -> _Content:
+    """Read the old store's state documents and secrets, and plan the copy of each secret.
+
+    Raises `OperatorActionRequiredError` if a ledger cannot be decoded.
+    """
     documents = {
         name: record
         for name in walk_documents(source.ledgers, source.ledgers.names(""))
@@ -175,6 +179,11 @@ class _VaultDestination:
         self._has_same_rules = has_same_rules
 
     def check(self, source: MovingStore, *, is_resumed: bool) -> tuple[str, ...]:
+        """Check the token's capabilities and that Vault has no conflicting data. Return warnings.
+
+        Writes nothing, and raises an error if a check fails. An installation in Vault is accepted
+        only if `is_resumed` and it is this store's own.
+        """
         content = _read_content(source)
         self._require_capabilities(content)
         if read_installation(source.ledgers) is None:
@@ -211,12 +220,19 @@ class _VaultDestination:
         return warnings
 
     def copy(self, source: MovingStore) -> tuple[str, ...]:
+        """Copy and verify the secrets, then the documents, and last the installation document.
+
+        Does nothing if Vault already has this installation. Returns warnings about old keys that a
+        rollback cannot restore.
+        """
         installation = read_installation(self._runtime.ledgers)
         if installation is not None and installation == read_installation(source.ledgers):
             return ()
         content = _read_content(source)
         copied = self._map(self._copy_secret, content.secrets)
-        secrets = {copy.path: each for copy, (each, _) in zip(content.secrets, copied, strict=True)}
+        secrets = {
+            copy.path: stored for copy, (stored, _) in zip(content.secrets, copied, strict=True)
+        }
         copy_document = partial(self._copy_document, content, secrets)
         self._map(copy_document, content.documents.keys() - {INSTALLATION_DOCUMENT})
         copy_document(INSTALLATION_DOCUMENT)
@@ -226,10 +242,15 @@ class _VaultDestination:
         return read_installation(self._runtime.ledgers) is not None
 
     def _map(self, function: Callable[[A], T], items: Iterable[A]) -> list[T]:
+        """Call a function on each item concurrently, and return the results in the items' order."""
         return map_in_threads(self._runtime.config.daemon.workers, function, items)
 
     def _require_capabilities(self, content: _Content) -> None:
-        """Find missing capabilities now, while the old store is still open."""
+        """Find missing capabilities now, while the old store is still open.
+
+        Raises `OperatorActionRequiredError` if the token cannot write a path. A token that may not
+        look up its own capabilities passes.
+        """
         vault, required = self._runtime.require_vault(), set(WRITE_CAPABILITIES)
         paths = [copy.path for copy in content.secrets]
         paths += [f"{self._state}/{name}" for name in content.documents]
@@ -283,6 +304,11 @@ class _VaultDestination:
     def _copy_document(
         self, content: _Content, secrets: Mapping[str, SecretVersion], name: str
     ) -> None:
+        """Write one state document to Vault unless it exists, and verify it in either case.
+
+        `secrets` has the current versions in Vault by path, to which the copy must refer. Raises
+        `RejectedError` if Vault has different data.
+        """
         ledgers = self._runtime.ledgers
         if (existing := ledgers.read(name)).version:
             is_verified = content.is_copy(name, existing)
@@ -295,11 +321,13 @@ class _VaultDestination:
 
 
 def _changed_error(path: str) -> RejectedError:
+    """Return the error for a path at which Vault has other data than the move expects."""
     detail = "Vault has different data\ncheck that nothing else writes to this path"
     return RejectedError(VAULT, f"copy {path}", detail)
 
 
 def _warn_of_lost_rollback(fields: Iterable[str]) -> tuple[str, ...]:
+    """Return one warning that names the ``path#field`` entries that lose an old key, or none."""
     if not (names := list(dict.fromkeys(fields))):
         return ()
     return (

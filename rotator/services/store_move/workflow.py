@@ -131,6 +131,7 @@ def move_store(
 
 
 def _open_source(config: Config) -> MovingStore:
+    """Open the store to be moved. Raise `InvalidRequestError` if no embedded store is set."""
     if config.store is None:
         raise InvalidRequestError(
             f"{config.source} has no [store] table: "
@@ -151,6 +152,7 @@ def _describe_missing_copy(source: MovingStore, destination: Destination) -> str
 
 
 def _describe_other_move(source: MovingStore, marker: MoveMarker) -> str:
+    """Return the error for a store whose marker records a move to a different destination."""
     directory = source.database.directory.path
     if marker.is_complete:
         return f"{directory} was already moved to {marker.destination}"
@@ -163,7 +165,10 @@ def _describe_other_move(source: MovingStore, marker: MoveMarker) -> str:
 def _make_plan(
     config: Config, source: MovingStore, destination: Destination, *, is_resumed: bool
 ) -> MovePlan:
-    """Check that the store is idle and that the destination can take it, and return the plan."""
+    """Check that the store is idle and that the destination can take it, and return the plan.
+
+    Also imports manual edits of the secrets' files into the old store's database.
+    """
     directory = source.database.directory.path
     # Right after `rotator init`, a store has secrets but no installation record.
     if read_installation(source.ledgers) is None and not source.secrets.list_paths():
@@ -201,7 +206,11 @@ def _make_plan(
 
 
 def _close_source(config: Config, source: MovingStore, destination: Destination) -> None:
-    """Close the old store, and check again: it may have changed while the operator read the plan."""
+    """Close the old store, and check again: it may have changed while the operator read the plan.
+
+    Closing writes the marker that keeps rotator from using the store. If the check fails, a marker
+    that this call wrote is removed again.
+    """
     marker = source.read_marker()
     if marker is not None and marker.destination != destination.name:
         raise OperatorActionRequiredError(_describe_other_move(source, marker))
@@ -216,6 +225,10 @@ def _close_source(config: Config, source: MovingStore, destination: Destination)
 
 
 def _copy(source: MovingStore, destination: Destination, caller: Caller) -> tuple[str, ...]:
+    """Copy the store, mark the move as complete, and return the copy's warnings.
+
+    After any failure or interrupt, warn that the move is unfinished, and raise the error again.
+    """
     try:
         warnings = destination.copy(source)
         source.write_marker(MoveMarker(destination.name, is_complete=True))

@@ -27,6 +27,7 @@ class OldKeyEntry:
 
     @property
     def is_disabled(self) -> bool:
+        """Whether the ledger records the key as disabled, and not as manually enabled again."""
         return self.key.disabled_at is not None and not self.key.enabled_by_hand
 
     @property
@@ -52,6 +53,7 @@ def list_old_keys(
 
 
 def _fetch_key_names(issuer: KeyIssuer, caller: Caller) -> dict[str, str]:
+    """Return the names of the account's keys by hash. After a failure, warn and return no names."""
     try:
         return {key.hash: key.name for key, _ in list_account_keys(issuer, caller.warn)}
     except ServiceError as error:  # the management key may already be deleted

@@ -240,6 +240,8 @@ def _remove_old_keys(
 ) -> None:
     """Disable and delete the old keys that are due, by treating every target as unconfigured.
 
+    If the management key is rejected, a failure is only a warning. Also saves the write count.
+
     Raises:
         RotatorError: a key could not be removed yet, and a later attempt may succeed.
     """

@@ -52,6 +52,7 @@ class _CustomerGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the subcommand. For a synonym of `end`, fail with advice to use `end`."""
         if args[0] in _SYNONYMS_OF_END and not ctx.resilient_parsing:
             advice = (
                 "to revoke the keys of a customer who has left, run `rotator customer end NAME`"
@@ -313,6 +314,9 @@ def _update(
     **fields: Any,
 ) -> int:
     """Turn a command's options into a request, and run it.
+
+    Loads the configuration, prints the result and returns the exit code. Before an immediate end,
+    also prints which installation is affected.
 
     Args:
         fields: further fields of `CustomerUpdateRequest`.

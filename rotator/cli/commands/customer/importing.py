@@ -146,13 +146,18 @@ def import_(
 
 
 def _read_file(file: Path, layout: CsvLayout) -> CustomerFile:
+    """Read and parse a CSV file of customers, within the size limits. "-" is standard input."""
     with click.open_file(file, "rb") as stream:
         data = read_limited(stream, 0 if file == _STDIN else file.stat().st_size)
     return parse_customer_file(data, layout)
 
 
 def _confirm_typos(typos: Mapping[str, str]) -> bool:
-    """On a terminal, ask whether to add ids that resemble existing ids, and abort if not."""
+    """On a terminal, ask whether to add ids that resemble existing ids, and abort if not.
+
+    `typos` maps each new id to the similar existing id. Never returns False: without a terminal,
+    the ids are accepted.
+    """
     confirm_or_abort(
         f"Add {format_names([f'{new} in addition to {existing}' for new, existing in typos.items()])}?",
         yes=False,

@@ -78,6 +78,7 @@ def list_(
 
 
 def _print_table(listing: CustomerListing) -> None:
+    """Print the customers and their count, then notes on unapplied limits and unknown spending."""
     customers = listing.customers
     columns = ["CUSTOMER", "STATE", "SINCE", "PLAN", "LIMIT", "SPENT", "CAN STILL SPEND", "POLICY"]
     if not any(customer.settings.plan for customer in customers):
@@ -137,7 +138,10 @@ def _format_remaining(customer: ListedCustomer) -> str:
 
 
 def _print_csv(listing: CustomerListing) -> None:
-    """Export customers as CSV, in a form that `customer import` reads back without any change."""
+    """Export customers as CSV, in a form that `customer import` reads back without any change.
+
+    A customer whom the import would change is exported with only the id, and a warning.
+    """
     rows: list[list[object]] = []
     without_settings = []
     for customer in listing.customers:

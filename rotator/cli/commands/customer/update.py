@@ -88,6 +88,7 @@ def _terminal_callbacks() -> Iterator[tuple[Caller, ConfirmMassStop]]:
     with ExitStack() as signal_handlers:
 
         def confirm(mass_stop: MassStop) -> bool:
+            """Ask with the default signal handlers in place, and clear an earlier interrupt."""
             signal_handlers.close()
             confirmed = _confirm_mass_stop(mass_stop)
             interrupt.is_set = False  # The response overrides a Ctrl-C from before the prompt.
@@ -108,6 +109,10 @@ def _confirm_mass_stop(mass_stop: MassStop) -> bool:
 
 
 def _print_json(outcomes: Sequence[Outcome], locations: Mapping[str, SecretRef]) -> None:
+    """Print a single outcome as a top-level object, or several as a list under ``targets``.
+
+    `locations` has the secret and field of each target's key, by target name.
+    """
     entries = [
         outcome_to_json(
             outcome,
@@ -197,6 +202,7 @@ def _describe_changes(
 
 
 def _format_settings(group: Group, customer: Customer, names: Collection[str]) -> str:
+    """Return the customer's values of the settings in `names`. A schedule replaces its value."""
     values = {
         "plan": customer.plan or DEFAULT,
         "limit": format_configured_limit(group.resolve_key_settings(customer)),
@@ -207,7 +213,7 @@ def _format_settings(group: Group, customer: Customer, names: Collection[str]) -
 
 
 def _explain_resume(outcomes: Iterable[Outcome]) -> None:
-    """Print the command that enables the disabled keys again."""
+    """On a terminal, print the command that resumes the suspended or ended customers, if any."""
     stopped = [
         outcome for outcome in outcomes if outcome.reason in (Reason.SUSPENDED, Reason.ENDED)
     ]

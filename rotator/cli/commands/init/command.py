@@ -128,6 +128,11 @@ class _InitRun:
 
 
 def _init_embedded_store(run: _InitRun, directory: str, files: tuple[str, ...]) -> int:
+    """Run ``init --store``, print the summary and the next steps, and return the exit code.
+
+    Imports the keys in the ``.env`` files into the store in `directory`, writes the configuration,
+    and tries to make it the user's default unless ``ROTATOR_CONFIG`` names it.
+    """
     if not directory:
         raise click.UsageError("--store is empty: check for an unset variable in your script")
     store = _to_absolute_path(directory)
@@ -147,6 +152,12 @@ def _init_embedded_store(run: _InitRun, directory: str, files: tuple[str, ...]) 
 
 
 def _init_vault(run: _InitRun, request: InitRequest) -> int:
+    """Search Vault, write the configuration, print the next steps, and return the exit code.
+
+    Also tries to make the file the user's default, unless the search was resumed or
+    ``ROTATOR_CONFIG`` names the file. A search that ends early is a failure, even if a partial
+    configuration was written.
+    """
     access = resolve_access(
         os.environ,
         base_url=run.base_url,
@@ -183,7 +194,10 @@ def _to_absolute_path(path: str) -> Path:
 
 
 def _set_default(file: Path) -> bool:
-    """Make the file this user's default configuration, and return whether commands will find it."""
+    """Make the file this user's default configuration, and return whether commands will find it.
+
+    An existing default is not replaced. Prints the link that was created, or why there is none.
+    """
     try:
         link = set_user_config(file, os.environ)
     except UserConfigError as error:

@@ -39,6 +39,7 @@ class TerminalConsole:
         warn(message)
 
     def track_reads(self, results: Iterator[T], total: int) -> Iterator[T]:
+        """Yield the results, with a progress bar on a terminal if there are many secrets."""
         if total < _MIN_SECRETS_FOR_PROGRESS_BAR or not sys.stderr.isatty():
             yield from results
             return

@@ -23,6 +23,10 @@ def print_summary(file: Path, result: InitResult) -> None:
 
 
 def _print_contents(file: Path, targets: Sequence[ProposedTarget], remark: str) -> None:
+    """Print how many targets and groups were written to `file`, followed by `remark`.
+
+    Also warn about each group whose new customers would get no spending limit.
+    """
     groups = [target for target in targets if target.members]
     contents = pluralize(len(targets) - len(groups), "target")
     contents += f" and {pluralize(len(groups), 'group')} of customers" if groups else ""
@@ -120,6 +124,7 @@ def print_import_next_steps(file: Path, result: ImportResult, *, config_is_found
 
 
 def _print_switchover(switchover: Switchover) -> None:
+    """Print which variables to remove from an application's file, and how to load the new file."""
     path, variables = str(switchover.file), format_names(switchover.variables)
     echo()
     if switchover.source is None:

@@ -146,7 +146,11 @@ def leaked(
 def _load_access(
     session: CliSession, key_file: Path | None, base_url: str
 ) -> Config | StandaloneAccess:
-    """Return the configuration, or only a management key if there is no configuration to use."""
+    """Return the configuration, or only a management key if there is no configuration to use.
+
+    With `key_file`, any configuration is ignored. Without a configuration, human-readable output is
+    redirected to standard error, because audit events go to standard output.
+    """
     if key_file is not None or not should_use_configuration(session):
         access = read_standalone_access(session, base_url, key_file)
         reserve_stdout_for_audit(True)  # without a configuration, audit events go there

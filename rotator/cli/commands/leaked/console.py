@@ -50,6 +50,11 @@ class LeakConsole:
     _previous_result: CandidateResult | None = None
 
     def confirm(self, confirmation: LeakConfirmation) -> bool:
+        """Return whether an option or the operator approves a step. Ctrl-C raises `CancelledError`.
+
+        ``--yes`` answers neither the question about a bare hash, which ``--include-hashes``
+        answers, nor the one about another installation's key.
+        """
         try:
             match confirmation:
                 case ConfirmStop(strategy):
@@ -66,6 +71,10 @@ class LeakConsole:
             raise CancelledError from None
 
     def _ask(self, question: str, *, yes: bool) -> bool:
+        """Return True if `yes` is set, or else ask the operator. Without a terminal, return False.
+
+        First discards any pending terminal input, and notes that in `missed_input`.
+        """
         self.missed_input |= (
             discard_late_input()
         )  # the rest of a slow paste must not count as an answer
@@ -77,7 +86,10 @@ class LeakConsole:
         )
 
     def _parse_answer(self, text: str) -> bool:
-        """Parse yes or no. Any longer text is probably the rest of a paste, and may contain a key."""
+        """Parse yes or no. Any longer text is probably the rest of a paste, and may contain a key.
+
+        Such text sets `missed_input`. Any answer other than yes or no raises a usage error.
+        """
         self.missed_input |= len(text.strip()) > len("maybe")
         if (answer := _ANSWERS.get(text.strip().lower())) is None:
             raise click.UsageError("answer y or n")

@@ -103,6 +103,7 @@ def apply_line_editing(typed: bytes) -> bytes:
 
 
 def _is_stdin_readable(seconds: float | None) -> bool:
+    """Wait up to `seconds`, or forever if None, and return whether input or its end has arrived."""
     return bool(select.select([0], [], [], seconds)[0])
 
 

@@ -122,6 +122,7 @@ def build_json_document(results: Sequence[CandidateResult], *, single_key: bool)
 
 
 def _key_fields(result: KeyResult) -> dict[str, Any]:
+    """Return the JSON fields of one identified key, which `build_json_document` describes."""
     leak, stop = result.leak, result.stop
     role = "management" if leak.is_management_key else str(leak.owner.role)
     return {
