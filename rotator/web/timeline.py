@@ -7,7 +7,7 @@ known for its target, so that it fills the width whatever the target's policy.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 
 from rotator.core.formatting import format_age, format_time_until
 from rotator.core.ledger.model import ServedKey
@@ -21,6 +21,8 @@ _MARGIN_FRACTION = 0.03
 _MIN_SPAN_SECONDS = 1.0
 _MIN_BAR_WIDTH_PERCENT = 0.4
 _BAR_GAP_PERCENT = 0.6
+_MAX_SPAN_WITH_TIME = timedelta(days=3)
+_MAX_SPAN_WITHOUT_YEAR = timedelta(days=180)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,12 +48,18 @@ class Timeline:
 
     Attributes:
         lanes: each key's bars from left to right: the served key, then old keys, newest first.
+        lane_labels: for each lane, whether it shows the served key or an old key.
+        start_label: the date at the left end of the time axis, in UTC.
+        end_label: the date at the right end.
         now: the position of the current time, in percent.
         hidden_count: how many old keys are not drawn.
         description: a text alternative, for screen readers and the tooltip.
     """
 
     lanes: tuple[tuple[TimelineBar, ...], ...]
+    lane_labels: tuple[str, ...]
+    start_label: str
+    end_label: str
     now: float
     hidden_count: int
     description: str
@@ -64,16 +72,32 @@ def build_timeline(status: TargetStatus, now: datetime) -> Timeline | None:
         return None
     old_keys = sorted(status.retiring, key=lambda retiring: retiring.key.since, reverse=True)
     drawn_keys = old_keys[:MAX_RETIRING_LANES]
-    scale = _TimeScale(_collect_timestamps(status, drawn_keys, now))
+    timestamps = _collect_timestamps(status, drawn_keys, now)
+    scale = _TimeScale(timestamps)
+    start, end = min(timestamps), max(timestamps)
+    labels = ["old"] * len(drawn_keys)
     lanes = [_build_retiring_lane(retiring, now, scale) for retiring in drawn_keys]
     if served is not None:
         lanes.insert(0, _build_served_lane(served, status.next_due, now, scale))
+        labels.insert(0, "served")
     return Timeline(
         lanes=tuple(lanes),
+        lane_labels=tuple(labels),
+        start_label=_format_axis_date(start, end - start),
+        end_label=_format_axis_date(end, end - start),
         now=scale.at(now),
         hidden_count=len(old_keys) - len(drawn_keys),
         description=_describe_timeline(status, old_keys, now),
     )
+
+
+def _format_axis_date(at: datetime, span: timedelta) -> str:
+    """Format an end of the time axis, with the time or the year if the axis's span needs it."""
+    at = at.astimezone(UTC)
+    date = f"{at.day} {at:%b}"
+    if span < _MAX_SPAN_WITH_TIME:
+        return f"{date} {at:%H:%M}"
+    return f"{date} {at.year}" if span > _MAX_SPAN_WITHOUT_YEAR else date
 
 
 class _TimeScale:

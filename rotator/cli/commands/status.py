@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from datetime import datetime
 from typing import Any
 
@@ -28,7 +27,6 @@ from rotator.cli.common.target_format import print_details, target_to_json
 from rotator.cli.output import echo, is_terminal, print_json, print_table
 from rotator.config import Config
 from rotator.core.formatting import format_age, format_names, format_time_until, pluralize
-from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.drain import RetirementStage
 from rotator.services.history import read_recent_entries
@@ -144,7 +142,7 @@ def _print_status_table(rows: list[StatusRow], now: datetime, *, show_all: bool)
         )
         key = served.hash[:12] if served is not None else "-"
         due = format_time_until(view.next_due, now) if view.hold is None else "on hold"
-        lines.append([str(row.state), row.target.name, key, age, due, _format_stage_counts(view)])
+        lines.append([str(row.state), row.target.name, key, age, due, view.old_key_summary or "-"])
     print_table(("STATE", "TARGET", "KEY", "AGE", "NEXT", "OLD"), lines, styles=STATE_STYLES)
     print_notes(rows, now, show_all=show_all)
     _explain_stages(shown_rows)
@@ -161,11 +159,3 @@ def _explain_stages(rows: list[StatusRow]) -> None:
     if meanings and is_terminal():
         echo()
         echo(f"Old keys: {'; '.join(meanings)}.")
-
-
-def _format_stage_counts(view: TargetStatus) -> str:
-    """Return how many old keys are in each stage, such as ``1 grace, 1 quarantine``."""
-    counts = Counter(key.progress.stage for key in view.retiring)
-    return (
-        ", ".join(f"{counts[stage]} {stage}" for stage in RetirementStage if counts[stage]) or "-"
-    )

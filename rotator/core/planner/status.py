@@ -6,6 +6,7 @@ severe finding determines the target's state.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -123,6 +124,12 @@ class TargetStatus:
         if served is None or self.next_due is None:
             return False
         return self.next_due - served.due_from < policy.every * _FULL_PERIOD_FRACTION
+
+    @property
+    def old_key_summary(self) -> str:
+        """How many old keys are in each stage, such as ``1 grace, 1 quarantine``, or ""."""
+        counts = Counter(key.progress.stage for key in self.retiring)
+        return ", ".join(f"{counts[stage]} {stage}" for stage in RetirementStage if counts[stage])
 
     @property
     def severity(self) -> Severity:

@@ -82,7 +82,10 @@ class Sample:
         """Build the state of a daemon that has been running these targets for nine days."""
         daemon = SimpleNamespace(workers=8, heartbeat=timedelta(seconds=15))
         sha256, targets = digest("configuration"), tuple(self.made.values())
-        config = SimpleNamespace(instance=instance, sha256=sha256, targets=targets, daemon=daemon)
+        backend = SimpleNamespace(title="Vault")
+        config = SimpleNamespace(
+            instance=instance, sha256=sha256, targets=targets, daemon=daemon, backend=backend
+        )
         registry, watchdog, rate_limiter = (
             TargetRegistry(targets),
             ActivityTracker(clock),
@@ -136,9 +139,9 @@ class Sample:
         self.told[target.name] = ReconcileReport(target, at, None, None, (), failure, at)
 
 
-def healthy_snapshot(number: int, *, age: timedelta | None = None) -> Snapshot:
+def healthy_snapshot(number: int, *, age: timedelta | None = None, name: str = "") -> Snapshot:
     """Build a healthy target. Its key's age decides whether it has an old key, and its stage."""
-    name = name_of(number)
+    name = name or name_of(number)
     age = age if age is not None else timedelta(hours=(number * 37) % 690 + 3)
     target = Target(
         name,
@@ -176,7 +179,7 @@ def healthy_snapshot(number: int, *, age: timedelta | None = None) -> Snapshot:
     return builders.snapshot(ledger, target=target, secret=builders.observed_secret())
 
 
-def _with_ledger(snapshot: Snapshot, **changes: object) -> Snapshot:
+def with_ledger(snapshot: Snapshot, **changes: object) -> Snapshot:
     ledger = replace(snapshot.ledger, **changes)  # type: ignore[arg-type]
     return replace(snapshot, observed_ledger=replace(snapshot.observed_ledger, ledger=ledger))
 
@@ -188,13 +191,13 @@ def add_unhealthy_target(sample: Sample, number: int) -> None:
     match number % 7:
         case 0:
             foreign = ForeignValue(3, builders.WRITTEN, NOW - 3 * HOUR)
-            sample.add(_with_ledger(snapshot, foreign=foreign, served=None))
+            sample.add(with_ledger(snapshot, foreign=foreign, served=None))
         case 1:
             detail = "openrouter create a key: 503 from https://openrouter.ai/api/v1/keys"
             failure = FailureRecord(
                 Reason.UNAVAILABLE, detail, NOW - 2 * HOUR, 14, NOW + 9 * MINUTE
             )
-            sample.add(_with_ledger(snapshot, failure=failure))
+            sample.add(with_ledger(snapshot, failure=failure))
         case 2:
             old = builders.retiring(
                 digest(f"{name} before"),
@@ -202,7 +205,7 @@ def add_unhealthy_target(sample: Sample, number: int) -> None:
                 looked_at=NOW - 10 * MINUTE,
                 last_used_at=NOW - 12 * MINUTE,
             )
-            sample.add(_with_ledger(healthy_snapshot(number, age=9 * DAY), retiring=(old,)))
+            sample.add(with_ledger(healthy_snapshot(number, age=9 * DAY), retiring=(old,)))
         case 3:
             sample.unreachable(
                 snapshot.target, "vault: read the ledger: connection refused by vault.example.com."
@@ -216,7 +219,7 @@ def add_unhealthy_target(sample: Sample, number: int) -> None:
                 61,
                 NOW + 31 * MINUTE,
             )
-            sample.add(_with_ledger(late, failure=failure))
+            sample.add(with_ledger(late, failure=failure))
         case 5:
             planned = plan(snapshot, NOW)
             finding = Finding(Reason.WRONG_ACCOUNT, "", snapshot.ledger.served.hash)  # type: ignore[union-attr]
@@ -236,9 +239,20 @@ def fleet(count: int, *, bad: int = 0, busy: bool = False) -> Sample:
             add_unhealthy_target(sample, number)
         elif busy and number % 11 == 10:
             hold = Hold(Reason.HELD, "waiting for the vendor", "ana@ops-1", NOW - 4 * DAY)
-            sample.add(_with_ledger(healthy_snapshot(number), hold=hold))
+            sample.add(with_ledger(healthy_snapshot(number), hold=hold))
         else:
             sample.add(healthy_snapshot(number))
+    return sample
+
+
+def with_customers(sample: Sample, count: int, *, bad: int = 0) -> Sample:
+    """Add `count` customers to a sample, of which the first `bad` are failing."""
+    for number in range(count):
+        snapshot = healthy_snapshot(number + 7, name=f"customers/c{1001 + number}")
+        if number < bad:
+            sample.unreachable(snapshot.target, "vault: connection refused")
+        else:
+            sample.add(snapshot)
     return sample
 
 

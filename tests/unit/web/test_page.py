@@ -10,6 +10,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
+from rotator.core.ledger.model import Hold
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import Reason
 from rotator.core.spending.thresholds import BudgetUsage
@@ -19,7 +20,16 @@ from rotator.web.page import TARGETS_PER_PAGE, read_stylesheet, stylesheet_filen
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core.builders import DAY, HOUR, MINUTE, NOW, plan
 from tests.unit.web.html import Page
-from tests.unit.web.samples import Sample, app, fleet, healthy_snapshot, name_of, sample_recorder
+from tests.unit.web.samples import (
+    Sample,
+    app,
+    fleet,
+    healthy_snapshot,
+    name_of,
+    sample_recorder,
+    with_customers,
+    with_ledger,
+)
 
 
 def shown(sample: Sample, clock: FakeClock, query: str = "", **state: Any) -> Page:
@@ -57,7 +67,14 @@ NAMES = {name_of(number) for number in range(1000)}
         (fleet(30, busy=True), "No target needs attention", "fine"),
         (fleet(30, bad=1), "1 of 30 targets needs attention", "bad"),
         (fleet(30, bad=3), "3 of 30 targets need attention", "bad"),
-        (fleet(1, bad=1), "The one target needs attention", "bad"),
+        (fleet(1, bad=1), "The only target needs attention", "bad"),
+        (with_customers(fleet(3), 43), "All 3 targets and all 43 customers are healthy", "fine"),
+        (with_customers(fleet(3), 4, bad=1), "1 of 4 customers needs attention", "bad"),
+        (
+            with_customers(fleet(3, bad=1), 4, bad=1),
+            "1 of 3 targets and 1 of 4 customers need attention",
+            "bad",
+        ),
         (fleet(30, bad=30), "All 30 targets need attention", "bad"),
         (fleet(1000, bad=1000), "All 1,000 targets need attention", "bad"),
     ],
@@ -78,7 +95,8 @@ def test_unobserved_targets_are_shown_as_neither_healthy_nor_failing(
     sample = fleet(3)
     sample.told.clear()
     page = shown(sample, clock)
-    assert page.one("h1").text == "3 of 3 targets have not been checked yet"
+    assert page.one("h1").text == "All 3 targets have not been checked yet"
+    assert page.one("a", "chip").text == "3 not checked yet"
     assert page.all("article") == []
 
 
@@ -113,7 +131,7 @@ def test_a_key_is_shown_as_overdue_as_soon_as_it_passes_max_age(
     clock.advance(2 * DAY)
     page = shown(sample, clock)
     assert page.one("span", "badge").text == "overdue"
-    assert Reason.MAX_AGE.meaning in page.one("article").text
+    assert Reason.MAX_AGE.meaning.replace("`", "") in page.one("article").text
 
 
 def test_a_rotation_that_did_not_come_is_shown_as_late(clock: FakeClock) -> None:
@@ -265,6 +283,57 @@ def test_names_and_messages_are_html_escaped(clock: FakeClock) -> None:
     assert page.all("script") == []
     assert len(page.all("img")) == 1
     assert evil in page.one("article").text
+
+
+def test_customers_are_listed_after_services_and_counted_separately(clock: FakeClock) -> None:
+    sample = with_customers(fleet(3, bad=1), 60, bad=1)
+    page = shown(sample, clock)
+    is_customer = ["/" in name.text for name in page.all("span", "name")]
+    assert is_customer == [False, True, False, False] + [True] * TARGETS_PER_PAGE
+    assert [total.text for total in page.all("span", "total")] == [
+        "3 targets:",
+        "customers: 60 active, 0 suspended, 0 ended",
+    ]
+    (link,) = [a for a in page.all("a") if a.attributes.get("rel") == "next"]
+    second = shown(sample, clock, link.attributes["href"].removeprefix("/?"))
+    assert len(second.all("li", "row")) == 2 + 9
+
+
+def test_a_timeline_labels_its_lanes_and_its_time_axis(clock: FakeClock) -> None:
+    sample = Sample()
+    sample.add(healthy_snapshot(0, age=4 * HOUR))
+    page = shown(sample, clock)
+    assert [text.text for text in page.all("text")] == ["served", "old", "now", "10 Jun", "10 Jul"]
+    assert page.one("div", "old").text == "Old keys: 1 grace"
+
+
+def test_commands_are_rendered_as_code(clock: FakeClock) -> None:
+    page = shown(fleet(7, bad=7), clock)
+    assert "rotator rotate billing-api --overwrite-foreign" in [c.text for c in page.all("code")]
+    assert "`" not in page.source
+
+
+def test_a_command_is_escaped_inside_its_code_element(clock: FakeClock) -> None:
+    sample, snapshot = Sample(), healthy_snapshot(1)
+    finding = Finding(Reason.WRONG_ACCOUNT, "Run `rotator <i>` & <u>.")
+    sample.add_planned(snapshot, replace(plan(snapshot, NOW), findings=(finding,)))
+    assert "<code>rotator &lt;i&gt;</code> &amp; &lt;u&gt;." in shown(sample, clock).source
+
+
+def test_backticks_in_errors_paths_and_hold_reasons_stay_text(clock: FakeClock) -> None:
+    text, sample = "`rotator uninstall`", Sample()
+    sample.unreachable(healthy_snapshot(0).target, f"error {text}")
+    snapshot = healthy_snapshot(1)
+    snapshot = replace(
+        snapshot, target=replace(snapshot.target, secret=SecretRef(f"a/{text}", "K"))
+    )
+    finding = Finding(Reason.WRONG_ACCOUNT, f"See a/{text}.")
+    sample.add_planned(snapshot, replace(plan(snapshot, NOW), findings=(finding,)))
+    sample.add(with_ledger(healthy_snapshot(2), hold=Hold(Reason.HELD, f"hold {text}", "ops", NOW)))
+    page = shown(sample, clock, reload_error=f"reload {text}")
+    assert "<code>rotator uninstall" not in page.source
+    for prefix in ("error ", "See a/", "hold ", "reload "):
+        assert prefix + text in page.source
 
 
 def test_no_element_carries_a_script_or_a_style_of_its_own(clock: FakeClock) -> None:
