@@ -19,7 +19,7 @@ VERSION ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv tools demo test test-slow test-deployment test-full drift examples simulate pairs chaos day prices midnight coverage bench lint docs format lock dist release clean
+.PHONY: help venv tools demo test test-slow test-deployment test-full drift examples simulate pairs chaos day prices midnight coverage bench lint docs pictures format lock dist release clean
 
 help:  ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -129,6 +129,9 @@ lint: venv  ## check style, formatting, types, the direction of imports, workflo
 
 docs: venv  ## regenerate the reference tables in docs/ and the audit event schema
 	$(BIN)/python -m docs.tables
+
+pictures: venv  ## regenerate docs/images and the README's sample output (needs Chromium)
+	$(BIN)/python -m tests.e2e.browser.pictures
 
 format: venv  ## format the code and apply the linter's automatic fixes
 	$(BIN)/ruff check --fix .

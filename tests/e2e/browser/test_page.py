@@ -1,12 +1,7 @@
-"""The status page in a real browser: no CSP violation, console message or horizontal scrolling.
-
-With ``ROTATOR_PICTURES=docs/images`` in the environment, the tests also write the screenshots for
-the documentation.
-"""
+"""The status page in a real browser: no CSP violation, console message or horizontal scrolling."""
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -22,7 +17,7 @@ from rotator.web.app import WebApp
 from rotator.web.server import open_listener, run_server_thread
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core.builders import DAY, NOW
-from tests.unit.web.samples import Sample, fleet, sample_recorder
+from tests.unit.web.samples import Sample, fleet, sample_recorder, with_customers
 
 WIDTHS = {"phone": (390, 844), "desktop": (1280, 900)}
 
@@ -51,19 +46,11 @@ FLEETS: dict[str, Callable[[], Sample]] = {
     "one": lambda: fleet(1),
     "one-wrong": lambda: fleet(1, bad=1),
     "thirty": lambda: fleet(30, busy=True),
-    "thirty-some-wrong": lambda: fleet(30, bad=3, busy=True),
+    "thirty-some-wrong": lambda: with_customers(fleet(30, bad=3, busy=True), 5),
     "thirty-wrong": lambda: fleet(30, bad=30),
     "thousand": lambda: fleet(1000, busy=True),
     "thousand-wrong": lambda: fleet(1000, bad=1000),
 }
-
-SHOWN = {
-    ("thirty-some-wrong", "desktop", "light"): "page-desktop",
-    ("thirty-some-wrong", "desktop", "dark"): "page-dark",
-    ("thousand", "phone", "light"): "page-phone",
-    ("thousand-wrong", "desktop", "light"): "page-thousand",
-}
-"""The screenshots that the documentation shows."""
 
 
 @dataclass(slots=True)
@@ -119,12 +106,6 @@ def visiting(
     context.close()
 
 
-def pictures() -> Path | None:
-    """Return the directory for the documentation's screenshots, or None to write none."""
-    where = os.environ.get("ROTATOR_PICTURES")
-    return Path(where) if where else None
-
-
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 @pytest.mark.parametrize("width", list(WIDTHS))
 @pytest.mark.parametrize("name", list(FLEETS))
@@ -146,9 +127,6 @@ def test_the_page_causes_no_console_messages_and_fits_the_window(
         assert visit.page.evaluate(OVERLAP) == []
         picture = visit.page.screenshot(path=tmp_path / "page.png")
         assert len(picture) > 5000
-        shown = SHOWN.get((name, width, scheme))
-        if shown is not None and (folder := pictures()) is not None:
-            visit.page.screenshot(path=folder / f"{shown}.png")
 
 
 def test_problems_are_visible_without_scrolling(browser: Browser) -> None:

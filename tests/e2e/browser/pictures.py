@@ -1,0 +1,129 @@
+"""``make pictures``: regenerate the manual's screenshots and the README's sample output.
+
+The screenshots show the real status page in Chromium. Its targets are samples that went through the
+real planner, because a running daemon would need weeks to have keys of these ages.
+"""
+
+from __future__ import annotations
+
+import os
+import pty
+import re
+import subprocess
+import sys
+import termios
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
+from rotator.sandbox.samples import write_sample_env_file
+from rotator.sandbox.server import Sandbox
+from tests.e2e.browser.conftest import launch_chromium
+from tests.e2e.browser.test_page import serving, visiting
+from tests.unit.core.builders import DAY, HOUR
+from tests.unit.web.samples import (
+    Sample,
+    add_unhealthy_target,
+    fleet,
+    healthy_snapshot,
+    with_customers,
+)
+
+ROOT = Path(__file__).parents[3]
+OUTPUT_BLOCK = re.compile(r"(?<=<!-- output: rotation -->\n).*?(?=<!-- /output -->)", re.DOTALL)
+ROTATOR = (sys.executable, "-m", "rotator")
+
+
+def build_small_fleet() -> Sample:
+    """Return four services, one of which needs attention, and a group of customers."""
+    sample = Sample()
+    add_unhealthy_target(sample, 2)
+    for number, age in ((0, 6 * HOUR), (1, 3 * DAY), (3, 21 * DAY)):
+        sample.add(healthy_snapshot(number, age=age))
+    return with_customers(sample, 43)
+
+
+def write_screenshots(directory: Path) -> None:
+    """Write the screenshots. Each ends below a whole row or card."""
+    small = build_small_fleet()
+    pictures = (
+        ("page-desktop", small, "desktop", "light", ".row >> nth=3"),
+        ("page-dark", small, "desktop", "dark", ".row >> nth=3"),
+        ("page-phone", small, "phone", "light", ".row >> nth=1"),
+        ("page-thousand", fleet(1000, bad=140, busy=True), "desktop", "light", ".card >> nth=1"),
+    )
+    with launch_chromium() as browser:
+        for name, sample, width, scheme, last_element in pictures:
+            with (
+                serving(sample) as address,
+                visiting(browser, address, width=width, scheme=scheme) as visit,
+            ):
+                box = visit.page.locator(last_element).bounding_box()
+                size = {**visit.page.viewport_size, "height": box["y"] + box["height"] + 1}
+                path = directory / f"{name}.png"
+                visit.page.screenshot(path=path, full_page=True, clip={"x": 0, "y": 0, **size})
+                print(f"wrote {path.relative_to(ROOT)}")
+
+
+def run_on_terminal(arguments: list[str], directory: Path, environment: dict[str, str]) -> str:
+    """Run rotator on an 80-column terminal, and return the text that remains on the screen."""
+    controller, terminal = pty.openpty()
+    termios.tcsetwinsize(terminal, (24, 80))
+    streams = {"stdin": terminal, "stdout": terminal, "stderr": terminal}
+    with subprocess.Popen(
+        [*ROTATOR, *arguments], cwd=directory, env=environment, **streams
+    ) as process:
+        os.close(terminal)
+        output = b""
+        with suppress(OSError):  # Linux reports a closed terminal as an error.
+            while chunk := os.read(controller, 4096):
+                output += chunk
+    os.close(controller)
+    text = re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", output.decode())
+    # A progress message is overwritten after a carriage return.
+    text = "\n".join(line.rpartition("\r")[2].rstrip() for line in text.split("\r\n"))
+    if process.returncode:
+        sys.exit(f"`rotator {arguments[0]}` exited with {process.returncode}:\n{text}")
+    return text.strip("\n")
+
+
+def record_rotation() -> str:
+    """Follow the README's quickstart against the sandbox, and return the rotation's output.
+
+    The only edit is that the temporary home directory is written as ``~``.
+    """
+    with TemporaryDirectory() as temporary, Sandbox() as sandbox:
+        home = Path(temporary).resolve()
+        application = home / "billing"
+        application.mkdir()
+        write_sample_env_file(sandbox, home).rename(application / ".env")
+        environment = {
+            "HOME": str(home),
+            "PYTHONPATH": str(ROOT),
+            "TERM": "xterm",
+            MANAGEMENT_KEY_ENV_VAR: sandbox.management_key,
+        }
+        store = home / ".local" / "share" / "rotator"
+        options = ["--store", str(store), "--base-url", sandbox.openrouter_url]
+        run_on_terminal(["init", "--yes", *options, ".env"], application, environment)
+        environment["ROTATOR_CONFIG"] = str(application / "config.toml")
+        output = run_on_terminal(["rotate", "billing"], application, environment)
+        output = output.replace(str(home), "~")
+        if home.name in output or str(ROOT) in output:
+            sys.exit(f"the output contains a local path, so README.md was not changed:\n{output}")
+    return output
+
+
+def write_sample_output(readme: Path) -> None:
+    block = f"```text\n$ rotator rotate billing\n{record_rotation()}\n```\n"
+    text, count = OUTPUT_BLOCK.subn(lambda _: block, readme.read_text())
+    if count != 1:
+        sys.exit(f"{readme.name} must have exactly one <!-- output: rotation --> block")
+    readme.write_text(text)
+    print(f"wrote the sample output in {readme.name}")
+
+
+if __name__ == "__main__":
+    write_screenshots(ROOT / "docs" / "images")
+    write_sample_output(ROOT / "README.md")
