@@ -21,6 +21,13 @@ _QUOTABLE_VALUE = re.compile(r"[^'\\$\x00-\x1f\x7f]*")
 """Text between single quotes that all three readers take literally."""
 
 
+class UnquotableValueError(ValueError):
+    """An existing variable's new value cannot be written. The message has only the name."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"the new value of {name} cannot be quoted safely")
+
+
 def parse_env_file(text: str) -> dict[str, str]:
     """Return the variables of a file, without expanding references. The last assignment wins."""
     return {
@@ -56,6 +63,9 @@ def update_env_file(text: str, fields: Mapping[str, Any]) -> str:
     change what an application reads. New fields that a file cannot represent are left out.
 
     Variables that are not in `fields` are removed.
+
+    Raises:
+        UnquotableValueError: the file cannot represent the new value of an existing variable.
     """
     current = parse_env_file(text)
     changed = {name: value for name, value in fields.items() if current.get(name, ...) != value}
@@ -65,10 +75,15 @@ def update_env_file(text: str, fields: Mapping[str, Any]) -> str:
         if line.key is None or line.value is None:
             lines.append(original)
         elif line.key in changed:
-            lines.append(_rewrite_assignment(line, changed[line.key]))
+            # An assignment that a later one overrides may stay. The result is verified below.
+            lines.append(_rewrite_assignment(line, changed[line.key]) or original)
         elif line.key in fields:
             lines.append(original)
     kept = "".join(lines)
+    written = parse_env_file(kept) if changed else current
+    for name, value in changed.items():
+        if name in current and written.get(name, ...) != value:
+            raise UnquotableValueError(name)
     newline = "\r\n" if "\r\n" in text else "\n"
     added = "".join(
         f"{name}={_quote(value)}{newline}"
@@ -79,10 +94,10 @@ def update_env_file(text: str, fields: Mapping[str, Any]) -> str:
     return (_BOM if text.startswith(_BOM) else "") + kept + separator + added
 
 
-def _rewrite_assignment(line: Binding, value: Any) -> str:
-    """Return an assignment with a new value, and with its original layout if possible.
+def _rewrite_assignment(line: Binding, value: Any) -> str | None:
+    """Return an assignment with a new value, or None if the value cannot be quoted.
 
-    Returns "", which removes the line, if a file cannot represent the value.
+    The original layout is kept if possible.
     """
     assert line.key is not None
     if isinstance(value, str) and line.value:
@@ -94,7 +109,7 @@ def _rewrite_assignment(line: Binding, value: Any) -> str:
         if _BARE_VALUE.fullmatch(new) and parse_env_file(edited) == {line.key: value}:
             return edited
     if not can_represent(line.key, value):
-        return ""
+        return None
     layout = _ASSIGNMENT.fullmatch(line.original.string)
     edited = f"{layout['before']}{_quote(value)}{layout['after']}" if layout else ""
     return (

@@ -19,6 +19,7 @@ LAYOUTS = {
     "references": 'URL=${{HOST}}/v1\nPRICE="$5"\nKEY={key}\n',
     "duplicates": "KEY={key}\nA=1\nKEY={key}\nA=2\n",
     "inside a longer value": 'KEY="Bearer {key} for $USER"\n',
+    "overridden": 'KEY=placeholder\nKEY="Bearer {key} for $USER"\n',
     "inside json": 'KEY=\'{{"key": "{key}"}}\'\n',
     "multi-line value": 'PEM="a\nKEY=b\n"\nKEY={key}\n',
 }

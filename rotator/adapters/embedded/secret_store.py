@@ -26,7 +26,13 @@ from rotator.adapters.embedded.errors import translate_os_error
 from rotator.adapters.embedded.files import FileContent
 from rotator.adapters.embedded.versions import Versions
 from rotator.core.target import FILE_SUFFIX
-from rotator.env_file import can_represent, find_invalid_line, parse_env_file, update_env_file
+from rotator.env_file import (
+    UnquotableValueError,
+    can_represent,
+    find_invalid_line,
+    parse_env_file,
+    update_env_file,
+)
 from rotator.errors import (
     STORE,
     OutcomeUnknownError,
@@ -109,6 +115,7 @@ class EmbeddedSecretStore:
 
         Raises:
             CheckAndSetConflictError: another version is current, or the file was edited.
+            RejectedError: the file cannot represent the new value of one of its variables.
             OutcomeUnknownError: the version is committed, but the file may not be replaced yet.
         """
         operation = f"write {path}"
@@ -214,7 +221,14 @@ class EmbeddedSecretStore:
         `current` is the file's content, or None if there is no file. The new content is also
         recorded in the database, so that `_synchronize` installs it.
         """
-        content = update_env_file((current or b"").decode(), fields.reveal()).encode()
+        try:
+            content = update_env_file((current or b"").decode(), fields.reveal()).encode()
+        except UnquotableValueError as error:
+            detail = (
+                f"{error} in {self.locate_file(path)}\nremove single quotes, backslashes, dollar "
+                "signs and control characters from that variable's value"
+            )
+            raise RejectedError(STORE, f"write {path}", detail) from None
         if content == current:
             return False
         self._directory.stage(f"{path}{FILE_SUFFIX}", content)

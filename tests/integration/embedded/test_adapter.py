@@ -163,6 +163,13 @@ def test_an_edit_becomes_a_version_and_is_not_overwritten(store):
     assert store.file.read_bytes() == b"# mine\r\nexport KEY=new\r\n"
 
 
+def test_a_value_that_cannot_be_quoted_does_not_remove_its_variable(store):
+    with pytest.raises(RejectedError, match="the new value of KEY") as caught:
+        store.write("hunter2's")
+    assert "hunter2" not in str(caught.value)
+    assert (store.file.read_text(), store.read()) == ("KEY=old\n", (1, "old"))
+
+
 def test_a_typo_is_reported_instead_of_removing_the_key(store):
     store.file.write_text('# mine\nKEY="old\n')
     with pytest.raises(RejectedError, match=r"line 2 of .* delete the file to restore it"):
