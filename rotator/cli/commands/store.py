@@ -129,7 +129,10 @@ def _run_move(
         describe_switch(result.destination),
         (
             "Point every application at the new store. An application that still reads an old file "
-            "loses its key after the next rotation."
+            "loses its key after the next rotation. If you cannot switch it yet, add the old file's "
+            "absolute path to the target's `imported_from`: rotator then keeps the old key while "
+            "that file has it, provided that rotator can read the file. The shipped systemd unit "
+            "cannot read a private file or a home directory."
         ),
         "Run `rotator check`, and start the daemon.",
         (

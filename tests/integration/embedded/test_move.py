@@ -318,6 +318,20 @@ def test_an_edit_before_the_move_is_noticed_in_vault(embedded):
     assert [key["hash"] for key in ledger["retiring"]] == [previous]
 
 
+@pytest.mark.parametrize("command", ["move", "move-to-vault"])
+def test_an_old_file_can_be_watched_as_the_move_advises(embedded, command):
+    run(embedded, "rotate", "billing-api")
+    new = embedded.folder / "new"
+    moved = embedded if command == "move" else vault_twin(embedded)
+    output = run(embedded, "store", command, new if command == "move" else moved.path, "--yes")
+    text = moved.path.read_text().replace(str(embedded.store), str(new))
+    setting = f'imported_from = ["{embedded.file()}"]'
+    moved.path.write_text(text.replace("[[target]]", f"[[target]]\n{setting}"))
+    run(moved, "rotate", "billing-api")
+    assert f"The old key is still in {embedded.file()}" in run(moved, "status", code=3)
+    assert "`imported_from`" in output
+
+
 def test_a_chunked_document_refers_to_the_copies_of_its_parts():
     assert rebase_parts({"parts": [7, 9], "targets": {}}) == {"parts": [1, 1], "targets": {}}
 
