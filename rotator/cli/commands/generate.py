@@ -16,7 +16,7 @@ from rotator.services.generate.files import (
     read_shipped_file,
     write_files,
 )
-from rotator.services.generate.service_config import Platform, adapt_config
+from rotator.services.generate.service_config import Platform, adapt_config, describe_exposure
 from rotator.services.generate.systemd import (
     ServiceSettings,
     generate_units,
@@ -132,8 +132,13 @@ def service_config(
       rotator generate service-config --output /etc/rotator
       rotator generate service-config --for kubernetes > cluster.toml
     """
-    adapted = adapt_config(session.load_config(), Platform(platform), keep_token=keep_token)
+    original = session.load_config()
+    adapted = adapt_config(original, Platform(platform), keep_token=keep_token)
+    # Checked first, because the copy may replace the original.
+    exposure = describe_exposure(original, output / adapted.file.name) if output else None
     _emit([adapted.file], output, force=force)
+    if exposure:
+        warn(exposure)
     for step in adapted.next_steps:
         warn(step)
 

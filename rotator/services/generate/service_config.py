@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import stat
 import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -67,6 +68,20 @@ def adapt_config(config: Config, platform: Platform, *, keep_token: bool) -> Ser
             raise ConfigurationError((problem,)) from None
     adapted = parse(text.encode(), config.source)
     return ServiceConfig(GeneratedFile("config.toml", text), tuple(_list_steps(config, adapted)))
+
+
+def describe_exposure(config: Config, copy: Path) -> str | None:
+    """Return a warning if `copy`, which every user can read, is made from a private file.
+
+    The copy cannot be private too, because systemd chooses the service's user at each start.
+    """
+    if config.source.stat().st_mode & stat.S_IROTH:
+        return None
+    return (
+        f"{config.source} is private, but every user can read {copy}, because the service has a "
+        "user of its own: if it contains a token, for example in a hook's arguments or URL, move "
+        "the token to a file that the hook reads; see `rotator docs delivery`"
+    )
 
 
 def _plan_changes(

@@ -35,7 +35,8 @@ class ServiceSettings:
     """What the units and the wrapper need to know about an installation.
 
     Attributes:
-        warnings: what will make the service fail, unless the operator adds a drop-in.
+        warnings: what will make the service fail, unless the operator adds a drop-in, and what
+            puts its credentials at risk.
     """
 
     executable: Path
@@ -77,7 +78,8 @@ def inspect_installation(config: Config, executable: Path | None) -> ServiceSett
         raise ConfigurationError(tuple(problems))
     references = find_secret_references(config).values()
     credentials = dict.fromkeys(ref.credential for ref in references if ref.credential)
-    return ServiceSettings(program_files[0], source, tuple(credentials), tuple(_warn(config)))
+    warnings = (*_warn_if_modifiable([*program_files, source]), *_warn(config))
+    return ServiceSettings(program_files[0], source, tuple(credentials), warnings)
 
 
 def generate_units(settings: ServiceSettings) -> list[GeneratedFile]:
@@ -124,6 +126,32 @@ def _find_obstacle(path: Path) -> str | None:
                 return f"other users have no access to {part} (run `chmod o+rX {part}`)"
         except OSError as error:
             return f"{path}: {error.strerror}"
+    return None
+
+
+def _warn_if_modifiable(files: list[Path]) -> Iterator[str]:
+    """Yield a warning for each path through which an unprivileged user controls the service."""
+    for part in dict.fromkeys(filter(None, map(_find_modifiable_part, files))):
+        yield (
+            f"a user other than root can modify {part}, and so obtain the service's management "
+            "key: keep the program and the configuration in files and directories that only root "
+            "can write to; see `rotator docs install-systemd`"
+        )
+
+
+def _find_modifiable_part(path: Path) -> Path | None:
+    """Return the file, or the nearest directory above it, that a user other than root can modify."""
+    resolved = path.resolve()
+    for part in (resolved, *resolved.parents, *path.parents):
+        try:
+            status = part.stat()
+        except OSError:  # `_find_obstacle` reports that.
+            continue
+        writers = stat.S_IWOTH | (stat.S_IWGRP if status.st_gid != 0 else 0)
+        # In a sticky directory, users can replace only their own entries.
+        is_sticky = stat.S_ISDIR(status.st_mode) and status.st_mode & stat.S_ISVTX
+        if status.st_uid != 0 or (status.st_mode & writers and not is_sticky):
+            return part
     return None
 
 

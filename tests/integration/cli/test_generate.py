@@ -104,6 +104,16 @@ def test_the_service_can_read_what_is_written_under_a_strict_umask(
     assert modes == [0o755, 0o644]
 
 
+@pytest.mark.parametrize(("mode", "warns"), [(0o600, True), (0o640, True), (0o644, False)])
+def test_a_public_copy_of_a_private_configuration_gets_a_warning(
+    config: Path, tmp_path: Path, mode: int, warns: bool
+) -> None:
+    config.chmod(mode)
+    result = generate(config, "service-config", "--output", tmp_path / "etc")
+    assert result.exit_code == 0
+    assert ("every user can read" in " ".join(result.stderr.split())) is warns
+
+
 @pytest.mark.usefixtures("visible")
 @pytest.mark.parametrize(("what", "files"), [("systemd", 3), ("wrapper", 1)])
 def test_units_name_the_program_the_configuration_and_its_credentials(
@@ -134,6 +144,25 @@ def test_a_program_that_the_service_cannot_run_is_refused(
     assert (result.exit_code, result.stdout) == (2, "")
     assert cause in result.stderr
     assert "python3 -m venv /opt/rotator" in result.stderr
+
+
+@pytest.mark.usefixtures("visible")
+@pytest.mark.parametrize("name", ["config.toml", "program"])
+def test_a_file_that_other_users_can_modify_gets_a_warning(
+    config: Path, tmp_path: Path, name: str
+) -> None:
+    (tmp_path / "program").touch()
+    (tmp_path / name).chmod(0o666)
+    result = generate(config, "systemd", "--executable", tmp_path / "program")
+    assert result.exit_code == 0
+    assert f"other than root can modify {tmp_path / name}," in " ".join(result.stderr.split())
+
+
+def test_a_file_is_modifiable_through_its_directory(tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to("/bin/sh")
+    tmp_path.chmod(0o777)
+    assert systemd._find_modifiable_part(tmp_path / "link") == tmp_path
+    assert systemd._find_modifiable_part(Path("/bin/sh")) is None
 
 
 def test_a_configuration_that_the_service_cannot_read_is_refused(config: Path) -> None:
