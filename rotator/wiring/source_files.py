@@ -28,12 +28,15 @@ def digest_assigned_keys(text: Secret) -> frozenset[str]:
     return frozenset(key.sha256() for value in values for key in value.extract_keys())
 
 
-def read_key_digests(path: str) -> frozenset[str]:
-    """Return the SHA-256 of each key that a file assigns, or nothing if it cannot be read.
+def read_key_digests(path: str) -> frozenset[str] | None:
+    """Return the SHA-256 of each key that a file assigns, or None if the file is unreadable.
 
-    A missing file is normal after a switch, and a hardened daemon cannot read home directories.
+    A missing file is normal after a switch, and assigns no key. An unreadable file may still assign
+    one: for example, a hardened daemon cannot read home directories.
     """
     try:
         return digest_assigned_keys(read_source_file(Path(path)))
-    except OSError:
+    except (FileNotFoundError, NotADirectoryError):
         return frozenset()
+    except OSError:
+        return None

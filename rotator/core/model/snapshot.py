@@ -266,6 +266,8 @@ class Snapshot:
         unmanaged_refs: by hash, the fields that hold the key now and are not in the configuration.
         source_files: by the SHA-256 of a key, the files in `imported_from` that assign it. They are
             read only while the target has retiring keys.
+        unreadable_source_files: the files in `imported_from` that could not be read, other than
+            missing ones.
         secret_file: the embedded store's file for the secret of a target with `imported_from`.
         peer_entries: by hash, the key's records in other targets' ledgers.
         sibling_ledgers: the ledgers of the same customer in other groups that use the same field.
@@ -304,6 +306,7 @@ class Snapshot:
     known_refs: Mapping[str, frozenset[SecretRef]] = field(default_factory=dict)
     unmanaged_refs: Mapping[str, tuple[UnmanagedRef, ...]] = field(default_factory=dict)
     source_files: Mapping[str, tuple[str, ...]] = field(default_factory=lambda: EMPTY_MAPPING)
+    unreadable_source_files: tuple[str, ...] = ()
     secret_file: str | None = None
     peer_entries: Mapping[str, tuple[PeerEntry, ...]] = field(default_factory=dict)
     sibling_ledgers: tuple[Ledger, ...] = ()

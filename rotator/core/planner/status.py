@@ -27,7 +27,11 @@ from rotator.core.rules.drain import (
     compute_stage_with_peers,
     get_retirement_policy,
 )
-from rotator.core.rules.source_files import check_imported_key_in_use, check_key_in_source_file
+from rotator.core.rules.source_files import (
+    check_imported_key_in_use,
+    check_key_in_source_file,
+    check_source_file_unreadable,
+)
 from rotator.core.rules.spending_readings import apply_reading
 from rotator.core.spending.byok import check_byok_over_limit
 from rotator.core.spending.limits import build_configured_budget, build_served_key_budget
@@ -243,6 +247,7 @@ def _collect_observed_findings(
         if not_switched := (
             check_key_in_source_file(snapshot, key_status.key)
             or check_imported_key_in_use(snapshot, key_status.key)
+            or check_source_file_unreadable(snapshot, key_status.key)
         ):
             yield not_switched
 

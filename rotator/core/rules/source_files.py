@@ -53,6 +53,23 @@ def check_imported_key_in_use(snapshot: Snapshot, entry: RetiringKey) -> Finding
     return Finding(Reason.NOT_SWITCHED, detail, entry.hash)
 
 
+def check_source_file_unreadable(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
+    """Return a finding if the imported key may still be in a file that rotator cannot read.
+
+    This finding does not block the disable, because the file may never become readable.
+    """
+    files = snapshot.unreadable_source_files
+    if not files or entry.minted_by_us or not _is_awaiting_drain(snapshot, entry):
+        return None
+    detail = (
+        f"rotator cannot read {format_names(files)}, so it cannot tell whether the application was "
+        "switched, and will disable the old key once it is unused. Make sure that the application "
+        f"loads {_format_location(snapshot)}, then remove `imported_from` from the target to end "
+        "this warning."
+    )
+    return Finding(Reason.NOT_SWITCHED, detail, entry.hash)
+
+
 def _is_awaiting_drain(snapshot: Snapshot, entry: RetiringKey) -> bool:
     """Return whether a key still works, and will be disabled as soon as it counts as unused."""
     if entry.disabled_at is not None or entry.removal is not RemovalMode.AFTER_GRACE:
@@ -65,5 +82,9 @@ def _is_awaiting_drain(snapshot: Snapshot, entry: RetiringKey) -> bool:
 
 def _format_switch_advice(snapshot: Snapshot) -> str:
     """Return the advice to point an application at the target's file or secret."""
-    location = snapshot.secret_file or f"the secret {snapshot.target.secret.path}"
-    return f"Make the application load {location} instead, and restart it."
+    return f"Make the application load {_format_location(snapshot)} instead, and restart it."
+
+
+def _format_location(snapshot: Snapshot) -> str:
+    """Return where applications read the target's key: its file, or its secret in Vault."""
+    return snapshot.secret_file or f"the secret {snapshot.target.secret.path}"

@@ -131,6 +131,9 @@ def observe(
         outgoing_keys = _select_outgoing_keys(target, observed_ledger.ledger)
     unmanaged_refs = {key.hash: find_unmanaged_refs(context, target, key) for key in outgoing_keys}
     vault_now, deletion_time = max(record.vault_time, metadata.vault_time), metadata.deletion_time
+    source_files, unreadable_source_files = _read_source_files(
+        context, target.imported_from if outgoing_keys else ()
+    )
     secret_file = context.locate_file(target.secret.path) if target.imported_from else None
     snapshot = replace(
         build_ledger_only_snapshot(context, target, observed_ledger, vault_now),
@@ -142,7 +145,8 @@ def observe(
         may_read_values=may_read_values,
         unmanaged_refs={key_hash: refs for key_hash, refs in unmanaged_refs.items() if refs}
         or EMPTY_MAPPING,
-        source_files=_read_source_files(context, target) if outgoing_keys else EMPTY_MAPPING,
+        source_files=source_files,
+        unreadable_source_files=unreadable_source_files,
         secret_file=None if secret_file is None else str(secret_file),
         sibling_ledgers=_read_sibling_ledgers(context, target),
     )
@@ -161,13 +165,19 @@ def _select_outgoing_keys(target: Target, ledger: Ledger) -> tuple[TrackedKey, .
     return ledger.retiring if deactivation_reason is None else ledger.list_tracked_keys()
 
 
-def _read_source_files(context: Context, target: Target) -> Mapping[str, tuple[str, ...]]:
-    """Return, by the SHA-256 of a key, the files in the target's `imported_from` that assign it."""
+def _read_source_files(
+    context: Context, paths: tuple[str, ...]
+) -> tuple[Mapping[str, tuple[str, ...]], tuple[str, ...]]:
+    """Return the files that assign each key, by its SHA-256, and the files that are unreadable."""
     files: dict[str, tuple[str, ...]] = {}
-    for path in target.imported_from:
-        for digest in context.read_key_digests(path):
+    unreadable = []
+    for path in paths:
+        digests = context.read_key_digests(path)
+        if digests is None:
+            unreadable.append(path)
+        for digest in digests or ():
             files[digest] = (*files.get(digest, ()), path)
-    return files or EMPTY_MAPPING
+    return files or EMPTY_MAPPING, tuple(unreadable)
 
 
 def _read_sibling_ledgers(context: Context, target: Target) -> tuple[Ledger, ...]:

@@ -217,6 +217,19 @@ def test_idle_application_keeps_its_key_while_its_file_assigns_it(user, notifica
     assert not user.account.works(user.hash)
 
 
+def test_unreadable_file_is_reported_but_does_not_keep_the_key(user, notifications):
+    user.env.unlink()
+    user.env.mkdir()  # unreadable for root too
+    assert NOT_SWITCHED in user.wait(minutes=1, code=3)
+    assert NOT_SWITCHED in notifications[-1]["message"]
+    assert f"cannot read {user.env}" in user.run("status", code=3)
+    assert user.account.works(user.hash)
+    user.wait(days=5)
+    assert not user.account.works(user.hash)
+    user.run("rotate", "billing")
+    assert NOT_SWITCHED not in user.run("status"), "only the imported key can be in the file"
+
+
 def test_use_is_reported_during_the_grace_period_without_the_file(user, notifications):
     user.env.unlink()
     user.account.spend(user.hash, 0.01)  # a request just after the rotation is normal
