@@ -46,7 +46,7 @@ def adopt(
 
     The daemon automatically adopts any key of your OpenRouter account that it finds in a target's
     secret. Use this command to adopt the key immediately. If the key is already overdue for rotation,
-    it is then kept until its next scheduled rotation.
+    this command also restarts its schedule, so that its age counts from the adoption.
 
     Use --all after you restore Vault from a backup, because the backup does not know about keys that
     were created later. These keys become old keys, and are disabled and deleted as after any

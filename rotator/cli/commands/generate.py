@@ -86,7 +86,7 @@ def systemd(
 def wrapper(
     session: CliSession, *, executable: Path | None, output: Path | None, force: bool
 ) -> None:
-    """Generate a script named `rotator` for root.
+    """Generate a `rotator` wrapper script for root to run.
 
     The script runs commands with the user and the credentials of the systemd service.
 
@@ -123,8 +123,8 @@ def service_config(
 ) -> None:
     """Adapt your configuration to systemd, a container or Kubernetes.
 
-    The result refers to secrets, the audit trail and the embedded store where the installation
-    guide puts them. A login with a Vault token becomes an AppRole or Kubernetes login. Other
+    The new configuration uses the installation guide's paths for secrets, the audit trail and the
+    embedded store. A login with a Vault token becomes an AppRole or Kubernetes login. Other
     settings and comments are kept. The secrets that you must provide are listed on standard error.
 
     \b

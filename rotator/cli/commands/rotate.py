@@ -98,9 +98,10 @@ def rotate(
     have to be running. If another process is changing the target, the command waits until --timeout.
 
     If the key has leaked, add --compromised to also revoke (disable) all old keys immediately. Other
-    targets that use one of these keys get a new key too. The command then waits at most 3 seconds for
-    another process. If no new key can be published, the leaked key stays enabled, and the error shows
-    the `rotator leaked` command that revokes it anyway.
+    targets that use one of these keys get a new key too. With this option, the command waits at
+    most 3 seconds for another process that is changing the target. If no new key can be published,
+    the leaked key stays enabled, and the error shows the `rotator leaked` command that revokes it
+    anyway.
 
     \b
     Examples:

@@ -39,7 +39,7 @@ def store() -> None:
 @_yes_option
 @pass_session
 def move(session: CliSession, directory: str, *, dry_run: bool, yes: bool) -> int:
-    """Move the embedded store to another directory. No key changes.
+    """Move the embedded store to another directory. Keys stay the same.
 
     Stop the daemon first. Afterwards, set `store.path` to DIR, and point your applications at the
     files in DIR: the old files stay, but get no new keys. If the command is interrupted, run it
@@ -66,7 +66,7 @@ def move(session: CliSession, directory: str, *, dry_run: bool, yes: bool) -> in
 @_yes_option
 @pass_session
 def move_to_vault(session: CliSession, vault_config: str, *, dry_run: bool, yes: bool) -> int:
-    """Move the embedded store to Vault. No key changes.
+    """Move the embedded store to Vault. Keys stay the same.
 
     NEW_CONFIG is a copy of the configuration with [vault] in place of [store]. Served keys, old
     keys with their grace periods, customers, spending and holds are kept.

@@ -65,9 +65,9 @@ class _CustomerGroup(click.Group):
 def customer() -> None:
     """Manage customers, who each get their own key and spending limit.
 
-    Customers belong to a group, which is a [[group]] table in the configuration. Instead of running
-    these commands, your sign-up service can make the same changes by writing the group's customer
-    list in the store.
+    Customers belong to a group, which is a [[group]] table in the configuration. If you use Vault,
+    your sign-up service can make the same changes as these commands by writing the group's customer
+    list.
 
     The earlier name of this command, `rotator member`, still works.
 
