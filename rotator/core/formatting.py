@@ -58,7 +58,10 @@ def format_age(seconds: float) -> str:
 
 
 def format_money(amount: float | None) -> str:
-    """Format US dollars rounded to cents, such as ``$50`` or ``$1,234.50``; ``?`` if unknown."""
+    """Format US dollars rounded to cents, such as ``$50`` or ``$1,234.50``; ``?`` if unknown.
+
+    A positive amount that would round to zero is ``under $0.01``.
+    """
     if amount is None:
         return "?"
     return "under $0.01" if 0 < amount < 0.005 else f"${amount:,.2f}".removesuffix(".00")

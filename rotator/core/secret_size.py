@@ -39,7 +39,8 @@ def split_into_chunks(
 ) -> Iterator[dict[str, dict[str, Any]]]:
     """Split a document into chunks that each fit in a secret. Yields at least one chunk.
 
-    Every chunk has all top-level fields, each with a share of that field's entries.
+    Every chunk has all top-level fields, each with a share of that field's entries. An entry that
+    is too large by itself is not split, so its chunk exceeds the limit.
 
     Args:
         fields: the entries of each top-level field. Chunks are filled in this order.

@@ -94,7 +94,9 @@ class Group:
     def apply_plan(self, customer: Customer) -> Customer:
         """Return the customer with their plan's current limit, period and policy.
 
-        A customer without a plan, or whose plan is no longer configured, is returned unchanged.
+        A customer without a plan, or whose plan is no longer configured, is returned unchanged. On
+        a prepaid plan, the customer keeps their own limit (0 if they have none) as a lifetime
+        limit.
         """
         plan = self.plans.get(customer.plan) if customer.plan is not None else None
         if plan is None:
@@ -110,7 +112,10 @@ class Group:
         return plan is not None and plan.prepaid
 
     def includes_prepaid_plan(self, plan: object) -> bool:
-        """Return whether a raw `plan` setting, possibly a schedule, ever names a prepaid plan."""
+        """Return whether a raw `plan` setting, possibly a schedule, ever names a prepaid plan.
+
+        An invalid schedule is not an error: only the steps before the invalid part count.
+        """
         with suppress(InvalidSettingError):
             plans = (
                 self.plans.get(plan_name) for _, plan_name in parse_schedule("plan", str(plan))
@@ -143,7 +148,11 @@ class Group:
         return floor(100 * self.max_limit * factor) / 100
 
     def _cap_key_settings(self, key: KeySettings) -> KeySettings:
-        """Return key settings whose limit and period together stay within `max_limit`."""
+        """Return key settings whose limit and period together stay within `max_limit`.
+
+        A finite lifetime limit is returned unchanged. Otherwise, a capped limit that has no period
+        gets the group's period, or a monthly one.
+        """
         reset = key.limit_reset
         if reset in (None, NEVER_RESETS):
             if key.limit is not None and key.limit < inf:
@@ -201,7 +210,10 @@ class Group:
         return inf if limit is None else limit
 
     def describe_relative_limit_error(self, customer: Customer, change: float) -> str:
-        """Return the error for a relative limit such as ``+10``, with the amount to use."""
+        """Return the error for a relative limit such as ``+10``, with the amount to use.
+
+        If the customer has no limit, the error only asks for an absolute amount.
+        """
         key = self.resolve_key_settings(customer)
         if key.limit is None or key.limit == inf:
             return (

@@ -38,7 +38,8 @@ def find_ignored_stops(sync_result: SyncResult, records: Mapping[str, Any]) -> d
     """Return, for each active customer, a field of their record that seems to request a stop.
 
     The field's name consists only of known words, so it is safe to print. Its value may be a
-    secret.
+    secret. Customers without such a field are omitted. So are those whose stop is already scheduled
+    or deferred, and those whose record cannot be parsed.
     """
     stops: dict[str, str] = {}
     deferred = set(sync_result.deferred_stops)

@@ -187,6 +187,8 @@ def encode_roster(
 ) -> dict[str, Any]:
     """Encode a roster as compact JSON, with as much of its write history as fits.
 
+    The record of a stale write is also omitted if it does not fit. Customers are never omitted.
+
     Args:
         version: the version that the stored document has or will have. Release 3 preserves the
             `writes` field without updating it, so the history is valid only in the version that it

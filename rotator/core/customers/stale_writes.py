@@ -67,7 +67,11 @@ def replay_list_versions(
 
 
 def extend_write_history(before: Roster, after: Roster) -> tuple[ListWrite, ...]:
-    """Return the write history of `before`, extended by the changes from `before` to `after`."""
+    """Return the write history of `before`, extended by the changes from `before` to `after`.
+
+    Nothing is added if no customer's list entry changed. Only the latest `_MAX_WRITE_HISTORY`
+    writes are kept.
+    """
     write = {
         name: previous
         for name, customer in after.customers.items()
@@ -108,7 +112,10 @@ def find_reverted_customers(roster: Roster, fields: Mapping[str, Any]) -> frozen
 
 
 def differs_from_roster(roster: Roster, fields: Mapping[str, Any], names: Iterable[str]) -> bool:
-    """Return whether a list's entry differs from the roster for any of the named customers."""
+    """Return whether a list's entry differs from the roster for any of the named customers.
+
+    A customer or a setting that the list omits is no difference. An unparsable entry is one.
+    """
     return any(
         name in fields
         and not _entry_matches(fields, name, _to_list_entry(roster.customers.get(name)))
@@ -152,7 +159,8 @@ def _entry_matches(
     """Return whether a customer's entry in a list is consistent with the given settings.
 
     A setting that the entry omits is consistent with any value. If `settings` is None, the customer
-    must be absent from the list.
+    must be absent from the list. Otherwise, an absent or unparsable entry does not match. If
+    `settings` has a plan, only the state, the plan and a prepaid limit are compared.
     """
     if settings is None or name not in fields:
         return settings is None and name not in fields
@@ -166,7 +174,7 @@ def _entry_matches(
 
 
 def _try_parse_settings(value: Any) -> Mapping[str, Any] | None:
-    """Parse one customer's settings, or return None if they are invalid."""
+    """Parse a customer's list entry, or return None if it is not a JSON object."""
     try:
         return parse_settings(value)
     except InvalidSettingError:

@@ -70,6 +70,11 @@ def sync_roster(
 ) -> SyncResult:
     """Apply a customer list and the group's plans to a roster, and defer excess stops.
 
+    Scheduled changes that are due are applied too. An invalid entry is reported in the result's
+    `errors`, and only a suspension or an end in it takes effect. A customer who is missing from the
+    list is kept, unless they ended more than a quarantine and a day ago. The returned roster has no
+    write history and no record of a stale write.
+
     Args:
         before: the current roster.
         fields: the customer list's entries by id; empty if the secret is deleted.
@@ -165,7 +170,9 @@ def _limit_settings(customer: Customer) -> tuple[object, ...]:
 def may_lower_limits(group: Group, before: Roster, after: Roster) -> bool:
     """Return whether any customer's limit may be lower than before, so that spending must be read.
 
-    A changed period or schedule counts too, because it may lower the limit in effect.
+    A changed period or schedule counts too, because it may lower the limit in effect. New and
+    removed customers do not count. Nor does a customer who is now inactive or has a limit below $1,
+    because that is a stop whatever they have spent.
     """
     pairs = ((previous, after.customers.get(name)) for name, previous in before.customers.items())
     return any(
@@ -185,7 +192,9 @@ def _advance_schedules(
 ) -> Customer | None:
     """Apply the scheduled changes that are due, and end an expired limit increase.
 
-    These changes do not count as new stops, because they were accepted when they were written.
+    These changes do not count as new stops, because they were accepted when they were written. If
+    the scheduled settings are no longer valid, only the scheduled state is applied, and the other
+    schedules are dropped. A `customer` of None, who is new, gives None.
     """
     if (
         customer is not None
@@ -217,6 +226,9 @@ def _has_new_scheduled_stop(
 ) -> bool:
     """Return whether new schedules stop a customer on a future day when the old ones would not.
 
+    The result is False for a new customer (`previous` is None), but the schedules are still
+    validated.
+
     Raises:
         InvalidSettingError: the settings become invalid on one of the scheduled days.
     """
@@ -239,7 +251,10 @@ def _is_stopped_by_change(
     spending: SpendingReading | None,
     now: datetime,
 ) -> bool:
-    """Return whether new settings leave a customer unable to spend, who could spend before."""
+    """Return whether new settings leave a customer unable to spend, who could spend before.
+
+    A customer cannot spend if they are inactive, or if their limit is below $1 or already reached.
+    """
     old_limit, new_limit = group.effective_limit(previous), group.effective_limit(customer)
     if new_limit < _MIN_USABLE_LIMIT_USD <= old_limit:
         return True
@@ -295,6 +310,10 @@ def _apply_settings(
     spending: SpendingReading | None,
 ) -> Customer:
     """Validate a list entry and apply it to a customer. Omitted settings stay unchanged.
+
+    If `previous` is None, the customer is new, and active by default. Schedules are evaluated at
+    `now`. A group that is not primary applies only the state. For a customer on a plan, an
+    individual limit, period and policy are ignored, except for a prepaid limit.
 
     Raises:
         InvalidSettingError: the id or the entry is invalid.
@@ -454,7 +473,10 @@ def _has_overridden_settings(group: Group, customer: Customer, entry: Any) -> bo
 
 
 def _apply_stop_only(previous: Customer, entry: Any, now: datetime) -> Customer:
-    """Apply only a suspension or an end from an invalid entry, so that an error cannot block it."""
+    """Apply only a suspension or an end from an invalid entry, so that an error cannot block it.
+
+    Returns `previous` if that customer is not active, or if the entry has no readable stop.
+    """
     try:
         state = parse_settings(entry).get("state")
         state = evaluate_schedule("state", str(state), now)

@@ -215,7 +215,10 @@ def _count_common_folders(locations: Iterable[KeyLocation]) -> dict[str, int]:
 
 
 def slugify(parts: Iterable[str]) -> str:
-    """Join path parts into a valid target name. If it is too long, its end is kept."""
+    """Join path parts into a valid target name. If it is too long, its end is kept.
+
+    The name is "key" if the parts contain no ASCII letter or digit.
+    """
     text = _INVALID_NAME_CHARS.sub("-", "-".join(parts).lower()).strip("-")
     return text[-_MAX_TARGET_NAME_CHARS:].strip("-") or "key"
 

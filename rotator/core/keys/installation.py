@@ -169,6 +169,8 @@ def adopt_installation(
 ) -> Installation:
     """Return the installation after an operator confirmed that it owns all keys with its id.
 
+    The installation also takes the configured instance name, which is how a rename is accepted.
+
     Args:
         stored: the stored installation, or None if it is lost and has to be recovered from the
             keys.

@@ -49,7 +49,9 @@ class LeakAssessment:
     def targets_at_risk(self) -> tuple[str, ...]:
         """The targets that may be serving the key, but cannot be given a new key first.
 
-        If the key's marker names one of the unreadable targets, only that target is at risk.
+        If the key's marker names one of the unreadable targets, only that target is at risk. A
+        target of another configuration that may serve the key takes precedence, and is then the
+        only result.
         """
         if self.unconfigured_target:
             return (self.unconfigured_target,)
@@ -151,7 +153,13 @@ MANUAL_DELETE_ADVICE = f"Run the command again, or delete the key yourself at {C
 
 
 def choose_stop_strategy(leak: LeakAssessment) -> StopStrategy:
-    """Return the strategy that stops a leaked key with the least disruption to applications."""
+    """Return the strategy that stops a leaked key with the least disruption to applications.
+
+    A management key or another account's key must be stopped manually. A served key is replaced and
+    an old key is retired, even if it is already invalid. Any other working key is disabled, unless
+    another installation created it. Any other invalid key needs no action, unless it is listed and
+    a target that rotator cannot check may serve it.
+    """
     role, target = leak.owner.role, leak.owner.target or ""
     if leak.management_key_source is not None:
         replace_advice = f"Create a new management key at {MANAGEMENT_KEYS_URL}, and store it in the location that {leak.management_key_source} specifies."

@@ -203,7 +203,10 @@ class IssuedKey:
 
     @property
     def is_limit_exhausted(self) -> bool:
-        """Whether OpenRouter rejects the key's requests because its limit is reached."""
+        """Whether OpenRouter rejects the key's requests because its limit is reached.
+
+        False if the key has no limit, or if the remaining amount is unknown.
+        """
         return (
             self.limit is not None
             and self.limit_remaining is not None
@@ -318,7 +321,10 @@ def _format_optional_limit(amount: float | None, reset: LimitReset | None) -> st
 
 
 def _is_rounded_down(requested: float | None, actual: float | None) -> bool:
-    """Return whether the actual limit equals the requested one, or is at most a cent lower."""
+    """Return whether the actual limit equals the requested one, or is at most a cent lower.
+
+    False if either limit is None (unlimited), even if both are.
+    """
     return requested is not None and actual is not None and requested - _CENT <= actual <= requested
 
 

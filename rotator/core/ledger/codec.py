@@ -270,7 +270,11 @@ def _build_optional_decoder(decode: Decoder) -> Decoder:
 def _build_enum_decoder(
     enum_type: Any, members: Mapping[str, Any], location: str, *, lenient: bool
 ) -> Decoder:
-    """Build a decoder for an enum or `Literal`. An unknown value implies a newer release."""
+    """Build a decoder for an enum or `Literal`. An unknown value implies a newer release.
+
+    The decoder raises `LedgerDecodeError` for such a value, unless `lenient` is true and the type
+    has a substitute in `_LENIENT_ENUM_FALLBACKS`.
+    """
 
     def decoder(value: Any) -> Any:
         if not isinstance(value, str) or not value.isidentifier():
@@ -296,7 +300,10 @@ def _build_tuple_decoder(decode: Decoder, location: str) -> Decoder:
 
 
 def _build_dataclass_decoder(dataclass_type: Any, location: str, *, lenient: bool) -> Decoder:
-    """Build a decoder from a JSON object to a dataclass. Fields with defaults are optional."""
+    """Build a decoder from a JSON object to a dataclass. Fields with defaults are optional.
+
+    The decoder raises `LedgerDecodeError` for an unknown field, or skips it if `lenient` is true.
+    """
     by_name = {field.stored.name: field for field in _get_stored_fields(dataclass_type)}
     decoders = {
         name: _build_decoder(field.annotation, f"{location}.{name}", lenient=lenient)

@@ -69,7 +69,11 @@ def to_retiring_key(
 
 
 def _retire_served_key(ledger: Ledger, *, since: datetime, why: Reason) -> Ledger:
-    """Move the served key, if any, to the retiring keys. A borrowed key is only forgotten."""
+    """Move the served key, if any, to the retiring keys. A borrowed key is only forgotten.
+
+    A borrowed key that leaked does retire. If a key is withdrawn after rotator disabled it for a
+    deactivation, it retires as disabled since that deactivation.
+    """
     if ledger.served is None:
         return ledger
     if ledger.served.is_read_only:
@@ -108,7 +112,10 @@ def _is_awaiting_disable(entry: RetiringKey) -> bool:
 
 
 def _restart_grace(entry: RetiringKey, at: datetime) -> RetiringKey:
-    """Restart the grace period of a key that may have been served until `at`; keep its deadline."""
+    """Restart the grace period of a key that may have been served until `at`; keep its deadline.
+
+    The start never moves back. The time since which the key's spending was unchanged is cleared.
+    """
     if at > entry.since and _is_awaiting_disable(entry):
         entry = replace(entry, first_since=entry.first_since or entry.since)
     return replace(entry, since=max(entry.since, at), quiet_since=None)
@@ -130,7 +137,10 @@ class MarkCompromised:
     all_keys: bool = True
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Flag the served key as leaked, and with `all_keys` the retiring keys too."""
+        """Flag the served key as leaked, and with `all_keys` the retiring keys too.
+
+        Those become due for immediate removal. A key left behind at a former path is not flagged.
+        """
         if ledger.served is not None:
             ledger = replace(ledger, served=replace(ledger.served, compromised=True))
         for entry in ledger.retiring if self.all_keys else ():
@@ -147,7 +157,11 @@ class MarkKeyCompromised:
     key: str
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Flag the served or retiring key as leaked. An untracked key changes nothing."""
+        """Flag the served or retiring key as leaked. An untracked key changes nothing.
+
+        A retiring key becomes due for immediate removal. A key left behind at a former path is not
+        flagged.
+        """
         if ledger.served is not None and ledger.served.hash == self.key:
             return replace(ledger, served=replace(ledger.served, compromised=True))
         entry = ledger.find_retiring_key(self.key)
@@ -171,7 +185,11 @@ class ClearKeyCompromised:
 
 
 def _mark_retiring_key_compromised(ledger: Ledger, entry: RetiringKey) -> Ledger:
-    """Mark a retiring key for immediate removal, unless it is still served at a former path."""
+    """Mark a retiring key for immediate removal, unless it is still served at a former path.
+
+    The key is also flagged as leaked, and an earlier disable is forgotten, so that the key is
+    disabled again.
+    """
     if entry.removal is RemovalMode.NEVER:
         return ledger
     return ledger.with_retiring_key(
@@ -438,6 +456,7 @@ class PromoteKey:
 
         If the field was empty, the grace period and deadline of the last retired key restart,
         unless that key is due for immediate removal. The claim's `lost_limit` moves to the ledger.
+        A key that the ledger flags as leaked keeps the flag, unless `clears_compromised` is set.
         """
         # Take the flag from the ledger that is being edited, not from `self.served`: another
         # process may have marked the key as leaked since this edit was built.
@@ -607,7 +626,8 @@ def _get_remaining_failure(ledger: Ledger, entry: RetiringKey | None) -> Failure
     """Return the failure that stays recorded after a key is disabled or deleted, or None.
 
     Such a step normally clears the failure and its backoff. It does not if it only cleaned up after
-    a failed rotation, or if a leaked key is still served.
+    a failed rotation, or if a leaked key is still served. It also stays if `entry` is None, which
+    means that the key is not a retiring key.
     """
     serves_leaked_key = ledger.served is not None and ledger.served.compromised
     return ledger.failure if entry is None or entry.never_served or serves_leaked_key else None

@@ -661,7 +661,10 @@ class Ledger:
         return next((key for key in self.retiring if key.hash == key_hash), None)
 
     def with_audit_head(self, head: AuditHead) -> Ledger:
-        """Return a copy that records a new head for one audit trail."""
+        """Return a copy that records a new head for one audit trail.
+
+        Only the `MAX_AUDIT_HEADS` most recently written trails are kept.
+        """
         others = tuple(recorded for recorded in self.audit_heads if recorded.trail != head.trail)
         return replace(self, audit_heads=(*others, head)[-MAX_AUDIT_HEADS:])
 
@@ -677,7 +680,10 @@ class Ledger:
         return replace(self, retiring=tuple(key for key in self.retiring if key.hash != key_hash))
 
     def with_abandoned_nonce(self, nonce: str) -> Ledger:
-        """Return a copy that records the nonce of an abandoned attempt to create a key."""
+        """Return a copy that records the nonce of an abandoned attempt to create a key.
+
+        Only the latest `MAX_ABANDONED_NONCES` nonces are kept.
+        """
         others = tuple(recorded for recorded in self.abandoned if recorded != nonce)
         return replace(self, abandoned=(*others, nonce)[-MAX_ABANDONED_NONCES:])
 

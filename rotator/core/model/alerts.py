@@ -82,7 +82,11 @@ def build_target_alerts(
 
 
 def find_new_alerts(sent: SentAlerts, current: Mapping[str, AlertSet]) -> Iterator[tuple[str, str]]:
-    """Yield the subject and text of each unsent alert, and of each subject's resolved message."""
+    """Yield the subject and text of each unsent alert, and of each subject's resolved message.
+
+    A resolved message is yielded only if the subject has sent alerts on record and no active ones.
+    An alert that is on record under its legacy name counts as sent.
+    """
     for subject, alert_set in sorted(current.items()):
         sent_names = sent.get(subject, {})
         for name, text in alert_set.alerts.items():
@@ -97,7 +101,9 @@ def mark_alerts_sent(
 ) -> dict[str, dict[str, datetime]]:
     """Return the record of sent alerts after the current ones were sent.
 
-    A resolved alert is dropped from the record, so that it is sent again if the problem returns.
+    A resolved alert is dropped from the record, so that it is sent again if the problem returns. An
+    alert that another process sent after the observation is kept. A subject that is missing from
+    `current` keeps each alert for 90 days after it was sent.
     """
     updated: dict[str, dict[str, datetime]] = {}
     for subject in sent.keys() | current.keys():

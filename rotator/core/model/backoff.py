@@ -47,6 +47,7 @@ class RejectionStreak:
         """Return when the named target may retry. The wait grows with the streak's duration.
 
         Each target has its own jitter, so one retries first, and its rejection delays the others.
+        If the latest rejection is in the future, the clock was set back, and the result is `now`.
         """
         if self.last_rejected_at > now:  # the clock was set back
             return now
@@ -115,7 +116,10 @@ def build_next_failure(
 def shorten_wait_before_expiry(
     wait: timedelta, expires_at: datetime | None, now: datetime
 ) -> timedelta:
-    """Shorten a backoff so that many more retries fit in before the served key expires."""
+    """Shorten a backoff so that many more retries fit in before the served key expires.
+
+    The wait is unchanged if the key never expires (None) or has already expired.
+    """
     if expires_at is None or expires_at <= now:
         return wait
     remaining = expires_at - now

@@ -59,7 +59,9 @@ def compute_new_key_expiry(snapshot: Snapshot, predecessor: TrackedKey | None) -
 def _get_inherited_lifetime(key: TrackedKey) -> timedelta | None:
     """Return the lifetime that a key's successor inherits, or None if it inherits no expiry.
 
-    It is rounded to minutes, or small clock differences would add up from one key to the next.
+    It is rounded to minutes, or small clock differences would add up from one key to the next. A
+    key that rotator created passes its lifetime on only if it is marked `lifetime_kept` and not
+    `temporary`.
     """
     if key.expires_at is None or key.minted_at is None:
         return None

@@ -113,7 +113,8 @@ class OperatorRequest:
         """Return whether the ledger's served key fulfills this request.
 
         The key must come from a rotation, by any process, that published it after the request
-        began. For a `single_key` request, any key other than the leaked one is enough.
+        began. For a `single_key` request, any key other than the leaked one is enough. The result
+        is False while the request has no baseline, or while no key is served.
         """
         served = ledger.served
         if self.single_key and self.baseline is not None:

@@ -23,6 +23,8 @@ def is_untracked(snapshot: Snapshot, key: IssuedKey) -> bool:
     Some keys with the marker are too old to be evidence of that: those from before the ledger
     existed (it may have been lost), from before an operator ran `rotator adopt --all`, or from
     before the copy began to create keys under its own installation id.
+
+    A key also does not count if another target serves it, or if its creation time is unknown.
     """
     ledger, marker = snapshot.ledger, snapshot.find_own_marker(key)
     if marker is None or key.created_at is None or ledger.accounts_for_key(key.hash, marker.nonce):

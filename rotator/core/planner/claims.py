@@ -24,7 +24,8 @@ def build_claim(
     """Return a new claim for this process, based on the observed version of the secret.
 
     The engine and recovery compare that version with the secret's current one to detect writes that
-    happened after the action was planned.
+    happened after the action was planned. For an emergency, the timeout is at most
+    `EMERGENCY_CLAIM_TIMEOUT`, unless the ledger records a failure.
 
     Args:
         key: hash of the key to disable, delete or roll back to.

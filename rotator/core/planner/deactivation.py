@@ -35,7 +35,10 @@ from rotator.core.spending.limits import plan_limits
 def plan_deactivation(snapshot: Snapshot) -> Plan | None:
     """Plan to record a deactivation or its end, or plan the next step for a deactivated target.
 
-    Returns None only for an active target, so a deactivated target never reaches rotation.
+    Returns None only for an active target, so a deactivated target never reaches rotation. The
+    steps are, in order: mark keys that an operator reports as leaked, disable the keys, correct
+    their limits if the cause is an exhausted limit, and clean up. For a recorded deactivation, a
+    read-only command gets only a finding.
     """
     ledger, deactivation = snapshot.ledger, compute_deactivation(snapshot)
     if deactivation != ledger.paused:
@@ -88,7 +91,9 @@ def _plan_key_deactivation(
 ) -> Plan:
     """Plan to disable one key of a deactivated target, unless another field uses the key.
 
-    An old key that is already disabled or has expired is only recorded as disabled.
+    An old key that is already disabled or has expired is only recorded as disabled. An unobserved
+    key is looked up first. A deleted key, or a served key that is already invalid, gets an idle
+    plan.
     """
     lookup = snapshot.find_lookup(key.hash)
     if lookup is None:
@@ -115,7 +120,8 @@ def _plan_cleanup(
     """Plan to retire a deactivated target's old keys, and to remove an ended target's field.
 
     The field is removed after the quarantine. That turns the served key into a retiring key, which
-    a later plan deletes.
+    a later plan deletes. The field stays if it has other text around the key, if the secret is
+    deleted, or if the target is no longer configured.
 
     Args:
         key_findings: the findings collected so far, which an idle plan includes.

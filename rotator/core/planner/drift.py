@@ -60,6 +60,9 @@ def plan_first_ledger(snapshot: Snapshot) -> Plan | None:
     A key of the account that is in the field is adopted, and any other value is recorded as
     foreign. After a loss, the next key listing finds the old keys by their markers, and each gets a
     full grace period.
+
+    An empty field gives a ledger without keys. The plan may first request the value and a lookup of
+    the key. A read-only command gets a plan without an action.
     """
     if snapshot.observed_ledger.ledger is not None:
         return None
@@ -124,7 +127,8 @@ def plan_path_change(snapshot: Snapshot) -> Plan | None:
     """Plan to record that the configuration names a different path or field than the ledger.
 
     The served key is left behind at the old path, where it keeps working. Later plans adopt the key
-    at the new path, or create a first key there.
+    at the new path, or create a first key there. Returns None if the path and field are the same,
+    or if the target is no longer configured.
     """
     if not snapshot.target.is_configured or snapshot.ledger.secret == snapshot.target.secret:
         return None
@@ -140,6 +144,10 @@ def plan_secret_drift(snapshot: Snapshot) -> Plan | None:
     The field may now be empty, or hold the same key, an old key that was put back, another key of
     the account, or a foreign value. A retiring key's grace period restarts if a skipped version may
     have held that key. If the secret is unchanged, this checks the served key's own limit instead.
+
+    The plan may first request the value, older versions or a key lookup. A read-only command gets
+    only a finding, or None if the ledger records an empty field. Returns None if there is nothing
+    to record, or if the target is no longer configured.
     """
     ledger = snapshot.ledger
     recheck_foreign = _should_recheck_foreign_value(snapshot)
@@ -245,7 +253,8 @@ def _find_keys_needing_grace_restart(snapshot: Snapshot) -> frozenset[str]:
     """Return the hashes of retiring keys that a skipped version of the secret may have held.
 
     An application may have read such a key just now, so the key needs a full grace period again. If
-    any skipped version is unreadable or the secret is deleted, all retiring keys qualify.
+    any skipped version is unreadable or the secret is deleted, all retiring keys qualify. A
+    disabled key never qualifies once such restarts have doubled its quarantine.
     """
     ledger, last_version = snapshot.ledger, snapshot.ledger.get_last_observed_version()
     skipped = (
@@ -290,6 +299,9 @@ def _plan_record_value(
     snapshot: Snapshot, served: ServedKey | None, reason: Reason, nonce: str | None = None
 ) -> Plan:
     """Plan to record which key the field holds now, or that the field is empty.
+
+    The edit also restarts the grace period of keys that skipped versions may have held, and records
+    a lost limit or a recreated secret. An active target's empty field adds a finding.
 
     Args:
         served: the record of the key in the field; None if the field is empty.
@@ -375,6 +387,7 @@ def _plan_adopt_new_value(snapshot: Snapshot, key: IssuedKey) -> Plan:
     """Plan to adopt a key of the account that is in the field but not in the ledger.
 
     If it replaces a served key, its schedule starts now. Otherwise it starts at the key's creation.
+    If the previous key's limit may be lost, the plan first requests a lookup of that key.
     """
     served = _build_adopted_key(snapshot, key)
     if needs := request_lost_limit_lookups(snapshot, served):
@@ -400,7 +413,9 @@ def plan_reenable_served_key(snapshot: Snapshot) -> Plan | None:
     """Plan to enable a served key that rotator itself disabled. The action needs no claim.
 
     This happens when a target is resumed, and when an old key is put back around the time at which
-    rotator disables it. A compromised key stays disabled, and is replaced instead.
+    rotator disables it. A compromised key stays disabled, and is replaced instead. Returns None
+    unless the key was observed to be disabled, the target is configured and active, and the secret
+    is live and unchanged.
     """
     ledger = snapshot.observed_ledger.ledger
     if ledger is None or ledger.served is None or not snapshot.target.is_configured:

@@ -13,9 +13,16 @@ from rotator.core.target import HookEvent
 def plan_publish_hooks(snapshot: Snapshot) -> Plan | None:
     """Plan to run the `published` hooks if they have not yet succeeded for the served key.
 
-    The ledger records the key only after the hooks have succeeded, so they run at least once for
-    each key, and may run again after a crash. They wait while the target is backing off; the same
-    backoff keeps old keys from being disabled before applications were notified.
+    The ledger records the key only after the hooks have succeeded, so they run at least once for a
+    new key, and may run again after a crash. They do not run for a key from before the target had
+    hooks. Such a key is normally recorded already; in a ledger from before hooks existed
+    (`announced` is None), the plan only records it.
+
+    Returns None if there is nothing to run: the target has no such hooks or no served key, is no
+    longer configured, or has already recorded the key. Also returns None while the hooks must wait,
+    either for the disabling of an old key that is due immediately, such as a leaked key, or for the
+    target's backoff. The same backoff keeps old keys from being disabled before applications were
+    notified.
     """
     ledger = snapshot.ledger
     served, failure = ledger.served, ledger.failure

@@ -155,7 +155,11 @@ def _check_new_claim(snapshot: Snapshot, claim: Claim, kind: ClaimKind) -> str |
 
 
 def _check_ledger_edit(snapshot: Snapshot, edit: LedgerEdit) -> str | None:
-    """Check the preconditions of creating a ledger, abandoning an attempt and promoting a key."""
+    """Check the preconditions of creating a ledger, abandoning an attempt and promoting a key.
+
+    Returns the violated invariant, or None. `AbandonAttempt` is always a violation here, because
+    only a recovery with a fence may apply it. All other kinds of edit pass.
+    """
     match edit:
         case CreateLedger():
             return (
@@ -256,7 +260,11 @@ def _is_used_by_other_field(snapshot: Snapshot, key: str) -> bool:
 
 
 def _check_removal(snapshot: Snapshot, action: DisableOldKey | DeleteOldKey) -> str | None:
-    """Check that a retiring key may be disabled or deleted."""
+    """Check that a retiring key may be disabled or deleted.
+
+    Returns the violated invariant, or None. The key must not be served anywhere, which is the only
+    condition for disabling a compromised key.
+    """
     key, ledger = action.claim.key, snapshot.ledger
     entry = ledger.find_retiring_key(key) if key is not None else None
     if entry is None or key is None or (ledger.served is not None and ledger.served.hash == key):
@@ -280,7 +288,11 @@ def _check_removal(snapshot: Snapshot, action: DisableOldKey | DeleteOldKey) -> 
 def _check_removal_timing(
     snapshot: Snapshot, entry: RetiringKey, action: DisableOldKey | DeleteOldKey
 ) -> str | None:
-    """Check that the grace period and drain allow a disable, or the quarantine a delete."""
+    """Check that the grace period and drain allow a disable, or the quarantine a delete.
+
+    Returns the violated invariant, or None. A key that is due for immediate removal may always be
+    disabled.
+    """
     policy, now = get_retirement_policy(snapshot), snapshot.earliest_now
     lookup = snapshot.lookups.get(entry.hash)
     key = lookup.key if lookup is not None else None

@@ -75,6 +75,8 @@ def keep_last_observed_version(ledger: Ledger, served: ServedKey) -> ServedKey:
     With the older version in the record, the next reconcile detects drift, reads the skipped
     versions and restarts that key's grace period. The claim's base version is no substitute,
     because the claim is rebased past other writers' versions without reading them.
+
+    The record is returned unchanged if the ledger has no retiring keys.
     """
     last_observed = ledger.served or ledger.foreign
     version = ledger.get_last_observed_version() or 0
@@ -93,6 +95,8 @@ def build_retiring_key(
     value_sha256: str | None = None,
 ) -> RetiringKey:
     """Return a retiring record for a key that rotator created but the ledger does not track yet.
+
+    A key that is already disabled is recorded as disabled at `since`.
 
     Args:
         secret: the field for which the key was created.

@@ -25,6 +25,9 @@ LOST_LIMIT_RETENTION = timedelta(days=2)
 def detect_lost_limit(snapshot: Snapshot, successor: TrackedKey | None = None) -> LostLimit | None:
     """Return the limit that the target loses by serving another key, or None.
 
+    Nothing is lost if the target has a configured limit, if the previous key had no known limit, or
+    if the successor has a limit or may have one.
+
     Args:
         successor: the key that is served next; None for a key that is created without a limit.
     """
@@ -76,7 +79,11 @@ def _is_unlimited(snapshot: Snapshot, key: TrackedKey) -> bool:
 
 
 def plan_key_limit_drift(snapshot: Snapshot) -> Plan | None:
-    """Plan to record a change of the served key's own limit, or to report or clear a lost limit."""
+    """Plan to record a change of the served key's own limit, or to report or clear a lost limit.
+
+    Returns None if there is nothing to do, during an operator's request, and for a read-only
+    command.
+    """
     if not snapshot.may_read_values or snapshot.request is not None:
         return None  # this bookkeeping must not delay a command
     return _plan_record_terms(snapshot) or _plan_report_or_clear(snapshot)
@@ -85,7 +92,9 @@ def plan_key_limit_drift(snapshot: Snapshot) -> Plan | None:
 def _plan_record_terms(snapshot: Snapshot) -> Plan | None:
     """Plan to record a change of the served key's limit that was made in OpenRouter's console.
 
-    If the key is deleted later, its replacement inherits the limit from this record.
+    If the key is deleted later, its replacement inherits the limit from this record. Returns None
+    if the key listing shows no change or is missing, if the target has a configured limit, or if
+    the key is borrowed.
     """
     served, listing = snapshot.ledger.served, snapshot.listing
     if served is None or listing is None or snapshot.target.key.limit is not None:
@@ -105,7 +114,12 @@ def _plan_record_terms(snapshot: Snapshot) -> Plan | None:
 
 
 def _plan_report_or_clear(snapshot: Snapshot) -> Plan | None:
-    """Plan to report a recorded lost limit once, or to clear it if it is obsolete."""
+    """Plan to report a recorded lost limit once, or to clear it if it is obsolete.
+
+    The record is obsolete two days after the report, once the target may have a limit again, or if
+    the previous key's limit was removed too. Before a report, the plan requests lookups of both
+    keys. Returns None if there is nothing to report or clear.
+    """
     lost, served = snapshot.ledger.lost_limit, snapshot.ledger.served
     if lost is None:
         return None

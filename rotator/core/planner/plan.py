@@ -226,6 +226,7 @@ def _plan_missing_attachments(snapshot: Snapshot, idle_plan: Plan) -> Plan:
 
     This step is last, so that a repair that keeps failing delays nothing else. Returns `idle_plan`
     if no repair is needed or possible now, with an earlier wake time if the repair is backing off.
+    It also returns `idle_plan` during an operator's request, and for a read-only command.
     """
     missing, backoff = check_missing_attachments(snapshot), check_backoff(snapshot)
     is_command = snapshot.request is not None or not snapshot.may_read_values
@@ -255,7 +256,10 @@ def _plan_expired_claim(snapshot: Snapshot) -> Plan:
 
 
 def _plan_clear_unreadable(snapshot: Snapshot) -> Plan | None:
-    """Plan to clear the ledger's record that the secret was unreadable, now that it was read."""
+    """Plan to clear the ledger's record that the secret was unreadable, now that it was read.
+
+    Returns None if there is no such record, or for a read-only command.
+    """
     if snapshot.ledger.unread_since is None or not snapshot.may_read_values:
         return None
     return Plan(Reason.FAILURE_OVER, UpdateLedger(edits.set_unreadable_since(None)))
@@ -271,6 +275,10 @@ def _plan_orphaned_keys(snapshot: Snapshot) -> Plan | None:
       unknown outcome, or the ledger that tracked it was lost.
     * An untracked key was created from a copy of this ledger, or after the backup from which the
       ledger was restored. It is only reported, until an operator says which of the two happened.
+
+    One plan records one kind, and may first request a fresh listing or the secret's value. Orphans
+    are recorded after a fence if the secret is live. Returns None if there is nothing to record, if
+    there is no listing, or for a read-only command.
     """
     if snapshot.listing is None or not snapshot.may_read_values:
         return None
@@ -320,6 +328,8 @@ def _plan_requested_adoption(snapshot: Snapshot) -> Plan:
     The drift step adopts every key of the account automatically, and for this request it has also
     checked a foreign value again. What remains is to keep a key that rotator did not create from
     being rotated immediately because of its age. If no key can be adopted, a finding says why.
+
+    The schedule of a key that rotator created is never restarted.
     """
     served = snapshot.ledger.served
     if foreign := check_foreign_value(snapshot):
@@ -342,7 +352,8 @@ def _plan_rotation_or_retirement(snapshot: Snapshot) -> Plan:
     """Plan a rotation if one can start, and otherwise the next step for a retiring key.
 
     Without a rotation, the plan has the findings of both steps and the earlier of their wake times.
-    A target that is no longer configured is never rotated.
+    A target that is no longer configured is never rotated. If a configured target has nothing left
+    to do, the plan may clear its recorded failure.
     """
     rotation = _plan_rotation(snapshot) if snapshot.target.is_configured else None
     if rotation is not None and (rotation.action is not None or rotation.needs):
@@ -404,7 +415,9 @@ def _plan_rotation(snapshot: Snapshot) -> Plan:
     """Plan a rotation if the served key is invalid, compromised or due, and nothing blocks it.
 
     Otherwise the plan says what blocks the rotation, or when it is due. If an invalid or
-    compromised key has displaced a working key, this plans a rollback to that key instead.
+    compromised key has displaced a working key, this plans a rollback to that key instead. The plan
+    may first request observations, or clear the served key's `disable_claimed` flag once that
+    disable can no longer arrive.
     """
     replace_reason, diagnosis_plan = diagnose_served_key(snapshot)
     due = compute_rotation_due(snapshot)
@@ -475,6 +488,8 @@ def _has_pending_disable_expired(snapshot: Snapshot) -> bool:
     While `disable_claimed` is set, rotator treats a disabled served key as its own doing and
     enables it. Clearing the flag makes rotator respect a later manual disable. The wait counts from
     the ledger's last write, which cannot be earlier than the claim.
+
+    The result is False if no disable was claimed, and during an operator's request.
     """
     served, written_at = snapshot.ledger.served, snapshot.observed_ledger.created_time
     if served is None or written_at is None or not served.disable_claimed or snapshot.request:

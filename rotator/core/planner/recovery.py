@@ -45,7 +45,12 @@ MAX_VERSIONS_PER_POLL = 20
 
 
 def plan_claim_recovery(snapshot: Snapshot) -> Plan:
-    """Plan to end the ledger's claim, which the caller has found to be recoverable."""
+    """Plan to end the ledger's claim, which the caller has found to be recoverable.
+
+    A disable or delete claim is simply released. For any other claim, the plan may first request
+    observations. A rotation or rollback whose key was published is completed; otherwise the claim
+    ends after a fence, if one is possible.
+    """
     claim = snapshot.ledger.claim
     assert claim is not None
     if claim.kind in (ClaimKind.DISABLE, ClaimKind.DELETE):
@@ -93,7 +98,12 @@ def _build_needs_plan(*needs: ObservationNeed) -> Plan:
 
 
 def _plan_rotation_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
-    """Plan to record an interrupted rotation's key if it was published, or else to abandon it."""
+    """Plan to record an interrupted rotation's key if it was published, or else to abandon it.
+
+    An unknown key in the field is looked up first. Abandoning the attempt records a failure, and
+    fences the secret if possible. The attempt's key loses its grace period only if there is a
+    fence, and either the secret is unchanged or an operator reports a leak.
+    """
     value, served = snapshot.secret.value, snapshot.ledger.served
     digest = value.sha256 if value is not None else None
     if digest is not None and (served is None or digest != served.value_sha256):
@@ -147,7 +157,11 @@ def _can_fence(snapshot: Snapshot) -> bool:
 
 
 def _plan_rollback_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
-    """Plan to complete an interrupted rollback if the old key was published, or else to drop it."""
+    """Plan to complete an interrupted rollback if the old key was published, or else to drop it.
+
+    Dropping the rollback fences the secret if possible, and restarts the old key's grace period if
+    the key is still retiring.
+    """
     ledger, value = snapshot.ledger, snapshot.secret.value
     entry = ledger.find_retiring_key(claim.key) if claim.key else None
     if entry is None:

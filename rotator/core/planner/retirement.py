@@ -79,7 +79,9 @@ def _plan_retiring_key(
     """Plan the next step for one retiring key: a lookup, a reading, a disable, a delete or a wait.
 
     A drain check takes two rounds. The first plan needs a lookup. With its result, the second plan
-    either disables the key or records the reading.
+    either disables the key or records the reading. If a due step is blocked, the plan has only the
+    blocking finding. Outside the policy's windows, a routine step waits. A key that OpenRouter no
+    longer knows is recorded as deleted.
     """
     # Only a direct lookup may justify a removal. A key listing can be too old to show recent use.
     now, lookup = snapshot.earliest_now, snapshot.lookups.get(entry.hash)
@@ -173,7 +175,9 @@ def _plan_if_invalid(snapshot: Snapshot, entry: RetiringKey) -> Plan | None:
     """Plan to resume the retirement of a recreated secret's old key if that key is now invalid.
 
     Such a key normally waits for an operator, but no application can depend on a key that is
-    disabled, deleted or expired. Returns None if the key is valid or was not observed.
+    disabled, deleted or expired. Returns None if the key is valid or was not observed. It also
+    returns None for an expired key that only another target's ledger holds back. A key that is not
+    valid according to the listing is looked up first.
     """
     lookup = snapshot.lookups.get(entry.hash)
     if snapshot.is_key_valid(entry.hash) or (lookup is None and snapshot.listing is None):
@@ -208,6 +212,9 @@ def _find_retirement_blocker(
     The disabling of a compromised key is blocked only by another target that serves it. The
     disabling of a key that an operator retired also needs a live secret without a foreign value,
     readable peers and agreeing clocks. A routine step also waits for holds and backoff.
+
+    A never-served key ignores backoff. Any other routine step also waits for `served_key_blocker`
+    and for untracked keys, and a drained key waits while a file in `imported_from` contains it.
     """
     if desired.state is not KeyState.UNCHANGED and (
         used_elsewhere := check_key_used_elsewhere(snapshot, entry)
@@ -261,7 +268,9 @@ def _plan_missing_key(snapshot: Snapshot, entry: RetiringKey) -> Plan:
     """Plan to record that a retiring key which OpenRouter does not know was deleted.
 
     To a management key of the wrong account, every key looks deleted, and the ledger would forget a
-    key that still works. So a lookup must first find one of up to three other known keys.
+    key that still works. So a lookup must first find one of up to three other known keys. The plan
+    requests those lookups one at a time. If none finds a key, or no other key is known, the plan
+    has only a `WRONG_ACCOUNT` finding.
     """
     served = snapshot.ledger.served
     canaries = [served.hash] if served is not None else []
@@ -285,7 +294,8 @@ def _plan_disable_or_delete(
     """Plan a disable or delete that is due, unless the latest observations contradict the ledger.
 
     If they do, for example because the key was renamed, used or enabled manually, the plan records
-    or reports that instead.
+    or reports that instead. A key that is due for a disable but is already disabled is only
+    recorded as disabled. A key that the secret still holds is marked as left behind.
 
     Args:
         key: the key as a lookup in this reconcile returned it.

@@ -41,7 +41,8 @@ def choose_rollback_key(snapshot: Snapshot) -> RetiringKey | Finding:
     """Return the default key for a rollback, or a finding if there is none.
 
     The default is the key that was served last at the current path. A compromised key is never
-    chosen: the operator must name it.
+    chosen: the operator must name it. Nor is a key that was never served or was left behind. A key
+    that only may have been served is chosen last.
     """
     ledger = snapshot.ledger
     compromised = {entry.hash for entry in ledger.retiring if is_compromised(snapshot, entry.hash)}
@@ -68,6 +69,9 @@ def plan_rollback(snapshot: Snapshot, rollback: RollbackSelection) -> Plan:
     The caller has already recovered any claim and recorded any drift. If no key is selected yet, a
     plan without findings means that one can now be chosen. If the selected key is already served,
     the plan has the reason `ROLLED_BACK` and no action.
+
+    Before the action, the plan may request a lookup of the key and older versions of the secret. A
+    read-only command never gets the action.
     """
     served = snapshot.ledger.served
     if served is not None and served.hash == rollback.key:

@@ -43,6 +43,9 @@ def compute_rotation_due(snapshot: Snapshot) -> RotationDue | None:
     The schedule is judged by the earlier of the two clocks, so that a clock that jumps ahead does
     not rotate every target. An approaching expiry is judged by Vault's clock, so that a local clock
     that is behind does not let the served key expire.
+
+    A rotation is due now if an operator requested it, if the field is empty, or if the served key
+    is compromised or came with a copied ledger. Otherwise the schedule or the key's expiry decides.
     """
     ledger, now, earliest_now = snapshot.ledger, snapshot.now, snapshot.earliest_now
     if ledger.paused is not None:
@@ -124,7 +127,8 @@ def _compute_min_age_wait(snapshot: Snapshot) -> timedelta:
 
     This prevents a rotation loop when the local clock or OpenRouter's is wrong. Only Vault's clock
     counts, because all processes share it. If that clock was set back, there is no wait, because
-    the key might otherwise never be replaced.
+    the key might otherwise never be replaced. There is also no wait without a served key, or for a
+    key that did not come from a rotation.
     """
     served = snapshot.ledger.served
     if served is None or served.claimed_at is None:
@@ -135,7 +139,11 @@ def _compute_min_age_wait(snapshot: Snapshot) -> timedelta:
 
 
 def _find_requested_reason(snapshot: Snapshot) -> Reason | None:
-    """Return the reason for a rotation that an operator requested and that is still to be done."""
+    """Return the reason for a rotation that an operator requested and that is still to be done.
+
+    Returns None if there is no such request, or if the field holds a foreign value that the request
+    may not overwrite.
+    """
     request, ledger = snapshot.request, snapshot.ledger
     if request is None or request.adopt:
         return None
@@ -258,7 +266,8 @@ def _cap_lifetime_limit(
     """Cap a new key's lifetime limit at what the old key has left; None if that is unknown.
 
     If the old key was deleted and its spending is unknown, a configured limit is capped at the old
-    key's whole recorded limit. Without a configured limit, the result is then None.
+    key's whole recorded limit. Without a configured limit, the result is then None. If the old key
+    had no limit according to `terms`, `limit` is returned unchanged.
     """
     if terms.limit is None:
         return limit
@@ -269,7 +278,11 @@ def _cap_lifetime_limit(
 
 
 def build_rotate_action(snapshot: Snapshot, spec: NewKeySpec, reason: Reason) -> RotateKey:
-    """Return the action that creates and publishes a key with the given settings, and its claim."""
+    """Return the action that creates and publishes a key with the given settings, and its claim.
+
+    After a leak, the action also marks the served key as compromised, and for `COMPROMISED` the old
+    keys too. The claim records any limit that the target loses with the new key.
+    """
     claim = build_claim(snapshot, ClaimKind.ROTATE, reason)
     # The lost limit is stored in the claim, so that recovery still records it after a crash.
     lost_limit = detect_lost_limit(snapshot) if spec.limit is None else None

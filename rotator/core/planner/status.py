@@ -172,6 +172,9 @@ def build_target_status(
 ) -> TargetStatus:
     """Return a target's status from a snapshot and the plan that was made from it.
 
+    A failure in `DEFERRAL_REASONS` is left out. A target that shares its key or is no longer
+    configured has no next rotation.
+
     Args:
         failure: a failure that is newer than the snapshot. It takes precedence over the ledger's.
     """

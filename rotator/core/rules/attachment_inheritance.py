@@ -54,6 +54,7 @@ def has_guardrail_changed(snapshot: Snapshot) -> bool:
     """Return whether the configured guardrail differs from the one last applied to the served key.
 
     A change of the workspace at the same time does not count, because it applies to the next key.
+    The result is False if no key is served.
     """
     served, workspace = snapshot.ledger.served, snapshot.target.key.workspace_id
     if served is None or workspace not in (None, served.workspace):
@@ -75,15 +76,15 @@ def find_missing_attachments(snapshot: Snapshot) -> frozenset[Attachment]:
         snapshot.attachments.get(served.hash, frozenset()),
         frozenset(served.attached),
     )
-    predecessor, settled = snapshot.ledger.find_last_retired_key(), actual | recorded
+    predecessor, decided = snapshot.ledger.find_last_retired_key(), actual | recorded
     expected = (
         _compute_inherited_attachments(snapshot, predecessor)
         if predecessor is not None
         else frozenset()
     )
     if served.unguarded:  # the recorded attachments may never have been applied
-        expected, settled = merge_attachments(expected, recorded), actual - recorded
-    return filter_compatible(expected, settled) - actual
+        expected, decided = merge_attachments(expected, recorded), actual - recorded
+    return filter_compatible(expected, decided) - actual
 
 
 def _compute_inherited_attachments(snapshot: Snapshot, source: TrackedKey) -> frozenset[Attachment]:

@@ -154,7 +154,10 @@ def check_no_live_version(snapshot: Snapshot) -> Finding | None:
 
 
 def _get_next_retry_time(snapshot: Snapshot, failure: FailureRecord) -> datetime:
-    """Return when the target may retry: after both its own backoff and any shared backoff."""
+    """Return when the target may retry: after both its own backoff and any shared backoff.
+
+    After rejected credentials, a fresh key listing ends the backoff, and the result is now.
+    """
     listing = snapshot.listing
     if failure.reason is Reason.UNAUTHORISED and listing is not None and listing.is_fresh:
         return snapshot.now  # a fresh listing proves that the management key works again
@@ -162,7 +165,11 @@ def _get_next_retry_time(snapshot: Snapshot, failure: FailureRecord) -> datetime
 
 
 def check_backoff(snapshot: Snapshot) -> Finding | None:
-    """Return a finding if the last attempt failed and its retry is not due yet."""
+    """Return a finding if the last attempt failed and its retry is not due yet.
+
+    The retry also waits for a backoff that targets share. After rejected credentials, a fresh key
+    listing ends the backoff.
+    """
     failure = (
         snapshot.observed_ledger.ledger.failure
         if snapshot.observed_ledger.ledger is not None
@@ -194,7 +201,10 @@ Attaching it during an upgrade could reject requests that the application has co
 def check_missing_attachments(snapshot: Snapshot) -> Finding | None:
     """Return a finding if the served key may lack an inherited attachment or a new guardrail.
 
-    A newly configured guardrail that has not failed to apply is expected, and needs no attention.
+    A newly configured guardrail that has not failed to apply is expected, and needs no attention. A
+    key is compared with its predecessor only for `ATTACHMENT_REPAIR_PERIOD` after a rotation, but a
+    key marked `unguarded` is reported regardless. A borrowed key and a target that is no longer
+    configured get no finding.
     """
     served = snapshot.ledger.served
     if served is None or served.is_read_only or not snapshot.target.is_configured:

@@ -30,6 +30,11 @@ def compute_desired_state(
     A retiring key that only another target's ledger marks as compromised follows its normal
     retirement here, because that other target disables it.
 
+    The served key should be enabled, or disabled if the target is deactivated. It is left alone if
+    it is borrowed, or if it is compromised or manually disabled in an active target. A retiring key
+    follows its retirement stage, unless a rollback enables it, or a suspension, an end or a leak
+    disables it now.
+
     Args:
         drain_reading: a current lookup of a retiring key, which may prove that the key is unused.
     """
@@ -104,6 +109,9 @@ def compute_deactivation(snapshot: Snapshot) -> Deactivation | None:
     exhausted limit. A manual suspension is written to the ledger before the customer list, so it
     applies until the list agrees. A locked suspension applies until an operator lifts it, and also
     to the same customer's targets in other groups that use the same field.
+
+    The recorded deactivation, or None, is returned unchanged if the target is no longer configured,
+    or if a newer release recorded a reason that this release does not know.
     """
     recorded, access = snapshot.ledger.paused, snapshot.access
     # Keep the record if the target has no settings any more, or if a newer release gave a reason

@@ -126,7 +126,10 @@ def compute_stage(
 def _compute_stage_when_disabled(
     entry: RetiringKey, disabled_at: datetime, policy: RetirementPolicy, now: datetime
 ) -> RetirementProgress:
-    """Return the stage of a key that was disabled: quarantined, due for deletion, or re-enabled."""
+    """Return the stage of a key that was disabled: quarantined, due for deletion, or re-enabled.
+
+    A key that was never served is due for deletion without a quarantine.
+    """
     if entry.enabled_by_hand:
         return RetirementProgress(
             KeyState.UNCHANGED, None, Reason.ENABLED_BY_HAND, RetirementStage.ENABLED_BY_HAND
@@ -145,7 +148,12 @@ def _compute_stage_when_disabled(
 def _compute_stage_from_lookup(
     entry: RetiringKey, lookup: IssuedKey, policy: RetirementPolicy, now: datetime
 ) -> RetirementProgress:
-    """Return the stage of a key after its grace period, given a current lookup of it."""
+    """Return the stage of a key after its grace period, given a current lookup of it.
+
+    A key that is unused or already disabled is due for the disable step. Any other key drains until
+    the deadline. After that, it is disabled if the policy says so and rotator created it. Otherwise
+    it is blocked, unless only a second reading of its spending is missing.
+    """
     if lookup.disabled or is_drained(entry, lookup, policy, now):
         return RetirementProgress(KeyState.DISABLED, now, Reason.DRAINED, RetirementStage.DISABLE)
     deadline = entry.get_drain_deadline(policy)

@@ -37,7 +37,9 @@ def plan_record_other_refs(snapshot: Snapshot) -> Plan | None:
     """Plan to record in the ledger which other fields hold one of the target's keys.
 
     If such a field is later removed from the configuration, this record is how rotator still knows
-    to read it before disabling the key. An emergency does not wait for this.
+    to read it before disabling the key. An emergency does not wait for this. One plan covers one
+    key, with at most `MAX_OTHER_REFS` fields. Returns None if there is nothing to add, in an
+    emergency, and for a read-only command.
     """
     if not snapshot.may_read_values or (snapshot.request and snapshot.request.compromised):
         return None

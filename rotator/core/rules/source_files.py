@@ -21,7 +21,11 @@ _RECENT_USE = timedelta(days=1)
 
 
 def check_key_in_source_file(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
-    """Return a finding if a file in the target's `imported_from` still assigns a retiring key."""
+    """Return a finding if a file in the target's `imported_from` still assigns a retiring key.
+
+    There is no finding for a key that is invalid, is served by another target, or is not waiting
+    for a routine disable.
+    """
     files = snapshot.source_files.get(entry.value_sha256)
     if not files or not _is_awaiting_drain(snapshot, entry):
         return None
@@ -35,7 +39,9 @@ def check_key_in_source_file(snapshot: Snapshot, entry: RetiringKey) -> Finding 
 def check_imported_key_in_use(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
     """Return a finding if the imported key was used recently, and well after its replacement.
 
-    This covers a file that rotator cannot read, and an application that was not restarted.
+    This covers a file that rotator cannot read, and an application that was not restarted. There is
+    no finding for a key that is invalid, is served by another target, or is not waiting for a
+    routine disable.
     """
     files, used_at = snapshot.target.imported_from, entry.last_used_at
     if not files or used_at is None or entry.minted_by_us:

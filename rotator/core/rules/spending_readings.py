@@ -111,7 +111,9 @@ def apply_first_reading(snapshot: Snapshot, before: Ledger, after: Ledger) -> Le
     """Return the edited ledger `after`, with the spending of a served key that the edit retired.
 
     A rotation has just looked the key up, so this first reading needs no extra request, and it is
-    also available to a cron job that exits right after the rotation.
+    also available to a cron job that exits right after the rotation. `after` is returned unchanged
+    if no key was retired, if the key was not observed or gets no grace period, or if the snapshot
+    was taken after the grace period began.
     """
     entry = after.find_retiring_key(before.served.hash) if before.served is not None else None
     lookup = snapshot.find_lookup(entry.hash) if entry is not None else None

@@ -201,7 +201,9 @@ def _compute_nominal_due_time(
 ) -> tuple[datetime, Reason]:
     """Return the due time and reason from `every` or `cron` and jitter, ignoring everything else.
 
-    Windows, blackouts, `max_age` and adoption are applied by the caller.
+    Windows, blackouts, `max_age` and adoption are applied by the caller. With `spread`, the time is
+    the target's next fixed slot instead, without jitter. Both a slot and a cron time are skipped
+    while the key is younger than `min_age`.
     """
     jitter = compute_stable_jitter(name, policy.jitter)
     if policy.every is not None and policy.spread:

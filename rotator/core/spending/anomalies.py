@@ -36,7 +36,8 @@ def find_spend_anomalies(
     """Return a description for each target whose spending today is far above its baseline.
 
     The baseline is the highest daily average of this week, this month and last month, excluding
-    today. A target without any of these has no anomaly.
+    today. A target without any of these has no anomaly. An anomaly is more than five times the
+    baseline, and at least $20.
 
     Args:
         only_byok: count only BYOK spending, because a limit bounds the rest.

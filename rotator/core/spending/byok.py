@@ -24,7 +24,12 @@ _CLEAR_WARNING = edits.SetFields("byok_warning_over", {"byok_warned": None})
 
 
 def plan_byok_warning(snapshot: Snapshot) -> Plan | None:
-    """Plan a warning when credits plus BYOK spending first exceed the limit in a period."""
+    """Plan a warning when credits plus BYOK spending first exceed the limit in a period.
+
+    If there is no excess, the plan may clear an outdated warning instead. Returns None if there is
+    nothing to record, without a key listing, during an operator's request, and for a read-only
+    command.
+    """
     if snapshot.listing is None or snapshot.request is not None or not snapshot.may_read_values:
         return None
     warning, previous = _detect_excess(snapshot), snapshot.ledger.byok_warned
@@ -38,7 +43,10 @@ def plan_byok_warning(snapshot: Snapshot) -> Plan | None:
 
 
 def check_byok_over_limit(snapshot: Snapshot) -> Finding | None:
-    """Return a finding if credits plus BYOK spending exceed a limit that does not count BYOK."""
+    """Return a finding if credits plus BYOK spending exceed a limit that does not count BYOK.
+
+    If the served key was not observed, the warning that the ledger records for this period decides.
+    """
     is_observed = get_observed_served_key(snapshot) is not None
     warning = _detect_excess(snapshot) if is_observed else _get_current_warning(snapshot)
     return _build_finding(warning) if warning is not None else None

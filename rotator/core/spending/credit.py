@@ -57,7 +57,11 @@ class CreditBalance:
 
     @property
     def runs_out_at(self) -> datetime | None:
-        """When the credits run out at the current rate, or None if nothing is being spent."""
+        """When the credits run out at the current rate, at most ten years ahead.
+
+        If they are already exhausted, this is `observed_at`, whatever the rate. It is None only if
+        credits remain and nothing is being spent.
+        """
         if self.is_exhausted:
             return self.observed_at
         if not self.daily_spend:

@@ -47,7 +47,10 @@ _AMOUNT_DECIMALS = 9
 
 
 def floor_to_cents(amount: float) -> float:
-    """Round an amount down to whole cents, but not below zero. 7.699999999999999 counts as 7.70."""
+    """Round an amount down to whole cents, but not below zero. 7.699999999999999 counts as 7.70.
+
+    An amount above `MAX_LIMIT_USD`, including infinity, is returned unchanged.
+    """
     if amount <= 0 or amount > MAX_LIMIT_USD:  # an amount above the maximum is never sent
         return max(0.0, amount)
     exact = Decimal(f"{amount:.{_AMOUNT_DECIMALS}f}")
@@ -60,7 +63,10 @@ def compute_remaining_limit(limit: float, spent: float) -> float:
 
 
 def get_key_remaining_limit(key: IssuedKey) -> float | None:
-    """Return what a key has left to pass on to its successor, or None if that is unknown."""
+    """Return what a key has left to pass on to its successor, or None if that is unknown.
+
+    The result is also None for a key without a limit.
+    """
     if key.limit is None or key.limit_remaining is None:
         return None
     return compute_remaining_limit(key.limit, key.limit - key.limit_remaining)
@@ -140,6 +146,10 @@ class Budget:
 
         The key's current limit is clamped to the acceptable range, so that no write is needed if it
         is already within that range.
+
+        That is normally the whole limit. If the budget is exhausted, it is at most what the key has
+        spent. If some spending is unknown, the key's limit is never raised. For a lifetime limit,
+        anything from what the other keys have left up to the whole limit is acceptable.
         """
         current = inf if key.limit is None else key.limit
         spent_by_key, lowest, highest = (
@@ -181,6 +191,10 @@ def build_configured_budget(
     snapshot: Snapshot, inherit_from: IssuedKey | KeyTerms | None
 ) -> Budget | None:
     """Return a target's budget, or None if its configuration sets no limit.
+
+    The result is also None if the target is no longer configured. Keys that keep their own limit,
+    and keys without a reading, are left out. A reading from before the current period, or from its
+    first `RESET_LAG`, counts as 0.
 
     Args:
         inherit_from: the key, or its recorded terms, that supplies the limit's period and BYOK
@@ -228,7 +242,8 @@ def request_budget_lookups(snapshot: Snapshot, old: IssuedKey | None) -> tuple[N
 
     Without them, a new key would get the whole limit although the target's keys have spent it
     together. They are needed only if the old key's limit was lowered, because otherwise the budget
-    was not exhausted when it was last checked.
+    was not exhausted when it was last checked. A lifetime limit, or a target without a configured
+    limit, needs none.
     """
     budget = build_configured_budget(snapshot, old)
     if old is None or old.limit is None or budget is None:
@@ -304,7 +319,11 @@ def get_observed_served_key(snapshot: Snapshot) -> IssuedKey | None:
 
 
 def build_served_key_budget(snapshot: Snapshot) -> Budget | None:
-    """Return a budget from the served key's own limit and spending, or None if it has no limit."""
+    """Return a budget from the served key's own limit and spending, or None if it has no limit.
+
+    The result is also None if the key or its limit was not observed. A reading from before the
+    current period, or from its first `RESET_LAG`, counts as 0.
+    """
     key, now = get_observed_served_key(snapshot), snapshot.earliest_now
     if snapshot.served is None or key is None or key.limit is None or not key.limits_known:
         return None
@@ -326,7 +345,11 @@ def has_configured_limit(snapshot: Snapshot) -> bool:
 
 
 def get_effective_budget(snapshot: Snapshot) -> Budget | None:
-    """Return the budget to report: the configured one, or else that of the served key."""
+    """Return the budget to report: the configured one, or else that of the served key.
+
+    Returns None if neither has a known limit, if the target has no ledger, or if it is no longer
+    configured.
+    """
     if not snapshot.target.is_configured or snapshot.observed_ledger.ledger is None:
         return None
     if has_configured_limit(snapshot):
@@ -363,6 +386,11 @@ def plan_limits(snapshot: Snapshot) -> Plan | None:
 
     Keys are not looked up only to check their limits, because the daemon lists all keys anyway. The
     key with the lowest limit is corrected first, because its requests are the first to be rejected.
+
+    The plan may first request lookups of the target's other keys. Keys that keep their own limit,
+    keys that other targets serve, and old keys in unmanaged fields are skipped. Also returns None
+    if no configured limit is enforced, during an operator's request, and while a failure to set a
+    limit is on record.
     """
     ledger = snapshot.ledger
     key_hashes = (key.hash for key in ledger.list_tracked_keys() if not key.limit_kept)

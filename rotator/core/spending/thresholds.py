@@ -64,7 +64,10 @@ class BudgetUsage:
 
     @property
     def spent_fraction(self) -> float:
-        """The spent share of the limit, where 1.0 is all of it. It is 0.0 without a limit."""
+        """The spent share of the limit, where 1.0 is all of it. It is 0.0 without a limit.
+
+        It is also 0.0 for a limit of 0. For any other exhausted limit, it is at least 1.0.
+        """
         return (
             max(self.spent_against_limit / self.limit, float(self.is_exhausted))
             if self.limit
@@ -126,7 +129,12 @@ def is_warning_current(snapshot: Snapshot, warning: LimitWarning) -> bool:
 
 
 def plan_limit_warning(snapshot: Snapshot) -> Plan | None:
-    """Plan to record a warning for a newly crossed threshold, or to clear an outdated warning."""
+    """Plan to record a warning for a newly crossed threshold, or to clear an outdated warning.
+
+    Before it clears a warning, the plan requests a lookup of the served key. Returns None if there
+    is nothing to record, without a key listing, during an operator's request, and for a read-only
+    command.
+    """
     if snapshot.listing is None or snapshot.request is not None or not snapshot.may_read_values:
         return None  # a pending warning must not hide what else `status` has to show
     previous, warning = snapshot.ledger.warned, _build_observed_warning(snapshot)
@@ -143,7 +151,10 @@ def plan_limit_warning(snapshot: Snapshot) -> Plan | None:
 
 
 def _build_observed_warning(snapshot: Snapshot) -> LimitWarning | None:
-    """Return the warning for the highest threshold that observed spending has reached, if any."""
+    """Return the warning for the highest threshold that observed spending has reached, if any.
+
+    An exhausted budget counts as 100%. A configured limit of 0 gives no warning.
+    """
     budget = get_effective_budget(snapshot)
     # A configured limit of 0 is deliberate and needs no warning. A key's own limit of 0 does,
     # because it may be what is left of a lifetime limit.
@@ -185,7 +196,11 @@ def _is_warning_outdated(snapshot: Snapshot, warning: LimitWarning) -> bool:
 
 
 def get_current_warning(snapshot: Snapshot) -> LimitWarning | None:
-    """Return the recorded warning, unless the limit has changed or reset since."""
+    """Return the recorded warning, unless the limit has changed or reset since.
+
+    The result is also None if the target is no longer configured, or if the served key's own
+    figures contradict the warning.
+    """
     ledger = snapshot.observed_ledger.ledger
     warning = ledger.warned if ledger is not None else None
     if (
@@ -201,7 +216,8 @@ def check_limit_exhausted(snapshot: Snapshot) -> Finding | None:
     """Return a finding if requests are rejected because a limit is reached.
 
     The served key's own figures count even before a warning is recorded. The recorded warning
-    counts too, because most reconciles in the daemon do not look the key up.
+    counts too, because most reconciles in the daemon do not look the key up. A target that has no
+    served key, is deactivated or is no longer configured gets no finding.
     """
     ledger = snapshot.observed_ledger.ledger
     if (
@@ -238,7 +254,8 @@ def _build_limit_reached_finding(
 ) -> Finding:
     """Build the finding that requests are rejected until the limit resets.
 
-    `source` is text that is appended to the message verbatim.
+    `source` is text that is appended to the message verbatim. For a lifetime limit or a limit of 0,
+    the finding says that the limit must be raised.
     """
     resets_at = get_limit_period_end(reset, snapshot.earliest_now) if limit else None
     detail = f"{format_exact_money(limit)} limit reached. Requests are rejected {format_until_reset(resets_at)}.{source}"

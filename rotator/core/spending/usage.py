@@ -247,7 +247,9 @@ class UsageSnapshot:
         """Merge in another process's snapshot, keeping the higher reading of each key.
 
         The other process may have seen spending on a key that is deleted by now, so overwriting its
-        snapshot would lose that spending.
+        snapshot would lose that spending. If only one of the snapshots has readings of keys, that
+        one is returned, and if neither has, `other`. Otherwise, allowances and `attributed_to` come
+        from this snapshot.
         """
         if not self.keys or not other.keys:
             return self if self.keys else other
@@ -411,6 +413,8 @@ def advance_usage(
     The increase in each key's spending is added to the target that had the key at its previous
     reading. A key that is read for the first time counts for the target in its marker. Without a
     marker, it counts for the target that tracks it, unless the key predates the previous snapshot.
+
+    Keys that were last read before last month are dropped. The result has no allowances.
 
     Args:
         before: the previous snapshot, or None if there is none.
@@ -585,6 +589,9 @@ def compute_last_period(
     length: PeriodLength, before: UsageSnapshot, after: UsageSnapshot
 ) -> PeriodUsage:
     """Compute the spending of the most recently completed week or month.
+
+    If `before` is from an even earlier period, the result covers everything since the start of that
+    period. If `before` has no readings of keys, targets that it lacks are omitted.
 
     Args:
         length: whether to compute a week or a month.
