@@ -14,7 +14,8 @@ def list_account_keys(
 ) -> list[tuple[IssuedKey, str]]:
     """Return each key with the name of its workspace, and warn about workspaces that are skipped.
 
-    If the management key may not list workspaces, only its default workspace is listed.
+    If the management key may not list workspaces, only its default workspace is listed. That
+    workspace is then named "default". A workspace whose listing is rejected is skipped.
 
     Raises:
         ServiceError: the keys could not be listed.

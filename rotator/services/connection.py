@@ -103,7 +103,10 @@ def open_runtime(
 
 
 def _warn_about_readable_store(config: Config, caller: Caller) -> None:
-    """Warn if other users can read the store. Failing instead would keep a leaked key in use."""
+    """Warn if other users can read the store. Failing instead would keep a leaked key in use.
+
+    Only the mode of the embedded store's directory is checked. With Vault, this does nothing.
+    """
     if config.store is None:
         return
     from rotator.adapters.embedded.permissions import inspect_directory
@@ -113,7 +116,10 @@ def _warn_about_readable_store(config: Config, caller: Caller) -> None:
 
 
 def _audit_stop(runtime: Runtime, caller: Caller) -> None:
-    """Audit an orderly stop. A failure is only a warning, because all changes are audited."""
+    """Audit an orderly stop. A failure is only a warning, because all changes are audited.
+
+    One event is written for each context whose start was audited, so possibly none.
+    """
     try:
         for context in tuple(runtime.started_contexts):
             runtime.audit_stop(context)
@@ -126,7 +132,8 @@ def _audit_stop(runtime: Runtime, caller: Caller) -> None:
 def open_emergency_context(runtime: Runtime, caller: Caller) -> tuple[Context, bool]:
     """Return the engine's context and whether Vault responds. If Vault does not, only warn.
 
-    Ledgers that a newer release wrote do not block an emergency command either.
+    Ledgers that a newer release wrote do not block an emergency command either. An error that does
+    not come from the store is raised.
     """
     try:
         return replace(runtime.context(), allow_newer_ledgers=True), True
@@ -138,7 +145,10 @@ def open_emergency_context(runtime: Runtime, caller: Caller) -> tuple[Context, b
 
 
 def with_short_vault_timeout(config: Config) -> Config:
-    """Return the configuration with a short Vault timeout, for commands that work without Vault."""
+    """Return the configuration with a short Vault timeout, for commands that work without Vault.
+
+    With an embedded store, its timeout is shortened instead. A shorter timeout is kept.
+    """
     update = {"timeout": min(config.backend.timeout, _SHORT_VAULT_TIMEOUT)}
     if config.store is not None:
         return replace(config, store=config.store.model_copy(update=update))
@@ -146,7 +156,10 @@ def with_short_vault_timeout(config: Config) -> Config:
 
 
 def map_in_threads(threads: int, function: Callable[[A], T], items: Iterable[A]) -> list[T]:
-    """Call a function on each item in a thread pool, and return the results in the items' order."""
+    """Call a function on each item in a thread pool, and return the results in the items' order.
+
+    If calls raise exceptions, the first in that order is raised once the running calls have ended.
+    """
     with ThreadPoolExecutor(threads) as pool:
         return list(pool.map(function, items))
 

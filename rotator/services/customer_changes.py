@@ -94,7 +94,8 @@ def validate_customer_ids(
 ) -> None:
     """Check that all customers exist or, with `must_be_new`, that none does.
 
-    Also warn about a new id that differs from an existing id only in case or leading zeros.
+    Also warn about a new id that differs from an existing id only in case or leading zeros. Without
+    `must_be_new`, a customer whose settings have never been valid fails the check too.
 
     Raises:
         InvalidRequestError: lists every id that fails the check.
@@ -113,7 +114,10 @@ def validate_customer_ids(
 
 
 def _describe_existing(group: Group, roster: Roster, ids: Collection[str]) -> list[str]:
-    """Return error messages for the ids that cannot be added, because the roster has them."""
+    """Return error messages for the ids that cannot be added, because the roster has them.
+
+    There is at most one message for all ended customers, and one for all others.
+    """
     existing = [customer for customer in ids if customer in roster.customers]
     ended = [
         customer for customer in existing if roster.customers[customer].access is AccessState.ENDED
@@ -264,6 +268,8 @@ def save_settings(
     bypass_stop_limit: bool = False,
 ) -> Mapping[str, ServiceError]:
     """Write settings to the customer list, and audit who changed them.
+
+    A customer whose write failed is not audited. A failure to audit is only a warning.
 
     Args:
         groups: the groups that share the customer list, the primary group first.

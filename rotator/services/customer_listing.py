@@ -84,6 +84,9 @@ def list_customers(
 ) -> CustomerListing:
     """Read a group's customers and, unless there are too many, the spending of each.
 
+    A failed lookup of the spending is only a warning. A customer whose spending is unknown counts
+    as 0% for `min_spent_percent`.
+
     Raises:
         InvalidRequestError: the group is unknown, or has too many customers to filter by spending.
         ServiceError: the customer list could not be read.

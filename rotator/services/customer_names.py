@@ -19,7 +19,9 @@ def expand_customer_ids(
     """Replace each customer id with the name of the customer's target, and keep all other names.
 
     A configured target or group takes precedence over a customer with the same name. The store is
-    read only if a name is none of these.
+    read only if a name is none of these. All names are returned unchanged if the configuration has
+    entries that were skipped as invalid, or if the customer lists cannot be read, which is a
+    warning.
 
     Args:
         all_keys: whether the id of a customer with keys in several linked groups stands for all of

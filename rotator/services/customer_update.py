@@ -156,6 +156,9 @@ def update_customers(
 ) -> CustomerUpdateResult:
     """Save the customers' new settings, and return when their keys match the settings.
 
+    A failure to save an existing customer or to reconcile a target is a failed outcome, not an
+    exception. A target whose key a sibling group serves is left unchanged, except by a resume.
+
     Args:
         confirm: asked before anything is changed, if more than ``max_ended`` would be stopped.
         on_outcome: receives each outcome as soon as it is known, possibly in a worker thread.
@@ -178,7 +181,11 @@ def _attempt_update(
     *,
     confirmed: bool,
 ) -> CustomerUpdateResult:
-    """Save the settings and reconcile the targets: one attempt of `run_with_confirmation`."""
+    """Save the settings and reconcile the targets: one attempt of `run_with_confirmation`.
+
+    A target whose key a sibling group serves is not reconciled, and gets an `UNCHANGED` outcome. A
+    resume reconciles the serving target instead.
+    """
     with open_runtime(config, "member", caller) as runtime:
         context = runtime.context()
         runtime.audit_start(context)
@@ -320,7 +327,8 @@ def _settings_to_write(
 ) -> SettingsByCustomer:
     """Return the values to write to the customer list, with any dates encoded as schedules.
 
-    A temporary limit increase gives empty settings, because only the roster stores it.
+    A temporary limit increase gives empty settings, because only the roster stores it. With
+    `keep_scheduled_end`, only the state is written: active until any scheduled end.
     """
     ids = request.customers.ids
     if request.is_limit_increase:
@@ -362,6 +370,10 @@ def _limit_increases(
 
 def _schedule(request: CustomerUpdateRequest, customer: Customer, now: datetime) -> dict[str, Any]:
     """Merge a setting that starts or ends on a given day into the customer's current schedule.
+
+    Returns the values to write to the customer list. A setting that ends is followed by the value
+    that would have applied on that day. A suspension never replaces a scheduled end: if the
+    customer has ended by that day, the schedule stays as it is.
 
     Raises:
         InvalidRequestError: the setting is to end on a day after which it would apply anyway.

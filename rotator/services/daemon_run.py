@@ -62,7 +62,10 @@ def run_daemon(loader: ConfigLoader, caller: Caller) -> None:
 
 
 def _start_notifications(runtime: Runtime, daemon: Daemon) -> NotificationLoop | None:
-    """Start to send notifications in the background, if any are configured."""
+    """Start to send notifications in the background, if any are configured.
+
+    Returns the running loop, or None if notifications are not configured.
+    """
     settings = runtime.config.notify
     if runtime.notifier is None or settings is None:
         return None
@@ -74,7 +77,10 @@ def _start_notifications(runtime: Runtime, daemon: Daemon) -> NotificationLoop |
 
 
 def _allowances_token_reader(runtime: Runtime) -> Callable[[], Secret] | None:
-    """Return a function that reads the token in `http.allowances`, or None if that is not set."""
+    """Return a function that reads the token in `http.allowances`, or None if that is not set.
+
+    A token in Vault is cached after the first successful read.
+    """
     http = runtime.config.http
     if http is None or http.allowances is None:
         return None

@@ -67,6 +67,9 @@ def summarize_group(
 ) -> GroupSummary:
     """Count the customers of one customer list by state, and find those who lack a working key.
 
+    A customer without a key counts as pending at first, and is in `without_key` only when overdue.
+    If `targets_with_key` is None, no customer counts as either.
+
     Args:
         targets_with_key: the targets that have a working key, or None if that is unknown.
         writes_per_minute: the rate limit, which determines how long first keys may take.

@@ -85,6 +85,9 @@ class HistoryResult:
 def read_history(config: Config, request: HistoryRequest, caller: Caller) -> HistoryResult:
     """Return the history of the requested targets. Waits only briefly for Vault.
 
+    An unreadable audit file or ledger is reported in the result. But `ServiceError` is raised if a
+    customer who is not in the audit trail cannot be looked up in the store.
+
     Raises:
         InvalidRequestError: a name is not in the audit trail, and is not a target or a customer.
     """
@@ -95,7 +98,11 @@ def read_history(config: Config, request: HistoryRequest, caller: Caller) -> His
 def read_recent_entries(
     config: Config, ledgers: Mapping[str, Ledger], now: datetime
 ) -> dict[str, list[HistoryEntry]]:
-    """Return the last few entries of each target in `ledgers`, from the end of the audit trail."""
+    """Return the last few entries of each target in `ledgers`, from the end of the audit trail.
+
+    Only the last 90 days are searched. A target's list is empty if there is no audit file, or if it
+    cannot be read.
+    """
     from rotator.adapters.audit.history import (
         REPORTED_LEDGER_CHANGES,
         build_history_entries,
@@ -120,7 +127,9 @@ def read_recent_entries(
 def _collect_history(runtime: Runtime, names: Collection[str], since: datetime) -> HistoryResult:
     """Merge the entries of the audit trail with the older ones that the ledger versions imply.
 
-    Empty `names` means all targets. An unknown name raises `InvalidRequestError`.
+    Empty `names` means all targets. An unknown name raises `InvalidRequestError`. No older entries
+    are added if the audit trail reaches back to `since`, or if there are more than `_MAX_LEDGERS`
+    targets. A failure to read ledgers is returned in `vault_error`.
     """
     from rotator.adapters.audit.history import (
         REPORTED_LEDGER_CHANGES,
@@ -191,7 +200,8 @@ def _read_ledgers(
 ) -> tuple[dict[str, list[Ledger]], ServiceError | None]:
     """Return the ledger versions by target, oldest first, and the error that stopped the reading.
 
-    Versions that cannot be decoded are skipped.
+    Versions that cannot be decoded are skipped. The error is None if all reads succeeded. After a
+    failure, the remaining targets get empty lists.
 
     Args:
         all_versions: whether to read every stored version, instead of only the latest.

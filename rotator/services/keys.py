@@ -50,7 +50,10 @@ class KeyListEntry:
 
     @property
     def remaining_budget(self) -> float | None:
-        """What the key could still spend until its limit resets, or None if it has no limit."""
+        """What the key could still spend until its limit resets, or None if it has no limit.
+
+        A disabled or expired key has 0, even without a limit.
+        """
         if self.state != "works":
             return 0.0
         return None if self.key.limit is None else max(0.0, self.key.limit_remaining or 0.0)
@@ -59,7 +62,7 @@ class KeyListEntry:
         """Return whether the key is known to have been unused for at least `duration`.
 
         A key that was never used counts from its creation. A key that has spent credits this month
-        is never idle.
+        is never idle. Neither is a key for which both times are unknown.
         """
         last_activity = self.key.last_used_at or self.key.created_at
         if last_activity is None or self.key.credits.monthly:
@@ -93,7 +96,8 @@ class KeyStateResult:
 def list_keys(access: Config | StandaloneAccess, caller: Caller) -> list[KeyListEntry]:
     """Return the keys of all workspaces, ordered by this month's spending, highest first.
 
-    With a configuration, each entry also has the key's owner.
+    With a configuration, each entry also has the key's owner. If the owners cannot be looked up,
+    that is a warning, and the entries have none.
 
     Raises:
         ServiceError: the keys could not be listed.
@@ -112,6 +116,10 @@ def change_key_state(
     confirm: Callable[[KeyListEntry], bool],
 ) -> KeyStateResult:
     """Disable or enable a key that is neither the served key nor an old key of any target.
+
+    If the key already is in the requested state, return `changed=False` without asking for
+    confirmation or checking its owner. A key of another installation counts as belonging to a
+    target.
 
     Args:
         confirm: called before a key is disabled. Enabling a key needs no confirmation.
@@ -144,7 +152,10 @@ def _find_all_owners(runtime: Runtime) -> KeyOwners:
 
 
 def _try_find_owners(runtime: Runtime, caller: Caller) -> KeyOwners | None:
-    """Return the keys' owners, or warn and return None: the listing is useful without them."""
+    """Return the keys' owners, or warn and return None: the listing is useful without them.
+
+    If only some targets are unreadable, warn and still return the owners.
+    """
     try:
         owners = _find_all_owners(runtime)
     except ServiceError as error:
@@ -182,7 +193,11 @@ def _select_entry(entries: Iterable[KeyListEntry], prefix: str) -> KeyListEntry:
 
 
 def _ensure_unused(owners: KeyOwners, key: IssuedKey, *, disabling: bool) -> None:
-    """Raise `KeyInUseError` if the key belongs to a target, or if that cannot be ruled out."""
+    """Raise `KeyInUseError` if the key belongs to a target, or if that cannot be ruled out.
+
+    That includes an old key, another installation's key, and every key while a target is
+    unreadable. `disabling` only selects the advice in the message.
+    """
     owner, short_hash = owners.find_owner(key), key.hash[:12]
     if owner.role is KeyRole.SERVED:
         next_step = (

@@ -162,7 +162,8 @@ def _add_propagation_delay(context: Context, outcome: Outcome) -> Outcome:
 def _notify_daemons(context: Context, caller: Caller, outcomes: Iterable[Outcome]) -> None:
     """Record which ledgers may have changed, so that running daemons read them again.
 
-    Failed operations are included, because they may have changed the ledger too.
+    Failed operations are included, because they may have changed the ledger too. Only `UNCHANGED`
+    outcomes are left out. A failure to record is only a warning.
     """
     names = [outcome.name for outcome in outcomes if outcome.verdict is not ResultCode.UNCHANGED]
     try:

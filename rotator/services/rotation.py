@@ -104,6 +104,9 @@ def rotate_targets(
 ) -> RotationResult:
     """Replace the keys of the requested targets, and return once the new keys are published.
 
+    A target that fails or is blocked has an outcome that says so, and does not stop the others.
+    `confirm` is called only if the request has `overwrite_foreign`.
+
     Args:
         confirm: called for each text that would be overwritten, before any target is changed.
         on_outcome: receives each requested target's outcome as soon as it is known.
@@ -155,6 +158,9 @@ def _rotate(
 ) -> OperationResults:
     """Rotate the named targets, or all targets if `names` is None.
 
+    A `compromised` request runs in emergency mode, and fails first if the embedded store is locked.
+    With `overwrite_foreign`, `confirm` is asked before any target is changed.
+
     Args:
         baselines: by target, the served key at the time of an earlier attempt at this request.
     """
@@ -196,6 +202,9 @@ def _confirm_text_overwrites(
     confirm: Callable[[TextOverwrite], bool], context: Context, targets: Iterable[Target]
 ) -> None:
     """Ask the operator to confirm each field whose whole text would be replaced.
+
+    That is each field whose text does not contain exactly one key. A missing field or an unreadable
+    secret needs no confirmation.
 
     Raises:
         CancelledError: the operator declined.

@@ -32,7 +32,11 @@ class RotationForecast:
 
 
 def forecast_rotations(config: Config, horizon: timedelta, caller: Caller) -> RotationForecast:
-    """Count the scheduled rotations from now until the end of the horizon. Changes nothing."""
+    """Count the scheduled rotations from now until the end of the horizon. Changes nothing.
+
+    Customers are not observed: the days of active customers are estimated, and the others are left
+    out. The result also lists the days that exceed the write quota.
+    """
     with open_runtime(config, "plan", caller) as runtime:
         context, _ = runtime.load_targets(runtime.context(), caller.warn)
         status = observe_targets(context, config, config.targets)
@@ -57,6 +61,8 @@ def iter_rotation_days(
     target: Target, next_due: datetime | None, now: datetime, end: datetime
 ) -> Iterator[date]:
     """Yield the day of each scheduled rotation of a target, until `end` or until its access ends.
+
+    An overdue rotation counts for today.
 
     Args:
         next_due: when the next rotation is due, or None for a customer. Customers are not

@@ -65,7 +65,12 @@ def preview_rotation(config: Config, request: RotationRequest, caller: Caller) -
 
 
 def _predict(row: StatusRow, report: StatusReport, *, is_named: bool) -> TargetPreview:
-    """Classify a target's plan by the same findings that end a real rotation (`check_blocked`)."""
+    """Classify a target's plan by the same findings that end a real rotation (`check_blocked`).
+
+    A pending operator decision gives `BLOCKED`, and a failed read gives `UNKNOWN`. A reason to skip
+    the target gives `SKIP`, or `BLOCKED` if the operator named the target (`is_named`). A plan that
+    neither rotates nor is blocked gives `PREPARE`.
+    """
     plan = row.plan
     if report.question is not None:
         return TargetPreview(row, Prediction.BLOCKED, "resolve the problem above first")

@@ -51,7 +51,11 @@ def config_entry_name(target_name: str) -> str:
 
 
 def locate_target_file(config: Config, name: str) -> Path | None:
-    """Return the file that serves the key of a target or customer, or None if there is no file."""
+    """Return the file that serves the key of a target or customer, or None if there is no file.
+
+    The result is None with Vault, and for an unknown name. Whether the file or the customer exists
+    is not checked.
+    """
     if config.store is None:
         return None
     paths = [target.secret.path for target in config.targets if target.name == name]
@@ -112,6 +116,9 @@ def resolve_targets(
     unserved_reasons: Mapping[str, str] | None = None,
 ) -> tuple[Target, ...]:
     """Return the targets with the given names, in that order and without duplicates.
+
+    A name in `unserved_reasons` raises `InvalidRequestError` with that reason. Empty `names` gives
+    no targets, not all of them.
 
     Args:
         targets: all known targets.

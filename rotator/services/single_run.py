@@ -78,6 +78,9 @@ class RunNotStarted:
 def reconcile_all_once(config: Config, caller: Caller) -> SingleRunResult | RunNotStarted:
     """Reconcile every target once. A failure of one target is part of the result.
 
+    A temporary error while opening the installation is returned as `RunNotStarted`. The run also
+    sends the notifications that are due, and writes the liveness record.
+
     Raises:
         OperatorActionRequiredError: an operator must decide which installation owns the account's
             keys. A notification is sent as well.
@@ -104,7 +107,10 @@ def reconcile_all_once(config: Config, caller: Caller) -> SingleRunResult | RunN
 
 
 def _reconcile_and_notify(runtime: Runtime, context: Context, caller: Caller) -> SingleRunResult:
-    """Reconcile all targets, poll credits and spending, notify, and write the liveness record."""
+    """Reconcile all targets, poll credits and spending, notify, and write the liveness record.
+
+    A failed poll is ignored. Also refreshes the shared documents.
+    """
     config = runtime.config
     context, targets = runtime.load_targets(context, caller.warn)
     roster_warnings = runtime.customers.warnings()

@@ -125,6 +125,9 @@ class SpendReport:
 def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendReport:
     """Return the spending in the requested period, the highest first. Changes nothing.
 
+    A requested group or customer without spending, or a configured target without a row, only
+    causes a warning.
+
     Raises:
         NoSpendReportError: the period is not the current month, and no figures are stored for it.
         InvalidRequestError: a name has no spending, and the configuration does not know it.
@@ -166,7 +169,11 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendR
 
 
 def _arrange_rows(rows: list[SpendRow], request: SpendRequest) -> list[SpendRow]:
-    """Filter the rows by their share of the limit, merge them by group if requested, and sort."""
+    """Filter the rows by their share of the limit, merge them by group if requested, and sort.
+
+    The highest spending comes first. The filter also drops rows that have no limit. A group's row
+    has no allowance.
+    """
     if (percent := request.min_limit_percent) is not None:
         rows = [
             row for row in rows if row.limit_share is not None and 100 * row.limit_share >= percent

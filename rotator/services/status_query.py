@@ -180,6 +180,9 @@ class StatusReport:
 def query_status(config: Config, request: StatusRequest, caller: Caller) -> StatusReport:
     """Return the current state of the requested targets and of the account. Changes nothing.
 
+    Unless the request has names or `all_customers`, customers in a routine state get no row. An
+    unreadable target or a failed key lookup is reported in the result, not raised.
+
     Raises:
         InvalidRequestError: a name is not that of a target or a customer.
     """
@@ -235,6 +238,9 @@ def observe_targets(
 ) -> StatusReport:
     """Observe the targets in parallel, and return a report with a row for each. Changes nothing.
 
+    Failed requests are not raised. An unreadable target gets an `UNREACHABLE` row, and the first
+    failed lookups are in `openrouter_error` and `attachment_error`.
+
     Args:
         targets: the targets to observe, which may share keys with the named targets.
         names: the targets to report. Their keys are looked up individually. If empty, all targets
@@ -264,7 +270,8 @@ def observe_targets(
         """Fetch what the planner still needs for one target, and return the target's row.
 
         After one lookup has failed, the other targets skip their optional lookups, so that an
-        outage does not cost a timeout for each target.
+        outage does not cost a timeout for each target. If `observation` is an error, the row is
+        `UNREACHABLE`.
         """
         if isinstance(observation, ServiceError):
             return StatusRow(
@@ -369,7 +376,11 @@ def observe_targets(
 
 
 def _has_working_key(snapshot: Snapshot) -> bool | None:
-    """Return whether the target's field contains a working key, or None if that is unknown."""
+    """Return whether the target's field contains a working key, or None if that is unknown.
+
+    A field without a key gives False. None means that the value was not read, or that no lookup has
+    found its key.
+    """
     value = snapshot.secret.value
     if value is None or value.sha256 is None:
         return None if value is None else False
@@ -426,7 +437,10 @@ def _needed_lookups(plan: Plan) -> tuple[NeedKeyLookup, ...]:
 
 
 def _is_noteworthy(row: StatusRow) -> bool:
-    """Return whether a customer gets a row instead of only being counted."""
+    """Return whether a customer gets a row instead of only being counted.
+
+    That is the case outside `_ROUTINE_STATES`, or if BYOK spending exceeds the limit.
+    """
     exceeds_limit = any(finding.reason is Reason.BYOK_OVER_LIMIT for finding in row.view.findings)
     return exceeds_limit or row.state not in _ROUTINE_STATES
 

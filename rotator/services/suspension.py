@@ -97,7 +97,9 @@ def suspend_customers(
 ) -> SuspensionResult:
     """Disable all keys of the customers, and record the suspension.
 
-    Each customer is suspended independently, so a failure for one does not delay the others.
+    Each customer is suspended independently, so a failure for one does not delay the others. A
+    failure for one customer is an outcome, not an exception. If a customer list cannot be read, the
+    ids are not validated, and `confirm` is not asked.
 
     Args:
         confirm: asked before anything is changed, if more than ``max_ended`` would be stopped.
@@ -113,7 +115,11 @@ def suspend_customers(
 def _attempt_suspension(
     config: Config, request: SuspensionRequest, caller: Caller, *, confirmed: bool
 ) -> SuspensionResult:
-    """Validate the request and suspend the customers: one attempt of `run_with_confirmation`."""
+    """Validate the request and suspend the customers: one attempt of `run_with_confirmation`.
+
+    The validation and `check_mass_stop` are skipped if a customer list cannot be read. `confirmed`
+    skips only `check_mass_stop`.
+    """
     customers, group = request.customers, request.customers.primary_group
     with open_runtime(config, "member", caller, emergency=True) as runtime:
         context, targets, lists_are_known = _load_targets(runtime, caller)
@@ -133,7 +139,10 @@ def _attempt_suspension(
 
 
 def _load_targets(runtime: Runtime, caller: Caller) -> tuple[Context, tuple[Target, ...], bool]:
-    """Return the context, the known targets, and whether every customer list could be read."""
+    """Return the context, the known targets, and whether every customer list could be read.
+
+    If Vault does not respond, warn, and return no targets and False.
+    """
     context, vault_responds = open_emergency_context(runtime, caller)
     if not vault_responds:
         return context, (), False
@@ -144,7 +153,11 @@ def _load_targets(runtime: Runtime, caller: Caller) -> tuple[Context, tuple[Targ
 def _resolve_subjects(
     runtime: Runtime, context: Context, customers: CustomerSelection, targets: Iterable[Target]
 ) -> list[_Subject]:
-    """Find the target that serves each customer's key in each of the selected groups."""
+    """Find the target that serves each customer's key in each of the selected groups.
+
+    A customer who has no target in `targets` gets one with the group's default settings, which is
+    enough to disable keys.
+    """
     known = {target.name: target for target in targets}
     served_by = runtime.customers.served_by_siblings()
     subjects = []
@@ -177,7 +190,8 @@ def _suspend(
 
     Disables the keys, updates the customer lists, clears the ledgers' manual suspension unless the
     request locks it, and audits the change. Returns one outcome for each subject. `lists_are_known`
-    says whether every customer list could be read.
+    says whether every customer list could be read. If disabling fails in all of a customer's
+    groups, the later steps skip that customer.
     """
     config, groups = runtime.config, request.customers.groups
     start_operation = partial(
@@ -189,7 +203,10 @@ def _suspend(
     )
 
     def disable_keys(subject: _Subject) -> Outcome:
-        """Record the suspension in one target's ledger, and disable the target's keys."""
+        """Record the suspension in one target's ledger, and disable the target's keys.
+
+        An audit failure is returned as a failed outcome. The outcome has the subject's name.
+        """
         operation = start_operation(subject.target)
         try:
             outcome = suspend_customer(operation, listed=lists_are_known, lock=request.lock)
@@ -201,7 +218,10 @@ def _suspend(
         return replace(outcome, name=subject.name)
 
     def hand_over_to_list(subject: _Subject) -> RotatorError | None:
-        """Clear the ledger's manual suspension, so that the customer list decides from now on."""
+        """Clear the ledger's manual suspension, so that the customer list decides from now on.
+
+        Returns the error if that fails, and otherwise None.
+        """
         operation = start_operation(subject.target)
         try:
             clear_manual_suspension(operation, sibling_target_names(config.groups, operation.name))
@@ -254,7 +274,10 @@ def _suspend(
 def _write_customer_lists(
     runtime: Runtime, context: Context, groups: tuple[Group, ...], customers: Collection[str]
 ) -> dict[str, RotatorError]:
-    """Suspend customers in their own list and in sibling groups' lists. Return errors by id."""
+    """Suspend customers in their own list and in sibling groups' lists. Return errors by id.
+
+    A sibling group's list is changed only for the customers who are active in it.
+    """
     errors = _write_customer_list(runtime, context, groups[0], customers)
     # A sibling group serves keys in the same Vault field. If the customer stayed active in its
     # list, that group would take over the field and issue a new key.
@@ -273,7 +296,10 @@ def _write_customer_lists(
 def _write_customer_list(
     runtime: Runtime, context: Context, group: Group, customers: Collection[str]
 ) -> dict[str, RotatorError]:
-    """Write the suspended state to one group's customer list. Return errors by customer id."""
+    """Write the suspended state to one group's customer list. Return errors by customer id.
+
+    ``max_ended`` is bypassed. If the whole write fails, every customer gets that error.
+    """
     known, now = runtime.customers.roster(group).customers, context.clock.now()
     settings = {customer: _suspended_state(known.get(customer), now) for customer in customers}
     try:
@@ -285,7 +311,11 @@ def _write_customer_list(
 
 
 def _suspended_state(current: Customer | None, now: datetime) -> Mapping[str, str]:
-    """Return the suspended state to write. Keep a scheduled end, but no scheduled reactivation."""
+    """Return the suspended state to write, with the customer's scheduled changes of state.
+
+    If a reactivation is scheduled, the whole schedule is dropped, including a scheduled end.
+    `current` is None for a customer who is not in the roster.
+    """
     if current is None or any(
         name == "state" and value == AccessState.ACTIVE
         for _, name, value in upcoming_changes(current.schedules, now)
@@ -297,7 +327,13 @@ def _suspended_state(current: Customer | None, now: datetime) -> Mapping[str, st
 
 
 def _final_outcome(outcome: Outcome, list_error: RotatorError | None) -> Outcome:
-    """Combine the outcome of disabling the keys with that of writing the customer list."""
+    """Combine the outcome of disabling the keys with that of writing the customer list.
+
+    Without `list_error`, an `ATTENTION` outcome for an unavailable ledger becomes `DONE`, because
+    the list alone keeps the customer suspended. With `list_error`, a `DONE` outcome becomes
+    `ATTENTION`. Every other outcome is returned unchanged. `list_error` may also be a failure to
+    clear the ledger's manual suspension after the list was written.
+    """
     if list_error is None:
         if outcome.verdict is ResultCode.ATTENTION and outcome.reason is Reason.UNAVAILABLE:
             # The ledger could not be written, but the list alone keeps the customer suspended.

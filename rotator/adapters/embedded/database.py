@@ -128,6 +128,8 @@ class Database:
     def verify(self) -> None:
         """Check every page of the database, and that the write lock can be taken.
 
+        A missing database passes: it is created, or treated as empty if that is not allowed.
+
         Raises:
             ServiceError: the database is damaged, locked or cannot be opened.
         """
@@ -181,7 +183,10 @@ class Database:
 
     @contextmanager
     def _holding(self, shared: _SharedConnection, operation: str, seconds: float) -> Iterator[None]:
-        """Take the lock of a connection, which another thread may hold while it waits for SQLite."""
+        """Take the lock of a connection, which another thread may hold while it waits for SQLite.
+
+        The lock is held for the block. Raises `TransientError` if it is not free within `seconds`.
+        """
         with self._wait_budget.charge_wait(only_on_error=True):
             if not shared.lock.acquire(timeout=seconds):
                 raise locked_error(operation, self.path, seconds)
@@ -192,6 +197,9 @@ class Database:
 
     def _close_if_replaced(self, operation: str, seconds: float) -> None:
         """Let go of a database that was replaced or deleted: SQLite would go on writing to it.
+
+        Closes both connections, so that the next transaction opens the new file. Does nothing if
+        the file is still the same, or if none has been opened yet.
 
         Raises:
             TransientError: the database is gone. A running process does not create another one,
@@ -222,7 +230,12 @@ class Database:
         return status.st_dev, status.st_ino
 
     def _connect(self, operation: str, timeout: float) -> sqlite3.Connection:
-        """Open the database, and create its tables if it has none."""
+        """Open the database, and create its tables if it has none.
+
+        A missing file is created or, if that is not allowed, replaced with an empty in-memory
+        database. Also enables the write-ahead log. A moved store raises `RejectedError`, unless
+        `allow_moved` is set.
+        """
         if not self._allow_moved:
             reject_if_moved(self.directory)
         try:
@@ -316,7 +329,10 @@ class Database:
 
 
 def _enable_write_ahead_log(connection: sqlite3.Connection) -> None:
-    """Switch to the write-ahead log, unless the database already uses it."""
+    """Switch to the write-ahead log, unless the database already uses it.
+
+    If the database is busy, try up to `_WAL_ATTEMPTS` times, and then raise SQLite's error.
+    """
     for attempts_left in reversed(range(_WAL_ATTEMPTS)):
         try:
             connection.execute("PRAGMA journal_mode = WAL")

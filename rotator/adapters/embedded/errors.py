@@ -42,7 +42,11 @@ def locked_error(operation: str, database: Path, seconds: float) -> TransientErr
 
 
 def translate_sqlite_error(operation: str, database: Path, error: sqlite3.Error) -> ServiceError:
-    """Return the error for a failed statement, without any stored value."""
+    """Return the error for a failed statement, without any stored value.
+
+    A failed flush gives `OutcomeUnknownError`, because the transaction may be committed. Every
+    other cause gives `TransientError`.
+    """
     code = getattr(error, "sqlite_errorcode", None)
     if code is None:
         # This error comes from Python's module, which quotes text that it cannot decode.
@@ -87,7 +91,8 @@ def translate_os_error(operation: str, path: Path, error: OSError) -> ServiceErr
     """Return the error for a failed file operation.
 
     A problem of one file is a rejection, so that the daemon does not take it for an outage of the
-    whole store.
+    whole store. A full or read-only disk, an I/O error or too many open files gives
+    `TransientError`.
     """
     if error.errno in _NO_SPACE_ERRNOS:
         return _disk_full_error(operation, path)

@@ -49,7 +49,10 @@ class StoreDirectory:
             os.fsync(parent)
 
     def read(self, name: str) -> FileContent | None:
-        """Return a file's content, or None if the file does not exist."""
+        """Return a file's content, or None if the file does not exist.
+
+        A symbolic link, an irregular file or a file above `MAX_FILE_BYTES` raises `OSError`.
+        """
         try:
             with self._open_parent(name) as (parent, leaf):
                 descriptor = os.open(leaf, _OPEN_FILE, dir_fd=parent)
@@ -70,7 +73,8 @@ class StoreDirectory:
         """Write the next content of a file to disk, beside the file. `install` activates it.
 
         The staged file gets the current file's readers, so that read access that an operator has
-        granted survives a rotation.
+        granted survives a rotation. Missing subdirectories are created, and an earlier staged file
+        is replaced.
         """
         with self._open_parent(name, create=True) as (parent, leaf):
             staged = _staged_name(leaf)
@@ -169,7 +173,9 @@ def _create_file(parent: int, name: str) -> int:
 def _owner_to_inherit(parent: int) -> tuple[int, int] | None:
     """Return the user and group of a directory, if root creates something in another user's.
 
-    A file that belonged to root would lock the daemon out of its own store.
+    A file that belonged to root would lock the daemon out of its own store. `parent` is the
+    directory's descriptor. The result is None unless this process runs as root and the directory
+    belongs to another user.
     """
     status = os.fstat(parent)
     return (status.st_uid, status.st_gid) if os.geteuid() == 0 != status.st_uid else None

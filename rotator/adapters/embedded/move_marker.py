@@ -25,7 +25,10 @@ class MoveMarker(NamedTuple):
 
 
 def read_move_marker(directory: StoreDirectory) -> MoveMarker | None:
-    """Return the store's marker, or None if the store was not moved."""
+    """Return the store's marker, or None if the store was not moved.
+
+    An unfinished move has a marker too. A damaged or unreadable marker raises `ServiceError`.
+    """
     operation, path = "open the store", directory.path / MARKER_NAME
     try:
         file = directory.read(MARKER_NAME)

@@ -84,18 +84,26 @@ class EmbeddedSecretStore:
         self._has_file = has_file
 
     def locate_file(self, path: str) -> Path:
-        """Return the file from which applications read a secret."""
+        """Return the file from which applications read a secret.
+
+        The file need not exist, and `has_file` is not consulted.
+        """
         return self._directory.path / f"{path}{FILE_SUFFIX}"
 
     def list_paths(self) -> tuple[str, ...]:
-        """Return the paths of all secrets."""
+        """Return the paths of all secrets.
+
+        Only the database is read, so a manually created file is missing until it has been read.
+        """
         with self._database.reading("list the secrets") as connection:
             return self._versions.list_paths(connection)
 
     def metadata(self, path: str) -> SecretMetadata:
         """Return the number and the time of the current version.
 
-        Like every read, this imports an edited file and restores a missing or outdated file.
+        Like every read, this imports an edited file and restores a missing or outdated file. A
+        missing secret is not an error: the result has version 0 and is not `live`. A deleted
+        version keeps its number, and is not `live` either.
         """
         record = self._read(path, None)
         is_live = record.document is not None
@@ -104,7 +112,9 @@ class EmbeddedSecretStore:
     def read(self, path: str, version: int | None = None) -> SecretVersion:
         """Return the current version with its fields, or the given one.
 
-        Like every read, this imports an edited file and restores a missing or outdated file.
+        Like every read, this imports an edited file and restores a missing or outdated file. A
+        missing secret or version is not an error: the result has version 0 and no fields. A deleted
+        version keeps its number, and has no fields either.
         """
         record = self._read(path, version)
         fields = None if record.document is None else SecretFields(record.document)
@@ -112,6 +122,9 @@ class EmbeddedSecretStore:
 
     def write(self, path: str, fields: SecretFields, cas: int) -> WrittenVersion:
         """Write all fields if the current version is `cas`, and replace the file.
+
+        A `cas` of 0 creates the secret. A new version is added even if no field changes, but an
+        unchanged file is left alone. A secret without a file is written only to the database.
 
         Raises:
             CheckAndSetConflictError: another version is current, or the file was edited.
@@ -136,7 +149,9 @@ class EmbeddedSecretStore:
     def _read(self, path: str, version: int | None) -> LedgerRecord:
         """Read a version (None for the current one), after making file and database agree.
 
-        Only if they disagree is the write lock taken, to import an edit or to restore the file.
+        Only if they disagree is the write lock taken, to import an edit or to restore the file. A
+        missing secret or version gives version 0 and no document. A secret without a file is read
+        from the database only.
         """
         operation = f"read {path}"
         with self._translating_os_errors(operation, path):
@@ -180,7 +195,9 @@ class EmbeddedSecretStore:
         """Record an edited file as the next version, and return its content.
 
         An edit that changes no field creates no version. A file that is malformed raises
-        `RejectedError`, and one that was just truncated raises `TransientError`.
+        `RejectedError`, and one that was just truncated raises `TransientError`. `expected` is None
+        for a file that rotator has no record of. Fields that a file cannot represent are carried
+        over from the current version.
         """
         operation, location = f"read {path}", self.locate_file(path)
         age = self._clock.now().timestamp() - file.modified_at

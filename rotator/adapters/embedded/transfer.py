@@ -47,12 +47,19 @@ class MovingStore:
             write_move_marker(self.database.directory, marker)
 
     def import_edits(self, configured_paths: Iterable[str]) -> None:
-        """Make the database agree with the files, which an operator may have created or edited."""
+        """Make the database agree with the files, which an operator may have created or edited.
+
+        Covers the secrets in the database and `configured_paths`. Also restores a deleted or
+        outdated file from the database.
+        """
         for path in {*self.secrets.list_paths(), *configured_paths}:
             self.secrets.metadata(path)
 
     def list_files(self) -> dict[str, bytes]:
-        """Return the content of each secret's file, by its name in the store's directory."""
+        """Return the content of each secret's file, by its name in the store's directory.
+
+        The content is what the database expects in each file. The files themselves are not read.
+        """
         with self.database.reading(_OPERATION) as connection:
             rows = connection.execute("SELECT path, content FROM files ORDER BY path")
             return {f"{path}{FILE_SUFFIX}": content for path, content in rows}
@@ -83,6 +90,9 @@ class MovingStore:
 
     def copy_to(self, directory: Path) -> None:
         """Copy what is missing in a directory without conflicts, and read everything back.
+
+        Existing files are never overwritten, and rows are copied only into an empty database. The
+        caller checks `find_conflicts` first.
 
         Raises:
             ServiceError: the copy failed, or differs from this store.

@@ -26,7 +26,11 @@ class Versions:
     def read(
         self, connection: sqlite3.Connection, path: str, version: int | None = None
     ) -> LedgerRecord:
-        """Return the current version or the given one. A missing one has the number 0."""
+        """Return the current version or the given one. A missing one has the number 0.
+
+        Neither a missing nor a deleted version has a document. Raises `RejectedError` if the stored
+        version cannot be decoded.
+        """
         row = connection.execute(
             "SELECT number, created_at, document FROM versions"
             " WHERE kind = ? AND path = ? AND number = coalesce(?, number)"
@@ -92,7 +96,8 @@ class Versions:
 def _encode(operation: str, document: Mapping[str, Any]) -> str:
     """Return a document as JSON, if it is within Vault's limits.
 
-    SQLite would take more, but then the store could not be moved to Vault later.
+    SQLite would take more, but then the store could not be moved to Vault later. Raises
+    `TooLargeError` beyond the limits, and `RejectedError` if the document is not JSON.
     """
     try:
         text = json.dumps(

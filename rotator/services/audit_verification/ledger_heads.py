@@ -45,7 +45,10 @@ def read_ledger_heads(config: Config, caller: Caller) -> dict[str, datetime]:
 
 
 def _read_target_heads(runtime: Runtime, target: str) -> list[tuple[AuditHead, datetime]]:
-    """Return the latest audit head of each version of one ledger, and when it was stored."""
+    """Return the latest audit head of each version of one ledger, and when it was stored.
+
+    Versions that cannot be decoded, or that have no audit head, are skipped.
+    """
     heads = []
     for record in iter_ledger_versions(runtime.ledgers, target):
         assert record.document is not None

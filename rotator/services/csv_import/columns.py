@@ -76,6 +76,10 @@ def read_header(
 ) -> CsvHeader:
     """Map each column to a setting, and report the columns that are unsafe to ignore.
 
+    Errors are returned in `CsvHeader.problems`, not raised. They also cover a duplicate column, a
+    missing column ``member``, and a mapping for a title that does not exist. A column whose title
+    looks like a misspelled setting is an error, but is still read as that setting.
+
     Args:
         records: the data rows, whose values help to recognize what an unknown column contains.
         mapped: the names from `--map-column`, by normalized title (see `normalize_column_title`).

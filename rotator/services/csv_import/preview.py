@@ -93,7 +93,10 @@ class _CustomerState:
         }
 
     def may_have_lower_limit(self, before: _CustomerState) -> bool:
-        """Return whether the limit is lower, or has a new period that may count more spending."""
+        """Return whether the limit is lower, or has a new period that may count more spending.
+
+        Any change of the period counts, even if the amount is higher or there is no limit.
+        """
         old, new = before.target.key, self.target.key
         is_lower = new.limit is not None and new.limit < (inf if old.limit is None else old.limit)
         return is_lower or new.limit_reset != old.limit_reset
@@ -164,7 +167,9 @@ def _find_possible_typos(
 ) -> dict[str, str]:
     """Return, for each id that is added only to be stopped, the existing id that it may stand for.
 
-    If such an id is a typo, the customer who was meant keeps a working key.
+    If such an id is a typo, the customer who was meant keeps a working key. Only the first
+    `_MAX_TYPO_CHECKS` such ids that are not in `confirmed_new_ids` are checked, against the
+    customers who are not in `ids`. An id without a close match is left out.
     """
     absent = before.customers.keys() - ids
     added_as_stopped = (
@@ -184,7 +189,11 @@ def _find_possible_typos(
 def _find_reached_limits(
     context: Context, targets: Collection[Target], caller: Caller
 ) -> dict[str, str]:
-    """Return, by customer, a message that says until when the new limit rejects requests."""
+    """Return, by customer, a message that says until when the new limit rejects requests.
+
+    Looks up the spending at OpenRouter, and includes only customers who have spent the limit. If
+    the lookup fails, warns and returns no messages.
+    """
     return {
         customer: message
         for customer, snapshot in observe_customers(context, targets, caller).items()

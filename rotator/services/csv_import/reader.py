@@ -82,6 +82,9 @@ class CsvLayout:
 def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> CustomerFile:
     """Parse a CSV file of customers. Invalid rows are reported in `CustomerFile.problems`.
 
+    Repeated header rows and the rows that `layout` ignores are skipped. If an id appears twice, the
+    first row is kept, and the second is a problem.
+
     Raises:
         InvalidCsvError: the data is not valid CSV, or has no recognizable column.
     """
@@ -131,7 +134,11 @@ def _find_sum_label(id_cell: str, cells: Sequence[str]) -> str | None:
 
 
 def _find_unlabeled_sum(rows: Mapping[str, CustomerRow]) -> str | None:
-    """Return the id of the last row if it sets only a limit that is the sum of all the others."""
+    """Return the id of the last row if it sets only a limit that is the sum of all the others.
+
+    Otherwise return None. The sum must have at least three positive amounts, or two if the last id
+    is the only one that consists of letters.
+    """
     if not rows:
         return None
     *others, last = rows
@@ -150,7 +157,10 @@ def _find_unlabeled_sum(rows: Mapping[str, CustomerRow]) -> str | None:
 def _parse_row(
     names: Sequence[str | None], line: int, cells: Sequence[str], problems: list[CsvProblem]
 ) -> dict[str, str | float]:
-    """Return a row's values in the known columns, and append its errors to `problems`."""
+    """Return a row's values in the known columns, and append its errors to `problems`.
+
+    The values are by setting, and the id is under "member". Empty and invalid cells are left out.
+    """
     values: dict[str, str | float] = {}
     if len(cells) > len(names):
         message = f"{len(cells)} cells in {len(names)} columns: put cells that contain the separator in quotation marks"

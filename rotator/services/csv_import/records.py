@@ -115,6 +115,8 @@ def normalize_column_title(title: str) -> str:
 def read_records(data: bytes, expected: Collection[str]) -> Iterator[CsvRecord]:
     """Yield the non-empty rows of a CSV file, beginning with the header.
 
+    Cells are stripped of surrounding whitespace, and Excel's ``sep=`` row is skipped.
+
     Args:
         expected: column names by which the separator is recognized.
 
@@ -152,7 +154,11 @@ def _iter_lines(text: str) -> Iterator[str]:
 
 
 def _detect_separator(text: str, expected: Collection[str]) -> str:
-    """Return the separator that splits the header into the most expected column names."""
+    """Return the separator that splits the header into the most expected column names.
+
+    In a tie, the separator that is most frequent in the header wins. Without a header, it is a
+    comma.
+    """
     for line in _iter_lines(text):
         if re.search(r"\w", line) and not line.startswith(_EXCEL_SEPARATOR_HINT):
             known_titles = {

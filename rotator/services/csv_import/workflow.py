@@ -70,6 +70,10 @@ def import_customers(
 ) -> ImportResult:
     """Add and change the customers in a file. If any row is invalid, change none of them.
 
+    Only the customer list is written, and no key is changed. A dry run ends after `on_preview`, and
+    returns an empty result. Stops beyond ``max_ended`` are deferred. If a write fails, other
+    customers may already be saved.
+
     Args:
         on_preview: receives the changes before they are written.
         confirm_typos: receives `ImportPreview.possible_typos` if there are any, and returns whether

@@ -24,7 +24,10 @@ class GeneratedFile:
 
     @property
     def mode(self) -> int:
-        """Readable by everyone whatever the umask, because the service has a user of its own."""
+        """Readable by everyone whatever the umask, because the service has a user of its own.
+
+        A file that starts with ``#!`` is also executable.
+        """
         return _PUBLIC_EXECUTABLE if self.text.startswith("#!") else _PUBLIC_FILE
 
 
@@ -47,6 +50,9 @@ def write_files(
     files: Sequence[GeneratedFile], directory: Path, *, overwrite: bool
 ) -> Iterator[tuple[Path, bool]]:
     """Write files into a directory. Yield each path, and whether the file had to be written.
+
+    A file that already has the right content is left alone. Because this is a generator, nothing is
+    checked or written until it is iterated.
 
     Raises:
         RotatorError: a file cannot be written. Or a different file exists and `overwrite` is

@@ -45,7 +45,10 @@ class ServiceConfig:
 def adapt_config(config: Config, platform: Platform, *, keep_token: bool) -> ServiceConfig:
     """Change the secret references, the Vault login and the paths. Keep all other text.
 
-    Returns the adapted text and the operator's next steps. No file is written.
+    Returns the adapted text and the operator's next steps. No file is written. Outside systemd, the
+    audit trail goes to standard output, and HTTP listens on all addresses. Raises
+    `InvalidRequestError` for an embedded store on Kubernetes, and `ConfigurationError` if a setting
+    is written in a form that cannot be edited.
 
     Args:
         keep_token: keep a login with a Vault token. By default it is replaced, because the token
@@ -106,7 +109,11 @@ def _plan_changes(
 
 
 def _is_usable(path: KeyPath, source: SecretSource, platform: Platform) -> bool:
-    """Return whether the service can use a secret reference as it is."""
+    """Return whether the service can use a secret reference as it is.
+
+    That is true of a Vault reference, of a credential under systemd, and of a file with a Vault
+    token or JWT, which another program renews.
+    """
     return (
         source.vault is not None
         or (source.credential is not None and platform is Platform.SYSTEMD)
@@ -141,7 +148,10 @@ def _choose_login(platform: Platform) -> dict[str, Any]:
 
 
 def _list_steps(original: Config, adapted: Config) -> Iterator[str]:
-    """Yield what the adapted configuration refers to, but does not exist yet."""
+    """Yield the operator's next steps: provide each new secret reference, and move the store.
+
+    The steps follow from comparing the two configurations. Nothing is checked for existence.
+    """
     before = find_secret_references(original)
     for path, source in find_secret_references(adapted).items():
         # The chart mounts the service account token itself.
@@ -157,6 +167,8 @@ def _list_steps(original: Config, adapted: Config) -> Iterator[str]:
 
 def _set_value(text: str, path: KeyPath, value: object) -> str:
     """Replace a value in a TOML document, or add it to a top-level table.
+
+    Returns the edited text. A missing table is appended.
 
     Raises:
         ValueError: the document defines the value or its table in a form that is not supported.

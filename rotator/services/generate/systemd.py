@@ -111,7 +111,11 @@ def _locate_running_program() -> list[Path]:
 
 
 def _find_obstacle(path: Path) -> str | None:
-    """Return why the service cannot read a file, or None if it can."""
+    """Return why the service cannot read a file, or None if it can.
+
+    The file must have a path that needs no quoting, lie outside the directories that the unit
+    hides, exist, and be readable by every user.
+    """
     if not _PLAIN_PATH.fullmatch(str(path)):
         return f"{path} contains a space or another character that is special to systemd"
     resolved = path.resolve()

@@ -113,7 +113,10 @@ def _check_embedded_store(database: Database) -> tuple[list[CheckResult], bool]:
 
 
 def _check_secret_references(runtime: Runtime) -> Iterator[CheckResult]:
-    """Check that each secret that is configured as a file or a variable can be read."""
+    """Check that each secret that is configured as a file or a variable can be read.
+
+    Yields a passing or a failing result for each. References to Vault are skipped.
+    """
     config = runtime.config
     for setting, source in (*credential_sources(config), *on_demand_secret_sources(config)):
         if source.vault is not None:
@@ -129,7 +132,11 @@ def _check_secret_references(runtime: Runtime) -> Iterator[CheckResult]:
 
 
 def _check_notifications(runtime: Runtime) -> Iterator[CheckResult]:
-    """Check the notification destinations, as far as possible without sending a notification."""
+    """Check the notification destinations, as far as possible without sending a notification.
+
+    Yields a failure if apprise is missing, and otherwise a failure for each faulty destination or
+    one passing result. Yields nothing if notifications are not configured or a URL is unreadable.
+    """
     if runtime.notifier is None:
         return
     name, test_hint = "notify", "`rotator notify test` sends a test notification"
@@ -166,7 +173,12 @@ def _check_hooks(runtime: Runtime) -> Iterator[CheckResult]:
 
 
 def _check_audit_file(runtime: Runtime) -> CheckResult:
-    """Check that the audit file is writable, has a suitable owner, and has free disk space."""
+    """Check that the audit file is writable, has a suitable owner, and has free disk space.
+
+    A missing directory or an unwritable file is a failure. A file of root's in another user's
+    directory and a full disk are warnings. A missing file passes if its directory is writable, and
+    an audit trail on standard output always passes.
+    """
     path = runtime.config.audit.path
     if path is None:
         return CheckResult("audit trail", True, "on standard output")
@@ -201,7 +213,11 @@ def _check_audit_file(runtime: Runtime) -> CheckResult:
 
 
 def _check_vault_health(runtime: Runtime) -> CheckResult:
-    """Check that Vault is reachable and unsealed."""
+    """Check that Vault is reachable and unsealed.
+
+    A standby node passes. If a faulty node at the same address was skipped, the result is a
+    warning.
+    """
     address = runtime.config.require_vault().address
     try:
         health = runtime.require_vault().check()
@@ -259,7 +275,12 @@ def _check_vault_token(runtime: Runtime) -> CheckResult:
 
 
 def _check_vault_capabilities(runtime: Runtime) -> list[CheckResult]:
-    """Compare the token's capabilities with the least-privilege policy, path by path."""
+    """Compare the token's capabilities with the least-privilege policy, path by path.
+
+    Returns a failure or a warning for each rule that lacks capabilities, or else one passing
+    result. If the token or the server does not support the lookup, the only result is a warning.
+    Any other failed request is a failure.
+    """
     try:
         all_rules = required_rules(runtime.config, runtime.require_vault().locate)
         rules = [
@@ -374,7 +395,8 @@ def _check_customers(runtime: Runtime) -> Iterator[CheckResult]:
 def _check_management_key(runtime: Runtime) -> tuple[CheckResult, datetime | None]:
     """Check that the management key works and may change keys. Also return OpenRouter's time.
 
-    The time is None if a request failed, or if the response had no time.
+    The time is None if a request failed, or if the response had no time. A working key that expires
+    soon gives a warning.
     """
     name = "management key"
     try:
@@ -395,7 +417,7 @@ def _check_credit(runtime: Runtime) -> Iterator[CheckResult]:
     """Check that the account's credits are not exhausted.
 
     Yields a warning if the balance cannot be read, and nothing if the account has never bought
-    credits.
+    credits. Exhausted credits are a failure, and any other balance is a passing result.
     """
     try:
         credit = read_credit(runtime.issuer, runtime.clock)
@@ -436,7 +458,11 @@ def _check_attachments(runtime: Runtime) -> Iterator[CheckResult]:
 
 
 def _check_clock_skew(runtime: Runtime, openrouter_time: datetime | None) -> CheckResult:
-    """Warn if Vault's or OpenRouter's clock differs too much from this machine's clock."""
+    """Warn if Vault's or OpenRouter's clock differs too much from this machine's clock.
+
+    Otherwise the result passes, also if OpenRouter's time is None and cannot be compared. It fails
+    only if the store cannot be read. With the embedded store, only OpenRouter's clock is compared.
+    """
     now = runtime.clock.now()
     try:
         vault_time = runtime.ledgers.read(INSTALLATION_DOCUMENT).vault_time
@@ -463,7 +489,10 @@ def _check_clock_skew(runtime: Runtime, openrouter_time: datetime | None) -> Che
 
 
 def _check_write_quota(runtime: Runtime) -> CheckResult:
-    """Report how much of today's write quota is used, and warn if it is nearly used up."""
+    """Report how much of today's write quota is used, and warn if it is nearly used up.
+
+    The check never fails: a count that cannot be read is a warning too.
+    """
     name, quota = "key changes", runtime.config.openrouter.writes_per_day
     try:
         used = read_todays_write_count(runtime.ledgers)
@@ -484,6 +513,7 @@ def _check_last_run(runtime: Runtime) -> Iterator[CheckResult]:
     """Report when and where rotator last ran.
 
     A problem is only a warning, because the operator may run rotator manually, without a daemon.
+    Yields nothing if rotator was never set up, or if the record cannot be read.
     """
     if (last_run := read_last_run(runtime.ledgers, runtime.config.rules)) is None:
         return
@@ -497,7 +527,8 @@ def _check_targets(
     """Observe the targets, and check their attachments, their ownership and their served keys.
 
     Also warns about unreadable peer ledgers, and about customers whose group is not configured. All
-    targets are checked. The keys of those in `names` are also probed individually.
+    targets are checked. The keys of those in `names` are also probed individually. A failed request
+    ends these checks with a failing result, and is not raised.
     """
     try:
         named_rows = build_status_report(runtime, warn, names).rows if names else ()
@@ -520,7 +551,10 @@ def _check_targets(
 
 
 def _check_peer_ledger_access(runtime: Runtime, listing: AccountListing) -> Iterator[CheckResult]:
-    """Warn if unconfigured targets have enabled keys, and the token may not read their ledgers."""
+    """Warn if unconfigured targets have enabled keys, and the token may not read their ledgers.
+
+    A token that may not look up its own capabilities gets the warning too.
+    """
     names = runtime.fleet.index.unconfigured_names(
         name
         for name, keys in listing.keys_by_target.items()

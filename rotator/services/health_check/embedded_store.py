@@ -20,7 +20,10 @@ _MAX_REPORTED_FILES = 10
 
 
 def check_database(database: Database) -> CheckResult:
-    """Check that the database is intact and writable, or that it can be created."""
+    """Check that the database is intact and writable, or that it can be created.
+
+    A full disk is a failure too.
+    """
     try:
         database.verify()
     except ServiceError as error:
@@ -55,7 +58,10 @@ def check_store_permissions(database: Database) -> Iterator[CheckResult]:
 def check_secret_files(runtime: Runtime, database: Database) -> Iterator[CheckResult]:
     """Check that the file of each target and customer is usable, and not readable by everybody.
 
-    Also checks each file's owner. Only the first problems are reported individually.
+    Also checks each file's owner. Only the first problems are reported individually. A file that
+    everybody can read is a warning, and the other problems are failures. If there are files and no
+    problems, yields one passing result. Like every read of the store, this imports an edited file
+    and restores a missing file.
     """
     targets = (*runtime.config.targets, *runtime.customers.targets())
     problems, files = list[CheckResult](), list[Path]()

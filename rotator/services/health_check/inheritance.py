@@ -67,7 +67,11 @@ def _check_opt_outs(fleet: Fleet, ledgers: dict[str, Ledger]) -> Iterator[CheckR
 
 
 def _check_lost_settings(report: StatusReport, ledgers: dict[str, Ledger]) -> Iterator[CheckResult]:
-    """Warn about settings of the previous key that rotator did not copy to the served key."""
+    """Warn about settings of the previous key that rotator did not copy to the served key.
+
+    Yields at most one warning, for all targets. A target is skipped unless both keys are in the
+    report's key listing.
+    """
     keys = report.listing.keys if report.listing is not None else {}
     lost: dict[str, frozenset[str]] = {}
     for name, ledger in ledgers.items():

@@ -52,6 +52,10 @@ def check_served_keys(
 ) -> Iterator[CheckResult]:
     """Yield a result for each problem with the served keys, and a count of the working keys.
 
+    If the keys could not be looked up, or none of the served keys is in the account, the only
+    result is a failure. Otherwise this also sends requests with some of the keys, reports the
+    budgets of the named targets, and warns about the effects of an upgrade.
+
     Args:
         report: the status of all targets, observed with `read_changed_secrets`.
         named_rows: the targets whose keys are probed, in addition to one key in each workspace.
@@ -178,7 +182,11 @@ def _check_limits(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
 
 
 def _find_key_problem(row: StatusRow) -> CheckResult | None:
-    """Return the most serious problem with the key that a target's applications get, or None."""
+    """Return the most serious problem with the key that a target's applications get, or None.
+
+    An unreadable target, a rejected key, a management key or an empty field is a failure. A
+    compromised or expiring key that still works is a warning.
+    """
     name, status = row.target.name, row.view
     status_hint = f"`rotator status {name}` shows details"
     if row.error is not None:
@@ -269,7 +277,12 @@ def _check_operator_findings(rows: Iterable[StatusRow]) -> Iterator[CheckResult]
 def _check_named_targets(
     context: Context, rows: Collection[StatusRow], primary_groups: Collection[str]
 ) -> Iterator[CheckResult]:
-    """Report each named target's remaining budget, or why its requests are rejected on purpose."""
+    """Report each named target's remaining budget, or why its requests are rejected on purpose.
+
+    Looks up the spending at OpenRouter. No result is a failure: a suspension, an end, and a spent
+    or low budget are warnings. An active target whose key is unusable for another reason gets no
+    result. `primary_groups` only selects the hint.
+    """
     enabled = [
         row.target
         for row in rows
@@ -329,7 +342,7 @@ def _probe_keys(context: Context, rows: Iterable[StatusRow]) -> Iterator[CheckRe
     One rejected key is a warning, because it may be a glitch. Two or more are a failure.
 
     Rows without a usable key are skipped. A transient or store error ends the probing with a
-    warning.
+    warning. An exhausted budget is a failure. A key that works yields nothing.
     """
     rejected: list[str] = []
     for name, row in {row.target.name: row for row in rows if _has_usable_key(row)}.items():

@@ -29,7 +29,8 @@ class HealthCheckRequest:
 def check_health(config: Config, request: HealthCheckRequest, caller: Caller) -> list[CheckResult]:
     """Return the result of each check, in the order in which they ran.
 
-    A check is left out if one that it depends on has failed.
+    A check is left out if one that it depends on has failed. With `offline`, only the
+    configuration's summary and warnings are returned.
 
     Raises:
         InvalidRequestError: a name is not that of a target or a customer.

@@ -46,7 +46,11 @@ class OpenRouterAccess:
         return url if url != OpenRouterSettings().base_url else None
 
     def save_key(self, report: Callable[[str], None]) -> SecretSource:
-        """Return the reference for the configuration, after saving a prompted key in a file."""
+        """Return the reference for the configuration, after saving a prompted key in a file.
+
+        A key from the environment is not saved: the reference names its variable, and `report` is
+        not called.
+        """
         if not self.key_was_prompted:
             return self.openrouter.source
         file = save_management_key(self.openrouter.management_key)

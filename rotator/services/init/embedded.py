@@ -279,7 +279,11 @@ def _propose_targets(
     keys: Mapping[str, IssuedKey],
     report: Callable[[str], None],
 ) -> tuple[ProposedTarget, ...]:
-    """Return a target for each field with a key, and the groups of an existing installation."""
+    """Return a target for each field with a key, and the groups of an existing installation.
+
+    Also passes the notes of the discovery to `report`. Each target lists the files that its key is
+    imported from.
+    """
     if not plan.locations:
         return plan.groups
     discovery = propose_targets(plan.locations, keys, plan.installation, current_time())
@@ -307,7 +311,10 @@ def _list_sources(
 
 
 def _list_switchovers(plan: _ImportPlan, secrets: EmbeddedSecretStore) -> Iterator[Switchover]:
-    """Yield the variables to move, for each source file and each store file that replaces it."""
+    """Yield the variables to move, for each source file and each store file that replaces it.
+
+    A source that already is the store's file is skipped.
+    """
     variables: dict[tuple[Path, Path], list[str]] = {}
     for assignment, ref in plan.destinations:
         variables.setdefault((assignment.file, secrets.locate_file(ref.path)), []).append(
@@ -335,7 +342,12 @@ def _write_secrets(
 
 
 def _hide_from_git(directory: Path, warn: Callable[[str], None], *, is_dedicated: bool) -> None:
-    """Make Git ignore the store, or warn if that would also hide the user's own files."""
+    """Make Git ignore the store, or warn if that would also hide the user's own files.
+
+    A ``.gitignore`` is created only if `is_dedicated`, which means that the directory was empty,
+    and an existing one is never changed. The warning is given only inside a Git repository, if that
+    file does not ignore everything.
+    """
     file = directory / ".gitignore"
     if is_dedicated:
         with suppress(OSError), file.open("x", encoding="utf-8") as stream:

@@ -57,7 +57,8 @@ def find_assignments(
     """Yield the keys that can be imported, and warn about everything else that looks like a key.
 
     A key that is not in `keys`, the account's keys by hash, is sent to OpenRouter to find out what
-    it is.
+    it is. A key that another installation manages is skipped. A file without any key gets a warning
+    too.
 
     Args:
         installation_id: the id of the installation in an existing store, or None.
@@ -112,7 +113,8 @@ def _check_owner(key: IssuedKey, installation_id: str | None) -> str | None:
 def _describe_unlisted_key(key: Secret, openrouter: StandaloneAccess) -> str:
     """Return what a key is that the account's key listing does not include.
 
-    Authenticates with the key at OpenRouter to find out.
+    Authenticates with the key at OpenRouter to find out. If that request fails, the key is
+    described as being outside the account.
     """
     with suppress(ServiceError), openrouter.open_issuer() as issuer:
         caller = issuer.whoami(key)

@@ -45,7 +45,8 @@ def save_management_key(key: Secret) -> Path:
     """Write the management key to a file that only its owner can read, and return the file.
 
     The file is in the home directory, because `git add` could pick it up next to the configuration.
-    An existing file with the same key is reused.
+    An existing file with the same key is reused. If the file has a different key, a number is
+    appended to the name.
     """
     folder = Path.home().absolute() / ".config" / "rotator"
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)

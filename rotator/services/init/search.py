@@ -49,6 +49,8 @@ def resolve_search_roots(
 ) -> list[str]:
     """Return where to search: the given paths, or else all KV version 2 engines.
 
+    Without paths, each KV version 1 engine is reported as skipped.
+
     Args:
         engines: the type of each engine that the token can use, by mount.
 

@@ -95,7 +95,11 @@ class VaultEnvironment:
         return self.get("VAULT_AGENT_ADDR", "VAULT_ADDR")
 
     def find_token(self) -> tuple[SecretSource, str]:
-        """Return where the token is and its value, which is empty if there is none."""
+        """Return where the token is and its value, which is empty if there is none.
+
+        The variable takes precedence over the file that `vault login` writes. Without a token, the
+        source is the variable that the operator should set.
+        """
         if variable := self.get("VAULT_TOKEN"):
             return SecretSource(env=variable.name), variable.value
         file = self.home / ".vault-token"  # written by `vault login` and `bao login`
@@ -106,7 +110,11 @@ class VaultEnvironment:
         return SecretSource(env=f"{self.prefix}_TOKEN"), ""
 
     def build_proxy_setting(self, address: str) -> str | SecretSource | None:
-        """Return the value for `vault.proxy`. A URL with a password stays in its variable."""
+        """Return the value for `vault.proxy`. A URL with a password stays in its variable.
+
+        The result is None if no proxy is set, or if the address is not HTTPS. An invalid URL
+        without a password raises `InvalidRequestError`.
+        """
         variable = self._find_proxy(address)
         if variable is None:
             return None

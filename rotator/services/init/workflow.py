@@ -175,7 +175,11 @@ def _discover_targets(
     state: StateLocation | None,
     console: InitConsole,
 ) -> DiscoveryResult:
-    """Return targets for the keys that were found, and the groups of an existing installation."""
+    """Return targets for the keys that were found, and the groups of an existing installation.
+
+    Reports the discovery's notes, and each key that is skipped because the configuration does not
+    allow its path or field. Groups that cannot be read are silently left out.
+    """
     locations = [location for location in search_result.key_locations if is_configurable(location)]
     installation = state.installation if state is not None else None
     discovery = propose_targets(locations, keys, installation, current_time())
@@ -212,7 +216,11 @@ def _suggest_first_secret(
 def _choose_first_target(
     secret: str, request: InitRequest, console: InitConsole, prompts: InitPrompts | None
 ) -> ProposedTarget:
-    """Return a target for the first key, at the suggested path or at the operator's choice."""
+    """Return a target for the first key, at the suggested path or at the operator's choice.
+
+    `secret` is the suggested path. The prompt repeats until the path is valid. Without `prompts`,
+    raises `InvalidRequestError` unless the request accepts defaults and the suggestion is valid.
+    """
     if prompts is None and not request.accept_defaults:
         example = f"`rotator init --yes {shlex.quote(secret)}`"
         raise InvalidRequestError(
@@ -234,7 +242,10 @@ def _choose_first_target(
 def _report_unwritable_secrets(
     vault: VaultClient, secrets: Iterable[str], console: InitConsole
 ) -> None:
-    """Report the secrets to which the operator's token could not write a key."""
+    """Report the secrets to which the operator's token could not write a key.
+
+    Reports nothing if the token may not look up its own capabilities.
+    """
     api_paths = {secret: vault.locate(secret).data for secret in secrets}
     capabilities = vault.capabilities(api_paths.values())
     if capabilities is None:

@@ -65,6 +65,9 @@ class KeyIdentifier:
     def identify(self, candidate: LeakCandidate) -> IdentifiedKey:
         """Return the key that a candidate names.
 
+        Hex digits are tried as a hash first, and then as a key without its prefix. A complete key
+        that OpenRouter does not know is not an error: it is returned as not working.
+
         Raises:
             UnidentifiedKeyError: the candidate names no key, or several.
             ServiceError: a request to OpenRouter failed.
@@ -84,7 +87,8 @@ class KeyIdentifier:
         """Return the key of the account that has these digits as its hash or value, or None.
 
         A report may have thousands of checksums and other secrets, so they are compared with the
-        listing, and never sent to OpenRouter.
+        listing, and never sent to OpenRouter. rotator's own management key matches too, although it
+        is not in the listing.
 
         Raises:
             ServiceError: the keys could not be listed.
@@ -113,7 +117,8 @@ class KeyIdentifier:
 
         Raises `UnidentifiedKeyError` if nothing knows the key and the candidate has an
         `error_if_unknown`. For a hash that was disabled recently, also records the propagation
-        deadline.
+        deadline. A management key is returned with a placeholder record and no owner. The owner of
+        a deleted key is searched in the ledgers and in the audit trail.
         """
         scope, context = self._scope, self._scope.context
         placeholder = IssuedKey(candidate.hash, "", disabled=True)
@@ -208,7 +213,11 @@ def _with_unconfigured_target(
 
 
 def _read_former_owners(audit_path: Path | None, hashes: Collection[str]) -> dict[str, KeyOwner]:
-    """Search the whole audit trail for the targets that owned the keys with these hashes."""
+    """Search the whole audit trail for the targets that owned the keys with these hashes.
+
+    The result is by hash. It omits keys that the trail does not mention, and is empty if
+    `audit_path` is None.
+    """
     from rotator.adapters.audit.history import build_history_entries
     from rotator.adapters.audit.reader import open_audit_history
 

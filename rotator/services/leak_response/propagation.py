@@ -72,7 +72,8 @@ def await_propagation(
     """Wait once for all propagating keys, then check them again and return the final results.
 
     Keys that need more than `MAX_WAIT_SECONDS` are not waited for, and an interrupt ends the wait.
-    Such keys are reported as still propagating.
+    Such keys are reported as still propagating. `results` that were not propagating are returned
+    unchanged.
     """
     context, clock = scope.context, scope.context.clock
     pending = {
@@ -96,7 +97,11 @@ def await_propagation(
 
 
 def _recheck(context: Context, result: KeyResult) -> KeyResult:
-    """Update a result after the wait. A key counts as rejected only after its deadline."""
+    """Update a result after the wait. A key counts as rejected only after its deadline.
+
+    Before the deadline, only the remaining time is updated. After it, the key is tested, and counts
+    as not stopped if OpenRouter still accepts it or the test fails.
+    """
     if remaining := remaining_propagation(context, result.key):
         return replace(result, stop=replace(result.stop, propagation_seconds=remaining))
     try:

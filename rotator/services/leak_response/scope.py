@@ -42,7 +42,11 @@ class LeakScope:
 
 @contextmanager
 def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]:
-    """Connect in emergency mode, and continue without Vault if it does not respond quickly."""
+    """Connect in emergency mode, and continue without Vault if it does not respond quickly.
+
+    Also audits the start. Without Vault, the scope has no targets, and lists the configured ones as
+    unreadable.
+    """
     with open_runtime(config, "leaked", caller, emergency=True) as runtime:
         management_key_hash = _hash_management_key(runtime)
         context, has_vault = open_emergency_context(runtime, caller)

@@ -62,7 +62,12 @@ class KeyStopper:
         self._callbacks = callbacks
 
     def stop(self) -> StopResult:
-        """Choose a strategy, ask for confirmation, and execute the strategy."""
+        """Choose a strategy, ask for confirmation, and execute the strategy.
+
+        Nothing is changed if the key needs no action, if only the operator can stop it, or if the
+        operator declines. An old key that no longer works is retired without confirmation. A
+        `ServiceError` during the execution is returned as a result that is not stopped.
+        """
         leak = self._key.leak
         strategy = choose_stop_strategy(leak)
         match strategy:
@@ -94,7 +99,9 @@ class KeyStopper:
     ) -> StopResult:
         """Stop the key, and also delete it if a target may be left serving the disabled key.
 
-        Without a configuration, the key is always deleted, because its targets are unknown.
+        Without a configuration, the key is always deleted, because its targets are unknown. A key
+        that could not be stopped is not deleted. For a key that worked, the result has the
+        remaining propagation time.
         """
         leak = self._key.leak
         if isinstance(strategy, ReplaceStrategy | RetireStrategy):
@@ -111,7 +118,11 @@ class KeyStopper:
         return result
 
     def _stop_directly(self, strategy: DisableStrategy | OtherInstallationStrategy) -> StopResult:
-        """Disable a key that is in no readable ledger, then replace it if a target serves it."""
+        """Disable a key that is in no readable ledger, then replace it if a target serves it.
+
+        No replacement is attempted for another installation's key, if the disable had no effect, if
+        the strategy has no targets at risk, or if no targets are loaded.
+        """
         result = self._disable(
             StopResult(stopped=False, targets_without_key=strategy.targets_at_risk)
         )
@@ -130,6 +141,10 @@ class KeyStopper:
         self, strategy: ReplaceStrategy | RetireStrategy, *, confirmed: bool = False
     ) -> StopResult:
         """Stop the key through a target's ledger. If that fails, disable the key directly.
+
+        The direct disable needs another confirmation. If the operator declines or interrupts, the
+        result is not stopped. If the target got no new key, other targets that serve the disabled
+        key get one afterwards.
 
         Args:
             confirmed: whether to disable the key directly without another confirmation.
@@ -165,6 +180,9 @@ class KeyStopper:
 
     def _replace_where_served(self, result: StopResult, *, failed_target: str = "") -> StopResult:
         """Give a new key to the targets that still serve the disabled key.
+
+        Returns `result` with the new replacements. Targets that are unreadable or got no new key
+        are in `targets_without_key`.
 
         Args:
             result: the result so far.
@@ -208,7 +226,11 @@ class KeyStopper:
 def _summarize_rotation(
     strategy: ReplaceStrategy | RetireStrategy, outcome: Outcome, *, succeeded: bool
 ) -> StopResult:
-    """Return the result of an emergency rotation, assuming that the key has been stopped."""
+    """Return the result of an emergency rotation, assuming that the key has been stopped.
+
+    A serving target without a new key is in `targets_without_key`, unless it is deactivated.
+    `succeeded` only selects the detail. A key that was left behind at another path needs attention.
+    """
     # With `RetireStrategy`, the key is an old key of the target, which needs no replacement.
     serving = (*((outcome,) if isinstance(strategy, ReplaceStrategy) else ()), *outcome.elsewhere)
     failed = [

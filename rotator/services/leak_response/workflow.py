@@ -56,6 +56,9 @@ def respond_to_leak(
 ) -> LeakReport:
     """Identify and stop each leaked key, then wait until OpenRouter rejects all of them.
 
+    A key that cannot be identified or stopped is a result in the report, not an exception. The wait
+    is limited, so a key may be reported as still propagating.
+
     Args:
         candidates: the request, as `find_candidates` returns it.
         confirm: returns False to leave the current key unchanged. If it raises `CancelledError`,
@@ -101,7 +104,10 @@ class _LeakWorkflow:
         self._abort_cause: UnresolvedCandidate | None = None
 
     def run(self) -> Iterator[CandidateResult]:
-        """Yield one result for each key or other candidate, starting with the reported keys."""
+        """Yield one result for each key or other candidate, starting with the reported keys.
+
+        Each key is stopped as the iteration reaches it. A key that appears twice gets one result.
+        """
         candidates = self._promote_prefixless_keys()
         for group, incidental in ((candidates.reported, False), (candidates.incidental, True)):
             for candidate in group:
@@ -111,8 +117,9 @@ class _LeakWorkflow:
     def _promote_prefixless_keys(self) -> LeakCandidates:
         """Separate keys from hashes in an input that consists only of hex strings.
 
-        If some strings are keys without their prefix, only those remain reported. The others
-        become incidental, like any hash that appears next to a key.
+        If some strings are keys without their prefix, only those remain reported. The others become
+        incidental, like any hash that appears next to a key. The candidates are returned unchanged
+        if there is only one string, if none is a key, or if the account's keys cannot be listed.
         """
         reported = self._candidates.reported
         digits = [candidate for candidate in reported if isinstance(candidate, HexDigits)]
@@ -130,7 +137,8 @@ class _LeakWorkflow:
         """Call `_handle`, and turn its errors into results.
 
         After an interrupt, a rejected management key or repeated failures, report this candidate
-        and all later ones as not checked.
+        and all later ones as not checked. Returns None if the candidate's key has already been
+        handled.
         """
         label = candidate.label
         interrupted = UnresolvedCandidate(label, KeyVerdict.NOT_CHECKED, "interrupted")
@@ -153,7 +161,12 @@ class _LeakWorkflow:
         return result
 
     def _handle(self, candidate: LeakCandidate, *, incidental: bool) -> CandidateResult | None:
-        """Identify and stop one candidate. Return None if its key has already been handled."""
+        """Identify and stop one candidate. Return None if its key has already been handled.
+
+        `incidental` marks a hash that appears next to other keys. If it matches no key, the result
+        is `NO_MATCH`. Its key is stopped only if it still works and the operator confirms that it
+        has leaked. Digits that are a key without its prefix are treated like any whole key.
+        """
         label = candidate.label
         if incidental and isinstance(candidate, HexDigits):
             match = self._identifier.match_digits(candidate)

@@ -55,6 +55,7 @@ class _DirectoryDestination:
         return ()
 
     def has_store(self) -> bool:
+        """Return whether the directory has a database file that is not empty. It is not opened."""
         database = self._directory / DATABASE_NAME
         try:
             return database.stat().st_size > 0

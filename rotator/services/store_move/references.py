@@ -19,7 +19,11 @@ _FIRST_VERSION = 1
 
 
 def is_ledger_current(ledger: Ledger, versions: Sequence[SecretVersion]) -> bool:
-    """Return whether the target's field has not changed since the ledger recorded it."""
+    """Return whether the target's field has not changed since the ledger recorded it.
+
+    Later versions that have the same key do not count as a change. The result is False if the
+    recorded version is not among `versions`.
+    """
     recorded, field = ledger.get_last_observed_version(), ledger.secret.field
     digests = {version.version: digest_key(version.fields, field) for version in versions}
     if recorded not in digests:
@@ -47,6 +51,7 @@ def rebase_roster(document: Mapping[str, Any], version: int, list_version: int) 
     """Return a roster whose write history is valid in Vault.
 
     The record of a stale write is dropped, because the list's version that it names is not copied.
+    The write history is dropped too, unless it belongs to `version`.
 
     Args:
         version: the roster's version in the old store.

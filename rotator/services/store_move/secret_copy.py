@@ -47,7 +47,11 @@ class SecretCopy:
     names: frozenset[str]
 
     def find_conflicts(self, existing: SecretFields | None) -> list[str]:
-        """Return the fields in which Vault has a value that the move would overwrite."""
+        """Return the fields in which Vault has a value that the move would overwrite.
+
+        `existing` is Vault's current version, or None. Equal values are no conflict, and neither is
+        a version that an earlier attempt wrote.
+        """
         if self._count_written(existing):
             return []
         current = self.current.reveal()
@@ -58,7 +62,11 @@ class SecretCopy:
         ]
 
     def list_writes(self, existing: SecretFields | None) -> list[SecretFields]:
-        """Return the versions that Vault still lacks, each with Vault's other fields."""
+        """Return the versions that Vault still lacks, each with Vault's other fields.
+
+        They are in the order of writing: the old keys, then the current version. Old keys are left
+        out for a field that Vault had before the move. The list is empty if the copy is complete.
+        """
         fields = {} if existing is None else existing.reveal()
         if written := self._count_written(existing):
             versions = self._list_versions(self.old_values)[written:]
@@ -77,7 +85,10 @@ class SecretCopy:
         return [*(current | old.content.reveal() for old in old_values), current]
 
     def _count_written(self, existing: SecretFields | None) -> int:
-        """Return how many of the versions an earlier attempt has written."""
+        """Return how many of the versions an earlier attempt has written.
+
+        That is the position of the last version that equals the move's fields in `existing`, or 0.
+        """
         if existing is None:
             return 0
         selected, versions = self._select(existing), self._list_versions(self.old_values)

@@ -50,7 +50,11 @@ _ROSTER_FOLDER = "groups/"
 def move_to_vault(
     config: Config, vault_config: Config, caller: Caller, confirm: Callable[[MovePlan], bool]
 ) -> MoveResult:
-    """Move the embedded store to the Vault of `vault_config`. Raises what `move_store` raises."""
+    """Move the embedded store to the Vault of `vault_config`. Raises what `move_store` raises.
+
+    Also raises `InvalidRequestError` if `vault_config` has no Vault, or if it changes the instance,
+    or removes a target or group or changes where its keys are.
+    """
     if vault_config.vault is None:
         raise InvalidRequestError(
             f"{vault_config.source} has no [vault] table: copy {config.source}, replace [store] "
@@ -129,7 +133,8 @@ class _Content:
 def _read_content(source: MovingStore) -> _Content:
     """Read the old store's state documents and secrets, and plan the copy of each secret.
 
-    Raises `OperatorActionRequiredError` if a ledger cannot be decoded.
+    Raises `OperatorActionRequiredError` if a ledger cannot be decoded. Deleted secrets and
+    documents, and the change index, are left out.
     """
     documents = {
         name: record
@@ -239,6 +244,7 @@ class _VaultDestination:
         return _warn_of_lost_rollback(chain.from_iterable(lost for _, lost in copied))
 
     def has_store(self) -> bool:
+        """Return whether Vault has an installation document, even that of another installation."""
         return read_installation(self._runtime.ledgers) is not None
 
     def _map(self, function: Callable[[A], T], items: Iterable[A]) -> list[T]:
@@ -274,7 +280,11 @@ class _VaultDestination:
         return conflicts, self._find_lost(copy, existing, copy.list_writes(existing.fields))
 
     def _copy_secret(self, copy: SecretCopy) -> tuple[SecretVersion, list[str]]:
-        """Write a secret. Return it as it reads back, and the fields that lack an old key."""
+        """Write a secret. Return it as it reads back, and the fields that lack an old key.
+
+        Only missing versions are written. Raises `RejectedError` if Vault has conflicting fields,
+        or if the secret does not read back as written.
+        """
         secrets = self._runtime.secrets
         existing = secrets.read(copy.path)
         if copy.find_conflicts(existing.fields):

@@ -93,6 +93,9 @@ def move_store(
 ) -> MoveResult:
     """Move the store that `config` names. After an interruption, another call continues.
 
+    The old store is closed with a marker, and not deleted. If it was already moved to this
+    destination, nothing is asked or copied, and the result has no plan.
+
     Raises:
         CancelledError: `confirm` returned False.
         InvalidRequestError: the configuration names no embedded store, or one without state.
@@ -167,7 +170,9 @@ def _make_plan(
 ) -> MovePlan:
     """Check that the store is idle and that the destination can take it, and return the plan.
 
-    Also imports manual edits of the secrets' files into the old store's database.
+    Also imports manual edits of the secrets' files into the old store's database. Raises
+    `InvalidRequestError` for an empty store, and `OperatorActionRequiredError` if a daemon is
+    running or a ledger has a claim. `is_resumed` says that an earlier attempt was interrupted.
     """
     directory = source.database.directory.path
     # Right after `rotator init`, a store has secrets but no installation record.

@@ -40,7 +40,10 @@ class OldKeyEntry:
 def list_old_keys(
     ledgers: Mapping[str, Ledger], issuer: KeyIssuer, caller: Caller
 ) -> tuple[OldKeyEntry, ...]:
-    """Return the retiring keys, except those that another target serves and still needs."""
+    """Return the retiring keys, except those that another target serves and still needs.
+
+    Looks up the keys' names at OpenRouter. If that fails, warns and leaves the names None.
+    """
     served = {ledger.served.hash for ledger in ledgers.values() if ledger.served is not None}
     retiring = [
         (target, key)

@@ -107,7 +107,9 @@ def remove_installation(
 ) -> VaultLeftovers:
     """Remove due old keys and all state, and return what an administrator has to remove.
 
-    After an interruption or a failure, another call continues the work.
+    After an interruption or a failure, another call continues the work. If there is no state,
+    nothing is confirmed or removed. Old keys stay if there is no liveness record, or if the
+    management key is rejected. With the embedded store, the result is empty.
 
     Raises:
         CancelledError: `confirm` returned False.
@@ -133,6 +135,9 @@ def remove_installation(
 
 def _make_plan(runtime: Runtime, caller: Caller, *, allow_daemon: bool) -> UninstallPlan | None:
     """Read the stored state and return the uninstall plan, or None if there is no state.
+
+    A running daemon is an error unless `allow_daemon`. Without a liveness record, no old key counts
+    as due.
 
     Raises:
         OperatorActionRequiredError: as `remove_installation`.
@@ -210,7 +215,11 @@ def _read_ledgers(store: LedgerStore, documents: Iterable[str], workers: int) ->
 def _execute_plan(
     runtime: Runtime, plan: UninstallPlan, caller: Caller, callbacks: UninstallCallbacks
 ) -> None:
-    """Remove the old keys that are due, report the remaining ones, then remove all documents."""
+    """Remove the old keys that are due, report the remaining ones, then remove all documents.
+
+    No old key is removed if the plan has no liveness record. If removing old keys raises an error,
+    the documents are kept.
+    """
     context, workers = runtime.context(), runtime.config.daemon.workers
     runtime.audit_start(context)
     audit_command(context, "uninstall", None, current_operator())
