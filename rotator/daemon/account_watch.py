@@ -82,6 +82,8 @@ class AccountWatcher:
         An untracked key carries this installation's marker, but is in no ledger. An operator's
         decision about such keys is stored in the installation document, from which the identity is
         built. The new context also replaces `DaemonState.context`.
+
+        If the read fails or names another installation, the context is returned unchanged.
         """
         if not any(
             snapshot.observed_ledger.ledger and snapshot.observed_ledger.ledger.unexplained
@@ -109,6 +111,9 @@ class AccountWatcher:
         Each run first adds this process's writes to the shared daily count. If writes were blocked
         or the last resync was incomplete, a successful listing starts a resync instead of queuing
         targets.
+
+        Nothing is done before the daemon has connected, during a Vault outage or a shutdown. A
+        failed listing is logged, not raised, and a 429 delays the next one.
         """
         state, context = self._state, self._state.context
         if context is None or not state.may_act():
@@ -211,6 +216,9 @@ class AccountWatcher:
 
         Blocks until the workers have finished. Removed targets that still have keys are then
         registered, so that their keys are retired on time.
+
+        A failure to close the intents is only logged. If the key listing failed, the registered
+        removed targets stay as they are.
         """
         registry = self._state.registry
         try:

@@ -39,6 +39,9 @@ def run_once(context: Context, targets: tuple[Target, ...], workers: int) -> Run
 
     The targets are reconciled in a pool of `workers` threads, while the calling thread waits.
 
+    Interrupted audit intents are closed first. The repeated reconciles end after
+    `_MAX_RECONCILE_ROUNDS` rounds or on a stop request, and leave out targets that have failed.
+
     Raises:
         ServiceError: audit intents that an earlier process left open could not be closed.
         AuditUnavailableError: the audit trail cannot be written.

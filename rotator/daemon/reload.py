@@ -28,6 +28,8 @@ def reload_config(
 ) -> bool:
     """Read the configuration file again, and apply it if it is valid and needs no restart.
 
+    An unchanged file clears `state.reload_error`. An applied or rejected reload is audited.
+
     Args:
         state: receives the new configuration, or the reason why it was rejected.
         load: reads the file, and raises `ConfigurationError` if it is invalid.
@@ -115,7 +117,10 @@ def _reject_reload(
 def _audit_reload(
     state: DaemonState, result: Result, sha256: str | None, error: str | None
 ) -> None:
-    """Write the `process.reload` audit event, unless the daemon is still connecting to Vault."""
+    """Write the `process.reload` audit event, unless the daemon is still connecting to Vault.
+
+    An unwritable audit trail is not raised.
+    """
     if state.context is None:
         return  # the `process.start` event is still to come
     event = ProcessReload(

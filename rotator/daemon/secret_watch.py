@@ -57,7 +57,11 @@ class SecretWatchJob(BackgroundJob):
         self._watch = SecretChangeDetector()
 
     def _queue_changed_ledgers(self, context: Context) -> None:
-        """Queue the targets whose ledgers a command has changed, for example by placing a hold."""
+        """Queue the targets whose ledgers a command has changed, for example by placing a hold.
+
+        This first waits for one polling interval, and does nothing during a shutdown. A failed read
+        of the index of changed ledgers is only logged.
+        """
         if self._state.stop.wait(1 / MAX_VAULT_REQUESTS_PER_SECOND):
             return
         try:
@@ -74,6 +78,9 @@ class SecretWatchJob(BackgroundJob):
 
         The secret that was polled longest ago comes first, so the next run continues where this one
         stopped. Each run also refreshes the shared documents, and checks for changed ledgers.
+
+        Nothing is done during a Vault outage or a shutdown. A secret that cannot be read, or whose
+        targets have no snapshot yet, is skipped.
         """
         state, context = self._state, self._state.context
         if context is None or not state.may_act():

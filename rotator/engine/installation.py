@@ -67,6 +67,9 @@ def preview_installation(
 ) -> tuple[Installation, str | None]:
     """Return the installation that matches the configuration, without writing anything.
 
+    If none was ever created, the result is `PLACEHOLDER_INSTALLATION`. If there is a question, it
+    is the stored installation unchanged.
+
     Returns:
         The installation, and the question that an operator must answer before any key is changed,
             or None.
@@ -88,6 +91,8 @@ def open_installation(
     context: Context, config: InstallationConfig, *, may_write_name: bool = True
 ) -> Installation:
     """Return the installation, creating or updating its document if necessary.
+
+    A document that Vault's `delete_version_after` removed is recovered from the keys' names.
 
     Args:
         config: what the configuration says about the installation.
@@ -182,6 +187,10 @@ def _write_if_changed(
 
     Two processes that start concurrently agree on one installation, because one of them loses the
     check-and-set and then reads what the other wrote.
+
+    If Vault rejects an update that only changes the `instance` name, the stored installation is
+    returned. `decide` runs again after each conflict, and repeated conflicts raise
+    `TransientError`.
 
     Args:
         decide: returns the desired installation, given the stored one (or None) and its record.

@@ -34,7 +34,10 @@ class PropagationTracker:
             return key_hash in self._deadlines
 
     def remaining_seconds(self, now: float, hashes: Iterable[str] | None = None) -> float:
-        """Return the seconds until OpenRouter rejects the given keys, by default all of them."""
+        """Return the seconds until OpenRouter rejects the given keys, by default all of them.
+
+        A key without a recorded deadline counts as already rejected.
+        """
         with self._lock:
             known = self._deadlines
             deadlines = (

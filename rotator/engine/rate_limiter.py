@@ -211,7 +211,11 @@ class RateLimiter:
             return 0.0
 
     def _compute_wait_seconds(self, ticket: tuple[WritePriority, int]) -> float:
-        """Return how long a queued ticket must still wait. The caller holds the lock."""
+        """Return how long a queued ticket must still wait. The caller holds the lock.
+
+        An urgent ticket waits only for a short pause after a 429. Any other waits for its turn in
+        the queue, or until midnight UTC if its share of the quota is used.
+        """
         now = self._clock.monotonic()
         pause = self._throttled_until_monotonic - now
         if (
@@ -229,7 +233,11 @@ class RateLimiter:
         )
 
     def _is_quota_exhausted(self, priority: WritePriority) -> bool:
-        """Return whether a priority's share of the quota is used. The caller holds the lock."""
+        """Return whether a priority's share of the quota is used. The caller holds the lock.
+
+        The result is False without a quota. The counters are reset first if the UTC day has
+        changed.
+        """
         self._reset_quota_if_new_day()
         if self._writes_per_day is None:
             return False
@@ -296,7 +304,10 @@ class RateLimiter:
             return self._day, self._unsynced_writes
 
     def mark_writes_synced(self, day: date, own: int, others: int) -> None:
-        """Record that `own` writes were added to a shared count that was `others` before."""
+        """Record that `own` writes were added to a shared count that was `others` before.
+
+        Does nothing if `day` is no longer the day of the counters.
+        """
         with self._lock:
             # The counters are reset if midnight passed during the sync.
             if day == self._day:
@@ -306,6 +317,8 @@ class RateLimiter:
 
     def throttle(self, seconds: float | None) -> None:
         """Pause writes after a 429 response. An existing pause is never shortened.
+
+        Without `seconds`, a call during a pause has no effect.
 
         Args:
             seconds: the delay that the response specified, or None for exponential backoff.

@@ -63,6 +63,9 @@ def find_current_spend_anomalies(context: Context) -> dict[str, str]:
 
     The result is empty if no usage was recorded today.
 
+    A configured target counts if it has no configured limit, or if the spending is through BYOK and
+    its limit does not count BYOK.
+
     Raises:
         ServiceError: a request to Vault or OpenRouter failed.
     """
@@ -95,7 +98,10 @@ def find_current_spend_anomalies(context: Context) -> dict[str, str]:
 
 
 def _limit_counts_byok(context: Context, target: Target) -> bool:
-    """Return the configured `include_byok_in_limit`, or else that of the served key."""
+    """Return the configured `include_byok_in_limit`, or else that of the served key.
+
+    The served key is looked up at OpenRouter. The result is False if it is unknown or deleted.
+    """
     if target.key.include_byok_in_limit is not None:
         return target.key.include_byok_in_limit
     served_hash = context.fleet.index.served_key(target.name)
@@ -120,6 +126,8 @@ def _estimate_daily_spend(context: Context) -> float:
     """Estimate the account's daily spending from recorded usage, or return 0 if there is none.
 
     Usage is not recorded around midnight UTC, so the daily reset cannot distort the estimate.
+
+    A failed read also gives 0.
     """
     with suppress(ServiceError):
         if (usage := load_usage(context)) is not None:

@@ -113,6 +113,9 @@ def save_usage(
     The cached usage is updated too. Nothing is saved if the local clock is skewed, or if the
     listing is outdated or from around midnight UTC.
 
+    The reports are written only with `account`, and the daily report only for the first listing of
+    a day. The usage of the keys is written only if it has changed.
+
     Args:
         snapshots: the snapshots of all targets that could be observed.
         account: a listing of all keys, or None to store only the cached usage.
@@ -164,7 +167,11 @@ def save_usage(
 
 
 def _save_closed_periods(context: Context, previous: UsageSnapshot, current: UsageSnapshot) -> None:
-    """Store the report of the week and of the month that ended between two usage snapshots."""
+    """Store the reports of the week and the month of `previous`, if they ended by `current`.
+
+    A report is skipped if its figures span more than one period, because rotator did not run for a
+    whole period. An existing report is never overwritten, and that is not an error.
+    """
     for length in PERIOD_LENGTHS:
         if previous.observed_at < get_limit_period_start(length, current.observed_at):
             period = compute_last_period(length, previous, current)
@@ -177,7 +184,11 @@ def _save_closed_periods(context: Context, previous: UsageSnapshot, current: Usa
 
 
 def _publish_daily_report(context: Context, current: UsageSnapshot) -> None:
-    """Store the per-target report that other programs read, unless it was already stored today."""
+    """Store the per-target report that other programs read, unless it was already stored today.
+
+    Unmanaged keys are left out. If another process writes the report concurrently, its version
+    stays.
+    """
     name = spend_document_name(CURRENT_REPORT_NAME)
     record = read_chunked_document(context.ledgers, name)
     saved = decode_usage(record)

@@ -57,6 +57,9 @@ class Reconciler:
         A target is urgent if it is new or suspended, its served key is invalid, or its last plan
         was urgent. Nothing is queued before the daemon has connected, or after it was stopped.
 
+        An unregistered name is ignored. So is a `listing` that may predate the last reconcile's
+        changes.
+
         Args:
             listing: the key listing that showed a change, for the reconcile to use, or None.
         """
@@ -98,6 +101,9 @@ class Reconciler:
         This is the resync's `TargetMapper`. It blocks until all work is done, so a worker must not
         call it. Targets whose served key is invalid go first.
 
+        A configured target that was changed or removed while it waited is not run, and gets an
+        empty report. A target whose task was dropped by `stop` has no report.
+
         Args:
             requests: the pending rotation requests that `work` takes into account, by target name.
         """
@@ -120,6 +126,8 @@ class Reconciler:
     ) -> None:
         """Record a reconcile's report, and set a timer if the target is due within one heartbeat.
 
+        No timer is set during a shutdown, or if the registry ignores the report.
+
         Args:
             request: the rotation request with which the reconcile started, or None.
         """
@@ -133,7 +141,12 @@ class Reconciler:
             self._scheduler.run_after(delay, self.enqueue_due, f"target {target.name}")
 
     def _reconcile_target(self, name: str, listing: AccountListing | None) -> None:
-        """Reconcile a queued target and record the report, unless the target has been removed."""
+        """Reconcile a queued target and record the report, unless the target has been removed.
+
+        Nothing is done during a shutdown. Without `listing`, a target whose served key is invalid
+        uses the daemon's last listing, and a target whose key was last rejected has that key looked
+        up.
+        """
         # Read the entry now, because the settings or the request may have changed in the queue.
         entry, context = self._state.registry.get(name), self._state.context
         if entry is None or context is None or self._state.stop.is_set():

@@ -159,7 +159,10 @@ class DaemonState:
         )
 
     def waits_for(self) -> str | None:
-        """Return what blocks all work (Vault, OpenRouter or an operator), for display, or None."""
+        """Return what blocks all work (Vault, OpenRouter or an operator), for display, or None.
+
+        Until the daemon has connected, the result is never None: the store is named by default.
+        """
         if self.context is not None:
             return self.store_title if self.outage is not None else None
         if self.question() is not None:

@@ -161,6 +161,8 @@ class TargetRegistry:
         """Return the targets whose wake time has passed, or with `all_targets` regardless of it.
 
         A target without a report is never due.
+
+        Removed targets that still have keys are included.
         """
         with self._lock:
             return [
@@ -276,6 +278,9 @@ def _log_external_rotation(previous: ReconcileReport | None, current: ReconcileR
     """Log a change of the served key that this reconcile did not make.
 
     The daemon's log then names every served key, including those that commands have published.
+
+    Nothing is logged if either report lacks a ledger, if no key is served now, or if this reconcile
+    rotated or rolled back a key itself.
     """
     served = [
         report.snapshot.ledger.served
@@ -300,7 +305,8 @@ def _is_request_finished(
 ) -> bool:
     """Return whether a requested rotation is done, or is blocked, for example by a hold.
 
-    A request that only waits for a claim or for a retry is not finished.
+    A request that only waits for a claim or for a retry is not finished. It counts as blocked only
+    if a reconcile that included it ended with neither an action nor a failure.
 
     Args:
         included_request: whether the reconcile that produced the report started with the request.

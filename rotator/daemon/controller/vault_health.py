@@ -37,6 +37,9 @@ class VaultOutageDetector:
 
         Runs in the thread whose call failed. The probe distinguishes an outage from a problem with
         one path. During an outage, the error is marked so that it is not logged again.
+
+        Only a transient error or a rejected login is handled. No probe is made during a known
+        outage.
         """
         if not isinstance(error, TransientError | UnauthorizedError):
             return
@@ -48,7 +51,10 @@ class VaultOutageDetector:
             error.already_logged = self._state.outage is not None
 
     def check_recovery(self) -> bool:
-        """Probe Vault during an outage. If it responds, end the outage and return True."""
+        """Probe Vault during an outage. If it responds, end the outage and return True.
+
+        Returns False, without a probe, if there is no outage.
+        """
         outage = self._state.outage
         if outage is None or self._probe_outage_cause() is not None:
             return False

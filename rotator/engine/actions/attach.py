@@ -77,6 +77,9 @@ Attachments = tuple[Attachment, ...]
 def read_inherited_attachments(attempt: ActionAttempt) -> Attachments:
     """Return the attachments for the next key: those of the old key, and the configured guardrail.
 
+    If there is no old key, or it was deleted, the ledger and the cache are used without any
+    request.
+
     Raises:
         ServiceError: the old key's attachments could not be read.
     """
@@ -92,7 +95,10 @@ def read_inherited_attachments(attempt: ActionAttempt) -> Attachments:
 
 
 def _find_existing_predecessor(attempt: ActionAttempt) -> TrackedKey | None:
-    """Return the key to inherit from, with its current workspace, or None if it does not exist."""
+    """Return the key to inherit from, with its current workspace, or None if it does not exist.
+
+    This makes no request. A key that the snapshot has not looked up is assumed to exist.
+    """
     old_key = find_attachment_source(attempt.snapshot)
     lookup = attempt.snapshot.find_lookup(old_key.hash) if old_key is not None else None
     if old_key is None or lookup is None:
@@ -108,6 +114,9 @@ def _read_attachment_listings(
     """Read the guardrail and allowlist listings from which the old key's attachments are copied.
 
     In an `emergency`, a forbidden guardrail listing is not checked against the served key's budget.
+
+    If the ledger records an attachment that the listings lack, they are read again without the
+    cache.
 
     Raises:
         RejectedError: a listing is forbidden, and the old key is known to have such an attachment,
@@ -199,7 +208,10 @@ def _compute_new_key_attachments(
     listings: AttachmentListings,
     policies_by_key: Mapping[str, frozenset[Attachment]],
 ) -> Attachments:
-    """Combine the listings and the policies into the attachments that the next key must get."""
+    """Combine the listings and the policies into the attachments that the next key must get.
+
+    If the served key is unguarded, the result includes the attachments that it still lacks.
+    """
     attached = merge_policies(
         get_ledger_attachments(listings, attempt.snapshot.ledger), policies_by_key
     )
@@ -243,6 +255,9 @@ def attach_key(
     timeout: float,
 ) -> None:
     """Apply attachments to a key, each with an audit event, retrying for up to `timeout` seconds.
+
+    The timeout covers all attachments, and the first failure skips the rest. A rejection is not
+    retried, except for a 400 response shortly after a rotation has created the key.
 
     Raises:
         ServiceError: an attachment was rejected, or did not take effect in time.
@@ -327,6 +342,9 @@ def _inherit_best_effort(attempt: ActionAttempt) -> bool:
     """Read the inherited attachments into `attempt.attachments`, within a short timeout.
 
     Returns whether a read failed, so that some attachments may be missing.
+
+    After a failed read, or without an existing old key, the attempt keeps what is known so far, at
+    least from the ledger and the cache.
     """
     clock, wait_budget = attempt.context.clock, attempt.context.wait_budget
     attempt.attachments = _get_recorded_attachments(attempt)
@@ -356,6 +374,10 @@ def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
     """Give the served key the attachments that it lacks, and apply a newly configured guardrail.
 
     A guardrail that an operator assigned manually stays. The result is recorded in the ledger.
+
+    A guardrail that is no longer configured is removed. An attachment that no longer exists is
+    dropped, unless it is the configured guardrail. Disabled old keys may be removed from their
+    allowlists to make room.
 
     Raises:
         ActionFailedError: a request to OpenRouter failed, so the key may still lack attachments.

@@ -293,6 +293,9 @@ class ActionAttempt:
         for example because an operator only placed a hold. Without a claim, every conflict fails
         the action, because its plan was based on an outdated ledger.
 
+        Five consecutive conflicts also fail the action. Spending figures from the snapshot may be
+        recorded in the same write.
+
         Raises:
             ActionFailedError: another process changed the ledger, and our claim is not in it.
             ServiceError: the write failed.
@@ -336,6 +339,9 @@ class ActionAttempt:
         reason_overrides: Mapping[Reason, Reason] = NO_REASON_OVERRIDES,
     ) -> T:
         """Send one audited request that changes a key at OpenRouter, under our claim.
+
+        The key is added to `changed_keys` even if the request fails. The error releases the claim,
+        unless the outcome is unknown. A 404 has the reason `GONE`, and counts as expected.
 
         Args:
             event: the intent to audit.

@@ -24,6 +24,9 @@ def create_key(attempt: ActionAttempt, spec: NewKeySpec, *, emergency: bool) -> 
 
     The second request is safe, because a rejection proves that the first one created no key.
 
+    The loss of the tags is reported as a warning. Any other rejection as invalid is raised with
+    advice on the inherited settings that may have caused it.
+
     Raises:
         ServiceError: the request failed.
     """
@@ -57,7 +60,12 @@ def _add_rejection_advice(error: RejectedError, spec: NewKeySpec) -> RejectedErr
 
 
 def report_lost_settings(attempt: ActionAttempt, *, emergency: bool) -> None:
-    """Log each setting that the old key has and the new key lacks, once for each process."""
+    """Log each setting that the old key has and the new key lacks, once for each process.
+
+    The warning is also kept for the command to print. Nothing is reported if the snapshot has no
+    lookup of the old key. Except in an `emergency`, a suspected loss is first confirmed by looking
+    up the new key, and nothing is reported if that fails.
+    """
     context, predecessor = attempt.context, find_predecessor(attempt.snapshot)
     lookup = attempt.snapshot.find_lookup(predecessor.hash) if predecessor is not None else None
     if lookup is None or lookup.key is None:

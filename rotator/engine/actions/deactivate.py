@@ -70,6 +70,8 @@ def disable_keys_by_name(context: Context, target: Target, disabled_keys: set[st
     This suspends a customer without Vault, so it uses no ledger and takes no claim. A key that
     another target is known to serve stays enabled.
 
+    A marker must have this instance's name, but may have any installation id.
+
     Args:
         target: the target. Keys that were created for the same customer in other groups count too.
         disabled_keys: receives the hash of each enabled key just before its request is sent, so

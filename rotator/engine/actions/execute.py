@@ -154,6 +154,10 @@ def _record_action_failure(
 
     Returns the failure record, or None for an expected error. The write is best effort: if Vault is
     unavailable, only the caller knows of the failure.
+
+    If the attempt holds a claim, the error's closing edit is written even for an expected error.
+    Nothing is written if the target has no ledger, or after a conflict or an audit failure that has
+    no closing edit.
     """
     failure = None
     if not error.is_expected:
@@ -167,7 +171,10 @@ def _record_action_failure(
 def record_observation_failure(
     context: Context, observation: Observation, failure: FailureRecord
 ) -> None:
-    """Record a failed observation in the ledger, so that `status` shows it even after a restart."""
+    """Record a failed observation in the ledger, so that `status` shows it even after a restart.
+
+    Nothing is written if the target has no usable ledger, and a failed write is only logged.
+    """
     if observation.snapshot.observed_ledger.ledger is not None:
         _try_edit_ledger(
             ActionAttempt.start(context, observation, failure.reason), edits.set_failure(failure)
@@ -182,6 +189,8 @@ def record_unreadable_secret(context: Context, target: Target) -> None:
 
     The secret is read once more first, and nothing is recorded if that succeeds. A missing ledger
     is created, and an existing start time is kept.
+
+    Only a transient error counts as unreadable. A failed write is only logged.
     """
     try:
         observation = observe_unreadable_target(context, target)
@@ -215,7 +224,9 @@ def _choose_failure_edit(
 ) -> edits.LedgerEdit | None:
     """Return the edit that records a failure and, if the error allows it, releases the claim.
 
-    Returns None if there is nothing to write.
+    Returns None if there is nothing to write, and after a conflict or an audit failure that has no
+    closing edit. The closing edit is ignored unless the attempt holds a claim, and is returned
+    without the failure if its type cannot store one.
     """
     # After these errors, another ledger write would fail in the same way.
     if error.reason in (Reason.CONFLICT, Reason.AUDIT_UNAVAILABLE) and error.closing_edit is None:

@@ -23,6 +23,9 @@ _MAX_DAILY_REPEATS = 2
 def set_key_limit(attempt: ActionAttempt, action: SetKeyLimit) -> None:
     """Set a key's spending limit at OpenRouter. This is idempotent, so it takes no claim.
 
+    This waits for the rate limiter, and records a successful write in the fleet's limit history.
+    After a rejection or a contested limit, the retry is due in an hour.
+
     Raises:
         ActionFailedError: the request failed, another writer keeps raising the limit, or the
             target's settings changed during the wait for the rate limiter.
@@ -69,6 +72,8 @@ def _is_limit_contested(attempt: ActionAttempt, action: SetKeyLimit) -> bool:
     """Return whether the action lowers a limit that another writer keeps raising again.
 
     An increase never counts as contested, so that a dispute cannot get requests rejected.
+
+    That is assumed once this process has set the same limit on the key twice within a day.
     """
     lookup, amount = attempt.snapshot.find_lookup(action.key), action.limit.amount
     current_limit = lookup.key.limit if lookup is not None and lookup.key is not None else None

@@ -140,6 +140,8 @@ def enable_served_key(attempt: ActionAttempt, action: EnableServedKey) -> None:
 
     This takes no claim, because applications are being rejected and must not wait for one.
 
+    Other targets and their ledgers are refreshed first, and this waits for the rate limiter.
+
     Raises:
         ActionFailedError: another ledger marks the key as compromised, or the observation is too
             old to rule that out.
@@ -180,6 +182,9 @@ def _reenable_key(attempt: ActionAttempt, key_hash: str) -> None:
 
 def _claim_for_removal(attempt: ActionAttempt, action: DisableOldKey | DeleteOldKey) -> RetiringKey:
     """Run the checks and hooks that precede a disable or delete, and claim the target.
+
+    This also waits for the rate limiter. The `before_disable` hooks run only for a disable that is
+    not immediate. Disabling a leaked key yields neither to unreadable targets nor to a rollback.
 
     Returns:
         The key's ledger entry, with `last_used_at` from the latest lookup.
@@ -222,6 +227,8 @@ def _get_final_spending(
 def _require_peers_known(attempt: ActionAttempt, entry: RetiringKey, *, emergency: bool) -> None:
     """Refresh what is known of other targets, because any of them may serve the key to be removed.
 
+    For a key that was never served, only an unreadable configured target defers the action.
+
     Args:
         emergency: whether a leaked key is being disabled. Other targets are then read for a few
             seconds at most, and none of them defers the action.
@@ -261,6 +268,8 @@ def abort_on_conflicting_claim(attempt: ActionAttempt, *kinds: ClaimKind) -> Non
 
     Call this after acquiring the claim. Each side writes its own claim before it reads the other's,
     so in a race at least one side sees the conflict. Both may abort, which is safe.
+
+    Only ledgers that are known to list the key are read. If a read fails, the action continues.
 
     Raises:
         ActionFailedError: there is such a claim. Ours is released, and the action is deferred.
@@ -306,6 +315,9 @@ def _recheck_key_if_stale(
 ) -> None:
     """Look the key up again if its lookup is stale, or if other ledgers' entries for it changed.
 
+    The new lookup is stored in the attempt's observation. An immediate removal is never rejected
+    for the age of its observation.
+
     Raises:
         ActionFailedError: the key is gone, was enabled manually, or is no longer due for removal;
             or the observation is too old to act on. The target is planned again.
@@ -346,6 +358,10 @@ def _require_not_served(
 
     This covers the secret in which the key was served, the target's configured secret, and all
     other fields that are known to have contained the key.
+
+    A deleted secret does not block a leaked key or an ended target. The error's closing edit
+    releases the claim, marks a key that a former path still serves as left behind, or restarts the
+    grace period if an unwatched secret was written during it.
 
     Returns:
         The monotonic time just before the secret was read, for `_require_fresh_read`.

@@ -156,7 +156,10 @@ def _require_still_compromised(attempt: ActionAttempt) -> None:
 
     An operator may have cleared the flag with a rollback since this process last read them.
 
-    Does nothing for any other rotation.
+    Does nothing for any other rotation, or if this target's own ledger has the flag.
+
+    A failed re-read is suppressed: the cached flags then decide, so the rotation normally
+    continues.
 
     Raises:
         ActionFailedError: no ledger marks the key as compromised any more.
@@ -175,6 +178,9 @@ def _create_new_key(attempt: ActionAttempt, spec: NewKeySpec, *, emergency: bool
 
     A request with an unknown outcome is never repeated. It may take effect a minute later, and a
     retry would then create a second key.
+
+    A rejection starts the backoff that targets share. In an `emergency`, rejected tags are dropped.
+    If the key's hash is not the SHA-256 of its value, the claim is rewritten to record both.
 
     Raises:
         ActionFailedError: the request failed (the claim is released), its outcome is unknown (the
@@ -237,6 +243,8 @@ def _create_new_key(attempt: ActionAttempt, spec: NewKeySpec, *, emergency: bool
 
 def _attach_new_key(attempt: ActionAttempt) -> None:
     """Give the new key its inherited attachments, retrying until half of the claim has passed.
+
+    A rejected attachment also starts the shared backoff for rejected creates.
 
     Raises:
         ActionFailedError: an attachment failed, and the key is abandoned.
@@ -376,6 +384,8 @@ def _is_served_key_accepted(attempt: ActionAttempt) -> bool:
     """Return whether OpenRouter accepts the currently served key, or True if there is none.
 
     This reads the secret and authenticates with its key. A failed request counts as False.
+
+    An empty field counts as False too. The read updates the attempt's observation.
     """
     if attempt.snapshot.ledger.served is None:
         return True
@@ -391,6 +401,9 @@ def _publish_key(attempt: ActionAttempt) -> Snapshot:
     """Write the candidate key to the target's field, and return the snapshot with the new version.
 
     Conflicts and transient errors are retried while the claim has time left.
+
+    The new version is stored in `attempt.written_secret` and read back. If it lacks the key, the
+    action fails and the claim stays.
 
     Raises:
         ActionFailedError: the field was changed, Vault rejected the write, or conflicts persisted
@@ -448,6 +461,8 @@ def _rebase_claim_or_abandon(
     attempt: ActionAttempt, secret: SecretRef, current: SecretVersion
 ) -> None:
     """Base the claim on the secret's current version, unless the target's own field has changed.
+
+    Does nothing if the claim is already based on `current`. Otherwise this writes the ledger.
 
     Raises:
         ActionFailedError: another writer changed the field, or may have. That value is not

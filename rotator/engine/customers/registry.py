@@ -217,7 +217,10 @@ class CustomerRegistry:
         return lists
 
     def _build_target(self, group: Group, customer_id: str) -> Target:
-        """Return a customer's target, marked as unconfigured if another group serves its field."""
+        """Return a customer's target, marked as unconfigured if another group serves its field.
+
+        The customer must be in one of the group's cached lists.
+        """
         lists_by_group = {
             customer_list.group.name: customer_list
             for customer_list in self._lists_by_precedence(group, customer_id)
@@ -493,7 +496,10 @@ class CustomerRegistry:
     def _split_by_path(
         self, group: Group, settings: Mapping[str, Mapping[str, Any]]
     ) -> Iterator[tuple[str, Mapping[str, Mapping[str, Any]]]]:
-        """Group settings by the path of each customer's list. New customers go into the last."""
+        """Group settings by the path of each customer's list. New customers go into the last.
+
+        Paths that get no settings are skipped.
+        """
         lists_by_customer = _index_lists_by_customer(self._lists_for_group(group.name))
         for path in group.members:
             list_settings = {

@@ -138,6 +138,8 @@ class CustomerList:
 
         Release 3 identifies a sent alert by its text. The "missing" and "idle" warnings keep its
         wording, so that neither release repeats them while both are running.
+
+        A group that is not the list's primary group yields only the warning about deferred stops.
         """
         path, result = self.path, self.sync_result
         if result.deferred_stops:
@@ -280,6 +282,9 @@ def sync_customer_list(
 
     A list that never existed is created empty, because a sign-up service can only patch an existing
     secret. A list that was overwritten with a stale copy is repaired first.
+
+    The roster is written only if it has changed or does not exist. If Vault rejects it as too
+    large, the process switches to Consul's smaller size limit and tries again.
 
     Args:
         path: the path of the list's secret.
@@ -481,6 +486,9 @@ def _read_unsynced_versions(
     The search goes backwards, and stops at two consecutive versions that match the roster. One is
     not enough, because that version may itself be the stale copy. If a version is unreadable or
     there are too many, the result is empty, so that no write is reverted on incomplete evidence.
+
+    It is also empty for a group that is not primary, and for a roster without a write history. Only
+    a deleted or oversized version counts as unreadable: any other failed read is raised.
     """
     versions: list[Mapping[str, Any]] = []
     is_unchanged = False

@@ -42,6 +42,8 @@ class KeyIndex:
     def configure(self, targets: Iterable[Target], *, complete: bool | None = None) -> None:
         """Replace the configured targets. A target whose secret has moved counts as unobserved.
 
+        A removed target's served key is remembered as an unmanaged reference of its field.
+
         Args:
             complete: the new value of `is_complete`, or None to keep the current one.
         """

@@ -18,7 +18,11 @@ class LimitHistory:
         self._by_key: dict[str, tuple[KeyLimit, tuple[float, ...]]] = {}
 
     def record_write(self, key_hash: str, limit: KeyLimit, now: float) -> None:
-        """Record that this process set a key's limit at the monotonic time `now`."""
+        """Record that this process set a key's limit at the monotonic time `now`.
+
+        A different limit replaces the key's history. With over `_MAX_KEYS` keys, all history is
+        dropped.
+        """
         with self._lock:
             if len(self._by_key) > _MAX_KEYS:
                 self._by_key.clear()  # Bounds memory. A conflict is then noticed a little later.

@@ -54,6 +54,9 @@ def read_attachment_listings(
 ) -> AttachmentListings:
     """Return the guardrail and allowlist listings for a workspace, from the cache if it is recent.
 
+    A 403 or 404 is returned in the listing's `rejection`, and not raised. If another worker is
+    still listing after `timeout` seconds, `TransientError` is raised.
+
     Args:
         workspace: the workspace's id, or None for the default one.
         since: a monotonic time. Listings from before it are read again.
@@ -101,6 +104,8 @@ def _fetch_listing(
 
     If the previous listing was empty, the timeout is short and any other failure keeps that
     listing, so that an outage of this API does not stop rotations in accounts that do not use it.
+
+    `force_refresh` turns that tolerance off. The caller caches the result.
     """
     now = context.clock.monotonic()
     was_empty = previous.is_known and not previous.by_key and not force_refresh
@@ -197,6 +202,9 @@ def with_current_attachments(
 ) -> Snapshot:
     """Return the snapshot with the current attachments of the target's keys, for `status`.
 
+    Without a served key, the snapshot is returned unchanged. For a kind that may not be read, the
+    served key is assumed to have the attachments in its ledger.
+
     Args:
         include_policies: whether to look up guardrail policies, which takes requests for each key.
             Otherwise the served key is assumed to have those in its ledger.
@@ -230,6 +238,9 @@ def describe_missing_permissions(context: Context) -> str | None:
 
     Each kind that has not been listed yet is probed with one request. The warning has the form
     "problem: fix".
+
+    Only a 403 counts. If a probe fails without a rejection, the result is None regardless of
+    others.
     """
     listings = context.fleet.attachments.all_listings()
     rejections = [
@@ -274,6 +285,8 @@ def get_cached_attachments(
     """Return by hash the cached attachments of a target's keys, without any request.
 
     Listings that are too old to say anything about the served key are ignored.
+
+    The result is empty if the target has no ledger or no served key.
     """
     ledger = snapshot.observed_ledger.ledger
     if ledger is None or ledger.served is None:
@@ -370,6 +383,8 @@ def _look_up_rotated_key_policies(
 
     The results go into the policy cache. At most `MAX_POLICY_COMPARISONS` of the `rotated` targets
     are looked up.
+
+    The served key is looked up only if the old key has a policy that the served key could have too.
     """
     lookups_left = MAX_POLICY_COMPARISONS
     for served, snapshot in sorted(rotated, key=lambda pair: pair[0].published_at, reverse=True):

@@ -28,7 +28,10 @@ class CopiedLedgerStore:
     installation: str
 
     def read(self, name: str, version: int | None = None) -> LedgerRecord:
-        """Read a document. A ledger that the copy has not written yet is returned as a fork."""
+        """Read a document. A ledger that the copy has not written yet is returned as a fork.
+
+        A ledger that cannot be decoded, including one in a newer format, is returned unchanged.
+        """
         record = self.inner.read(name, version)
         if record.document is None or not name.startswith(ledger_document_name("")):
             return record

@@ -33,6 +33,8 @@ def find_keys_in_secret(
 ) -> Iterator[KeyLocation]:
     """Yield the location of each value in a secret that is, or looks like, an OpenRouter key.
 
+    A field with several keys yields one location for each. A deleted version yields nothing.
+
     Args:
         path: the secret's path.
         version: the secret's current version.
@@ -93,6 +95,8 @@ def _sample_served_keys(
     """Yield the secret path pattern and the served key of customers that have the group's limit.
 
     If no such customer has a key, one customer with a plan or an individual limit is used instead.
+
+    Customers whose served key is not in `keys` are skipped.
     """
     has_own_limit = {
         name: bool(customer.plan or customer.limit or customer.limit_increase)

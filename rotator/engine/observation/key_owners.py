@@ -20,6 +20,8 @@ def find_owners_for_key(context: Context, targets: Collection[Target], key: Issu
 
     The target in the key's marker is checked first. Only if it does not know the key are all
     targets checked, for as long as an emergency may wait.
+
+    The result has the owners of all keys of the checked targets, and may lack this key.
     """
     marker = parse_marker(key.name)
     named_targets = [
@@ -39,6 +41,8 @@ def find_owners(
     """Observe targets, and return the owner and role of their served, retiring and deleted keys.
 
     The result also names the targets that could not be checked.
+
+    A failed read is logged, not raised. A key that is both served and retiring counts as served.
 
     Args:
         timeout: the seconds after which no more targets are read, or None to read all.

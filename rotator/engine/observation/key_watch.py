@@ -83,6 +83,8 @@ def _is_served_key_dead(snapshot: Snapshot, account: AccountListing, now: dateti
     """Return whether a listing shows an active target's key as deleted, disabled or expired.
 
     A key that rotator disabled itself, or that may be in an unlisted workspace, does not count.
+
+    The result is False without a served key.
     """
     served = snapshot.served
     if served is None or snapshot.ledger.paused is not None:
@@ -151,6 +153,8 @@ def _has_toggled_retiring_key(snapshot: Snapshot, account: AccountListing) -> bo
 
     The snapshot may then be outdated: another process may serve that key again by now, and the key
     may since have been disabled.
+
+    The result is always False for a deactivated target. A key that is no longer listed is ignored.
     """
     if snapshot.observed_ledger.ledger is None or snapshot.ledger.paused is not None:
         return False
@@ -183,7 +187,10 @@ def _with_listing(snapshot: Snapshot, account: AccountListing, now: datetime) ->
 def compute_budget_usages(
     snapshots: Iterable[Snapshot], account: AccountListing, now: datetime
 ) -> dict[str, BudgetUsage]:
-    """Return each target's spending against its limit, according to a listing."""
+    """Return each target's spending against its limit, according to a listing.
+
+    Targets without a ledger are left out.
+    """
     return {
         snapshot.target.name: compute_budget_usage(_with_listing(snapshot, account, now))
         for snapshot in snapshots

@@ -98,6 +98,10 @@ def observe(
     This takes two requests to Vault, plus one for each ledger of the same customer in another
     group, and for each unconfigured field that may contain an outgoing key.
 
+    An unusable ledger is not raised, but is reported in `observed_ledger.error`. If the secret's
+    metadata cannot be read, the ledger is still indexed before the error is raised. A problem with
+    the secret's path is raised only for a configured target that has no keys yet.
+
     Args:
         request: an operator's request. It gets its baseline from this observation if it has none.
         may_read_values: whether the planner may request the secret's value.
@@ -181,7 +185,10 @@ def _read_source_files(
 
 
 def _read_sibling_ledgers(context: Context, target: Target) -> tuple[Ledger, ...]:
-    """Read the ledgers that the target's customer has in other groups."""
+    """Read the ledgers that the target's customer has in other groups.
+
+    Missing and unusable ledgers are left out. A failed read is raised.
+    """
     observed_ledgers = (
         parse_ledger_record(context.ledgers.read(ledger_document_name(name)))
         for name in target.sibling_targets
@@ -251,6 +258,8 @@ def _may_use_previous_version(
 
     The period is the grace period plus `drain.quiet_for`, or plus `drain.deadline` if the key is
     still in use.
+
+    The result is False for a first or deleted version, and for one that lacks the field.
     """
     if version.version <= 1 or version.created_time is None or version.fields is None:
         return False
@@ -342,6 +351,10 @@ def _index_served_key(context: Context, snapshot: Snapshot) -> None:
 
     The secret's value decides if it was read. Otherwise the ledger's served key is used, and the
     target counts as observed only if the secret has not changed since the ledger recorded it.
+
+    Nothing is recorded for a live secret if neither its value nor a ledger is known. A deleted
+    secret serves no key, and neither does a suspended or ended target whose key has leaked. If the
+    ledger names another key, the field is also recorded as a reference to that key.
     """
     if not snapshot.target.is_configured:
         return
@@ -389,6 +402,8 @@ def _index_served_key_from_ledger(
     Other targets disable no key until this target counts as observed. It does after a rejection, or
     once the secret has been unreadable for one resync interval, because such an error may be
     permanent and must not keep all old keys enabled forever.
+
+    Does nothing for an unconfigured target.
     """
     if not target.is_configured:
         return
@@ -445,6 +460,8 @@ def observe_with_value(
 ) -> Observation:
     """Observe a target, and also read its secret's value if the ledger may be behind the secret.
 
+    The value of a deleted secret is not read.
+
     Raises:
         ServiceError: a read failed.
     """
@@ -461,6 +478,8 @@ def observe_with_value(
 
 def parse_ledger_record(record: LedgerRecord, *, lenient: bool = False) -> ObservedLedger:
     """Decode a stored ledger. If it cannot be used, the result has the reason in `error`.
+
+    For a missing or deleted document, both `ledger` and `error` are None.
 
     Args:
         lenient: whether to use the understood part of a ledger that a newer rotator wrote. If its

@@ -22,6 +22,8 @@ def observe_stale_peers(
     This updates the index of served keys. It takes two requests to Vault for each such target, or
     three if its secret has changed.
 
+    Targets that were never observed are included. A failed read is logged, not raised.
+
     Args:
         target_name: the target that is being reconciled, which is skipped.
         timeout: the seconds after which no more targets are read, or None to read all.
@@ -59,6 +61,8 @@ def scan_peer_ledgers(
 
     This takes one request, plus one for each such target. If the permission for it is missing, our
     own ledgers still record which other fields contained their keys.
+
+    Within the interval, nothing is read and the last scan's error is returned.
 
     Args:
         seconds: the timeout, which an emergency's wait budget can shorten.
@@ -137,7 +141,11 @@ def refresh_peer_ledgers(context: Context, target: str, key_hash: str) -> dict[s
 
 
 def _read_peer_ledger(context: Context, name: str) -> Claim | None:
-    """Read and index another target's ledger, and return its claim unless that has expired."""
+    """Read and index another target's ledger, and return its claim unless that has expired.
+
+    A missing or unusable ledger gives None, and leaves the index unchanged. A failed read is
+    raised.
+    """
     record = context.ledgers.read(ledger_document_name(name))
     observed = parse_ledger_record(record)
     context.fleet.index.update_from_ledger(name, observed.ledger)

@@ -31,6 +31,9 @@ def read_workspace_policies(
 ) -> WorkspacePolicies:
     """Return the policies of a workspace, from the cache if they were listed in the last minute.
 
+    A 403 is returned in `permission_error`, and not raised. A new listing also evicts old key
+    lookups. If another worker is still listing after `timeout` seconds, `TransientError` is raised.
+
     Raises:
         ServiceError: the listing failed, and the workspace is not known to be without policies.
     """
@@ -84,6 +87,9 @@ def read_key_policies(
 ) -> KeyPolicies:
     """Look up a key's own guardrail policies and opt-outs, and cache the result.
 
+    If neither the workspace nor the key's ledger entry has any policy, the key is not looked up and
+    its cached lookup is dropped. A 403 is returned in `permission_error`.
+
     Args:
         attached: the key's other attachments, so that policies that mirror its guardrail are left
             out.
@@ -129,6 +135,8 @@ def read_key_policies(
 
 def needs_policy_lookup(context: Context, old_key: TrackedKey, replaced_at: float) -> bool:
     """Return whether a replaced key may have a policy that this process has not looked up.
+
+    This lists the workspace's policies if the cached listing is missing or predates `replaced_at`.
 
     Args:
         replaced_at: the monotonic time at which its successor was published.

@@ -41,6 +41,9 @@ class SecretChangeDetector:
 
         Only targets that have not observed the secret's current version are compared.
 
+        A target without a served key counts if its field has any value. A version in which no field
+        differed is not read again.
+
         Args:
             snapshots: the last snapshot of each target in this secret.
 

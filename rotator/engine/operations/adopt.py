@@ -28,7 +28,11 @@ def adopt_key(operation: Operation) -> Outcome:
 
 
 def _check_adopted(operation: Operation, report: ReconcileReport) -> Outcome | None:
-    """Return the outcome once the key is adopted or cannot be, or None to keep trying."""
+    """Return the outcome once the key is adopted or cannot be, or None to keep trying.
+
+    Any finding ends the operation, even if the key is adopted. A failure ends it only if it is not
+    retryable and is not the one in the ledger.
+    """
     plan, ledger, failure = report.plan, report.ledger, report.failure
     recorded_failure = ledger.failure if ledger is not None else None
     if failure is not None and failure != recorded_failure:

@@ -32,6 +32,9 @@ def apply_customer_settings(operation: Operation) -> Outcome:
     """Reconcile until the customer's key is served, or all its keys are disabled, as configured.
 
     The outcome's detail says if the limit is already spent, or only applies to the next key.
+
+    For an active customer with a limit, the keys are then looked up and reconciled again, so that a
+    changed limit is set immediately. If the work is blocked or times out, the outcome says why.
     """
     context, target = operation.context, operation.target
     check = partial(check_settings_applied, operation)
@@ -86,6 +89,8 @@ def clear_manual_suspension(
 ) -> None:
     """Remove the override that `suspend_customer` wrote, so that the settings apply again.
 
+    The siblings' ledgers are edited too. A ledger without a manual suspension is left unchanged.
+
     Args:
         sibling_targets: the same customer's targets in other groups that use the same field.
         resume: end the suspension itself, even if it is locked. Otherwise the settings are known to
@@ -105,7 +110,12 @@ def clear_manual_suspension(
 
 
 def check_settings_applied(operation: Operation, report: ReconcileReport) -> Outcome | None:
-    """Return the outcome once the keys match the settings or cannot, or None to keep trying."""
+    """Return the outcome once the keys match the settings or cannot, or None to keep trying.
+
+    A non-retryable failure, or a finding that needs attention, ends the operation. A deactivated
+    target gives `DONE` with the reason and, if it has ended, the time at which its keys are
+    deleted.
+    """
     plan, snapshot, failure = report.plan, report.snapshot, report.failure
     if failure is not None:
         return failure_outcome(operation, report) if failure.reason in NON_RETRYABLE else None

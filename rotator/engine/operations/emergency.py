@@ -76,7 +76,11 @@ _INCOMPLETE_CONFIG_WARNING = (
 
 
 def rotate_compromised(operation: Operation, request: OperatorRequest) -> Outcome:
-    """Replace the served key and disable all old keys. The caller has audited the request."""
+    """Replace the served key and disable all old keys. The caller has audited the request.
+
+    Other targets that serve a leaked key get a new key too. A suspended or ended target gets none.
+    If a leaked key stays enabled, the outcome says how to stop it without a replacement.
+    """
     outcome = _EmergencyRotation(operation, fail_fast=False).run(request)
     return _add_leak_advice(operation, outcome)
 
@@ -141,7 +145,11 @@ class _EmergencyRotation:
         self._rotated_ledger: Ledger | None = None
 
     def run(self, request: OperatorRequest) -> Outcome:
-        """Reconcile until the leaked keys are disabled, or that is blocked or times out."""
+        """Reconcile until the leaked keys are disabled, or that is blocked or times out.
+
+        The outcome lists the rotations of other targets in `elsewhere`. If the emergency stops
+        after a new key was published, it names that key and the leaked keys that still work.
+        """
         outcome = run_until(self._operation, request, self._check_stopped, reporter=self._reporter)
         outcome = replace(outcome, elsewhere=tuple(self._related_outcomes))
         if outcome.new is not None or self._rotated_ledger is None:
@@ -180,6 +188,10 @@ class _EmergencyRotation:
         leaked: Collection[RetiringKey],
     ) -> Outcome | None:
         """Perform steps 3 to 5 of the module docstring, once the target serves a new key.
+
+        Each call replaces at most one shared key in other targets. Once all leaked keys are
+        disabled, they are also flagged in other ledgers. The outcome is a failure if a step is
+        blocked, or if a former path still serves the leaked key.
 
         Returns:
             The outcome, or None if the leaked keys still have to be disabled by another reconcile.
@@ -226,6 +238,9 @@ class _EmergencyRotation:
 
         Each target gets an equal share of the remaining time, so that one failing target does not
         keep the others from being rotated.
+
+        A suspended or ended target counts as a success. Each target's outcome is kept for
+        `elsewhere`.
 
         Returns:
             None on success, or an outcome that names the first target that still serves the key.
@@ -341,6 +356,9 @@ def _add_leak_advice(operation: Operation, outcome: Outcome) -> Outcome:
     """If a leaked key is still enabled, add to the outcome how to stop it without a replacement.
 
     If the rotation published no new key, this observes the target again to find the exposed keys.
+
+    The outcome is unchanged after a successful rotation, and for `_REASONS_WITHOUT_ADVICE`. If a
+    new key was published, advice is added only for keys that other targets failed to replace.
     """
     if outcome.reason in _REASONS_WITHOUT_ADVICE or outcome.verdict is ResultCode.ROTATED:
         return outcome

@@ -22,6 +22,8 @@ def place_hold(operation: Operation, why: str, until: datetime | None = None) ->
 
     If another process's change outlasts the timeout, the outcome is a failure, but the hold stays.
 
+    The command is audited first. An expired claim does not count as a change in progress.
+
     Args:
         why: the operator's reason for the hold.
         until: when the hold expires, or None if it lasts until it is released.
@@ -49,6 +51,9 @@ def place_hold(operation: Operation, why: str, until: datetime | None = None) ->
 
 def release_hold(operation: Operation, *, apply_settings: bool = False) -> Outcome:
     """End a hold, clear past failures, and reconcile the target once.
+
+    After that single reconcile, the outcome is `DONE` even if the reconcile failed. If the
+    customer's settings are applied instead, their outcome is returned.
 
     Args:
         apply_settings: keep reconciling until the customer's keys match its settings. This is

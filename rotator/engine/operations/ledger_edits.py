@@ -72,6 +72,9 @@ def edit_peer_ledgers(
 ) -> None:
     """Set or clear a key's `compromised` flag in every other target's ledger that lists the key.
 
+    Only the ledgers in this process's index are considered, and those whose flag is already right
+    are skipped. The first failure skips the rest.
+
     Args:
         excluded_target: the name of the target to leave out.
 

@@ -115,7 +115,11 @@ def run_until(
 
 
 def _retry_delay(context: Context, report: ReconcileReport) -> float:
-    """Return the seconds to wait before the next reconcile."""
+    """Return the seconds to wait before the next reconcile.
+
+    This is the time until the report's wake-up, but at least half a second, and at most two
+    seconds, or five after a failure.
+    """
     if report.wake_at is None:
         return MIN_RETRY_SECONDS
     longest = _MAX_RETRY_SECONDS if report.failure is not None else CLAIM_POLL_SECONDS

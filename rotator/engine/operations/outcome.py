@@ -35,6 +35,9 @@ def confirm_published(
     On success, the outcome's detail has the warnings about hooks, attachments and inherited
     settings. The last of these are removed from the fleet, so that they are reported once.
 
+    Its `until` is the end of the old key's grace period, if it has one. A failed read is returned
+    as a failed outcome, not raised.
+
     Args:
         old_hash: hash of the key that was served before the operation.
         result_code: the result if the check passes. Otherwise the outcome is a failure.
@@ -84,7 +87,10 @@ def failure_outcome(
 
 
 def finding_outcome(operation: Operation, finding: Finding, old_hash: str | None = None) -> Outcome:
-    """Return the outcome of an operation that a finding prevents."""
+    """Return the outcome of an operation that a finding prevents.
+
+    The result is `ATTENTION` if the finding needs attention, and otherwise `FAILED`.
+    """
     result_code = ResultCode.ATTENTION if finding.attention else ResultCode.FAILED
     return Outcome(
         operation.name, result_code, old_hash, reason=finding.reason, detail=finding.sentence
@@ -92,7 +98,10 @@ def finding_outcome(operation: Operation, finding: Finding, old_hash: str | None
 
 
 def baseline_key(request: OperatorRequest | None) -> str | None:
-    """Return the hash of the key that was served when the operation first read the ledger."""
+    """Return the hash of the key that was served when the operation first read the ledger.
+
+    The result is None without a request or a baseline, and if no key was served.
+    """
     return (
         request.baseline.served_hash
         if request is not None and request.baseline is not None

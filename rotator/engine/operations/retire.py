@@ -20,6 +20,9 @@ def retire_keys(operation: Operation, prefix: str | None) -> Outcome:
 
     The result is `UNCHANGED` if all selected keys are already disabled.
 
+    If a disable is blocked or times out, the outcome names the keys that still work, and the
+    request stays in the ledger. Nothing is audited for `UNCHANGED`.
+
     Args:
         prefix: the start of one retiring key's hash, or None for all retiring keys.
 
@@ -45,6 +48,8 @@ def retire_keys(operation: Operation, prefix: str | None) -> Outcome:
 def _check_enabled(operation: Operation, entry: RetiringKey) -> bool:
     """Return whether an old key is enabled. If it was re-enabled manually, record that first.
 
+    OpenRouter is asked only if the ledger records the key as disabled. A deleted key gives False.
+
     Raises:
         ServiceError: a request to OpenRouter or Vault failed.
     """
@@ -58,7 +63,11 @@ def _check_enabled(operation: Operation, entry: RetiringKey) -> bool:
 
 
 def _wait_until_disabled(operation: Operation, keys: tuple[str, ...]) -> Outcome:
-    """Reconcile until the keys are disabled. A failed outcome names the keys that still work."""
+    """Reconcile until the keys are disabled. A failed outcome names the keys that still work.
+
+    A key that is no longer retiring counts as disabled. On success, the outcome's `until` is the
+    end of a quarantine that starts now.
+    """
     remaining = keys
 
     def check_disabled(report: ReconcileReport) -> Outcome | None:
@@ -80,7 +89,10 @@ def _wait_until_disabled(operation: Operation, keys: tuple[str, ...]) -> Outcome
 
 
 def _is_blocked(report: ReconcileReport) -> bool:
-    """Return whether a failure or a finding makes further attempts useless."""
+    """Return whether a failure or a finding makes further attempts useless.
+
+    The result is always False while an action is deferred, for example by the rate limiter.
+    """
     if report.deferral_reason:
         return False
     if report.failure is not None and report.failure.reason in NON_RETRYABLE:

@@ -43,6 +43,9 @@ def roll_back_key(operation: Operation, prefix: str | None) -> Outcome:
     A leaked key that is named by `prefix` loses its `compromised` flag, in other targets' ledgers
     too. If the rollback is blocked or times out, the outcome says why.
 
+    This first waits for any change in progress. If `prefix` names the served key, nothing is
+    published and the result is `UNCHANGED`.
+
     Args:
         prefix: the start of the key's hash, or None for the key that was served most recently.
 
@@ -77,7 +80,10 @@ def roll_back_key(operation: Operation, prefix: str | None) -> Outcome:
 
 
 def _check_idle(operation: Operation, report: ReconcileReport) -> Snapshot | Outcome | None:
-    """Return the snapshot once no change is in progress, or an outcome if rollback is blocked."""
+    """Return the snapshot once no change is in progress, or an outcome if rollback is blocked.
+
+    Any finding counts as blocking. None means that the caller must reconcile again.
+    """
     plan, snapshot = report.plan, report.snapshot
     if plan is None or snapshot is None or plan.action is not None:
         return None
@@ -89,7 +95,15 @@ def _check_idle(operation: Operation, report: ReconcileReport) -> Snapshot | Out
 
 
 def _select_key(operation: Operation, snapshot: Snapshot, prefix: str | None) -> str | Outcome:
-    """Return the hash of the key to roll back to, or the outcome if there is nothing to publish."""
+    """Return the hash of the key to roll back to, or the outcome if there is nothing to publish.
+
+    With `prefix`, this is the matching key. If that key is already served, the secret is read to
+    confirm it, and the outcome is `UNCHANGED`, or a failure if it is not confirmed. A prefix that
+    matches no key, or several, raises `UnknownKeyError`.
+
+    Without `prefix`, `choose_rollback_key` decides, and its finding becomes the outcome. If the
+    served key has changed since the command began, the outcome is `ATTENTION` instead.
+    """
     ledger, old_hash = snapshot.ledger, baseline_key(snapshot.request)
     served = ledger.served.hash if ledger.served is not None else None
     if prefix is not None:

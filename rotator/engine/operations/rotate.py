@@ -29,6 +29,8 @@ def rotate_key(
 
     If the request says that keys have leaked, all old keys are disabled too: see `emergency`.
 
+    If the rotation is skipped, is blocked or times out, the outcome says why.
+
     Args:
         allow_newer_ledgers: rotate even if a newer release of rotator wrote the ledger.
     """
@@ -46,7 +48,11 @@ def rotate_key(
 
 
 def replace_served_key(operation: Operation, request: OperatorRequest) -> Outcome:
-    """Perform an ordinary rotation, in which the old key keeps its grace period."""
+    """Perform an ordinary rotation, in which the old key keeps its grace period.
+
+    This reconciles until the new key is published, or that is blocked or times out. It does not
+    audit the command.
+    """
     observation = _observe_with_sharing_targets(operation, request)
     return run_until(operation, request, partial(check_rotated, operation), observation=observation)
 

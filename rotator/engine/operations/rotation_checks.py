@@ -37,6 +37,9 @@ def check_rotated(operation: Operation, report: ReconcileReport) -> Outcome | No
 
     If the new key has a limit and other targets still serve the old key, the outcome warns that the
     limit now applies to each target separately.
+
+    That warning is left out if the outcome already has a detail. While the secret may still contain
+    the leaked key that the request names, the rotation does not count as done.
     """
     if (ledger := ledger_if_rotated(report)) is None:
         return check_blocked(operation, report)
@@ -60,6 +63,9 @@ def _find_replaced_key(ledger: Ledger) -> str | None:
     """Return the hash of the key that the latest rotation replaced, or None for a first key.
 
     The request's baseline lacks that key if the same command has only just adopted it.
+
+    The result is also None if the served key was adopted, or if the last retired key was not
+    superseded by that rotation.
     """
     old_key = ledger.find_last_retired_key()
     claimed_at = ledger.served.claimed_at if ledger.served is not None else None
@@ -74,6 +80,10 @@ def check_blocked(
     """Return the outcome if retrying the rotation is useless, or None to keep trying.
 
     A state in `SKIP_REASONS` gives `HELD`, or `ATTENTION` if the request names the target.
+
+    A non-retryable failure gives `FAILED`. Any other finding that needs attention gives
+    `ATTENTION`, except for a key that was left behind. An emergency that waits for a claim ignores
+    the failure that the ledger already records.
 
     Args:
         fail_fast: also give up after a retryable failure, once the wait budget is spent.

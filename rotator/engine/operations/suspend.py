@@ -64,6 +64,9 @@ def suspend_customer(operation: Operation, *, listed: bool = True, lock: bool = 
     process can finish the work. If Vault or another process delays that, the keys are found by
     their names and disabled first.
 
+    Failures are retried until the timeout. The result is `ATTENTION` if the keys were disabled by
+    name but the suspension is unfinished or unrecorded, and `FAILED` if they may still work.
+
     Args:
         listed: whether the customer is known to be on a customer list. If no list could be read,
             only an existing key proves that the customer exists.
@@ -104,6 +107,9 @@ def _suspend_through_ledger(
 
     If that takes too long, `fallback` disables the keys by name, and the ledger records those too.
 
+    A failed reconcile loop gives `ATTENTION` if the fallback has disabled the keys, and otherwise
+    `FAILED` with a warning that they may still work.
+
     Raises:
         ActionFailedError, RejectedError, ServiceError: as `edit_ledger`.
     """
@@ -131,7 +137,10 @@ def _suspend_through_ledger(
 
 
 def _unrecorded_outcome(operation: Operation, cause: str, *, keys_disabled: bool) -> Outcome:
-    """Return the outcome of a suspension that could not be written to the ledger."""
+    """Return the outcome of a suspension that could not be written to the ledger.
+
+    The result is `ATTENTION` if the keys were disabled anyway, and otherwise `FAILED`.
+    """
     result_code, detail = ResultCode.FAILED, _keys_may_work_message(cause)
     if keys_disabled:
         result_code = ResultCode.ATTENTION

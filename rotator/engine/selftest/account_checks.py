@@ -53,6 +53,9 @@ def check_listing(run: SelftestRun) -> Iterator[AssumptionResult]:
     Only two pages are read, because a daemon on this machine shares the rate limit for listings.
 
     Yields a result for the order and one for the page size.
+
+    An unstable order skips the page size. Both are skipped with fewer than two keys, or if the keys
+    keep changing. The page size can pass only with a full page.
     """
     for _ in range(2):
         first = run.list_hashes()
@@ -87,7 +90,10 @@ def check_listing(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def check_other_workspace_key(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """404 means deleted: an existing key in another workspace gets 200 or 403."""
+    """404 means deleted: an existing key in another workspace gets 200 or 403.
+
+    Skipped without `--other-workspace-key`, or if that key is in the workspace of the test keys.
+    """
     check = SelftestCheck.OTHER_WORKSPACE_KEY
     if run.options.other_workspace_key is None:
         raise NotApplicableError("needs --other-workspace-key HASH")
@@ -105,7 +111,10 @@ def check_other_workspace_key(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def check_rate_limits(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """The calls of this run are not rate-limited. The run does not try to reach a limit."""
+    """The calls of this run are not rate-limited. The run does not try to reach a limit.
+
+    This makes no call. Without a 429, the check is skipped if no test key was usable.
+    """
     calls = run.calls
     if calls.rate_limited_count:
         yield SelftestCheck.RATE_LIMITS.failed(

@@ -45,6 +45,9 @@ def check_key_creation(run: SelftestRun) -> Iterator[AssumptionResult]:
 
     Yields one result for each of these, and one for the permission probe. If the key has the
     requested limit and expiry, it becomes `run.primary`.
+
+    If the create is rejected or the key never becomes readable, that result fails, and an exception
+    skips the remaining ones.
     """
     probed = run.keys.update_missing_key()
     try:
@@ -133,7 +136,11 @@ def _check_first_use(run: SelftestRun, key: ThrowawayKey) -> Iterator[Assumption
 
 
 def wait_until_accepted(run: SelftestRun, key: ThrowawayKey) -> tuple[ProbeResponse, float]:
-    """Poll ``GET /key`` while a new key is unknown. Returns the last response and the delay."""
+    """Poll ``GET /key`` while a new key is unknown. Returns the last response and the delay.
+
+    Any status other than 401 ends the polling, and so does the timeout. The response may thus be an
+    error.
+    """
     for elapsed in run.calls.polls(VISIBILITY_TIMEOUT_SECONDS):
         response = run.look_up_by_secret(key.secret)
         if response.status != HTTPStatus.UNAUTHORIZED:
@@ -225,6 +232,8 @@ def check_zero_limit(run: SelftestRun) -> Iterator[AssumptionResult]:
     """A limit of 0 is accepted, and blocks paid requests.
 
     Yields one result for each. With `--paid-model`, this sends one request to that model.
+
+    The second result is skipped if the limit was rejected or came back changed.
     """
     run.require_primary()
     try:
@@ -242,7 +251,10 @@ def check_zero_limit(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def _check_zero_budget(run: SelftestRun, key: ThrowawayKey) -> AssumptionResult:
-    """Check that a limit of 0 is stored, and that ``GET /key`` shows it as exhausted."""
+    """Check that a limit of 0 is stored, and that ``GET /key`` shows it as exhausted.
+
+    Skipped if ``GET /key`` did not accept the primary key, or shows no budgets.
+    """
     check = SelftestCheck.ZERO_LIMIT
     if (limit := parse_non_negative_number(key.created.get("limit"))) != 0:
         return check.failed(f"a limit of 0 came back as {_format_limit_value(limit)}")
@@ -265,7 +277,10 @@ def _check_zero_budget(run: SelftestRun, key: ThrowawayKey) -> AssumptionResult:
 
 
 def _check_paid_request_blocked(run: SelftestRun, key: ThrowawayKey) -> AssumptionResult:
-    """Check that a key with a limit of 0 cannot call a paid model, if one was given."""
+    """Check that a key with a limit of 0 cannot call a paid model, if one was given.
+
+    This sends one real request. A failure for any other reason raises `InconclusiveError`.
+    """
     check, model = SelftestCheck.ZERO_LIMIT_BLOCKS, run.options.paid_model
     if model is None:
         return check.skipped("needs a model call: add --paid-model MODEL")
@@ -293,6 +308,8 @@ def check_key_creator(run: SelftestRun) -> Iterator[AssumptionResult]:
     """The creator of an existing key is shown, and a new key can have the same creator.
 
     This creates a test key for each of up to `MAX_CREATORS` creators.
+
+    Skipped if no creator is shown, or if the tested creators are accepted but there are more.
     """
     check, primary = SelftestCheck.KEY_CREATOR, run.require_primary()
     if "creator_user_id" not in primary.stored:

@@ -190,7 +190,11 @@ class ThrowawayKeys:
         )
 
     def _delete_all(self, keys: list[_PendingKey]) -> None:
-        """Try once to delete each key, and stop tracking those that are confirmed gone."""
+        """Try once to delete each key, and stop tracking those that are confirmed gone.
+
+        A 404 confirms that only for a key that was visible before. Once the write budget is used
+        up, the remaining keys are not tried.
+        """
         for pending in keys:
             assert pending.hash is not None
             try:
@@ -208,6 +212,9 @@ class ThrowawayKeys:
         """Search the listing for keys whose hash is unknown, and return those that are found.
 
         Their hashes are recorded, so that they can be deleted.
+
+        Only the first `_MAX_SEARCH_PAGES` pages are searched, and a failed read ends the search
+        silently.
         """
         lost = [pending for pending in self._pending if pending.hash is None]
         offset = 0

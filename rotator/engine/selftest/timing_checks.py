@@ -76,6 +76,9 @@ def check_propagation(run: SelftestRun) -> Iterator[AssumptionResult]:
     """A disable, a delete and an enable take effect within the time that OpenRouter announces.
 
     This deletes a spare key (`run.deleted`), and disables and re-enables the primary key.
+
+    Yields one result for each. All are skipped if ``GET /key`` did not accept the primary key. If
+    the disabled key is still accepted, the enable is skipped and the primary key stays disabled.
     """
     primary = run.require_primary()
     if not run.primary_accepted:
@@ -154,6 +157,8 @@ def check_deleted_key_not_found(run: SelftestRun) -> Iterator[AssumptionResult]:
     """Reading a deleted key gives 404.
 
     If no earlier check has deleted a test key, this one does.
+
+    This polls for up to `VISIBILITY_TIMEOUT_SECONDS`. A 404 also removes the key from the cleanup.
     """
     check, key = SelftestCheck.DELETED_KEY_NOT_FOUND, run.deleted
     if key is None:
@@ -172,7 +177,11 @@ def check_deleted_key_not_found(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def check_last_used_at(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """`last_used_at` follows requests that cost nothing: it is set, and later it moves on."""
+    """`last_used_at` follows requests that cost nothing: it is set, and later it moves on.
+
+    This creates a test key and calls the model for up to ten minutes. Skipped without
+    `--free-model`.
+    """
     check, model = SelftestCheck.LAST_USED_AT, run.options.free_model
     if model is None:
         raise NotApplicableError("needs model calls: add --free-model MODEL")
@@ -197,6 +206,8 @@ def _use_until_recorded(
     """Use a key once a minute until `last_used_at` changes. Returns the new value and the delay.
 
     Returns None if the field is still `previous` after `_LAST_USED_TIMEOUT_SECONDS`.
+
+    A failed model call or key read raises `InconclusiveError`.
     """
     next_call = 0.0
     for elapsed in run.calls.polls(_LAST_USED_TIMEOUT_SECONDS, interval=10.0):

@@ -57,7 +57,10 @@ def read_chunked_document(ledgers: LedgerStore, name: str) -> LedgerRecord:
 def _read_parts(
     ledgers: LedgerStore, name: str, versions: list[int]
 ) -> Iterator[Mapping[str, Any] | None]:
-    """Yield the parts after the first, each in its listed version, or None if it is missing."""
+    """Yield the parts after the first, each in its listed version, or None if it is missing.
+
+    If the listed version is gone, the part's current version is yielded instead.
+    """
     for number, version in enumerate(versions, 2):
         part_name = f"{name}.{number}"
         # Vault may have dropped that version. The current one has nearly the same content.

@@ -30,6 +30,8 @@ LedgerChanges = Mapping[str, datetime]
 def record_ledger_changes(context: Context, names: Iterable[str]) -> None:
     """Add targets to the index, each with the time of its current ledger version.
 
+    Targets that never had a ledger are skipped. Only the `MAX_ENTRIES` latest entries are kept.
+
     Raises:
         ServiceError, AuditUnavailableError: the index could not be written.
     """
@@ -64,7 +66,10 @@ def read_ledger_changes(context: Context) -> LedgerChanges:
 
 
 def is_snapshot_outdated(snapshot: Snapshot, changes: LedgerChanges) -> bool:
-    """Return whether a command changed the target's ledger after the snapshot was taken."""
+    """Return whether a command changed the target's ledger after the snapshot was taken.
+
+    Only the index `changes` is consulted, so the result is False for a target that it lacks.
+    """
     changed_at, observed_version_time = (
         changes.get(snapshot.target.name),
         snapshot.observed_ledger.created_time,

@@ -65,7 +65,10 @@ def write_liveness(context: Context, *, rules_digest: str, is_daemon: bool) -> f
 
 
 def mark_daemon_stopped(context: Context) -> None:
-    """Mark the liveness record as stopped, if a running daemon on this host wrote it."""
+    """Mark the liveness record as stopped, if a running daemon on this host wrote it.
+
+    A failed read or write is ignored.
+    """
     with suppress(ServiceError):
         record = context.ledgers.read(LIVENESS_DOCUMENT)
         previous, now = _decode_last_run(record), record.vault_time

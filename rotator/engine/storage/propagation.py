@@ -16,6 +16,9 @@ def record_propagation(
 ) -> None:
     """Remember, log and audit the `propagation_seconds` of a disable or delete.
 
+    Only a figure above zero is logged and audited, and an unwritable audit trail is not raised. An
+    assumed figure never replaces a deadline that is already recorded.
+
     Args:
         intent: the intent of the disable or delete, which has succeeded.
         seconds: the figure in OpenRouter's response, or None if it had none or was lost.

@@ -42,7 +42,10 @@ def read_todays_write_count(ledgers: LedgerStore) -> int:
 
 
 def check_write_quota(ledgers: LedgerStore, writes_per_day: int) -> str | None:
-    """Return a warning if the daily quota is nearly used or its count may not be read, or None."""
+    """Return a warning if the daily quota is nearly used or its count may not be read, or None.
+
+    A read that fails without a rejection also gives None.
+    """
     try:
         write_count = read_todays_write_count(ledgers)
     except (RejectedError, UnauthorizedError) as error:
@@ -66,6 +69,8 @@ def sync_write_count(context: Context) -> None:
 
     This is best effort. Without it, OpenRouter enforces the quota itself, but no share is reserved
     for urgent writes.
+
+    After a conflict or an error, the rate limiter is unchanged and the next call adds the writes.
     """
     day, unsynced = context.rate_limiter.unsynced_writes()
     try:
