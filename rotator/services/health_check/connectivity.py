@@ -460,7 +460,7 @@ def _check_attachments(runtime: Runtime) -> Iterator[CheckResult]:
 def _check_clock_skew(runtime: Runtime, openrouter_time: datetime | None) -> CheckResult:
     """Warn if Vault's or OpenRouter's clock differs too much from this machine's clock.
 
-    Otherwise the result passes, also if OpenRouter's time is None and cannot be compared. It fails
+    Otherwise the result passes, and names the clocks that could be compared. It fails
     only if the store cannot be read. With the embedded store, only OpenRouter's clock is compared.
     """
     now = runtime.clock.now()
@@ -477,6 +477,8 @@ def _check_clock_skew(runtime: Runtime, openrouter_time: datetime | None) -> Che
             return CheckResult("clocks", True, "not checked: OpenRouter's time is unknown")
         del remote_times["Vault"]
         clocks, reference = "this machine and OpenRouter", "OpenRouter"
+    elif openrouter_time is None:
+        clocks = "this machine and Vault"
     skews = [
         f"{name}'s clock is {format_age(abs(now - remote_time).total_seconds())} {'behind' if remote_time < now else 'ahead of'} this machine's"
         for name, remote_time in remote_times.items()

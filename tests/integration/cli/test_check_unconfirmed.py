@@ -1,4 +1,4 @@
-"""`check` confirms the permission to change keys only if OpenRouter responded."""
+"""`check` reports success only for what it could confirm."""
 
 from __future__ import annotations
 
@@ -11,3 +11,8 @@ def test_a_failed_probe_is_not_reported_as_permission(stand, instant_sleep):
     (result,) = [check for check in checks if check["name"] == "management key"]
     assert not result["ok"]
     assert "503" in result["detail"]
+
+
+def test_a_clock_that_could_not_be_read_is_not_said_to_agree(stand):
+    result = stand.call("check", STAND_MANAGEMENT_KEY="sk-or-v1-" + "0" * 64)
+    assert "this machine and Vault agree on the time" in " ".join(result.output.split())
