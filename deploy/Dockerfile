@@ -46,7 +46,7 @@ ARG BASE
 ARG VERSION=unknown
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="openrouter-rotator" \
-      org.opencontainers.image.description="Rotates OpenRouter API keys on a schedule and always serves a working one from HashiCorp Vault" \
+      org.opencontainers.image.description="Rotates OpenRouter API keys on a schedule and publishes them to .env files or HashiCorp Vault" \
       org.opencontainers.image.licenses="Apache-2.0" \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}" \

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: rotator
-description: Rotates OpenRouter API keys on a schedule and always serves a working one from HashiCorp Vault
+description: Rotates OpenRouter API keys on a schedule and publishes them to .env files or HashiCorp Vault
 type: application
 kubeVersion: ">=1.27.0-0"
 # A release writes its version here, and its image into values.yaml.
