@@ -33,7 +33,7 @@ def send_test_notification(config: Config, caller: Caller) -> NotificationTestRe
     """
     if config.notify is None:
         raise InvalidRequestError(
-            f"{config.source} has no [notify] section: see `rotator docs configuration`"
+            f"{config.source} has no [notify] section: see `rotator docs notifications`"
         )
     with open_runtime(config, "status", caller) as runtime:
         assert runtime.notifier is not None  # because [notify] is configured
