@@ -37,7 +37,7 @@ from rotator.core.keys.owner import KeyRole
 from rotator.core.ledger.history import HistoryEntryKind
 from rotator.core.model.actions import Action
 from rotator.core.model.outcome import ResultCode
-from rotator.core.reasons import ATTENTION_STATES, Reason, TargetState
+from rotator.core.reasons import ATTENTION_STATES, FAILURE_STATES, Reason, TargetState
 from rotator.core.rules.drain import RetirementStage
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.target import SafetyThreshold
@@ -60,6 +60,16 @@ def reason_rows() -> Iterator[Row]:
     yield from (
         (f"`{reason}`", reason.meaning) for reason in Reason if reason.state in ATTENTION_STATES
     )
+
+
+def state_rows() -> Iterator[Row]:
+    """Yield the header and a row for each target state, in order of precedence."""
+    yield "state", "exit code", "meaning"
+    docstrings = attribute_docstrings(TargetState)
+    for state in TargetState:
+        assert state.name in docstrings, f"TargetState.{state.name} needs a docstring"
+        exit_code = 3 if state in ATTENTION_STATES else 1 if state in FAILURE_STATES else 0
+        yield f"`{state}`", str(exit_code), docstrings[state.name]
 
 
 def metric_rows() -> Iterator[Row]:
@@ -223,9 +233,8 @@ def placeholder_texts() -> dict[str, str]:
     """Return, for each placeholder, the enum's values and their docstrings as one line of text."""
     enums: dict[str, dict[str, str | None]] = {
         enum.__name__: {member: attribute_docstrings(enum).get(member.name) for member in enum}
-        for enum in (TargetState, RetirementStage, HistoryEntryKind, KeyRole)
+        for enum in (RetirementStage, HistoryEntryKind, KeyRole)
     }
-    del enums["TargetState"][TargetState.UNSEEN]  # Only the status page and metrics use it.
     enums["Action"] = dict.fromkeys(action.code for action in get_args(Action))
     return {
         enum: ", ".join(
@@ -253,6 +262,7 @@ def alert_rows() -> Iterator[Row]:
 
 ROW_GENERATORS: dict[str, Callable[..., Iterator[Row]]] = {
     "reasons": reason_rows,
+    "states": state_rows,
     "metrics": metric_rows,
     "settings": setting_rows,
     "events": event_rows,

@@ -301,9 +301,11 @@ class OpenRouterConfig(ConfigTable):
     writes_per_minute: Annotated[StrictInt, Field(ge=1, le=6000)] = 30
     """The maximum number of key changes per minute."""
     writes_per_day: Annotated[StrictInt, Field(ge=100)] = 10_000
-    """The maximum number of key changes per day (UTC). A rotation takes three changes. OpenRouter
-    allows 10,000 per account, and its support can raise that quota. The last 10% is reserved for
-    first keys and urgent work, and new customers can use at most 80%.
+    """The maximum number of key changes per day (UTC). A rotation takes three changes: creating
+    the new key, and later disabling and deleting the old key. OpenRouter allows 10,000 per account,
+    and its support can raise that quota. Scheduled work stops when 90% of the quota is used, which
+    leaves the rest for new customers and urgent work. First keys may use at most 80% of the quota,
+    so that a flood of sign-ups cannot exhaust it.
     """
     timeout: PositiveDuration = timedelta(seconds=60)
     """The timeout for one request."""
@@ -420,8 +422,9 @@ class DaemonConfig(ConfigTable):
     max_dead: Annotated[SafetyThreshold, PlainValidator(parse_count_or_percentage)] = (
         SafetyThreshold(share=0.1)
     )
-    """If more served keys than this are invalid at the same time, rotator replaces none of them. A
-    percentage of all targets or a number; at least 3.
+    """If more served keys than this are invalid (disabled, deleted or expired) at the same time,
+    rotator replaces none of them. Give a number or a percentage of all targets. The threshold is
+    never lower than 3.
     """
 
 

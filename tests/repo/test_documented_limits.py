@@ -21,7 +21,7 @@ CONSTANTS = {
     "input of `leaked`": "rotator.cli.commands.leaked.input_reader.MAX_INPUT_BYTES",
     "different keys in that input": "rotator.services.leak_response.candidates.MAX_KEYS",
     "nested base64 in that input": "rotator.services.leak_response.decoding.MAX_LAYERS",
-    "wait until a disable has propagated": "rotator.services.leak_response.propagation.MAX_WAIT_SECONDS",
+    "time that `leaked` waits for OpenRouter to reject a disabled key": "rotator.services.leak_response.propagation.MAX_WAIT_SECONDS",
     "input of `customer import`": "rotator.services.csv_import.records.MAX_BYTES",
     "non-empty lines of an import": "rotator.services.csv_import.records.MAX_LINES",
     "line of an import": "rotator.services.csv_import.records.MAX_LINE_LENGTH",

@@ -49,9 +49,9 @@ def adopt(
     this command also restarts its schedule, so that its age counts from the adoption.
 
     Use --all after you restore Vault from a backup, because the backup does not know about keys that
-    were created later. These keys become old keys, and are disabled and deleted as after any
-    rotation. If this Vault is a copy and the original is still in use, do not use --all: set
-    `vault.copy_of` in the configuration instead.
+    were created later. rotator then tracks those later keys as old keys, and disables and deletes
+    them as after any rotation. If this Vault is a copy and the original is still in use, do not use
+    --all: set `vault.copy_of` in the configuration instead.
 
     \b
     Examples:

@@ -42,12 +42,12 @@ def audit() -> None:
     "heads",
     multiple=True,
     metavar="HASH",
-    help="Require a line with this SHA-256, to detect a truncated file. Repeatable.",
+    help="Fail if no line has this SHA-256, which shows that the file was truncated or rewritten. Repeatable.",
 )
 @click.option(
     "--ledgers",
     is_flag=True,
-    help="Require every line whose SHA-256 rotator saved in its stored state. Use this on the machine that wrote the files.",
+    help="Fail if the files lack a line whose SHA-256 rotator saved in a ledger (a target's stored state). Use this on the machine that wrote the files.",
 )
 @click.option(
     "--recording",

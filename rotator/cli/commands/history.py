@@ -63,7 +63,7 @@ def history(session: CliSession, *, names: tuple[str, ...], since: datetime, as_
     \b
     Exit codes:
       0  success
-      1  no events were found, but part of the audit trail is unreadable
+      1  part of the audit trail is unreadable, and the rest has no events
     """
     config = session.load_config(lenient=True)
     names = resolve_names(config, names)

@@ -69,7 +69,7 @@ _STORE_UNAVAILABLE_WARNING = (
 @click.option(
     "--yes",
     is_flag=True,
-    help="Do not ask before rotating all targets or overwriting text that is not a key. With --compromised, also proceed if a newer version of rotator wrote the target's state.",
+    help="Do not ask for confirmation of --all or --overwrite-foreign. With --compromised, also proceed if a newer version of rotator wrote the target's state.",
 )
 @click.option(
     "--dry-run",

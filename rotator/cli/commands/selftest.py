@@ -93,7 +93,7 @@ def _parse_key_hash_option(value: str) -> str:
     "--other-workspace-key",
     type=_parse_key_hash_option,
     metavar="HASH",
-    help="Check that this key, which is in another workspace, is not reported as deleted. The key is not changed.",
+    help="The hash of an existing key in another workspace. Check that looking it up does not make the key appear deleted. The key is not changed.",
 )
 @key_file_option
 @base_url_option(help="The URL of the OpenRouter API, when running without a configuration.")

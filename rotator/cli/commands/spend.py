@@ -62,7 +62,8 @@ def spend(
     that target or group of customers. For a single target with a spending limit, the last line shows
     how much of the limit is used.
 
-    A past week or month is available if rotator was running when it ended, and its figures are final.
+    A past week or month has a report only if rotator was running when that period ended. The
+    figures in such a report are final.
     Amounts are in US dollars, and days start at midnight UTC. For earlier days, or for costs by
     model, see https://openrouter.ai/activity.
 
@@ -160,8 +161,9 @@ def _report_to_json(report: SpendReport) -> dict[str, Any]:
     Fields of spend:
         spent, byok: the spending in the whole `period`, from OpenRouter credits and through your
             own provider keys (BYOK)
-        to, today, this_week: for a past period, `to` is its end, and the other two are null.
-            A week is written as `2026-W51`
+        to, today, this_week: in a report for a past period, `to` is the end of the period, and
+            `today` and `this_week` are null. If the period is a week, `period` has the form
+            `2026-W51`
         allowance: figures to [show a customer](spending.md#show-your-customers-what-they-spent).
             Null without a limit, for a group, and for a past period. For a customer with two keys,
             they describe the key that is closest to its limit

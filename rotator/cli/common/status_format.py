@@ -185,9 +185,10 @@ def status_report_to_json(
             before rotator changes any key
         attached_error: why rotator cannot read the
             [guardrails and allowlists](rotation.md#guardrails) of keys
-        last_run: when and where rotator last reported that it is running. `records`: whether it can
-            write its audit trail. `next_at`: when a daemon will report next (equal to `at` if it
-            stopped). `rules`: a digest of its targets, groups and policies
+        last_run: when and where rotator last reported that it is running. `records` says whether
+            that process can write its audit trail. `next_at` is when a daemon will report next, and
+            equals `at` if the daemon has stopped. `rules` is a digest of the targets, groups and
+            policies in that process's configuration
     """
     error = str(report.openrouter_error) if report.openrouter_error is not None else None
     return {

@@ -196,10 +196,10 @@ def target_to_json(status: TargetStatus) -> dict[str, Any]:
     """Return a target as ``status --json`` and ``run --once --json`` print it.
 
     Fields of status:
-        state: the first of these that applies: {TargetState}
+        state: the [target's state](reasons.md#target-states), such as `ok` or `blocked`
         retiring: the old keys. `stage` is one of {RetirementStage}. `until` is when the stage ends,
-            or null if the key needs attention. If a key was last used after `since`, an application
-            is still using it
+            or null if the key needs attention. `since` is when the key's grace period began. If
+            `last_used_at` is later, an application has used the key after it was replaced
         claim: the change in progress. If it is not finished by `until`, another process finishes it
         safe: one sentence that says which key applications can use in the meantime
         findings: conditions that you should know about. `attention` is true if you need to act
@@ -260,7 +260,8 @@ def plan_to_json(
             key from the secret. `Fence` rewrites the secret with the same value, so that a delayed
             write fails or Vault does not delete the version. `Settle` recovers an interrupted
             change. `Announce` runs the hooks
-        needs: what rotator must read before it can decide. `plan` does not read it
+        needs: the data that rotator must still fetch before it can choose an action, such as a
+            key's record at OpenRouter. The `plan` command does not fetch this data
         next_has: what the next key is attached to when it is created: the `guardrail`, guardrail
             policies (such as `budget_policy`), and the allowlists of a `provider_key` or a
             `log_destination`

@@ -101,7 +101,7 @@ def build_json_document(results: Sequence[CandidateResult], *, single_key: bool)
         worked, refused: whether the key worked before, and whether OpenRouter rejects it now
         replaced, without_key: the targets that have a new key, and those that may have no working
             key now
-        propagation_seconds: for how long OpenRouter may still accept the stopped key
+        propagation_seconds: for how long OpenRouter may still accept the revoked key
         verdict: [the result for the candidate](leaked-key.md#verdicts): `rejected`,
             `propagating`, `not_stopped`, `unidentified`, `not_checked` or `no_match`
         other_candidates: hashes that appeared alongside keys, and candidates that were not
