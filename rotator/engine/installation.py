@@ -194,7 +194,9 @@ def _write_if_changed(
 
     Args:
         decide: returns the desired installation, given the stored one (or None) and its record.
-        recreate_if_deleted: whether to recreate a document that an operator deleted.
+        recreate_if_deleted: whether to recreate a document that an operator deleted, instead of
+            raising `RejectedError`. A document that Vault's `delete_version_after` removed is
+            recreated in either case.
     """
     # The extra round only reads, because the last write may have succeeded without a response.
     for tries_left in reversed(range(_MAX_WRITE_ATTEMPTS + 1)):

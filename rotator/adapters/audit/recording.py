@@ -81,7 +81,12 @@ def _unquote_first_event(line: bytes) -> bytes | None:
 
 
 def resembles_event(text: bytes) -> bool:
-    """Return whether text contains a field of an audit event, in any notation or encoding."""
+    """Return whether text looks like part of an audit event, even a damaged or reformatted one.
+
+    This heuristic looks for a `chain`, `prev` or `phase` field with a plausible value, however it
+    is quoted, or for the start of an event's JSON line. A field name alone does not match. The
+    text may be UTF-8, UTF-16 or UTF-32; base64 and compressed data are not decoded.
+    """
     forms = [text]
     if not text.isascii():  # UTF-8 that was appended to a UTF-16 file, and decoded as UTF-16
         decoded = text.decode(errors="replace")

@@ -17,6 +17,7 @@ _OUTPUT_DIRECTORY = "try-out"
 
 
 def _port_option(name: str, service: str) -> click.Option:
+    """Build the `click.Option` for a simulated service's port. The default, 0, is any free port."""
     return click.Option(
         [name],
         type=click.IntRange(0, 65535),

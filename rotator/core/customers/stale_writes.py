@@ -67,10 +67,11 @@ def replay_list_versions(
 
 
 def extend_write_history(before: Roster, after: Roster) -> tuple[ListWrite, ...]:
-    """Return the write history of `before`, extended by the changes from `before` to `after`.
+    """Return the write history of `before`, plus one write for the changes that lead to `after`.
 
-    Nothing is added if no customer's list entry changed. Only the latest `_MAX_WRITE_HISTORY`
-    writes are kept.
+    The write maps each changed customer to their previous list entry, and each new customer to
+    None. Customers who are missing from `after` are not recorded, and an empty write is not added.
+    Only the latest `_MAX_WRITE_HISTORY` writes are kept.
     """
     write = {
         name: previous

@@ -291,7 +291,10 @@ def _sync_customer(
     now: datetime,
     spending: SpendingReading | None = None,
 ) -> Customer:
-    """Apply a list entry to a customer, and `max_limit` if the plan, limit or period changed.
+    """Return the customer with a list entry applied, or a new customer if `previous` is None.
+
+    The group's `max_limit` is applied only to a new customer, or if the plan, limit or reset period
+    changed.
 
     Raises:
         InvalidSettingError: the entry is invalid.

@@ -229,7 +229,10 @@ class KeyLimit:
     include_byok: bool
 
     def matches_key(self, key: IssuedKey) -> bool:
-        """Return whether a key has this limit. OpenRouter may round it down by up to a cent."""
+        """Return whether a key has this limit's amount, reset period and BYOK setting.
+
+        The key's amount may be up to a cent lower, because OpenRouter may round it down.
+        """
         same_terms = (self.reset, self.include_byok) == (key.limit_reset, key.include_byok_in_limit)
         return same_terms and (self.amount == key.limit or _is_rounded_down(self.amount, key.limit))
 

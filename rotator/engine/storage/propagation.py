@@ -14,16 +14,18 @@ from rotator.events import Event, KeyPropagation, Phase, Result
 def record_propagation(
     context: Context, intent: Event, seconds: float | None, *, was_enabled: bool = True
 ) -> None:
-    """Remember, log and audit the `propagation_seconds` of a disable or delete.
+    """Record how long OpenRouter may still accept a key that was disabled or deleted.
 
-    Only a figure above zero is logged and audited, and an unwritable audit trail is not raised. An
-    assumed figure never replaces a deadline that is already recorded.
+    The deadline is kept in `context.propagation`. A delay above zero that OpenRouter reported is
+    also logged and audited; an unwritable audit trail raises no error. An assumed delay is neither
+    logged nor audited, and never replaces a deadline that is already recorded.
 
     Args:
         intent: the intent of the disable or delete, which has succeeded.
-        seconds: the figure in OpenRouter's response, or None if it had none or was lost.
-        was_enabled: whether the key was enabled before. If so, a missing figure is replaced by an
-            assumed one: OpenRouter omits it when a request is repeated after a lost response.
+        seconds: the response's `propagation_seconds`, or None if the field or response is missing.
+        was_enabled: whether the key was enabled before. If so and `seconds` is None, the delay is
+            assumed to be `ASSUMED_PROPAGATION_SECONDS`, because OpenRouter omits the field when a
+            request is repeated after a lost response.
     """
     assert intent.key_hash is not None
     propagation, now = context.propagation, context.clock.monotonic()

@@ -196,5 +196,5 @@ class AccountState:
         return str(workspace_id)
 
     def _total_usage(self) -> float:
-        """Return the credits that all keys have ever spent, in USD."""
+        """Return the lifetime usage of all keys in USD, including deleted keys, excluding BYOK."""
         return sum(key.usage(None, self.now())[0] for key in self._keys.values())

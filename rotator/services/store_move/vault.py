@@ -186,8 +186,13 @@ class _VaultDestination:
     def check(self, source: MovingStore, *, is_resumed: bool) -> tuple[str, ...]:
         """Check the token's capabilities and that Vault has no conflicting data. Return warnings.
 
-        Writes nothing, and raises an error if a check fails. An installation in Vault is accepted
-        only if `is_resumed` and it is this store's own.
+        Writes nothing. If `is_resumed` and Vault already has the installation of `source`, the
+        conflict check is skipped and there are no warnings.
+
+        Raises:
+            InvalidRequestError: rotator has never run on `source`.
+            OperatorActionRequiredError: the token lacks a capability, Vault has conflicting data,
+                or Vault has an installation and this is not a resumed move of that installation.
         """
         content = _read_content(source)
         self._require_capabilities(content)
