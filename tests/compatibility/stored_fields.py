@@ -27,7 +27,7 @@ from rotator.engine.context import Context
 from rotator.engine.fleet.document_size import DocumentSizeLimit
 from rotator.engine.storage import write_quota
 from rotator.engine.storage.chunking import write_chunked_document
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 NAME = "NAME"
 """Stands for any text, and for a JSON key that is data, such as the name of a target."""
@@ -88,7 +88,7 @@ def populated(kind: Any, default: Any = MISSING) -> Any:
 
 
 def _context() -> Context:
-    process = Lab().process
+    process = EngineHarness().process
     # The invariant checker expects the writes of a rotation, which these are not.
     process.faults.before_each = process.faults.after_each = lambda *_: None
     return process.context

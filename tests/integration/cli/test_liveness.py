@@ -18,16 +18,16 @@ from tests.integration.daemon.harness import running
 from tests.support.fakes.faults import Kind
 from tests.support.stand import Stand, eventually
 from tests.unit.core.builders import NOW
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 SIGN = f"rotator/{LIVENESS_DOCUMENT}"
 
 
-def lab_without_intents() -> Lab:
-    """Return a lab that lets a process write without an audit event, as this one document is."""
-    lab = Lab()
-    lab.faults.before_each = lambda *_: None
-    return lab
+def harness_without_intents() -> EngineHarness:
+    """Return a harness that lets a process write without an audit event, as this one document is."""
+    harness = EngineHarness()
+    harness.faults.before_each = lambda *_: None
+    return harness
 
 
 def line(stand: Stand, sign: LastRun) -> tuple[str, dict[str, Any]]:
@@ -104,32 +104,32 @@ def test_commands_warn_if_the_daemon_has_not_reloaded_a_changed_configuration(st
 
 
 def test_several_processes_write_no_more_often_than_one() -> None:
-    lab = lab_without_intents()
+    harness = harness_without_intents()
 
     def written() -> int:
-        return lab.context.ledgers.read(LIVENESS_DOCUMENT).version
+        return harness.context.ledgers.read(LIVENESS_DOCUMENT).version
 
-    write_liveness(lab.context, rules_digest="", is_daemon=False)
+    write_liveness(harness.context, rules_digest="", is_daemon=False)
     assert (
-        write_liveness(lab.context, rules_digest="", is_daemon=True)
+        write_liveness(harness.context, rules_digest="", is_daemon=True)
         == LIVENESS_INTERVAL.total_seconds()
     )  # now one comes again
     assert written() == 2
-    lab.clock.advance(timedelta(minutes=2))
-    assert 0 < write_liveness(lab.context, rules_digest="", is_daemon=True) <= 180
-    write_liveness(lab.context, rules_digest="", is_daemon=False)
+    harness.clock.advance(timedelta(minutes=2))
+    assert 0 < write_liveness(harness.context, rules_digest="", is_daemon=True) <= 180
+    write_liveness(harness.context, rules_digest="", is_daemon=False)
     assert written() == 2
-    lab.clock.advance(timedelta(minutes=3))
-    write_liveness(lab.context, rules_digest="", is_daemon=True)
+    harness.clock.advance(timedelta(minutes=3))
+    write_liveness(harness.context, rules_digest="", is_daemon=True)
     assert written() == 3
 
 
 def test_an_unwritable_audit_trail_is_recorded_in_the_liveness_record_immediately() -> None:
-    lab = lab_without_intents()
-    write_liveness(lab.context, rules_digest="", is_daemon=True)
-    lab.faults.choose = lambda service, _name, _acts: Kind.ERROR if service == "audit" else None
-    write_liveness(lab.context, rules_digest="", is_daemon=True)
-    document = lab.context.ledgers.read(LIVENESS_DOCUMENT).document
+    harness = harness_without_intents()
+    write_liveness(harness.context, rules_digest="", is_daemon=True)
+    harness.faults.choose = lambda service, _name, _acts: Kind.ERROR if service == "audit" else None
+    write_liveness(harness.context, rules_digest="", is_daemon=True)
+    document = harness.context.ledgers.read(LIVENESS_DOCUMENT).document
     assert document is not None
     assert document["records"] is False
 

@@ -25,26 +25,26 @@ from tests.unit.engine.faults import (
     new_keys_rejected,
     sealed,
 )
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, target
+from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, target
 
 
-def shown(lab: Lab) -> TargetStatus:
+def shown(harness: EngineHarness) -> TargetStatus:
     """What `status` shows of the target now, in another process that may read no value."""
-    context = lab.another("status").context
-    snapshot = observe(context, lab.targets[0], may_read_values=False).snapshot
+    context = harness.another("status").context
+    snapshot = observe(context, harness.targets[0], may_read_values=False).snapshot
     return build_target_status(snapshot, plan_target(snapshot))
 
 
-def told(lab: Lab) -> dict[str, str]:
+def told(harness: EngineHarness) -> dict[str, str]:
     """The lines of `status NAME`, by their headings."""
-    return dict(_detail_lines(shown(lab), lab.clock.now()))
+    return dict(_detail_lines(shown(harness), harness.clock.now()))
 
 
-def due(lab: Lab) -> Lab:
-    """The lab at the moment at which its rotation is due."""
-    lab.run()
-    lab.clock.advance(timedelta(hours=12))
-    return lab
+def due(harness: EngineHarness) -> EngineHarness:
+    """The harness at the moment at which its rotation is due."""
+    harness.run()
+    harness.clock.advance(timedelta(hours=12))
+    return harness
 
 
 FAILING = {
@@ -60,19 +60,19 @@ FAILING = {
 @pytest.mark.parametrize("name", FAILING)
 def test_a_failed_step_is_shown_with_its_cause_time_impact_and_next_retry(name: str) -> None:
     call, kind, reason = FAILING[name]
-    lab = due(Lab())
-    lab.faults.choose = nth(call, 1, kind)
-    begun = lab.clock.now()
-    lab.run()
-    assert lab.faults.hit
-    seen = shown(lab)
+    harness = due(EngineHarness())
+    harness.faults.choose = nth(call, 1, kind)
+    begun = harness.clock.now()
+    harness.run()
+    assert harness.faults.hit
+    seen = shown(harness)
     assert seen.failure is not None
     assert seen.failure.reason is reason
     assert (seen.failure.since, seen.failure.count) == (begun, 1)
-    assert seen.failure.next_try > lab.clock.now()
+    assert seen.failure.next_try > harness.clock.now()
     assert seen.consumer_impact == "The served key keeps working."
-    assert lab.account.accepts(lab.served_hash() or "")
-    line = told(lab)["failing"]
+    assert harness.account.accepts(harness.served_hash() or "")
+    line = told(harness)["failing"]
     assert str(format_timestamp(begun)) in line
     assert "The served key keeps working. Next retry in" in line
     assert seen.state in (TargetState.FAILING, TargetState.CHANGING)
@@ -82,79 +82,79 @@ def test_a_failed_step_is_shown_with_its_cause_time_impact_and_next_retry(name: 
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.ERROR, Kind.UNSETTLED])
 def test_wherever_a_rotation_stops_status_says_so(kind: Kind, number: int) -> None:
     """Either it went through all the same, or there is a claim or a failure, and a time for each."""
-    lab = due(Lab())
-    old = lab.served_hash()
-    lab.faults.plan = {len(lab.faults.calls) + number: kind}
-    report = lab.run()
-    seen = shown(lab)
-    rotated = lab.served_hash() != old and seen.claim is None
-    not_begun = lab.served_hash() == old and seen.state is TargetState.DUE
+    harness = due(EngineHarness())
+    old = harness.served_hash()
+    harness.faults.plan = {len(harness.faults.calls) + number: kind}
+    report = harness.run()
+    seen = shown(harness)
+    rotated = harness.served_hash() != old and seen.claim is None
+    not_begun = harness.served_hash() == old and seen.state is TargetState.DUE
     if not rotated and not not_begun:
         assert seen.claim is not None or seen.failure is not None, report
     if seen.claim_expires_at is not None:
-        assert seen.claim_expires_at <= lab.clock.now() + CLAIM_TIMEOUT + timedelta(seconds=1)
-        assert "another one takes over in" in told(lab)["changing"]
+        assert seen.claim_expires_at <= harness.clock.now() + CLAIM_TIMEOUT + timedelta(seconds=1)
+        assert "another one takes over in" in told(harness)["changing"]
     assert seen.served is not None
-    assert lab.account.accepts(lab.served_hash() or "")
+    assert harness.account.accepts(harness.served_hash() or "")
 
 
 def test_an_expired_claim_is_shown_as_interrupted() -> None:
-    lab = due(Lab())
-    lab.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
-    lab.run()
-    assert told(lab)["changing"].startswith("rotate by process-1 since ")
-    seen = shown(lab)
+    harness = due(EngineHarness())
+    harness.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
+    harness.run()
+    assert told(harness)["changing"].startswith("rotate by process-1 since ")
+    seen = shown(harness)
     assert seen.claim is not None
     assert (seen.claim.kind, seen.state) == (ClaimKind.ROTATE, TargetState.CHANGING)
-    lab.clock.advance(CLAIM_TIMEOUT + timedelta(seconds=1))
-    assert "interrupted. The next reconcile recovers it." in told(lab)["changing"]
-    lab.run()
-    assert "changing" not in told(lab), "it was settled, and followed up at once"
+    harness.clock.advance(CLAIM_TIMEOUT + timedelta(seconds=1))
+    assert "interrupted. The next reconcile recovers it." in told(harness)["changing"]
+    harness.run()
+    assert "changing" not in told(harness), "it was settled, and followed up at once"
 
 
 def test_a_first_key_that_fails_is_not_called_safe() -> None:
-    lab = Lab()
-    lab.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "create" else None
-    lab.run()
-    seen = shown(lab)
+    harness = EngineHarness()
+    harness.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "create" else None
+    harness.run()
+    seen = shown(harness)
     assert seen.failure is not None
     assert seen.consumer_impact == "Applications have no key yet."
-    assert "keeps working" not in told(lab)["failing"]
+    assert "keeps working" not in told(harness)["failing"]
 
 
 def test_an_expired_served_key_is_not_called_safe() -> None:
-    lab = Lab()
-    key = replace(lab.targets[0].key, expires_in=timedelta(hours=20))
-    lab.targets = (target(key=key),)
-    lab.run()
-    served = lab.served_hash()
+    harness = EngineHarness()
+    key = replace(harness.targets[0].key, expires_in=timedelta(hours=20))
+    harness.targets = (target(key=key),)
+    harness.run()
+    served = harness.served_hash()
     assert served is not None
-    assert shown(lab).consumer_impact == (
-        f"The served key keeps working until {format_timestamp(lab.clock.now() + timedelta(hours=20))}, "
+    assert shown(harness).consumer_impact == (
+        f"The served key keeps working until {format_timestamp(harness.clock.now() + timedelta(hours=20))}, "
         "when it expires."
     )
-    lab.excused.add(served)
-    lab.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "create" else None
-    lab.live(timedelta(hours=21))
-    assert "expired at" in shown(lab).consumer_impact
-    assert "requests are rejected" in told(lab)["failing"]
+    harness.excused.add(served)
+    harness.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "create" else None
+    harness.live(timedelta(hours=21))
+    assert "expired at" in shown(harness).consumer_impact
+    assert "requests are rejected" in told(harness)["failing"]
 
 
 def test_an_outage_says_that_the_served_key_was_rejected_too() -> None:
-    lab = due(Lab())
-    for_a_while(all_keys_rejected)(lab, len(lab.faults.calls) + 1)
-    lab.run()
-    seen = shown(lab)
+    harness = due(EngineHarness())
+    for_a_while(all_keys_rejected)(harness, len(harness.faults.calls) + 1)
+    harness.run()
+    seen = shown(harness)
     assert seen.failure is not None
     assert seen.failure.reason is Reason.OUTAGE
     assert "did not accept it either" in seen.consumer_impact
 
 
 def test_a_new_key_that_is_rejected_leaves_the_old_one_working() -> None:
-    lab = due(Lab())
-    for_a_while(new_keys_rejected(timedelta(hours=1)))(lab, len(lab.faults.calls) + 1)
-    lab.run()
-    seen = shown(lab)
+    harness = due(EngineHarness())
+    for_a_while(new_keys_rejected(timedelta(hours=1)))(harness, len(harness.faults.calls) + 1)
+    harness.run()
+    seen = shown(harness)
     assert seen.failure is not None
     assert seen.failure.reason is Reason.NEW_KEY_REFUSED
     assert seen.consumer_impact == "The served key keeps working."
@@ -163,25 +163,25 @@ def test_a_new_key_that_is_rejected_leaves_the_old_one_working() -> None:
 @pytest.mark.parametrize("alter", [forbidden, sealed])
 def test_the_report_has_the_failure_even_if_vault_cannot_store_it(alter: object) -> None:
     """The daemon keeps what the ledger cannot; a `status` that reads Vault is told so itself."""
-    lab = due(Lab())
-    for_a_while(alter)(lab, len(lab.faults.calls) + 1)  # type: ignore[arg-type]
-    report = lab.run()
+    harness = due(EngineHarness())
+    for_a_while(alter)(harness, len(harness.faults.calls) + 1)  # type: ignore[arg-type]
+    report = harness.run()
     assert report.failure is not None
     assert report.failure.reason in (Reason.REFUSED, Reason.UNAVAILABLE)
-    assert report.failure.next_try > lab.clock.now()
+    assert report.failure.next_try > harness.clock.now()
 
 
 def test_a_foreign_value_is_reported_as_staying_unchanged() -> None:
-    lab = Lab()
-    lab.run()
-    lab.vault.put(PATH, {"OTHER": "stays", "OPENROUTER_API_KEY": "by hand"})
-    lab.excused.add(lab.served_hash() or "")
-    lab.run()
-    assert shown(lab).consumer_impact == "The foreign value is unchanged."
+    harness = EngineHarness()
+    harness.run()
+    harness.vault.put(PATH, {"OTHER": "stays", "OPENROUTER_API_KEY": "by hand"})
+    harness.excused.add(harness.served_hash() or "")
+    harness.run()
+    assert shown(harness).consumer_impact == "The foreign value is unchanged."
 
 
 def test_before_the_first_reconcile_status_makes_no_statement_about_a_served_key() -> None:
-    seen = shown(Lab())
+    seen = shown(EngineHarness())
     assert (seen.state, seen.claim) == (TargetState.NEW, None)
     assert seen.consumer_impact == "The value in the secret is unchanged."
 
@@ -189,17 +189,17 @@ def test_before_the_first_reconcile_status_makes_no_statement_about_a_served_key
 def test_a_rate_limit_pause_is_shown_on_the_first_line(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    lab = due(Lab())
-    lab.faults.choose = nth("openrouter.create", 1, Kind.LIMITED)
-    lab.run()
+    harness = due(EngineHarness())
+    harness.faults.choose = nth("openrouter.create", 1, Kind.LIMITED)
+    harness.run()
 
     def first() -> str:
-        row = StatusRow(shown(lab), Plan(Reason.NOT_DUE))
+        row = StatusRow(shown(harness), Plan(Reason.NOT_DUE))
         print_global_warnings(
-            StatusReport([row], lab.clock.now(), None, is_incomplete=False, listing=None)
+            StatusReport([row], harness.clock.now(), None, is_incomplete=False, listing=None)
         )
         return capsys.readouterr().out
 
     assert first().startswith("OpenRouter is rate limiting rotator (HTTP 429). Changes resume in ")
-    lab.clock.advance(timedelta(hours=1))
+    harness.clock.advance(timedelta(hours=1))
     assert first() == ""

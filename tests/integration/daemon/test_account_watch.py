@@ -12,31 +12,31 @@ from rotator.core.keys.model import NewKeySpec
 from rotator.daemon.account_watch import AccountWatcher
 from rotator.daemon.controller.reconciler import Reconciler
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 from tests.unit.web.samples import Sample
 
 
 @pytest.mark.slow
 def test_after_a_429_listings_take_half_as_many_calls() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     for number in range(700):  # eight calls list them
-        lab.account.make(NewKeySpec(f"made by hand {number}"))
-    state = Sample().state(lab.clock)
-    state.context = lab.context
+        harness.account.make(NewKeySpec(f"made by hand {number}"))
+    state = Sample().state(harness.clock)
+    state.context = harness.context
     reconciler = SimpleNamespace(queue=lambda *_: None)
-    watch = AccountWatcher(state, cast("Reconciler", reconciler), lambda: lab.context.identity)
+    watch = AccountWatcher(state, cast("Reconciler", reconciler), lambda: harness.context.identity)
 
     def listings(span: timedelta) -> int:
-        before = lab.faults.calls.count("openrouter.list")
+        before = harness.faults.calls.count("openrouter.list")
         for _ in range(int(span.total_seconds())):
             watch._poll_key_listing()
-            lab.clock.advance(timedelta(seconds=1))
-        return lab.faults.calls.count("openrouter.list") - before
+            harness.clock.advance(timedelta(seconds=1))
+        return harness.faults.calls.count("openrouter.list") - before
 
     assert listings(timedelta(minutes=4)) == 10
-    lab.faults.choose = lambda *_: Kind.LIMITED
+    harness.faults.choose = lambda *_: Kind.LIMITED
     assert listings(timedelta(seconds=7)) == 1, "OpenRouter asked for seven seconds"
-    lab.faults.choose = lambda *_: None
+    harness.faults.choose = lambda *_: None
     assert listings(timedelta(minutes=4)) == 5
     listings(timedelta(hours=1))
     assert listings(timedelta(minutes=4)) == 10

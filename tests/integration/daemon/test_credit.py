@@ -22,7 +22,7 @@ from rotator.web.summary import collect_notices
 from tests.integration.daemon.harness import running
 from tests.support.stand import Stand, eventually
 from tests.unit.core.builders import NOW, snapshot
-from tests.unit.engine.harness import Lab, target
+from tests.unit.engine.harness import EngineHarness, target
 
 MONDAY = datetime(2026, 12, 7, tzinfo=UTC)
 NOTHING = SpendCounters(0.0, 0.0, 0.0, 0.0)
@@ -84,17 +84,20 @@ def test_a_spend_anomaly_is_distinguished_from_high_regular_spending(
 
 def test_a_spend_anomaly_is_reported_only_for_a_target_without_a_limit() -> None:
     for limit, troubles in ((None, {"runaway"}), (inf, {"runaway"}), (90.0, set[str]())):
-        lab, seen = Lab((target("billing", key=KeySettings(limit=limit)),)), snapshot()
-        lab.clock.advance(timedelta(days=10))
-        at = lab.clock.now()
+        harness, seen = (
+            EngineHarness((target("billing", key=KeySettings(limit=limit)),)),
+            snapshot(),
+        )
+        harness.clock.advance(timedelta(days=10))
+        at = harness.clock.now()
         spent = SpendingReading(at, SpendCounters(80.0, 80.0, 80.0, 80.0), NOTHING)
-        lab.context.fleet.usage.store(UsageSnapshot(at, {"billing": spent}))
-        wild = [poll_spend_anomalies(lab.context) for _ in range(2)][-1]
+        harness.context.fleet.usage.store(UsageSnapshot(at, {"billing": spent}))
+        wild = [poll_spend_anomalies(harness.context) for _ in range(2)][-1]
         reports = {"billing": ReconcileReport(seen.target, NOW, plan_target(seen), seen)}
         assert [{*each.alerts} for _, each in collect_target_alerts(reports, None, wild)] == [
             troubles
         ]
-        events = lab.trail.events(TargetAttention.name)
+        events = harness.trail.events(TargetAttention.name)
         told = [each.detail for each in events if isinstance(each, TargetAttention)]
         assert told == [*wild.values()], "`history` has it, once"
 
@@ -112,15 +115,15 @@ def test_a_spend_anomaly_is_reported_only_for_a_target_without_a_limit() -> None
 def test_byok_spending_that_a_limit_excludes_can_be_a_spend_anomaly(
     configured, on_key, byok, is_reported
 ):
-    lab = Lab((target(key=KeySettings(limit=90.0, include_byok_in_limit=on_key)),))
-    lab.run()
-    lab.targets = (target(key=KeySettings(limit=90.0, include_byok_in_limit=configured)),)
-    at = lab.clock.now() + timedelta(days=10)
+    harness = EngineHarness((target(key=KeySettings(limit=90.0, include_byok_in_limit=on_key)),))
+    harness.run()
+    harness.targets = (target(key=KeySettings(limit=90.0, include_byok_in_limit=configured)),)
+    at = harness.clock.now() + timedelta(days=10)
     spent = SpendingReading(
         at, SpendCounters(80.0, 80.0, 80.0, 80.0), SpendCounters(byok, byok, byok, byok)
     )
-    lab.context.fleet.usage.store(UsageSnapshot(at, {"app": spent}))
-    found = poll_spend_anomalies(lab.context)
+    harness.context.fleet.usage.store(UsageSnapshot(at, {"app": spent}))
+    found = poll_spend_anomalies(harness.context)
     assert [*found] == (["app"] if is_reported else [])
     assert all("`include_byok_in_limit = true`" in text for text in found.values())
 
@@ -147,14 +150,14 @@ def test_status_reports_a_spend_anomaly_without_notifications_configured(
 
 
 def test_low_credits_are_audited_once_and_exhausted_credits_again() -> None:
-    lab = Lab()
-    lab.context.fleet.usage.store(books(lab.clock.now(), 140.0))
+    harness = EngineHarness()
+    harness.context.fleet.usage.store(books(harness.clock.now(), 140.0))
     told = []
     for left in (60.0, 55.0, 0.004, -0.2, 600.0, 60.0):
-        lab.account.credit = left
-        seen = poll_credit(lab.context)
+        harness.account.credit = left
+        seen = poll_credit(harness.context)
         assert seen is not None
-        told.append((list(seen.build_alerts()), len(lab.trail.events(AccountCredit.name))))
+        told.append((list(seen.build_alerts()), len(harness.trail.events(AccountCredit.name))))
     assert told == [
         (["ends"], 1),
         (["ends"], 1),
@@ -163,8 +166,8 @@ def test_low_credits_are_audited_once_and_exhausted_credits_again() -> None:
         ([], 2),
         (["ends"], 3),
     ]
-    lab.account.credit = None
-    assert poll_credit(lab.context) is None
+    harness.account.credit = None
+    assert poll_credit(harness.context) is None
 
 
 def test_each_command_reports_exhausted_credits(stand: Stand) -> None:

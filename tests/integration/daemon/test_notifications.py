@@ -50,7 +50,7 @@ from tests.unit.core.builders import (
     snapshot,
     target,
 )  # fmt: skip
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 
 class Receiver:
@@ -103,9 +103,9 @@ def well(*names: str, minutes: int = 0) -> dict[str, AlertSet]:
 @pytest.fixture
 def context() -> Context:
     """A process beside others on the same Vault, at the time `NOW`."""
-    lab = Lab()
-    lab.clock.advance(NOW - lab.clock.now())
-    return lab.context
+    harness = EngineHarness()
+    harness.clock.advance(NOW - harness.clock.now())
+    return harness.context
 
 
 def messages(*receivers: Secret) -> AlertDispatcher:
@@ -198,32 +198,32 @@ def test_a_rejected_management_key_suppresses_per_target_failure_alerts() -> Non
 
 
 def test_no_alert_is_sent_twice_while_vault_is_unavailable(receiver: Receiver) -> None:
-    lab = Lab()
+    harness = EngineHarness()
     told = messages(Secret(receiver.url))
-    told.send_new_alerts(lab.context, found("billing"))
-    lab.faults.choose = lambda service, name, acts: Kind.ERROR
+    told.send_new_alerts(harness.context, found("billing"))
+    harness.faults.choose = lambda service, name, acts: Kind.ERROR
     for _ in range(2):
-        told.send_new_alerts(lab.context, found("billing", "search"))
-    lab.faults.choose = lambda service, name, acts: None
-    told.send_new_alerts(lab.context, found("billing", "search"))
+        told.send_new_alerts(harness.context, found("billing", "search"))
+    harness.faults.choose = lambda service, name, acts: None
+    told.send_new_alerts(harness.context, found("billing", "search"))
     assert [each["message"] for each in receiver.messages] == [
         f"billing: {BLOCKED}",
         f"search: {BLOCKED}",
     ]
-    messages(Secret(receiver.url)).send_new_alerts(lab.context, found("billing", "search"))
+    messages(Secret(receiver.url)).send_new_alerts(harness.context, found("billing", "search"))
     assert len(receiver.messages) == 2
 
 
 def test_an_unwritable_audit_trail_is_notified_immediately(receiver: Receiver) -> None:
-    lab = Lab()
+    harness = EngineHarness()
     told = messages(Secret(receiver.url))
-    lab.faults.choose = lambda service, name, acts: Kind.ERROR if service == "audit" else None
+    harness.faults.choose = lambda service, name, acts: Kind.ERROR if service == "audit" else None
     for _ in range(2):
-        told.send_new_alerts(lab.context, collect_audit_alerts(lab.context))
-    told.send_new_alerts(lab.context, found("billing"))  # that waits for no trail
-    lab.faults.choose = lambda service, name, acts: None
+        told.send_new_alerts(harness.context, collect_audit_alerts(harness.context))
+    told.send_new_alerts(harness.context, found("billing"))  # that waits for no trail
+    harness.faults.choose = lambda service, name, acts: None
     for _ in range(3):
-        told.send_new_alerts(lab.context, collect_audit_alerts(lab.context))
+        told.send_new_alerts(harness.context, collect_audit_alerts(harness.context))
     begun, other, over = (each["message"] for each in receiver.messages)
     assert other == f"billing: {BLOCKED}"
     assert "changes no key" in begun
@@ -233,30 +233,30 @@ def test_an_unwritable_audit_trail_is_notified_immediately(receiver: Receiver) -
 def test_a_process_that_cannot_read_the_sent_alerts_yet_delays_its_notification(
     receiver: Receiver,
 ) -> None:
-    lab = Lab()
-    messages(Secret(receiver.url)).send_new_alerts(lab.context, found("billing"))
+    harness = EngineHarness()
+    messages(Secret(receiver.url)).send_new_alerts(harness.context, found("billing"))
     second = messages(Secret(receiver.url))
-    lab.faults.choose = lambda service, name, acts: Kind.ERROR
-    second.send_new_alerts(lab.context, found("billing", "search"))
+    harness.faults.choose = lambda service, name, acts: Kind.ERROR
+    second.send_new_alerts(harness.context, found("billing", "search"))
     assert len(receiver.messages) == 1
-    lab.faults.choose = lambda service, name, acts: None
-    second.send_new_alerts(lab.context, found("billing", "search"))
+    harness.faults.choose = lambda service, name, acts: None
+    second.send_new_alerts(harness.context, found("billing", "search"))
     assert receiver.messages[1]["message"] == f"search: {BLOCKED}"
 
 
 def test_only_one_of_two_daemons_notifies_that_vault_has_recovered(receiver: Receiver) -> None:
-    lab = Lab()
+    harness = EngineHarness()
     daemons = [messages(Secret(receiver.url)) for _ in range(2)]
-    lab.faults.choose = lambda service, name, acts: Kind.ERROR
+    harness.faults.choose = lambda service, name, acts: Kind.ERROR
     away = {"*vault": AlertSet(NOW, {"away": "Vault is sealed"})}
     for each in daemons:
-        each.send_new_alerts(lab.context, away)
+        each.send_new_alerts(harness.context, away)
     assert len(receiver.messages) == 2  # without Vault, neither hears of the other
-    lab.faults.choose = lambda service, name, acts: None
-    lab.clock.advance(NOW + MINUTE - lab.clock.now())
-    back = {"*vault": AlertSet(lab.clock.now(), resolved_message="It is back")}
+    harness.faults.choose = lambda service, name, acts: None
+    harness.clock.advance(NOW + MINUTE - harness.clock.now())
+    back = {"*vault": AlertSet(harness.clock.now(), resolved_message="It is back")}
     for each in daemons * 3:
-        each.send_new_alerts(lab.context, back)
+        each.send_new_alerts(harness.context, back)
     assert [each["message"] for each in receiver.messages[2:]] == ["It is back"]
 
 

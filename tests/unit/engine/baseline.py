@@ -7,7 +7,7 @@ from datetime import timedelta
 from functools import cache
 
 from tests.unit.engine.faults import converge_with_operator
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 BASELINE_DURATION = timedelta(hours=19)
 """Long enough for a first key, one rotation, the old key's deletion and a fault's delay."""
@@ -19,33 +19,33 @@ SECOND_ROTATION = timedelta(hours=9)
 @cache
 def baseline_calls() -> tuple[str, ...]:
     """Return the names of all port calls of the fault-free run."""
-    lab = Lab()
-    lab.live(BASELINE_DURATION)
-    lab.check_at_rest()
-    return tuple(lab.faults.calls)
+    harness = EngineHarness()
+    harness.live(BASELINE_DURATION)
+    harness.check_at_rest()
+    return tuple(harness.faults.calls)
 
 
-def history(lab: Lab) -> list[object]:
+def history(harness: EngineHarness) -> list[object]:
     """Return a run's calls and audit events, which show whether two runs differed."""
-    return [*lab.faults.calls, *((at, event.name) for at, event in lab.trail.lines)]
+    return [*harness.faults.calls, *((at, event.name) for at, event in harness.trail.lines)]
 
 
 @cache
 def baseline_history(duration: timedelta) -> list[object]:
     """Return the history of a fault-free run of the given duration."""
-    lab = Lab()
-    lab.live(BASELINE_DURATION)
-    lab.live(duration - BASELINE_DURATION)
-    lab.come_to_rest()
-    return history(lab)
+    harness = EngineHarness()
+    harness.live(BASELINE_DURATION)
+    harness.live(duration - BASELINE_DURATION)
+    harness.come_to_rest()
+    return history(harness)
 
 
-def run_and_check(lab: Lab, durations: Iterable[timedelta]) -> str | None:
+def run_and_check(harness: EngineHarness, durations: Iterable[timedelta]) -> str | None:
     """Run for each duration, then until steady state. Return the first failure, or None."""
     try:
         for duration in durations:
-            lab.live(duration)
-        converge_with_operator(lab)
+            harness.live(duration)
+        converge_with_operator(harness)
     except Exception as error:  # noqa: BLE001 - any exception from the engine is a test failure
         return f"{type(error).__name__}: {error}"
     return None

@@ -25,7 +25,7 @@ from rotator.errors import (
 )
 from tests.support.fakes.faults import Kind
 from tests.support.fakes.vault import StoredVersion
-from tests.unit.engine.harness import PATH, Lab, operation
+from tests.unit.engine.harness import PATH, EngineHarness, operation
 from tests.unit.engine.invariants import FIELD, BrokenInvariantError
 
 LEDGER = "state/targets/app"
@@ -51,13 +51,13 @@ class Fault:
 
     Attributes:
         name: the row's name. It is part of the seed that selects the sampled calls.
-        inject: schedules the fault in a lab, at the call with the given number.
+        inject: schedules the fault in a harness, at the call with the given number.
         applies_to: returns whether the fault can make a difference at a call with the given name.
         extra_time: how much longer than usual a run with this fault needs to converge.
     """
 
     name: str
-    inject: Callable[[Lab, int], None]
+    inject: Callable[[EngineHarness, int], None]
     applies_to: Callable[[str], bool] = lambda _: True
     extra_time: timedelta = timedelta()
 
@@ -65,8 +65,8 @@ class Fault:
 def of_kind(kind: Kind, applies_to: Callable[[str], bool] = lambda _: True) -> Fault:
     """Return the table row for a fault that the fakes implement."""
 
-    def inject(lab: Lab, number: int) -> None:
-        lab.faults.plan[number] = kind
+    def inject(harness: EngineHarness, number: int) -> None:
+        harness.faults.plan[number] = kind
 
     return Fault(str(kind), inject, applies_to)
 
@@ -74,71 +74,74 @@ def of_kind(kind: Kind, applies_to: Callable[[str], bool] = lambda _: True) -> F
 # Ways to inject a fault.
 
 
-def before(lab: Lab, number: int, action: Callable[[], None]) -> None:
+def before(harness: EngineHarness, number: int, action: Callable[[], None]) -> None:
     """Run an action just before the call with the given number."""
-    previous = lab.faults.before_each
+    previous = harness.faults.before_each
 
     def before_each(service: str, name: str, is_write: bool) -> None:
-        if len(lab.faults.calls) + 1 == number:
+        if len(harness.faults.calls) + 1 == number:
             action()
         previous(service, name, is_write)
 
-    lab.faults.before_each = before_each
+    harness.faults.before_each = before_each
 
 
-def intercept_calls(lab: Lab, interceptor: Interceptor) -> None:
+def intercept_calls(harness: EngineHarness, interceptor: Interceptor) -> None:
     """Route every call that reaches a service through `interceptor(call, is_write, effect)`."""
-    previous = lab.faults.intercept
+    previous = harness.faults.intercept
 
     def intercept(service: str, name: str, is_write: bool, effect: Effect) -> Any:
         return previous(
             service, name, is_write, lambda: interceptor(f"{service}.{name}", is_write, effect)
         )
 
-    lab.faults.intercept = intercept
+    harness.faults.intercept = intercept
 
 
-def once(interceptor: Callable[[Lab, str, bool, Effect], Any]) -> Callable[[Lab, int], None]:
+def once(
+    interceptor: Callable[[EngineHarness, str, bool, Effect], Any],
+) -> Callable[[EngineHarness, int], None]:
     """Return an injector that intercepts a single call."""
 
-    def inject(lab: Lab, number: int) -> None:
+    def inject(harness: EngineHarness, number: int) -> None:
         def at_that_call(call: str, is_write: bool, effect: Effect) -> Any:
-            if len(lab.faults.calls) == number:
-                return interceptor(lab, call, is_write, effect)
+            if len(harness.faults.calls) == number:
+                return interceptor(harness, call, is_write, effect)
             return effect()
 
-        intercept_calls(lab, at_that_call)
+        intercept_calls(harness, at_that_call)
 
     return inject
 
 
 def for_a_while(
-    interceptor: Callable[[Lab, str, bool, Effect], Any], duration: timedelta = OUTAGE_DURATION
-) -> Callable[[Lab, int], None]:
+    interceptor: Callable[[EngineHarness, str, bool, Effect], Any],
+    duration: timedelta = OUTAGE_DURATION,
+) -> Callable[[EngineHarness, int], None]:
     """Return an injector that intercepts all calls for a duration, starting at the given call."""
 
-    def inject(lab: Lab, number: int) -> None:
+    def inject(harness: EngineHarness, number: int) -> None:
         deadline: list[datetime] = []
 
         def until_deadline(call: str, is_write: bool, effect: Effect) -> Any:
-            if deadline and lab.clock.now() < deadline[0]:
-                return interceptor(lab, call, is_write, effect)
+            if deadline and harness.clock.now() < deadline[0]:
+                return interceptor(harness, call, is_write, effect)
             return effect()
 
-        intercept_calls(lab, until_deadline)
-        before(lab, number, lambda: deadline.append(lab.clock.now() + duration))
+        intercept_calls(harness, until_deadline)
+        before(harness, number, lambda: deadline.append(harness.clock.now() + duration))
 
     return inject
 
 
-def out_of_band(action: Callable[[Lab], None]) -> Callable[[Lab, int], None]:
+def out_of_band(action: Callable[[EngineHarness], None]) -> Callable[[EngineHarness, int], None]:
     """Return an injector that runs an out-of-band change just before the given call."""
-    return lambda lab, number: before(lab, number, lambda: action(lab))
+    return lambda harness, number: before(harness, number, lambda: action(harness))
 
 
-def later(lab: Lab, after: timedelta, action: Callable[[], None]) -> None:
+def later(harness: EngineHarness, after: timedelta, action: Callable[[], None]) -> None:
     """Schedule an out-of-band change after a delay."""
-    lab.late.effects.append((lab.clock.now() + after, action))
+    harness.late.effects.append((harness.clock.now() + after, action))
 
 
 def service_of(*services: str) -> Callable[[str], bool]:
@@ -150,11 +153,11 @@ def service_of(*services: str) -> Callable[[str], bool]:
 
 
 def rate_limited(
-    retry_after: Callable[[Lab], float | None],
-) -> Callable[[Lab, str, bool, Effect], Any]:
+    retry_after: Callable[[EngineHarness], float | None],
+) -> Callable[[EngineHarness, str, bool, Effect], Any]:
     """Return an interceptor that responds with HTTP 429 and the given ``Retry-After``."""
 
-    def intercept(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+    def intercept(harness: EngineHarness, call: str, is_write: bool, effect: Effect) -> Any:
         del is_write, effect
         service, name = call.split(".")
         raise TransientError(
@@ -162,23 +165,23 @@ def rate_limited(
             name,
             "too many requests",
             status=429,
-            retry_after=retry_after(lab),
+            retry_after=retry_after(harness),
             pauses_writes=service == "openrouter",
         )
 
     return intercept
 
 
-def until_midnight(lab: Lab) -> float:
+def until_midnight(harness: EngineHarness) -> float:
     """Return the seconds until midnight UTC, when a daily quota resets."""
-    now = lab.clock.now()
+    now = harness.clock.now()
     midnight = now.replace(hour=0, minute=0, second=0, microsecond=0) + timedelta(days=1)
     return (midnight - now).total_seconds()
 
 
-def another_account(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+def another_account(harness: EngineHarness, call: str, is_write: bool, effect: Effect) -> Any:
     """Respond as if the management key belonged to another account, which has none of our keys."""
-    del lab
+    del harness
     match call:
         case "openrouter.list":
             return ()
@@ -189,259 +192,259 @@ def another_account(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
     return effect()
 
 
-def listing_repeats(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+def listing_repeats(harness: EngineHarness, call: str, is_write: bool, effect: Effect) -> Any:
     """Fail a key listing as the adapter does if a page is repeated, skipped or truncated."""
-    del lab, is_write
+    del harness, is_write
     if call == "openrouter.list":
         raise TransientError("openrouter", "list keys", "a page repeats keys of an earlier one")
     return effect()
 
 
-def sealed(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+def sealed(harness: EngineHarness, call: str, is_write: bool, effect: Effect) -> Any:
     """Respond as a sealed or standby Vault."""
-    del lab, is_write
+    del harness, is_write
     if call.startswith("vault"):
         raise TransientError("vault", call, "Vault is sealed", status=503)
     return effect()
 
 
-def read_only(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+def read_only(harness: EngineHarness, call: str, is_write: bool, effect: Effect) -> Any:
     """Respond as a Vault with read-only storage: HTTP 500, so a write's outcome is unknown."""
-    del lab
+    del harness
     if is_write and call.startswith("vault"):
         raise OutcomeUnknownError("vault", call, "cannot write to readonly storage", status=500)
     return effect()
 
 
-def forbidden(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+def forbidden(harness: EngineHarness, call: str, is_write: bool, effect: Effect) -> Any:
     """Respond as a Vault whose policy no longer allows writes."""
-    del lab
+    del harness
     if is_write and call.startswith("vault"):
         raise RejectedError("vault", call, "permission denied", status=403)
     return effect()
 
 
-def disk_full(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+def disk_full(harness: EngineHarness, call: str, is_write: bool, effect: Effect) -> Any:
     """Fail every audit append before it is written."""
-    del lab, is_write
+    del harness, is_write
     if call == "audit.append":
         raise AuditUnavailableError("append: no space left on device")
     return effect()
 
 
-def not_acknowledged(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+def not_acknowledged(harness: EngineHarness, call: str, is_write: bool, effect: Effect) -> Any:
     """Write every audit append, but report it as failed."""
-    del lab, is_write
+    del harness, is_write
     response = effect()
     if call == "audit.append":
         raise AuditUnavailableError("append: written, but not acknowledged")
     return response
 
 
-def all_keys_rejected(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+def all_keys_rejected(harness: EngineHarness, call: str, is_write: bool, effect: Effect) -> Any:
     """Reject every key that is verified."""
-    del lab, is_write
+    del harness, is_write
     return None if call == "openrouter.whoami" else effect()
 
 
-def new_keys_rejected(younger_than: timedelta) -> Callable[[Lab, str, bool, Effect], Any]:
+def new_keys_rejected(younger_than: timedelta) -> Callable[[EngineHarness, str, bool, Effect], Any]:
     """Return an interceptor that rejects keys until they reach a minimum age."""
 
-    def intercept(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+    def intercept(harness: EngineHarness, call: str, is_write: bool, effect: Effect) -> Any:
         del is_write
         if call != "openrouter.whoami":
             return effect()
-        now, rejected = lab.clock.now(), lab.account.rejected_keys
+        now, rejected = harness.clock.now(), harness.account.rejected_keys
         young = {
             key.hash
-            for key in lab.account.keys.values()
+            for key in harness.account.keys.values()
             if key.created_at is not None and now - key.created_at < younger_than
         }
-        lab.account.rejected_keys = rejected | young
+        harness.account.rejected_keys = rejected | young
         try:
             return effect()
         finally:
-            lab.account.rejected_keys = rejected
+            harness.account.rejected_keys = rejected
 
     return intercept
 
 
-def stale_read(lab: Lab, number: int) -> None:
+def stale_read(harness: EngineHarness, number: int) -> None:
     """Make one read return slightly outdated data."""
     history: list[tuple[datetime, dict[str, Any]]] = []
-    previous = lab.faults.before_each
+    previous = harness.faults.before_each
 
     def record_keys(service: str, name: str, is_write: bool) -> None:
-        history.append((lab.clock.now(), dict(lab.account.keys)))
+        history.append((harness.clock.now(), dict(harness.account.keys)))
         previous(service, name, is_write)
 
-    lab.faults.before_each = record_keys
+    harness.faults.before_each = record_keys
 
-    def intercept(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+    def intercept(harness: EngineHarness, call: str, is_write: bool, effect: Effect) -> Any:
         if is_write:
             return effect()
-        since = lab.clock.now() - STALE_BY
+        since = harness.clock.now() - STALE_BY
         recent = [keys for at, keys in history[-_CALLS_BACK:] if at >= since]
-        keys, paths = lab.account.keys, lab.vault.paths
+        keys, paths = harness.account.keys, harness.vault.paths
         behind = {
             path: versions[:-1] if versions and versions[-1].created_time > since else versions
             for path, versions in paths.items()
         }
-        lab.account.keys, lab.vault.paths = recent[0], behind
+        harness.account.keys, harness.vault.paths = recent[0], behind
         try:
             return effect()
         finally:
-            lab.account.keys, lab.vault.paths = keys, paths
+            harness.account.keys, harness.vault.paths = keys, paths
 
-    once(intercept)(lab, number)
+    once(intercept)(harness, number)
 
 
-def one_version_behind(lab: Lab, call: str, is_write: bool, effect: Effect) -> Any:
+def one_version_behind(harness: EngineHarness, call: str, is_write: bool, effect: Effect) -> Any:
     """Make a Vault read return the previous version, regardless of its age."""
     if is_write or not call.startswith("vault"):
         return effect()
-    paths = lab.vault.paths
-    lab.vault.paths = {path: versions[:-1] for path, versions in paths.items()}
+    paths = harness.vault.paths
+    harness.vault.paths = {path: versions[:-1] for path, versions in paths.items()}
     try:
         return effect()
     finally:
-        lab.vault.paths = paths
+        harness.vault.paths = paths
 
 
-def hours_late(lab: Lab, number: int) -> None:
+def hours_late(harness: EngineHarness, number: int) -> None:
     """Apply the call's effect seven hours late, long after its claim was recovered."""
-    lab.faults.very_late_by = 7 * HOUR
-    lab.faults.plan[number] = Kind.VERY_LATE
+    harness.faults.very_late_by = 7 * HOUR
+    harness.faults.plan[number] = Kind.VERY_LATE
 
 
-def slow_within_the_claim(lab: Lab, number: int) -> None:
+def slow_within_the_claim(harness: EngineHarness, number: int) -> None:
     """Stall the call until the last quarter of the claim timeout, but not beyond it."""
-    lab.faults.slow_by = timedelta(minutes=4)
-    lab.faults.plan[number] = Kind.SLOW
+    harness.faults.slow_by = timedelta(minutes=4)
+    harness.faults.plan[number] = Kind.SLOW
 
 
-def management_key_rejected(lab: Lab) -> None:
+def management_key_rejected(harness: EngineHarness) -> None:
     """Reject the management key temporarily."""
-    lab.account.manages = False
+    harness.account.manages = False
 
     def restore() -> None:
-        lab.account.manages = True
+        harness.account.manages = True
 
-    later(lab, OUTAGE_DURATION, restore)
+    later(harness, OUTAGE_DURATION, restore)
 
 
 # Out-of-band changes to the secret.
 
 
-def _put(lab: Lab, **fields: object) -> None:
-    lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), **fields})
+def _put(harness: EngineHarness, **fields: object) -> None:
+    harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), **fields})
 
 
-def other_field_written(lab: Lab) -> None:
+def other_field_written(harness: EngineHarness) -> None:
     """An operator changes another field of the secret."""
-    lab.checker.other_field_value = f"written at call {len(lab.faults.calls) + 1}"
-    _put(lab, OTHER=lab.checker.other_field_value)
+    harness.checker.other_field_value = f"written at call {len(harness.faults.calls) + 1}"
+    _put(harness, OTHER=harness.checker.other_field_value)
 
 
-def foreign_value_pasted(lab: Lab) -> None:
+def foreign_value_pasted(harness: EngineHarness) -> None:
     """An operator pastes a foreign value over the key, and restores the key an hour later."""
-    data = lab.vault.current(PATH) or {}
+    data = harness.vault.current(PATH) or {}
     value = data.get(FIELD)
     if value == "pasted by hand":
         return
-    _put(lab, **{FIELD: "pasted by hand"})
-    lab.excused.add(lab.served_hash() or "")
+    _put(harness, **{FIELD: "pasted by hand"})
+    harness.excused.add(harness.served_hash() or "")
 
     def restore() -> None:
-        fields = dict(lab.vault.current(PATH) or {})
+        fields = dict(harness.vault.current(PATH) or {})
         if fields.pop(FIELD) != "pasted by hand":
             raise BrokenInvariantError("a foreign value was overwritten")
-        lab.began.discard("app")
-        lab.vault.put(PATH, fields | ({FIELD: value} if value is not None else {}))
+        harness.began.discard("app")
+        harness.vault.put(PATH, fields | ({FIELD: value} if value is not None else {}))
 
-    later(lab, HOUR, restore)
+    later(harness, HOUR, restore)
 
 
-def console_key_pasted(lab: Lab) -> None:
+def console_key_pasted(harness: EngineHarness) -> None:
     """An operator creates a key in the console and pastes it over the served key."""
-    minted = lab.account.make(NewKeySpec("made by hand", limit=50.0, limit_reset="daily"))
-    _put(lab, **{FIELD: minted.secret.reveal()})
+    minted = harness.account.make(NewKeySpec("made by hand", limit=50.0, limit_reset="daily"))
+    _put(harness, **{FIELD: minted.secret.reveal()})
 
 
-def old_value_pasted(lab: Lab) -> None:
+def old_value_pasted(harness: EngineHarness) -> None:
     """An operator restores the previous value, provided that its key still exists."""
-    values = [(version.data or {}).get(FIELD) for version in lab.vault.paths[PATH]]
+    values = [(version.data or {}).get(FIELD) for version in harness.vault.paths[PATH]]
     served = values[-1]
     old = next((value for value in reversed(values) if value not in (None, served)), None)
     key = hashlib.sha256(old.encode()).hexdigest() if old is not None else None
-    if served is None or key not in lab.account.keys:
+    if served is None or key not in harness.account.keys:
         return
-    ledger, calls = lab.ledger(), lab.faults.calls
+    ledger, calls = harness.ledger(), harness.faults.calls
     removing = ledger is not None and ledger.claim is not None and ledger.claim.key == key
     if removing and "vault.read" in (calls[-1], calls[-2]):
-        lab.checker.restored_too_late.add(key)
-    lab.excused.add(key)
-    _put(lab, **{FIELD: old})
+        harness.checker.restored_too_late.add(key)
+    harness.excused.add(key)
+    _put(harness, **{FIELD: old})
     # If the key was already disabled, the next reconcile enables it: at the latest, the resync.
-    later(lab, HOUR + OUTAGE_DURATION, lambda: lab.excused.discard(key))
+    later(harness, HOUR + OUTAGE_DURATION, lambda: harness.excused.discard(key))
 
 
-def secret_recreated(lab: Lab) -> None:
+def secret_recreated(harness: EngineHarness) -> None:
     """An operator deletes the secret with its history, and rewrites it up to the same version."""
-    versions = lab.vault.paths[PATH]
-    lab.vault.paths[PATH] = [
-        StoredVersion(version.data, lab.vault._next_timestamp()) for version in versions
+    versions = harness.vault.paths[PATH]
+    harness.vault.paths[PATH] = [
+        StoredVersion(version.data, harness.vault._next_timestamp()) for version in versions
     ]
 
 
 # Out-of-band changes to the ledger.
 
 
-def _before_ledger_change(lab: Lab) -> list[StoredVersion]:
+def _before_ledger_change(harness: EngineHarness) -> list[StoredVersion]:
     """Warn the invariant checker of an out-of-band ledger change, and return the versions."""
-    lab.checker.record_lost_claim()
-    return lab.vault.paths.get(LEDGER) or []
+    harness.checker.record_lost_claim()
+    return harness.vault.paths.get(LEDGER) or []
 
 
-def ledger_removed(lab: Lab) -> None:
+def ledger_removed(harness: EngineHarness) -> None:
     """The ledger is deleted with all its versions."""
-    _before_ledger_change(lab)
-    lab.vault.paths.pop(LEDGER, None)
+    _before_ledger_change(harness)
+    harness.vault.paths.pop(LEDGER, None)
 
 
-def ledger_deleted(lab: Lab) -> None:
+def ledger_deleted(harness: EngineHarness) -> None:
     """The ledger's current version is deleted. Its version number is not reused."""
-    versions = _before_ledger_change(lab)
+    versions = _before_ledger_change(harness)
     if versions:
         versions[-1] = StoredVersion(None, versions[-1].created_time)
 
 
-def ledger_rolled_back(lab: Lab) -> None:
+def ledger_rolled_back(harness: EngineHarness) -> None:
     """An operator makes an older version current, as ``vault kv rollback`` does."""
-    versions = _before_ledger_change(lab)
+    versions = _before_ledger_change(harness)
     if versions:
         older = versions[max(0, len(versions) - 4)]
-        versions.append(StoredVersion(older.data, lab.vault._next_timestamp()))
+        versions.append(StoredVersion(older.data, harness.vault._next_timestamp()))
 
 
-def ledger_restored(lab: Lab) -> None:
+def ledger_restored(harness: EngineHarness) -> None:
     """Vault is restored from a backup that lacks the ledger's last two versions."""
-    versions = _before_ledger_change(lab)
+    versions = _before_ledger_change(harness)
     del versions[max(1, len(versions) - 2) :]
 
 
-def ledger_corrupted(lab: Lab) -> None:
+def ledger_corrupted(harness: EngineHarness) -> None:
     """The ledger is overwritten with garbage, and repaired half an hour later."""
-    versions = _before_ledger_change(lab)
+    versions = _before_ledger_change(harness)
     if not versions or versions[-1].data == {"garbage": True}:
         return
     good = versions[-1].data
-    versions.append(StoredVersion({"garbage": True}, lab.vault._next_timestamp()))
+    versions.append(StoredVersion({"garbage": True}, harness.vault._next_timestamp()))
 
     def repair() -> None:
-        lab.vault.paths[LEDGER].append(StoredVersion(good, lab.vault._next_timestamp()))
+        harness.vault.paths[LEDGER].append(StoredVersion(good, harness.vault._next_timestamp()))
 
-    later(lab, HOUR / 2, repair)
+    later(harness, HOUR / 2, repair)
 
 
 _openrouter = service_of("openrouter")
@@ -503,7 +506,7 @@ FAULTS: tuple[Fault, ...] = (
 """Every row of the fault table."""
 
 
-def converge_with_operator(lab: Lab) -> None:
+def converge_with_operator(harness: EngineHarness) -> None:
     """Run until steady state, and act as the operator where rotator waits for one.
 
     Three situations need an operator. A key that was never used has no evidence of being drained,
@@ -511,22 +514,22 @@ def converge_with_operator(lab: Lab) -> None:
     until the hold is released. Keys that a restored ledger does not track must be adopted.
     """
     try:
-        return lab.come_to_rest()
+        return harness.come_to_rest()
     except BrokenInvariantError:
-        ledger = lab.ledger()
+        ledger = harness.ledger()
         if (
             ledger is not None
             and ledger.hold is not None
             and ledger.hold.reason is Reason.CONTESTED
         ):
-            release_hold(operation(lab.context, lab.targets[0]))
-            lab.live(HOUR)
-            ledger = lab.ledger()
+            release_hold(operation(harness.context, harness.targets[0]))
+            harness.live(HOUR)
+            ledger = harness.ledger()
         if ledger is not None and ledger.unexplained:
-            lab.adopt_all()
-            lab.live(12 * HOUR)
-            ledger = lab.ledger()
+            harness.adopt_all()
+            harness.live(12 * HOUR)
+            ledger = harness.ledger()
         for entry in ledger.retiring if ledger is not None else ():
-            if entry.hash not in lab.checker.last_served and entry.disabled_at is None:
-                retire_keys(operation(lab.context, lab.targets[0]), entry.hash)
-    return lab.come_to_rest()
+            if entry.hash not in harness.checker.last_served and entry.disabled_at is None:
+                retire_keys(operation(harness.context, harness.targets[0]), entry.hash)
+    return harness.come_to_rest()

@@ -1,6 +1,6 @@
 """The engine's test harness: fake services, an invariant checker and processes that can crash.
 
-`Lab` holds the true state of the services, and checks the invariants against it before and after
+`EngineHarness` holds the true state of the services, and checks the invariants against it before and after
 every port call. It runs one main process. Further processes can run while the main process is
 stalled in a slow call.
 """
@@ -68,32 +68,32 @@ class Process:
     All of its ports share one `Faults`, which is kept across restarts.
     """
 
-    def __init__(self, lab: Lab, name: str) -> None:
-        self.lab = lab
+    def __init__(self, harness: EngineHarness, name: str) -> None:
+        self.harness = harness
         self.name = name
-        self.faults = Faults(lab.clock.now, lab.clock.sleep, late=lab.late)
-        self.faults.before_each = lambda service, name, _: lab.checker.before_call(
+        self.faults = Faults(harness.clock.now, harness.clock.sleep, late=harness.late)
+        self.faults.before_each = lambda service, name, _: harness.checker.before_call(
             self.context.identity.holder, service, name
         )
-        self.faults.after_each = lab.checker.check
+        self.faults.after_each = harness.checker.check
         self._boots = itertools.count(1)
         self.boot()
 
     def boot(self) -> None:
         """Restart the process, with empty caches and a new name as claim holder."""
-        lab, holder = self.lab, f"{self.name}-{next(self._boots)}"
+        harness, holder = self.harness, f"{self.name}-{next(self._boots)}"
         self.context = Context(
-            clock=lab.clock,
-            issuer=FakeIssuer(lab.account, self.faults),
-            secrets=FakeSecrets(lab.vault, self.faults),
-            ledgers=FakeLedgers(lab.vault, self.faults),
-            audit=FakeAudit(lab.trail, self.faults, holder),
-            identity=ProcessIdentity("test", INSTALLATION, holder, None, lab.adopted_until),
+            clock=harness.clock,
+            issuer=FakeIssuer(harness.account, self.faults),
+            secrets=FakeSecrets(harness.vault, self.faults),
+            ledgers=FakeLedgers(harness.vault, self.faults),
+            audit=FakeAudit(harness.trail, self.faults, holder),
+            identity=ProcessIdentity("test", INSTALLATION, holder, None, harness.adopted_until),
             settings=PlannerSettings(CLAIM_TIMEOUT, timedelta(days=7), 3),
-            rate_limiter=RateLimiter(lab.clock, 6000),
-            new_id=lab.draw,
-            refresh_target=lab.current,
-            fleet=Fleet.for_targets(lab.targets),
+            rate_limiter=RateLimiter(harness.clock, 6000),
+            new_id=harness.draw,
+            refresh_target=harness.current,
+            fleet=Fleet.for_targets(harness.targets),
         )
         self.reports: dict[str, ReconcileReport] = {}
         self.booted = False
@@ -104,7 +104,7 @@ class Process:
         The first run after a start, and every run with `full`, resyncs all targets instead. If an
         injected fault kills the process, it restarts and the report is empty.
         """
-        first = self.lab.targets[0]
+        first = self.harness.targets[0]
         try:
             if full or not self.booted:
                 resync_report = self._resync(demand)
@@ -119,7 +119,7 @@ class Process:
                 )
         except ProcessDeath:
             self.boot()
-            report = ReconcileReport(first, self.lab.clock.now(), None, None)
+            report = ReconcileReport(first, self.harness.clock.now(), None, None)
         self._recheck_management_key()
         self.reports[first.name] = report
         return report
@@ -136,16 +136,16 @@ class Process:
 
     def _resync(self, request: OperatorRequest | None) -> ResyncReport:
         with contextlib.suppress(ServiceError, AuditUnavailableError):
-            close_interrupted_intents(self.context, self.lab.targets)
+            close_interrupted_intents(self.context, self.harness.targets)
         failures = {
             name: report.failure
             for name, report in self.reports.items()
             if report.failure is not None
         }
-        first_name = self.lab.targets[0].name
+        first_name = self.harness.targets[0].name
         return resync(
             self.context,
-            self.lab.targets,
+            self.harness.targets,
             previous_failures=failures,
             get_request=lambda target: request if target.name == first_name else None,
         )
@@ -156,7 +156,7 @@ class Process:
 
     def live(self, until: timedelta, *, demand: OperatorRequest | None = None) -> None:
         """Run for the duration `until`: reconcile whenever that is due, and resync hourly."""
-        clock = self.lab.clock
+        clock = self.harness.clock
         deadline = clock.now() + until
         next_resync = clock.now()
         reconciles = 0
@@ -177,7 +177,7 @@ class Process:
 
 
 @dataclass
-class Lab:
+class EngineHarness:
     """The fake services, their invariant checker and the main process.
 
     Attributes:

@@ -51,10 +51,10 @@ from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.issuer import FakeIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
-from tests.unit.engine import harness
+from tests.unit.engine import harness as harness_module
 from tests.unit.engine.baseline import baseline_calls
 from tests.unit.engine.faults import FAULTS, converge_with_operator, ledger_removed
-from tests.unit.engine.harness import INSTALLATION, PATH, POLICY, Lab, target
+from tests.unit.engine.harness import INSTALLATION, PATH, POLICY, EngineHarness, target
 from tests.unit.engine.invariants import FIELD, BrokenInvariantError
 
 HOUR = timedelta(hours=1)
@@ -66,17 +66,17 @@ Patch = pytest.MonkeyPatch
 
 
 def no_faults() -> None:
-    lab = Lab(cache=HOUR / 2)
-    lab.live(19 * HOUR)
-    lab.check_at_rest()
+    harness = EngineHarness(cache=HOUR / 2)
+    harness.live(19 * HOUR)
+    harness.check_at_rest()
 
 
 def old_keys_disabled_at_the_deadline() -> None:
     """No faults, and a policy that disables old keys at the deadline even if they are in use."""
     drain = replace(POLICY.drain, then=DeadlineAction.DISABLE)
-    lab = Lab(targets=(target(policy=replace(POLICY, drain=drain)),))
-    lab.live(19 * HOUR)
-    lab.check_at_rest()
+    harness = EngineHarness(targets=(target(policy=replace(POLICY, drain=drain)),))
+    harness.live(19 * HOUR)
+    harness.check_at_rest()
 
 
 def named(name: str, scenario: Callable[[], None]) -> Callable[[], None]:
@@ -96,12 +96,12 @@ def fault(
     """Return a scenario with one fault, at the nth call with the given name."""
 
     def scenario() -> None:
-        lab = Lab(cache=HOUR / 2)
-        lab.faults.very_late_by, lab.faults.slow_by = late_by, slow_by
-        lab.faults.choose = nth(call, number, kind)
-        lab.live(28 * HOUR)
-        assert lab.faults.hit
-        lab.come_to_rest()
+        harness = EngineHarness(cache=HOUR / 2)
+        harness.faults.very_late_by, harness.faults.slow_by = late_by, slow_by
+        harness.faults.choose = nth(call, number, kind)
+        harness.live(28 * HOUR)
+        assert harness.faults.hit
+        harness.come_to_rest()
 
     return named(f"{kind} at {call} {number}", scenario)
 
@@ -116,13 +116,13 @@ def stalled(call: str, number: int, pause: timedelta, kind: Kind) -> Callable[[]
     """Return a scenario in which the process stalls at one call while another process runs."""
 
     def scenario() -> None:
-        lab = Lab()
-        lab.let_another_live_in_pauses()
-        lab.faults.slow_by = pause
-        lab.faults.choose = nth(call, number, kind)
-        lab.live(28 * HOUR)
-        assert lab.faults.hit
-        lab.come_to_rest()
+        harness = EngineHarness()
+        harness.let_another_live_in_pauses()
+        harness.faults.slow_by = pause
+        harness.faults.choose = nth(call, number, kind)
+        harness.live(28 * HOUR)
+        assert harness.faults.hit
+        harness.come_to_rest()
 
     return named(f"{kind} at {call} {number} while another process runs", scenario)
 
@@ -137,10 +137,10 @@ def fault_table_row(name: str, call: str, number: int) -> Callable[[], None]:
             for position, call_name in enumerate(baseline_calls(), start=1)
             if call_name == call
         ]
-        lab = Lab()
-        row.inject(lab, positions[number - 1])
-        lab.live(28 * HOUR)
-        converge_with_operator(lab)
+        harness = EngineHarness()
+        row.inject(harness, positions[number - 1])
+        harness.live(28 * HOUR)
+        converge_with_operator(harness)
 
     return named(f"{name} at {call} {number}", scenario)
 
@@ -163,15 +163,15 @@ def published_late(number: int) -> Callable[[str, str, bool], Kind | None]:
 
 def a_publish_lands_late() -> None:
     """A command crashes, and its new key is removed before its secret write takes effect."""
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(HOUR)
-    lab.faults.choose = published_late(1)
-    lab.faults.very_late_by = 3 * HOUR
-    lab.run(demand=OperatorRequest())
-    lab.live(5 * HOUR)
-    assert lab.faults.hit
-    lab.come_to_rest()
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(HOUR)
+    harness.faults.choose = published_late(1)
+    harness.faults.very_late_by = 3 * HOUR
+    harness.run(demand=OperatorRequest())
+    harness.live(5 * HOUR)
+    assert harness.faults.hit
+    harness.come_to_rest()
 
 
 def an_orphan_whose_publish_lands_late() -> None:
@@ -179,201 +179,203 @@ def an_orphan_whose_publish_lands_late() -> None:
     minute = timedelta(minutes=1)
     drain = DrainPolicy(quiet_for=minute, deadline=minute, then=DeadlineAction.DISABLE)
     quick = replace(POLICY, grace=minute, drain=drain, quarantine=minute)
-    lab = Lab(targets=(target(policy=quick),), cache=minute / 2)
-    lab.faults.choose = published_late(2)
-    lab.live(12 * HOUR + minute / 2)
-    assert lab.faults.hit
-    ledger_removed(lab)
-    lab.process.boot()
-    lab.live(2 * HOUR)
+    harness = EngineHarness(targets=(target(policy=quick),), cache=minute / 2)
+    harness.faults.choose = published_late(2)
+    harness.live(12 * HOUR + minute / 2)
+    assert harness.faults.hit
+    ledger_removed(harness)
+    harness.process.boot()
+    harness.live(2 * HOUR)
 
 
 def paste_back_when_a_disable_is_claimed() -> None:
-    lab = Lab()
-    lab.run()
-    old = (lab.vault.current(PATH) or {})[FIELD]
-    check = lab.faults.after_each
+    harness = EngineHarness()
+    harness.run()
+    old = (harness.vault.current(PATH) or {})[FIELD]
+    check = harness.faults.after_each
     pasted: list[WrittenVersion] = []
 
     def paste_once_claimed() -> None:
         check()
-        ledger = lab.ledger()
+        ledger = harness.ledger()
         claim = ledger.claim if ledger is not None else None
         if claim is not None and claim.kind is ClaimKind.DISABLE and not pasted:
-            pasted.append(lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), FIELD: old}))
+            pasted.append(
+                harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: old})
+            )
 
-    lab.faults.after_each = paste_once_claimed
-    lab.live(30 * HOUR)
+    harness.faults.after_each = paste_once_claimed
+    harness.live(30 * HOUR)
     assert pasted
-    lab.come_to_rest()
+    harness.come_to_rest()
 
 
 def paste_back_during_a_slow_audit_write() -> None:
     """The old value is restored while the audit intent of its key's disable is being written."""
-    lab = Lab()
-    lab.run()
-    old = (lab.vault.current(PATH) or {})[FIELD]
+    harness = EngineHarness()
+    harness.run()
+    old = (harness.vault.current(PATH) or {})[FIELD]
     pasted: list[WrittenVersion] = []
 
     def meanwhile(seconds: float) -> None:
-        pasted.append(lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), FIELD: old}))
-        lab.clock.sleep(seconds)
+        pasted.append(harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: old}))
+        harness.clock.sleep(seconds)
 
     def choose(service: str, name: str, is_write: bool) -> Kind | None:
-        ledger = lab.ledger()
+        ledger = harness.ledger()
         claim = ledger.claim if ledger is not None else None
         claimed = claim is not None and claim.kind is ClaimKind.DISABLE
-        read = lab.faults.calls[-2:-1] == ["vault.read"]
+        read = harness.faults.calls[-2:-1] == ["vault.read"]
         return Kind.SLOW if claimed and service == "audit" and read and not pasted else None
 
-    lab.faults.choose, lab.faults.sleep = choose, meanwhile
-    lab.faults.slow_by = timedelta(minutes=2)
-    lab.live(30 * HOUR)
+    harness.faults.choose, harness.faults.sleep = choose, meanwhile
+    harness.faults.slow_by = timedelta(minutes=2)
+    harness.live(30 * HOUR)
     assert pasted
-    lab.come_to_rest()
+    harness.come_to_rest()
 
 
 def enabled_manually_in_quarantine() -> None:
-    lab = Lab()
-    lab.run()
-    old = lab.served_hash() or ""
-    while not lab.account.keys[old].disabled:
-        lab.live(timedelta(minutes=10))
-    lab.account.set_disabled(old, disabled=False)
-    lab.live(9 * HOUR)
-    assert lab.account.accepts(old)
+    harness = EngineHarness()
+    harness.run()
+    old = harness.served_hash() or ""
+    while not harness.account.keys[old].disabled:
+        harness.live(timedelta(minutes=10))
+    harness.account.set_disabled(old, disabled=False)
+    harness.live(9 * HOUR)
+    assert harness.account.accepts(old)
 
 
 def ledger_lost_after_a_rotation() -> None:
-    lab = Lab()
-    lab.live(timedelta(hours=12, minutes=5))
-    lab.vault.forget("state/targets/app")
-    lab.live(9 * HOUR)
-    lab.check_at_rest()
+    harness = EngineHarness()
+    harness.live(timedelta(hours=12, minutes=5))
+    harness.vault.forget("state/targets/app")
+    harness.live(9 * HOUR)
+    harness.check_at_rest()
 
 
 def concurrent_claims() -> None:
     """Just before the process writes its claim, another process takes the claim and crashes."""
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(12 * HOUR)
-    rival = lab.another()
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(12 * HOUR)
+    rival = harness.another()
     rival.faults.choose = nth("openrouter.create", 1, Kind.DIE_BEFORE)
 
     def meanwhile(seconds: float) -> None:
         rival.run()
 
-    lab.faults.sleep = meanwhile
-    lab.faults.choose = nth("vault.write_ledger", 1, Kind.SLOW)
-    lab.live(9 * HOUR)
+    harness.faults.sleep = meanwhile
+    harness.faults.choose = nth("vault.write_ledger", 1, Kind.SLOW)
+    harness.live(9 * HOUR)
     assert rival.faults.hit
-    lab.come_to_rest()
+    harness.come_to_rest()
 
 
 def console_key_with_an_exhausted_limit() -> None:
-    lab = Lab(targets=(target(key=KeySettings()),))
-    minted = lab.account.make(NewKeySpec("made by hand", limit=10.0))
-    lab.account.change(minted.key.hash, limit_remaining=0.0)
-    lab.vault.put(PATH, {"OTHER": "stays", FIELD: minted.secret.reveal()})
-    lab.live(13 * HOUR)
-    served = lab.account.keys[lab.served_hash() or ""]
+    harness = EngineHarness(targets=(target(key=KeySettings()),))
+    minted = harness.account.make(NewKeySpec("made by hand", limit=10.0))
+    harness.account.change(minted.key.hash, limit_remaining=0.0)
+    harness.vault.put(PATH, {"OTHER": "stays", FIELD: minted.secret.reveal()})
+    harness.live(13 * HOUR)
+    served = harness.account.keys[harness.served_hash() or ""]
     assert (served.hash != minted.key.hash, served.limit) == (True, 0.0)
 
 
 def new_keys_lag() -> None:
     """A new key is accepted only 30 seconds after its creation."""
-    lab = Lab()
-    make, accepted_at = lab.account.make, {}
+    harness = EngineHarness()
+    make, accepted_at = harness.account.make, {}
 
     def create_lagging(new: NewKeySpec) -> MintedKey:
         minted = make(new)
-        lab.account.rejected_keys.add(minted.key.hash)
-        accepted_at[minted.key.hash] = lab.clock.now() + timedelta(seconds=30)
+        harness.account.rejected_keys.add(minted.key.hash)
+        accepted_at[minted.key.hash] = harness.clock.now() + timedelta(seconds=30)
         return minted
 
     def accept_due_keys() -> None:
-        lab.account.rejected_keys -= {
-            key_hash for key_hash, at in accepted_at.items() if at <= lab.clock.now()
+        harness.account.rejected_keys -= {
+            key_hash for key_hash, at in accepted_at.items() if at <= harness.clock.now()
         }
-        lab._time_passed()
+        harness._time_passed()
 
-    lab.account.make = create_lagging  # type: ignore[method-assign]
-    lab.clock.on_advance = accept_due_keys
-    lab.live(19 * HOUR)
-    lab.check_at_rest()
+    harness.account.make = create_lagging  # type: ignore[method-assign]
+    harness.clock.on_advance = accept_due_keys
+    harness.live(19 * HOUR)
+    harness.check_at_rest()
 
 
 def paste_back_in_grace() -> None:
-    lab = Lab()
-    lab.run()
-    old = (lab.vault.current(PATH) or {})[FIELD]
-    lab.clock.advance(12 * HOUR)
-    lab.run()
-    lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), FIELD: old})
-    lab.live(9 * HOUR)
-    lab.check_at_rest()
+    harness = EngineHarness()
+    harness.run()
+    old = (harness.vault.current(PATH) or {})[FIELD]
+    harness.clock.advance(12 * HOUR)
+    harness.run()
+    harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: old})
+    harness.live(9 * HOUR)
+    harness.check_at_rest()
 
 
 def paste_back_after_the_delete() -> None:
-    lab = Lab()
-    lab.run()
-    data = lab.vault.current(PATH) or {}
-    lab.live(19 * HOUR)
-    lab.excused.add(hashlib.sha256(data[FIELD].encode()).hexdigest())
-    lab.vault.put(PATH, data)
-    lab.live(2 * HOUR)
-    lab.excused.clear()
-    lab.live(9 * HOUR)
-    lab.check_at_rest()
+    harness = EngineHarness()
+    harness.run()
+    data = harness.vault.current(PATH) or {}
+    harness.live(19 * HOUR)
+    harness.excused.add(hashlib.sha256(data[FIELD].encode()).hexdigest())
+    harness.vault.put(PATH, data)
+    harness.live(2 * HOUR)
+    harness.excused.clear()
+    harness.live(9 * HOUR)
+    harness.check_at_rest()
 
 
 def two_rotations_within_one_grace() -> None:
-    lab = Lab()
-    lab.run()
+    harness = EngineHarness()
+    harness.run()
     for _ in range(2):
-        lab.clock.advance(timedelta(minutes=20))
-        lab.run(demand=OperatorRequest())
-    lab.live(9 * HOUR)
-    lab.check_at_rest()
+        harness.clock.advance(timedelta(minutes=20))
+        harness.run(demand=OperatorRequest())
+    harness.live(9 * HOUR)
+    harness.check_at_rest()
 
 
 def last_use_is_never_reported() -> None:
     """OpenRouter never reports `last_used_at`, so the old key must stay enabled."""
-    lab = Lab()
-    lab.clock.on_advance = lambda: lab.late.land(lab.clock.now())
-    lab.live(18 * HOUR)
-    ledger = lab.ledger()
+    harness = EngineHarness()
+    harness.clock.on_advance = lambda: harness.late.land(harness.clock.now())
+    harness.live(18 * HOUR)
+    ledger = harness.ledger()
     assert ledger is not None
-    assert [lab.account.accepts(entry.hash) for entry in ledger.retiring] == [True]
+    assert [harness.account.accepts(entry.hash) for entry in ledger.retiring] == [True]
 
 
 def rollback_while_a_delete_is_under_way() -> None:
     """An operator rolls back to a key while a delayed delete of that key is in flight."""
-    lab = Lab()
-    lab.run()
-    old = lab.served_hash() or ""
-    lab.faults.very_late_by = 2 * HOUR
-    lab.faults.choose = nth("openrouter.delete", 1, Kind.VERY_LATE)
-    lab.clock.advance(12 * HOUR)
-    while not lab.faults.hit:
-        lab.run()
-        lab.clock.advance(timedelta(minutes=1))
-    lab.clock.advance(timedelta(minutes=6))
-    lab.run(demand=OperatorRequest(rollback=RollbackSelection(old)))
-    lab.live(9 * HOUR)
-    lab.come_to_rest()
+    harness = EngineHarness()
+    harness.run()
+    old = harness.served_hash() or ""
+    harness.faults.very_late_by = 2 * HOUR
+    harness.faults.choose = nth("openrouter.delete", 1, Kind.VERY_LATE)
+    harness.clock.advance(12 * HOUR)
+    while not harness.faults.hit:
+        harness.run()
+        harness.clock.advance(timedelta(minutes=1))
+    harness.clock.advance(timedelta(minutes=6))
+    harness.run(demand=OperatorRequest(rollback=RollbackSelection(old)))
+    harness.live(9 * HOUR)
+    harness.come_to_rest()
 
 
 def unmanaged_key(name: str) -> Callable[[], None]:
     """Return a scenario with an unmanaged key whose name resembles our marker."""
 
     def scenario() -> None:
-        lab = Lab()
-        lab.run()
-        minted = lab.account.make(NewKeySpec(name))
-        lab.account.use(minted.key.hash)
-        lab.live(18 * HOUR)
-        if not lab.account.accepts(minted.key.hash):
+        harness = EngineHarness()
+        harness.run()
+        minted = harness.account.make(NewKeySpec(name))
+        harness.account.use(minted.key.hash)
+        harness.live(18 * HOUR)
+        if not harness.account.accepts(minted.key.hash):
             raise BrokenInvariantError("a foreign key was changed")
 
     return named(f"an unmanaged key named {name}", scenario)
@@ -398,54 +400,56 @@ class OffsetClock:
 
 def the_clock_jumps_after_a_rotation() -> None:
     """The local clock jumps four minutes ahead, too little to be reported as clock skew."""
-    lab = Lab()
-    clock = OffsetClock(lab.clock)
-    lab.process.context = replace(lab.context, clock=clock)
-    lab.live(12 * HOUR + timedelta(minutes=5))
+    harness = EngineHarness()
+    clock = OffsetClock(harness.clock)
+    harness.process.context = replace(harness.context, clock=clock)
+    harness.live(12 * HOUR + timedelta(minutes=5))
     clock.ahead = timedelta(minutes=4)
     for _ in range(60):
-        lab.live(timedelta(minutes=1))
-    lab.live(9 * HOUR)
-    lab.come_to_rest()
+        harness.live(timedelta(minutes=1))
+    harness.live(9 * HOUR)
+    harness.come_to_rest()
 
 
 def all_keys_disappear() -> None:
     """Five served keys disappear. That exceeds `max_dead`, so none may be replaced."""
     names = ("app", "two", "three", "four", "five")
-    lab = Lab(targets=tuple(target(name, path=f"secret/{name}") for name in names))
-    lab.run(full=True)
+    harness = EngineHarness(targets=tuple(target(name, path=f"secret/{name}") for name in names))
+    harness.run(full=True)
     for name in names:
-        lab.excused.add(lab.served_hash(f"secret/{name}") or "")
-    lab.account.keys.clear()
-    lab.live(3 * HOUR)
-    if lab.account.minted > len(names):
-        raise BrokenInvariantError(f"{lab.account.minted - len(names)} keys created in an outage")
+        harness.excused.add(harness.served_hash(f"secret/{name}") or "")
+    harness.account.keys.clear()
+    harness.live(3 * HOUR)
+    if harness.account.minted > len(names):
+        raise BrokenInvariantError(
+            f"{harness.account.minted - len(names)} keys created in an outage"
+        )
 
 
 def another_target_serves_the_key() -> None:
     """An operator pastes the first target's old key into the secret of a second target."""
     drain = replace(POLICY.drain, then=DeadlineAction.DISABLE)
     policy = replace(POLICY, drain=drain)
-    lab = Lab(targets=(target(policy=policy), target("two", path="secret/two")))
-    lab.run(full=True)
-    old = (lab.vault.current(PATH) or {})[FIELD]
-    lab.clock.advance(12 * HOUR)
-    lab.run(full=True)
-    lab.excused.add(lab.served_hash("secret/two") or "")
-    lab.vault.put("secret/two", {FIELD: old})
-    lab.excused.clear()
-    lab.live(9 * HOUR)
-    assert lab.account.accepts(hashlib.sha256(old.encode()).hexdigest())
+    harness = EngineHarness(targets=(target(policy=policy), target("two", path="secret/two")))
+    harness.run(full=True)
+    old = (harness.vault.current(PATH) or {})[FIELD]
+    harness.clock.advance(12 * HOUR)
+    harness.run(full=True)
+    harness.excused.add(harness.served_hash("secret/two") or "")
+    harness.vault.put("secret/two", {FIELD: old})
+    harness.excused.clear()
+    harness.live(9 * HOUR)
+    assert harness.account.accepts(hashlib.sha256(old.encode()).hexdigest())
 
 
 def suspended_while_another_process_has_old_settings() -> None:
-    lab = Lab()
-    lab.run(full=True)
-    before = lab.targets[0]
-    lab.targets = (replace(before, access=AccessState.SUSPENDED),)
-    lab.run()
-    reconcile.reconcile(lab.another().context, before)
-    lab.check_at_rest()
+    harness = EngineHarness()
+    harness.run(full=True)
+    before = harness.targets[0]
+    harness.targets = (replace(before, access=AccessState.SUSPENDED),)
+    harness.run()
+    reconcile.reconcile(harness.another().context, before)
+    harness.check_at_rest()
 
 
 def many_keys_in_the_account() -> None:
@@ -782,7 +786,7 @@ def other_targets_ignored(patch: Patch) -> None:
 
 
 def intents_left_open(patch: Patch) -> None:
-    patch.setattr(harness, "close_interrupted_intents", no_op)
+    patch.setattr(harness_module, "close_interrupted_intents", no_op)
     patch.setattr(recover, "append_audit_event", no_op)
 
 
@@ -812,14 +816,14 @@ def compromised_flag_ignored(patch: Patch) -> None:
 
 def a_leaked_key_is_put_back() -> None:
     """A deployment pipeline writes a leaked key back into the field."""
-    lab = Lab()
-    lab.run(full=True)
-    data = lab.vault.current(PATH) or {}
-    lab.excused.add(lab.served_hash() or "")
-    lab.run(demand=OperatorRequest(compromised=True))
-    lab.run()
-    lab.vault.put(PATH, data)
-    lab.run(full=True)
+    harness = EngineHarness()
+    harness.run(full=True)
+    data = harness.vault.current(PATH) or {}
+    harness.excused.add(harness.served_hash() or "")
+    harness.run(demand=OperatorRequest(compromised=True))
+    harness.run()
+    harness.vault.put(PATH, data)
+    harness.run(full=True)
 
 
 MUTANTS = {

@@ -41,7 +41,7 @@ from tests.unit.engine.faults import (
     other_field_written,
     out_of_band,
 )
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 DURATION = timedelta(hours=8)
 """Long enough for a rotation that is due, the old key's deletion and a fault's delay."""
@@ -93,29 +93,29 @@ class Injection:
         return f"{KINDS[self.kind].name} at call {self.number}"
 
 
-def prepare_lab(*injections: Injection) -> Lab:
-    """Return a lab whose rotation is due, with the given faults scheduled."""
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=12))
-    lab.faults.calls.clear()
+def prepare_harness(*injections: Injection) -> EngineHarness:
+    """Return a harness whose rotation is due, with the given faults scheduled."""
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=12))
+    harness.faults.calls.clear()
     for injection in injections:
-        KINDS[injection.kind].inject(lab, injection.number)
-    return lab
+        KINDS[injection.kind].inject(harness, injection.number)
+    return harness
 
 
 def check_injections(*injections: Injection) -> str | None:
     """Run a rotation with the given faults. Return the failure, or None."""
-    return run_and_check(prepare_lab(*injections), (DURATION,))
+    return run_and_check(prepare_harness(*injections), (DURATION,))
 
 
 @cache
 def _calls(*injections: Injection) -> tuple[str, ...]:
     """Return all calls of a run with the given faults, until steady state."""
-    lab = prepare_lab(*injections)
-    failure = run_and_check(lab, (DURATION,))
+    harness = prepare_harness(*injections)
+    failure = run_and_check(harness, (DURATION,))
     assert failure is None, failure
-    return tuple(lab.faults.calls)
+    return tuple(harness.faults.calls)
 
 
 def _injections_after(calls: tuple[str, ...], after: int) -> Iterator[Injection]:

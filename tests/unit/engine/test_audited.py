@@ -22,7 +22,7 @@ from rotator.errors import (
 )
 from rotator.events import KeyDelete, Phase, Result
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 _REVOKED = "openrouter: whoami_management: the management key is refused"
 
@@ -33,40 +33,47 @@ def _raises(error: Exception) -> NoReturn:
     raise error
 
 
-def _results(lab: Lab) -> list[tuple[Phase, Result | None]]:
-    return [(each.phase, each.result) for _, each in lab.trail.lines if each.name == INTENT.name]
+def _results(harness: EngineHarness) -> list[tuple[Phase, Result | None]]:
+    return [
+        (each.phase, each.result) for _, each in harness.trail.lines if each.name == INTENT.name
+    ]
 
 
 def test_an_audited_call_counts_as_active_until_its_outcome_is_written() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     seen: list[bool] = []
 
     run_audited(
-        lab.context, INTENT, lambda: seen.append(lab.context.fleet.shutdown.has_active_changes())
+        harness.context,
+        INTENT,
+        lambda: seen.append(harness.context.fleet.shutdown.has_active_changes()),
     )
 
     assert seen == [True]
-    assert not lab.context.fleet.shutdown.has_active_changes()
+    assert not harness.context.fleet.shutdown.has_active_changes()
 
 
 def test_no_intent_is_written_once_shutdown_has_begun() -> None:
-    lab = Lab()
-    fleet = lab.context.fleet
-    assert run_audited(lab.context, INTENT, fleet.shutdown.try_close) is False
+    harness = EngineHarness()
+    fleet = harness.context.fleet
+    assert run_audited(harness.context, INTENT, fleet.shutdown.try_close) is False
     assert fleet.shutdown.try_close()
     with pytest.raises(ShutdownRequestedError):
-        run_audited(lab.context, INTENT, lambda: None)
-    assert len(_results(lab)) == 2, "those of the first call"
+        run_audited(harness.context, INTENT, lambda: None)
+    assert len(_results(harness)) == 2, "those of the first call"
 
 
 def test_the_intent_is_on_disk_before_the_call_and_the_outcome_after() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     seen = run_audited(
-        lab.context, INTENT, lambda: _results(lab), outcome_fields=lambda _: {"reason": "because"}
+        harness.context,
+        INTENT,
+        lambda: _results(harness),
+        outcome_fields=lambda _: {"reason": "because"},
     )
     assert seen == [(Phase.INTENT, None)]
-    assert _results(lab) == [(Phase.INTENT, None), (Phase.OUTCOME, Result.DONE)]
-    assert lab.trail.lines[-1][1].reason == "because"
+    assert _results(harness) == [(Phase.INTENT, None), (Phase.OUTCOME, Result.DONE)]
+    assert harness.trail.lines[-1][1].reason == "because"
 
 
 @pytest.mark.parametrize(
@@ -80,45 +87,45 @@ def test_the_intent_is_on_disk_before_the_call_and_the_outcome_after() -> None:
     ids=lambda each: type(each).__name__,
 )
 def test_a_failure_is_the_outcome_and_is_raised(error: ServiceError, result: Result) -> None:
-    lab = Lab()
+    harness = EngineHarness()
     with pytest.raises(type(error)):
-        run_audited(lab.context, INTENT, lambda: _raises(error))
-    assert _results(lab)[-1] == (Phase.OUTCOME, result)
-    assert lab.trail.lines[-1][1].error == str(error)
-    assert not lab.trail.unsettled()
+        run_audited(harness.context, INTENT, lambda: _raises(error))
+    assert _results(harness)[-1] == (Phase.OUTCOME, result)
+    assert harness.trail.lines[-1][1].error == str(error)
+    assert not harness.trail.unsettled()
 
 
 def test_nothing_is_called_where_the_intent_cannot_be_written() -> None:
-    lab = Lab()
-    lab.faults.choose = nth("audit.append", 1, Kind.ERROR)
+    harness = EngineHarness()
+    harness.faults.choose = nth("audit.append", 1, Kind.ERROR)
     with pytest.raises(AuditUnavailableError):
-        run_audited(lab.context, INTENT, lambda: pytest.fail("called without an intent"))
-    assert lab.trail.lines == []
+        run_audited(harness.context, INTENT, lambda: pytest.fail("called without an intent"))
+    assert harness.trail.lines == []
 
 
 def test_a_failed_precondition_prevents_the_call_and_is_audited_as_the_outcome() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     refusal = ActionFailedError(Reason.CLAIM_RUNNING_OUT)
     with pytest.raises(ActionFailedError) as caught:
         run_audited(
-            lab.context,
+            harness.context,
             INTENT,
             lambda: pytest.fail("called though the guard refused"),
             precondition=lambda: _raises(refusal),
         )
     assert caught.value is refusal
-    assert _results(lab) == [(Phase.INTENT, None), (Phase.OUTCOME, Result.FAILED)]
-    assert lab.trail.lines[-1][1].error == str(refusal)
+    assert _results(harness) == [(Phase.INTENT, None), (Phase.OUTCOME, Result.FAILED)]
+    assert harness.trail.lines[-1][1].error == str(refusal)
 
 
 @pytest.mark.parametrize("way", ["refused by the guard", "failed", "done"])
 def test_with_retry_seconds_every_kind_of_outcome_is_retried_until_it_is_written(way: str) -> None:
-    lab = Lab()
+    harness = EngineHarness()
     asked: list[float] = []
 
     def guard() -> None:
-        asked.append(lab.clock.monotonic())
-        lab.faults.choose = lambda *_: Kind.ERROR if lab.clock.monotonic() < 5 else None
+        asked.append(harness.clock.monotonic())
+        harness.faults.choose = lambda *_: Kind.ERROR if harness.clock.monotonic() < 5 else None
         if way == "refused by the guard":
             _raises(ActionFailedError(Reason.CLAIM_RUNNING_OUT))
 
@@ -127,141 +134,150 @@ def test_with_retry_seconds_every_kind_of_outcome_is_retried_until_it_is_written
             _raises(RejectedError("vault", "write", "no"))
 
     with contextlib.suppress(ActionFailedError, RejectedError):
-        run_audited(lab.context, INTENT, call, precondition=guard, retry_seconds=30.0)
+        run_audited(harness.context, INTENT, call, precondition=guard, retry_seconds=30.0)
     assert asked == [0.0]
-    assert lab.clock.monotonic() == 5.0
-    assert not lab.trail.unsettled()
+    assert harness.clock.monotonic() == 5.0
+    assert not harness.trail.unsettled()
 
 
 def test_an_audit_write_is_retried_while_the_next_try_is_within_retry_seconds() -> None:
-    lab = Lab()
-    lab.faults.choose = lambda *_: Kind.ERROR if lab.clock.monotonic() < 2 else None
-    run_audited(lab.context, INTENT, lambda: None, retry_seconds=2.0)
-    assert lab.clock.monotonic() == 2.0
+    harness = EngineHarness()
+    harness.faults.choose = lambda *_: Kind.ERROR if harness.clock.monotonic() < 2 else None
+    run_audited(harness.context, INTENT, lambda: None, retry_seconds=2.0)
+    assert harness.clock.monotonic() == 2.0
 
 
 def test_a_429_without_retry_after_pauses_all_writes_briefly() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     with pytest.raises(TransientError):
         run_audited(
-            lab.context,
+            harness.context,
             INTENT,
             lambda: _raises(TransientError("openrouter", "delete", "busy", pauses_writes=True)),
         )
-    assert lab.context.rate_limiter.throttled_until() == lab.clock.now() + timedelta(seconds=2)
+    assert harness.context.rate_limiter.throttled_until() == harness.clock.now() + timedelta(
+        seconds=2
+    )
 
 
 def test_a_retry_after_from_vault_does_not_pause_writes_to_openrouter() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     busy = TransientError("vault", "write", "busy", retry_after=12.0, pauses_writes=True)
     with pytest.raises(TransientError):
-        run_audited(lab.context, INTENT, lambda: _raises(busy))
-    assert lab.context.rate_limiter.throttled_until() is None
+        run_audited(harness.context, INTENT, lambda: _raises(busy))
+    assert harness.context.rate_limiter.throttled_until() is None
 
 
 @pytest.mark.parametrize("error", [RejectedError("openrouter", "delete", "no", status=404), None])
 def test_only_a_403_from_openrouter_triggers_a_check_of_the_management_key(
     error: RejectedError | None,
 ) -> None:
-    lab = Lab()
+    harness = EngineHarness()
     refused = error or RejectedError("vault", "write", "no", status=403)
-    lab.account.manages = False
+    harness.account.manages = False
     with pytest.raises(RejectedError):
-        run_audited(lab.context, INTENT, lambda: _raises(refused))
-    assert "openrouter.whoami_management" not in lab.faults.calls
-    assert lab.context.rate_limiter.blocked_reason() is None
+        run_audited(harness.context, INTENT, lambda: _raises(refused))
+    assert "openrouter.whoami_management" not in harness.faults.calls
+    assert harness.context.rate_limiter.blocked_reason() is None
 
 
 def test_the_precondition_is_checked_after_the_intent_was_written() -> None:
-    lab = Lab()
-    lab.faults.slow_by = timedelta(minutes=10)
-    lab.faults.choose = nth("audit.append", 1, Kind.SLOW)
+    harness = EngineHarness()
+    harness.faults.slow_by = timedelta(minutes=10)
+    harness.faults.choose = nth("audit.append", 1, Kind.SLOW)
     asked: list[float] = []
     run_audited(
-        lab.context, INTENT, lambda: None, precondition=lambda: asked.append(lab.clock.monotonic())
+        harness.context,
+        INTENT,
+        lambda: None,
+        precondition=lambda: asked.append(harness.clock.monotonic()),
     )
     assert asked == [600.0]
 
 
 def test_an_outcome_that_cannot_be_written_is_an_error_though_the_call_is_done() -> None:
-    lab = Lab()
-    lab.faults.choose = nth("audit.append", 2, Kind.ERROR)
+    harness = EngineHarness()
+    harness.faults.choose = nth("audit.append", 2, Kind.ERROR)
     called: list[int] = []
     with pytest.raises(AuditUnavailableError):
-        run_audited(lab.context, INTENT, lambda: called.append(1))
+        run_audited(harness.context, INTENT, lambda: called.append(1))
     assert called == [1]
-    assert [each.op for each in lab.trail.unsettled()] == [INTENT.op]
+    assert [each.op for each in harness.trail.unsettled()] == [INTENT.op]
 
 
 def test_a_429_pauses_all_writes_for_as_long_as_it_says() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     busy = TransientError("openrouter", "delete key", "busy", retry_after=12.0, pauses_writes=True)
     with pytest.raises(TransientError):
-        run_audited(lab.context, INTENT, lambda: _raises(busy))
-    assert lab.context.rate_limiter.throttled_until() == lab.clock.now() + timedelta(seconds=12)
+        run_audited(harness.context, INTENT, lambda: _raises(busy))
+    assert harness.context.rate_limiter.throttled_until() == harness.clock.now() + timedelta(
+        seconds=12
+    )
 
 
 def test_a_failure_that_is_no_429_pauses_nothing() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     busy = TransientError("openrouter", "delete key", "busy", retry_after=12.0)
     with pytest.raises(TransientError):
-        run_audited(lab.context, INTENT, lambda: _raises(busy))
-    assert lab.context.rate_limiter.throttled_until() is None
+        run_audited(harness.context, INTENT, lambda: _raises(busy))
+    assert harness.context.rate_limiter.throttled_until() is None
 
 
 def test_a_401_of_openrouter_stops_all_changes() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     with pytest.raises(UnauthorizedError):
         run_audited(
-            lab.context,
+            harness.context,
             INTENT,
             lambda: _raises(UnauthorizedError("openrouter", "delete key", "no")),
         )
-    assert lab.context.rate_limiter.blocked_reason() == "openrouter: delete key: no"
+    assert harness.context.rate_limiter.blocked_reason() == "openrouter: delete key: no"
 
 
 def test_a_401_of_vault_fails_its_own_change_only() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     with pytest.raises(UnauthorizedError):
-        run_audited(lab.context, INTENT, lambda: _raises(UnauthorizedError("vault", "write", "no")))
-    assert lab.context.rate_limiter.blocked_reason() is None
+        run_audited(
+            harness.context, INTENT, lambda: _raises(UnauthorizedError("vault", "write", "no"))
+        )
+    assert harness.context.rate_limiter.blocked_reason() is None
 
 
 @pytest.mark.parametrize("revoked", [True, False])
 def test_a_403_blocks_all_writes_only_if_the_management_key_itself_is_rejected(
     revoked: bool,
 ) -> None:
-    lab = Lab()
-    lab.account.manages = not revoked
+    harness = EngineHarness()
+    harness.account.manages = not revoked
     forbidden = RejectedError("openrouter", "delete key", "forbidden", status=403)
     with pytest.raises(RejectedError):
-        run_audited(lab.context, INTENT, lambda: _raises(forbidden))
-    assert lab.faults.calls.count("openrouter.whoami_management") == 1
-    assert lab.context.rate_limiter.blocked_reason() == (_REVOKED if revoked else None)
+        run_audited(harness.context, INTENT, lambda: _raises(forbidden))
+    assert harness.faults.calls.count("openrouter.whoami_management") == 1
+    assert harness.context.rate_limiter.blocked_reason() == (_REVOKED if revoked else None)
 
 
 def test_a_403_that_cannot_be_confirmed_fails_its_own_change_only() -> None:
-    lab = Lab()
-    lab.faults.choose = nth("openrouter.whoami_management", 1, Kind.ERROR)
+    harness = EngineHarness()
+    harness.faults.choose = nth("openrouter.whoami_management", 1, Kind.ERROR)
     forbidden = RejectedError("openrouter", "delete key", "forbidden", status=403)
     with pytest.raises(RejectedError):
-        run_audited(lab.context, INTENT, lambda: _raises(forbidden))
-    assert lab.context.rate_limiter.blocked_reason() is None
+        run_audited(harness.context, INTENT, lambda: _raises(forbidden))
+    assert harness.context.rate_limiter.blocked_reason() is None
 
 
 def test_nothing_is_claimed_while_the_management_key_is_rejected_and_then_work_resumes() -> None:
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=12))
-    lab.account.manages = False
-    lab.run(full=True)
-    assert lab.context.rate_limiter.blocked_reason() is not None
-    before = lab.faults.calls.count("openrouter.create")
-    lab.live(timedelta(hours=2))
-    book = lab.ledger()
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=12))
+    harness.account.manages = False
+    harness.run(full=True)
+    assert harness.context.rate_limiter.blocked_reason() is not None
+    before = harness.faults.calls.count("openrouter.create")
+    harness.live(timedelta(hours=2))
+    book = harness.ledger()
     assert book is not None
     assert book.claim is None
-    assert lab.faults.calls.count("openrouter.create") <= before + 1
-    lab.account.manages = True
-    lab.live(timedelta(hours=9))
-    lab.come_to_rest()
+    assert harness.faults.calls.count("openrouter.create") <= before + 1
+    harness.account.manages = True
+    harness.live(timedelta(hours=9))
+    harness.come_to_rest()

@@ -22,7 +22,7 @@ from rotator.engine.resync import close_interrupted_intents
 from rotator.events import Event, LedgerChange, Phase
 from rotator.secret import Secret
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, operation, target
+from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
 from tests.unit.engine.invariants import FIELD
 
 GOLDEN_TRACES = Path(__file__).with_name("golden_traces.txt").read_text(encoding="utf-8")
@@ -31,21 +31,21 @@ _SHOWN = ("phase", "name", "op", "reason", "result", "target", "key_name")
 
 
 class TraceRecorder:
-    """Formats a lab's port calls and audit events as a trace, with one line for each.
+    """Formats a harness's port calls and audit events as a trace, with one line for each.
 
     Keys are numbered in the order of their creation, and operations are lettered in the order of
     their first event, because hashes and generated IDs mean nothing to a reader.
     """
 
-    def __init__(self, lab: Lab) -> None:
-        self._lab = lab
+    def __init__(self, harness: EngineHarness) -> None:
+        self._harness = harness
         self._calls = self._events = 0
 
     def take_trace(self) -> str:
         """Return the audit events and, indented, the other calls since the previous trace."""
-        calls = self._lab.faults.calls[self._calls :]
-        events = iter(self._lab.trail.lines[self._events :])
-        self._calls, self._events = len(self._lab.faults.calls), len(self._lab.trail.lines)
+        calls = self._harness.faults.calls[self._calls :]
+        events = iter(self._harness.trail.lines[self._events :])
+        self._calls, self._events = len(self._harness.faults.calls), len(self._harness.trail.lines)
         changes: dict[str, str] = {}
         lines = [
             self._line(next(events)[1], changes) if call == "audit.append" else f"    {call}"
@@ -66,7 +66,7 @@ class TraceRecorder:
             if each.name not in _SHOWN and value is not None:
                 parts.append(f"{each.name}={value}")
         line = " ".join(parts)
-        for number in range(1, self._lab.account.minted + 1):
+        for number in range(1, self._harness.account.minted + 1):
             line = line.replace(plaintext(number).sha256(), f"key{number}")
         return line
 
@@ -84,18 +84,18 @@ def golden_trace(title: str) -> str:
     return match[1].strip("\n") if match is not None else ""
 
 
-def paste(lab: Lab, value: object) -> None:
+def paste(harness: EngineHarness, value: object) -> None:
     """Somebody writes a value into the target's field."""
-    lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), FIELD: value})
+    harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: value})
 
 
-def value_of(lab: Lab) -> object:
+def value_of(harness: EngineHarness) -> object:
     """The value that is served."""
-    return (lab.vault.current(PATH) or {})[FIELD]
+    return (harness.vault.current(PATH) or {})[FIELD]
 
 
-def wait(lab: Lab, hours: float, minutes: float = 1) -> None:
-    lab.clock.advance(timedelta(hours=hours, minutes=minutes))
+def wait(harness: EngineHarness, hours: float, minutes: float = 1) -> None:
+    harness.clock.advance(timedelta(hours=hours, minutes=minutes))
 
 
 def refusing(call: str) -> Callable[[str, str, bool], Kind | None]:
@@ -103,184 +103,184 @@ def refusing(call: str) -> Callable[[str, str, bool], Kind | None]:
     return lambda service, name, _: Kind.REFUSED if f"{service}.{name}" == call else None
 
 
-def a_full_rotation(lab: Lab) -> Iterator[str]:
+def a_full_rotation(harness: EngineHarness) -> Iterator[str]:
     """A first key, its replacement, its end."""
-    lab.run()
+    harness.run()
     yield "a first key"
-    wait(lab, 12)
-    lab.run()
+    wait(harness, 12)
+    harness.run()
     yield "its replacement"
-    wait(lab, 1)
-    lab.run()
+    wait(harness, 1)
+    harness.run()
     yield "the first one disabled"
-    wait(lab, 2)
-    lab.run()
+    wait(harness, 2)
+    harness.run()
     yield "and deleted"
 
 
-def a_rollback(lab: Lab) -> Iterator[str]:
+def a_rollback(harness: EngineHarness) -> Iterator[str]:
     """An operator goes back to a key that is disabled already."""
-    lab.run()
-    first = lab.served_hash()
-    wait(lab, 12)
-    lab.run()
-    wait(lab, 1)
-    lab.run()
+    harness.run()
+    first = harness.served_hash()
+    wait(harness, 12)
+    harness.run()
+    wait(harness, 1)
+    harness.run()
     yield "-"
-    lab.run(demand=OperatorRequest(rollback=RollbackSelection(first)))
+    harness.run(demand=OperatorRequest(rollback=RollbackSelection(first)))
     yield "back to a disabled key"
 
 
-def crashes(lab: Lab) -> Iterator[str]:
+def crashes(harness: EngineHarness) -> Iterator[str]:
     """A process dies at the calls that matter, and the next one takes its claim over."""
-    lab.run()
+    harness.run()
     for call, kind, told in (
         ("openrouter.create", Kind.DIE_BEFORE, "died before the key was made"),
         ("openrouter.create", Kind.DIE_AFTER, "died after the key was made"),
         ("vault.write", Kind.DIE_AFTER, "died after the key was published"),
     ):
-        wait(lab, 12)
+        wait(harness, 12)
         yield "-"
-        lab.faults.choose = nth(call, 1, kind)
-        lab.run()
-        lab.clock.advance(CLAIM_TIMEOUT + timedelta(seconds=2))
-        lab.run(full=True)
+        harness.faults.choose = nth(call, 1, kind)
+        harness.run()
+        harness.clock.advance(CLAIM_TIMEOUT + timedelta(seconds=2))
+        harness.run(full=True)
         yield told
-        lab.live(timedelta(hours=9))
+        harness.live(timedelta(hours=9))
 
 
-def crashes_of_a_removal(lab: Lab) -> Iterator[str]:
+def crashes_of_a_removal(harness: EngineHarness) -> Iterator[str]:
     """A process dies while it removes an old key, and the next one finds what came of it."""
-    lab.run()
-    wait(lab, 12)
-    lab.run()
-    wait(lab, 1)
+    harness.run()
+    wait(harness, 12)
+    harness.run()
+    wait(harness, 1)
     for call in ("openrouter.disable", "openrouter.delete"):
         yield "-"
-        lab.faults.choose = nth(call, 1, Kind.DIE_AFTER)
-        lab.run()
-        lab.clock.advance(CLAIM_TIMEOUT + timedelta(seconds=2))
-        lab.run(full=True)
+        harness.faults.choose = nth(call, 1, Kind.DIE_AFTER)
+        harness.run()
+        harness.clock.advance(CLAIM_TIMEOUT + timedelta(seconds=2))
+        harness.run(full=True)
         yield f"died after {call}"
-        wait(lab, 2)
+        wait(harness, 2)
 
 
-def operator_edits(lab: Lab) -> Iterator[str]:
+def operator_edits(harness: EngineHarness) -> Iterator[str]:
     """People write the field in the middle of a step, and while nobody looks."""
-    lab.run()
-    first = value_of(lab)
-    lab.excused.add(lab.served_hash() or "")
-    wait(lab, 12)
-    lab.run()
-    lab.excused.add(lab.served_hash() or "")
-    wait(lab, 1)
+    harness.run()
+    first = value_of(harness)
+    harness.excused.add(harness.served_hash() or "")
+    wait(harness, 12)
+    harness.run()
+    harness.excused.add(harness.served_hash() or "")
+    wait(harness, 1)
     yield "-"
-    before_each, pasted = lab.faults.before_each, list[str]()
+    before_each, pasted = harness.faults.before_each, list[str]()
 
     def paste_it(service: str, name: str, acts: bool) -> None:
-        if name == "read" and lab.faults.calls[-2] == "openrouter.disable":
+        if name == "read" and harness.faults.calls[-2] == "openrouter.disable":
             pasted.append(name)
-            paste(lab, first)
+            paste(harness, first)
         before_each(service, name, acts)
 
-    lab.faults.before_each = paste_it
-    lab.run()
+    harness.faults.before_each = paste_it
+    harness.run()
     assert pasted
     yield "an old value pasted back while its key is disabled"
-    wait(lab, 1)
-    lab.account.set_disabled(lab.served_hash() or "", disabled=True)
-    lab.run(full=True)
+    wait(harness, 1)
+    harness.account.set_disabled(harness.served_hash() or "", disabled=True)
+    harness.run(full=True)
     yield "and disabled again, as by a call of ours that lands late"
-    paste(lab, "something else")
-    lab.excused.add(lab.served_hash() or "")
-    lab.run(full=True)
+    paste(harness, "something else")
+    harness.excused.add(harness.served_hash() or "")
+    harness.run(full=True)
     yield "a value that nobody knows"
-    lab.run(full=True)
+    harness.run(full=True)
     yield "and is told of once"
 
 
-def operator_edits_in_quarantine(lab: Lab) -> Iterator[str]:
+def operator_edits_in_quarantine(harness: EngineHarness) -> Iterator[str]:
     """The value of a disabled key is pasted back."""
-    lab.run()
-    first, first_hash = value_of(lab), lab.served_hash()
-    wait(lab, 12)
-    lab.run()
-    wait(lab, 1)
-    lab.run()
-    lab.excused.add(first_hash or "")
-    paste(lab, first)
+    harness.run()
+    first, first_hash = value_of(harness), harness.served_hash()
+    wait(harness, 12)
+    harness.run()
+    wait(harness, 1)
+    harness.run()
+    harness.excused.add(first_hash or "")
+    paste(harness, first)
     yield "-"
-    lab.run(full=True)
+    harness.run(full=True)
     yield "the value of a disabled key pasted back"
 
 
-def adoption(lab: Lab) -> Iterator[str]:
+def adoption(harness: EngineHarness) -> Iterator[str]:
     """A key that was made by hand is served before anything was managed."""
-    minted = lab.account.make(NewKeySpec("made by hand"))
-    paste(lab, minted.secret.reveal())
-    lab.run()
+    minted = harness.account.make(NewKeySpec("made by hand"))
+    paste(harness, minted.secret.reveal())
+    harness.run()
     yield "a key made by hand"
-    wait(lab, 12)
-    lab.run()
+    wait(harness, 12)
+    harness.run()
     yield "and its replacement"
 
 
-def rejections(lab: Lab) -> Iterator[str]:
+def rejections(harness: EngineHarness) -> Iterator[str]:
     """OpenRouter or Vault says no in the middle of a rotation."""
-    lab.run()
+    harness.run()
     for call, told in (
         ("openrouter.create", "a create that is refused"),
         ("openrouter.whoami", "a new key that is refused for minutes"),
         ("vault.write", "a publish that is refused"),
     ):
-        wait(lab, 12)
+        wait(harness, 12)
         yield "-"
-        lab.faults.choose = refusing(call)
-        lab.run()
+        harness.faults.choose = refusing(call)
+        harness.run()
         yield told
-        lab.faults.choose = lambda *_: None
-        lab.live(timedelta(hours=9))
+        harness.faults.choose = lambda *_: None
+        harness.live(timedelta(hours=9))
 
 
-def commands(lab: Lab) -> Iterator[str]:
+def commands(harness: EngineHarness) -> Iterator[str]:
     """An operator holds, releases and retires; an intent that nobody settles is closed."""
-    lab.run()
-    wait(lab, 12)
-    lab.run()
+    harness.run()
+    wait(harness, 12)
+    harness.run()
     yield "-"
-    place_hold(operation(lab.context, lab.targets[0]), "audit week")
-    release_hold(operation(lab.context, lab.targets[0]))
+    place_hold(operation(harness.context, harness.targets[0]), "audit week")
+    release_hold(operation(harness.context, harness.targets[0]))
     yield "hold and release"
-    book = lab.ledger()
+    book = harness.ledger()
     assert book is not None
-    lab.excused.update(each.hash for each in book.retiring)
-    retire_keys(operation(lab.context, lab.targets[0]), None)
-    lab.run()
+    harness.excused.update(each.hash for each in book.retiring)
+    retire_keys(operation(harness.context, harness.targets[0]), None)
+    harness.run()
     yield "retire"
-    lab.trail.add(
+    harness.trail.add(
         LedgerChange(phase=Phase.INTENT, op="x/look", target="app", change="look", base_version=3)
     )
-    lab.faults.calls.append("audit.append")
-    wait(lab, 1)
-    close_interrupted_intents(lab.context, lab.targets)
+    harness.faults.calls.append("audit.append")
+    wait(harness, 1)
+    close_interrupted_intents(harness.context, harness.targets)
     yield "an intent that nobody settles"
 
 
-def leaving(lab: Lab) -> Iterator[str]:
+def leaving(harness: EngineHarness) -> Iterator[str]:
     """A target moves to another secret, and is taken out of the configuration."""
-    lab.run()
-    wait(lab, 12)
-    lab.run()
+    harness.run()
+    wait(harness, 12)
+    harness.run()
     yield "-"
-    lab.vault.put("secret/moved", {"OTHER": "stays"})
-    lab.targets = (target(path="secret/moved"),)
-    lab.began.clear()
-    lab.run(full=True)
+    harness.vault.put("secret/moved", {"OTHER": "stays"})
+    harness.targets = (target(path="secret/moved"),)
+    harness.began.clear()
+    harness.run(full=True)
     yield "moved to another secret"
-    lab.vault.put("secret/other", {"OTHER": "stays"})
-    lab.targets = (target("other", path="secret/other"),)
-    wait(lab, 1)
-    lab.run(full=True)
+    harness.vault.put("secret/other", {"OTHER": "stays"})
+    harness.targets = (target("other", path="secret/other"),)
+    wait(harness, 1)
+    harness.run(full=True)
     yield "taken out of the configuration"
 
 
@@ -300,10 +300,12 @@ def leaving(lab: Lab) -> Iterator[str]:
     ],
     ids=lambda life: life.__name__,
 )
-def test_a_scenario_matches_its_golden_trace(life: Callable[[Lab], Iterator[str]]) -> None:
-    lab = Lab()
-    recorder = TraceRecorder(lab)
-    for title in life(lab):
+def test_a_scenario_matches_its_golden_trace(
+    life: Callable[[EngineHarness], Iterator[str]],
+) -> None:
+    harness = EngineHarness()
+    recorder = TraceRecorder(harness)
+    for title in life(harness):
         trace = recorder.take_trace()
         if title != "-":  # "-" ends setup steps, which other traces cover
             assert trace == golden_trace(title)

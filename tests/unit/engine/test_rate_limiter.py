@@ -11,7 +11,7 @@ from rotator.engine.rate_limiter import MAX_WAIT_SECONDS, RateLimiter, WritePrio
 from rotator.engine.storage.write_quota import sync_write_count
 from rotator.errors import ShutdownRequestedError, TransientError
 from tests.support.fakes.clock import START, FakeClock
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 
 def test_writes_are_spaced_evenly_and_the_first_does_not_wait() -> None:
@@ -197,10 +197,10 @@ def test_thousands_of_sign_ups_leave_enough_for_rotations() -> None:
 
 
 def test_the_sign_up_quota_carries_over_between_runs_and_own_rotations_do_not_reduce_it() -> None:
-    lab = Lab()
-    lab.faults.before_each = lambda *_: None  # a count is no change of a key
+    harness = EngineHarness()
+    harness.faults.before_each = lambda *_: None  # a count is no change of a key
     first, second = (
-        replace(lab.context, rate_limiter=RateLimiter(lab.clock, 6000, writes_per_day=100))
+        replace(harness.context, rate_limiter=RateLimiter(harness.clock, 6000, writes_per_day=100))
         for _ in "ab"
     )
     for _ in range(60):
@@ -214,10 +214,10 @@ def test_the_sign_up_quota_carries_over_between_runs_and_own_rotations_do_not_re
 
 
 def test_writes_of_other_processes_count_towards_the_daily_quota() -> None:
-    lab = Lab()
-    lab.faults.before_each = lambda *_: None  # a count is no change of a key
+    harness = EngineHarness()
+    harness.faults.before_each = lambda *_: None  # a count is no change of a key
     one, other = (
-        replace(lab.context, rate_limiter=RateLimiter(lab.clock, 6000, writes_per_day=100))
+        replace(harness.context, rate_limiter=RateLimiter(harness.clock, 6000, writes_per_day=100))
         for _ in "ab"
     )
     for _ in range(50):
@@ -229,13 +229,13 @@ def test_writes_of_other_processes_count_towards_the_daily_quota() -> None:
         with pytest.raises(TransientError, match="100 of the account's 100 daily key changes"):
             each.rate_limiter.acquire()
         assert each.rate_limiter.quota_used_fraction() == 1.0
-    lab.clock.advance(timedelta(days=1))
+    harness.clock.advance(timedelta(days=1))
     one.rate_limiter.acquire()
     assert one.rate_limiter.quota_used_fraction() == 0.01
-    today = lab.clock.now().date().isoformat()
-    lab.vault.put("state/writes", {"day": today, "count": "damaged"})
+    today = harness.clock.now().date().isoformat()
+    harness.vault.put("state/writes", {"day": today, "count": "damaged"})
     sync_write_count(one)
-    assert lab.vault.current("state/writes") == {
+    assert harness.vault.current("state/writes") == {
         "day": (START + timedelta(days=1)).date().isoformat(),
         "count": 1,
     }

@@ -22,7 +22,7 @@ from rotator.errors import (
     UnauthorizedError,
 )
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 
 @pytest.mark.parametrize(
@@ -56,12 +56,12 @@ def test_an_error_is_converted_to_its_reason_message_and_retry_delay(
     assert to_failure_cause(error) == cause
 
 
-def due_lab() -> Lab:
+def due_harness() -> EngineHarness:
     """A target that serves a key, which is due."""
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=13))
-    return lab
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=13))
+    return harness
 
 
 @pytest.mark.parametrize(
@@ -70,71 +70,71 @@ def due_lab() -> Lab:
 def test_only_an_unauthorized_error_from_openrouter_blocks_all_writes(
     call: str, refused: bool
 ) -> None:
-    lab = due_lab()
-    lab.faults.choose = nth(call, 1, Kind.UNAUTHORISED)
-    report = reconcile(lab.context, lab.targets[0])
+    harness = due_harness()
+    harness.faults.choose = nth(call, 1, Kind.UNAUTHORISED)
+    report = reconcile(harness.context, harness.targets[0])
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAUTHORISED
     what = f"{call.replace('.', ': ')}: refused"
-    assert lab.context.rate_limiter.blocked_reason() == (what if refused else None)
+    assert harness.context.rate_limiter.blocked_reason() == (what if refused else None)
 
 
 @pytest.mark.parametrize(("call", "noted"), [("openrouter.get", True), ("vault.read", False)])
 def test_a_failed_key_lookup_is_recorded_in_the_ledger_but_a_failed_vault_read_is_not(
     call: str, noted: bool
 ) -> None:
-    lab = due_lab()
+    harness = due_harness()
     if call == "vault.read":
-        lab.vault.put("secret/app", lab.vault.current("secret/app") or {})
-    lab.faults.choose = nth(call, 1, Kind.ERROR)
-    report = reconcile(lab.context, lab.targets[0])
-    book = lab.ledger()
+        harness.vault.put("secret/app", harness.vault.current("secret/app") or {})
+    harness.faults.choose = nth(call, 1, Kind.ERROR)
+    report = reconcile(harness.context, harness.targets[0])
+    book = harness.ledger()
     assert book is not None
-    assert lab.faults.hit == [(call, Kind.ERROR)]
+    assert harness.faults.hit == [(call, Kind.ERROR)]
     assert report.failure is not None
     assert report.failure.detail == f"{call.replace('.', ': ')}: not now"
     assert book.failure == (report.failure if noted else None)
-    assert (report.target.name, report.finished_at) == ("app", lab.clock.now())
+    assert (report.target.name, report.finished_at) == ("app", harness.clock.now())
     assert report.snapshot is not None
     assert report.wake_at == report.failure.next_try
-    assert lab.context.rate_limiter.blocked_reason() is None
+    assert harness.context.rate_limiter.blocked_reason() is None
 
 
 def test_an_interrupted_plan_is_reported_with_the_current_ledger() -> None:
-    lab = due_lab()
-    lab.faults.choose = nth("openrouter.create", 1, Kind.REFUSED)
-    report = reconcile(lab.context, lab.targets[0])
+    harness = due_harness()
+    harness.faults.choose = nth("openrouter.create", 1, Kind.REFUSED)
+    report = reconcile(harness.context, harness.targets[0])
     assert report.failure is not None
     assert report.wake_at == report.failure.next_try
     assert report.snapshot is not None
     assert report.snapshot.observed_ledger == parse_ledger_record(
-        lab.context.ledgers.read("targets/app")
+        harness.context.ledgers.read("targets/app")
     )
 
 
 def test_a_ledger_that_keeps_changing_is_observed_again_at_most_three_times() -> None:
-    lab = due_lab()
-    before_each, calls = lab.faults.before_each, len(lab.faults.calls)
+    harness = due_harness()
+    before_each, calls = harness.faults.before_each, len(harness.faults.calls)
 
     def before(service: str, name: str, acts: bool) -> None:
         if name == "write_ledger":
-            lab.vault.put("state/targets/app", lab.vault.current("state/targets/app") or {})
+            harness.vault.put("state/targets/app", harness.vault.current("state/targets/app") or {})
         before_each(service, name, acts)
 
-    lab.faults.before_each = before
-    report = reconcile(lab.context, lab.targets[0])
+    harness.faults.before_each = before
+    report = reconcile(harness.context, harness.targets[0])
     assert report.failure is not None
     assert report.failure.reason is Reason.CONFLICT
     assert report.failure.detail == "another process changed the ledger"
-    assert lab.faults.calls[calls:].count("vault.metadata") == 1 + 3
+    assert harness.faults.calls[calls:].count("vault.metadata") == 1 + 3
 
 
 def test_a_reconcile_that_cannot_observe_has_no_snapshot_and_continues_the_failure_count() -> None:
-    lab = due_lab()
-    now = lab.clock.now()
+    harness = due_harness()
+    now = harness.clock.now()
     earlier = FailureRecord(Reason.UNAVAILABLE, "vault was away", now, 3, now)
-    lab.faults.choose = lambda service, *_: Kind.ERROR if service == "vault" else None
-    report = reconcile(lab.context, lab.targets[0], previous_failure=earlier)
+    harness.faults.choose = lambda service, *_: Kind.ERROR if service == "vault" else None
+    report = reconcile(harness.context, harness.targets[0], previous_failure=earlier)
     assert (report.plan, report.snapshot, report.executed_actions) == (None, None, ())
     assert report.failure is not None
     assert report.failure.count == 4
@@ -144,25 +144,25 @@ def test_a_reconcile_that_cannot_observe_has_no_snapshot_and_continues_the_failu
 def test_the_higher_of_the_stored_and_the_cached_failure_count_is_continued(
     earlier: int | None, kept: int, count: int
 ) -> None:
-    lab = due_lab()
-    lab.faults.choose = lambda _service, name, _acts: Kind.ERROR if name == "get" else None
+    harness = due_harness()
+    harness.faults.choose = lambda _service, name, _acts: Kind.ERROR if name == "get" else None
     for _ in range(kept):
-        report = reconcile(lab.context, lab.targets[0])
+        report = reconcile(harness.context, harness.targets[0])
         assert report.failure is not None
-        lab.clock.advance(report.failure.next_try - lab.clock.now())
-    now = lab.clock.now()
+        harness.clock.advance(report.failure.next_try - harness.clock.now())
+    now = harness.clock.now()
     before = (
         FailureRecord(Reason.UNAVAILABLE, "", now, earlier, now) if earlier is not None else None
     )
-    report = reconcile(lab.context, lab.targets[0], previous_failure=before)
+    report = reconcile(harness.context, harness.targets[0], previous_failure=before)
     assert report.failure is not None
     assert report.failure.count == count
 
 
 def test_actions_executed_before_a_failure_are_in_the_report() -> None:
-    lab = Lab()
-    lab.faults.choose = nth("openrouter.get", 1, Kind.ERROR)
-    report = lab.run()
+    harness = EngineHarness()
+    harness.faults.choose = nth("openrouter.get", 1, Kind.ERROR)
+    report = harness.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAVAILABLE
     assert (report.executed_actions[0], report.executed_actions[-1]) == (UpdateLedger, RotateKey)
@@ -172,12 +172,12 @@ def test_actions_executed_before_a_failure_are_in_the_report() -> None:
 
 
 def test_a_missing_key_counts_as_invalid_while_its_probe_fails() -> None:
-    lab = Lab()
-    lab.run()
-    served = lab.served_hash()
+    harness = EngineHarness()
+    harness.run()
+    served = harness.served_hash()
     assert served is not None
-    lab.excused.add(served)
-    del lab.account.keys[served]
-    lab.faults.choose = lambda _service, name, _acts: Kind.ERROR if name == "whoami" else None
-    lab.run(full=True)
-    assert lab.context.fleet.dead_keys.dead_targets() == {"app"}
+    harness.excused.add(served)
+    del harness.account.keys[served]
+    harness.faults.choose = lambda _service, name, _acts: Kind.ERROR if name == "whoami" else None
+    harness.run(full=True)
+    assert harness.context.fleet.dead_keys.dead_targets() == {"app"}

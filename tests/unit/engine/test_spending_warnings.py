@@ -26,7 +26,7 @@ def test_each_spending_threshold_is_reported_once_per_period() -> None:
             began = get_limit_period_start(resets[event.target], year.now)
             told[event.target, began].append(event.share)
 
-    year.lab.trail.on_append = heard
+    year.harness.trail.on_append = heard
     for _ in range(12):
         year.live(year.now + timedelta(days=1), rotate=0.03)
         year.daemon.boot()  # it remembers nothing, as a cron job

@@ -35,7 +35,7 @@ from tests.unit.core.builders import (
     target,
 )
 from tests.unit.engine.actions.test_limits import TARGETS, WANTS
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 from tests.unit.engine.year import Year
 
 DAY = timedelta(days=1)
@@ -63,14 +63,14 @@ class Life:
 
     def __init__(self, seed: int) -> None:
         self.draw = random.Random(seed)
-        self.lab = Lab()
-        self.clock = self.lab.clock
+        self.harness = EngineHarness()
+        self.clock = self.harness.clock
         self.spent: dict[str, dict[datetime, float]] = defaultdict(lambda: defaultdict(float))
         self.truth: dict[str, dict[str, float]] = defaultdict(lambda: defaultdict(float))
         self.keys = (h(f"key {number}") for number in range(10_000))
         self.made_for: dict[str, str] = {}
         self.ledgers: dict[str, Ledger] = {}
-        self.processes = [self.lab.process, self.lab.another()]
+        self.processes = [self.harness.process, self.harness.another()]
 
     def add(self, name: str, *, history: float = 0.0) -> None:
         """Add a target: with a new key, or with one that others made and used before."""
@@ -169,7 +169,7 @@ def test_every_week_and_month_is_right_to_the_cent(seed: int) -> None:
         if step == 300:
             life.add("later")
         life.look()
-    context = life.lab.context
+    context = life.harness.context
     ended = {
         name: dict(spent)
         for name, spent in life.truth.items()
@@ -199,7 +199,7 @@ def test_the_full_engine_reports_a_week_to_the_cent() -> None:
     year.live(year.now + timedelta(hours=2))
     week = read_period_usage(year.daemon.context.ledgers, "2026-W10")
     assert week is not None
-    assert any(event.name == "key.delete" for _, event in year.lab.trail.lines)
+    assert any(event.name == "key.delete" for _, event in year.harness.trail.lines)
     for each in TARGETS:
         days = year.spent[each.name].items()
         truth = sum(amount for day, amount in days if day.isocalendar()[:2] == (2026, 10))
@@ -207,21 +207,21 @@ def test_the_full_engine_reports_a_week_to_the_cent() -> None:
 
 
 def test_a_deleted_keys_last_spending_comes_from_the_ledger_or_from_newer_stored_usage() -> None:
-    lab = Lab()
-    now, back = lab.clock.now(), h("B")
+    harness = EngineHarness()
+    now, back = harness.clock.now(), h("B")
     spent = SpendingReading(now, SpendCounters(8.0), SpendCounters(0.0))
     gone = quarantined(back, delete_claimed=True, spending=spent)
     book = ledger(retiring=(quarantined(back),), deleted=(gone,))
 
     def last_spent() -> Mapping[str, SpendingReading]:
         return build_ledger_only_snapshot(
-            lab.context, target(), snapshot(book).observed_ledger, now
+            harness.context, target(), snapshot(book).observed_ledger, now
         ).last_spending
 
     assert last_spent() == {back: spent}
     for listed_at, latest in ((now - DAY, spent), (now + DAY, replace(spent, seen_at=now + DAY))):
         listed = KeyUsage("app", replace(spent, seen_at=listed_at))
-        lab.context.fleet.usage.store(UsageSnapshot(listed_at, {}, keys={back[:16]: listed}))
+        harness.context.fleet.usage.store(UsageSnapshot(listed_at, {}, keys={back[:16]: listed}))
         assert last_spent() == {back: latest}
 
 
@@ -236,7 +236,7 @@ def test_a_month_without_any_poll_is_not_reported_with_another_months_spending()
             life.look(whole=True)
     life.clock.advance(datetime.fromisoformat("2026-05-04T12:00Z") - life.clock.now())
     life.look(whole=True)
-    assert read_period_usage(life.lab.context.ledgers, "2026-04") is None
+    assert read_period_usage(life.harness.context.ledgers, "2026-04") is None
 
 
 def test_usage_fields_from_a_newer_rotator_are_preserved() -> None:
@@ -244,41 +244,41 @@ def test_usage_fields_from_a_newer_rotator_are_preserved() -> None:
     life.add("svc")
     life.look(whole=True)
     path = "state/spend/so-far"
-    written = life.lab.vault.current(path) or {}
+    written = life.harness.vault.current(path) or {}
     written["targets"] = {
         name: [*figures, 0, 0, 0, 7.5] for name, figures in written["targets"].items()
     }
-    life.lab.vault.put(path, {**written, "currency": "USD"})
+    life.harness.vault.put(path, {**written, "currency": "USD"})
     life.use("svc", 3.0)
     life.clock.advance(DAY)
-    life.lab.process.boot()
+    life.harness.process.boot()
     life.look(whole=True)
-    found = life.lab.vault.current(path) or {}
+    found = life.harness.vault.current(path) or {}
     assert found["at"] != written["at"]
     assert found["targets"]["svc"][1] == 3.0
     assert found["currency"] == "USD"
 
 
 def test_the_current_report_has_each_customers_spending_limit_and_reset_time() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     key = issued(h("key"), credits=SpendCounters(9.0, 0.5, 1.0, 3.25))
     books = {"customers/acme": ledger(served=served(key.hash))}
     path = "state/spend/so-far"
-    keep(lab.context, books, {key.hash: key}, limit=20.0)
-    written = lab.vault.current(path) or {}
+    keep(harness.context, books, {key.hash: key}, limit=20.0)
+    written = harness.vault.current(path) or {}
     march = "2026-04-01T00:00:00.000Z"
     acme = {"spent": 3.25, "limit": 20.0, "until": march}
     assert written["allowances"] == {"customers/acme": acme}
-    lab.vault.put(path, {**written, "allowances": {"customers/acme": {**acme, "plan": "pro"}}})
-    lab.clock.advance(DAY)
-    lab.process.boot()
-    keep(lab.context, books, {key.hash: key}, limit=50.0)
-    written = lab.vault.current(path) or {}
+    harness.vault.put(path, {**written, "allowances": {"customers/acme": {**acme, "plan": "pro"}}})
+    harness.clock.advance(DAY)
+    harness.process.boot()
+    keep(harness.context, books, {key.hash: key}, limit=50.0)
+    written = harness.vault.current(path) or {}
     changed = {"spent": 3.25, "limit": 50.0, "until": march, "plan": "pro"}
     assert written["allowances"] == {"customers/acme": changed}, "a newer rotator wrote the plan"
-    lab.clock.advance(DAY)
-    keep(lab.context, books, {key.hash: key})
-    assert "allowances" not in (lab.vault.current(path) or {}), "it has no limit any more"
+    harness.clock.advance(DAY)
+    keep(harness.context, books, {key.hash: key})
+    assert "allowances" not in (harness.vault.current(path) or {}), "it has no limit any more"
 
 
 def _many(count: int, spent: SpendCounters) -> tuple[dict[str, Ledger], dict[str, IssuedKey]]:
@@ -291,72 +291,74 @@ def _many(count: int, spent: SpendCounters) -> tuple[dict[str, Ledger], dict[str
 @pytest.mark.slow
 def test_five_thousand_customers_with_limits_take_three_writes() -> None:
     """One for the public figures, and two for the books, whose six decimals do not fit into 1 MiB."""
-    lab = Lab()
+    harness = EngineHarness()
     books, keys = _many(5000, SpendCounters(1234.123456, 1.123456, 12.123456, 123.123456))
-    keep(lab.context, books, keys, limit=250.0)
-    assert lab.faults.calls.count("vault.write_ledger") == 3
-    lab.clock.advance(timedelta(hours=1))
-    keep(lab.context, books, keys, limit=250.0)
-    assert lab.faults.calls.count("vault.write_ledger") == 3, "nobody has spent anything since"
-    written = lab.vault.current("state/spend/so-far") or {}
+    keep(harness.context, books, keys, limit=250.0)
+    assert harness.faults.calls.count("vault.write_ledger") == 3
+    harness.clock.advance(timedelta(hours=1))
+    keep(harness.context, books, keys, limit=250.0)
+    assert harness.faults.calls.count("vault.write_ledger") == 3, "nobody has spent anything since"
+    written = harness.vault.current("state/spend/so-far") or {}
     assert len(written["allowances"]) == 5000
-    assert len(lab.vault.current("state/spend/keys")["parts"]) == 1
+    assert len(harness.vault.current("state/spend/keys")["parts"]) == 1
 
 
 def test_with_consuls_size_limit_a_long_report_is_split_into_parts() -> None:
-    lab, written = Lab(), list[str]()
-    lab.vault.max_version_bytes, lab.vault.on_write = 384 * 1024, written.append
-    keep(lab.context, *_many(5000, SpendCounters(1234.123456, 1.123456, 12.123456, 123.123456)))
-    first = lab.vault.current("state/spend/so-far") or {}
-    whole = read_chunked_document(lab.context.ledgers, "spend/so-far").document or {}
+    harness, written = EngineHarness(), list[str]()
+    harness.vault.max_version_bytes, harness.vault.on_write = 384 * 1024, written.append
+    keep(harness.context, *_many(5000, SpendCounters(1234.123456, 1.123456, 12.123456, 123.123456)))
+    first = harness.vault.current("state/spend/so-far") or {}
+    whole = read_chunked_document(harness.context.ledgers, "spend/so-far").document or {}
     assert len(first["targets"]) < len(whole["targets"]) == 5000
-    refused = lab.faults.calls.count("vault.write_ledger") - len(written)
+    refused = harness.faults.calls.count("vault.write_ledger") - len(written)
     assert refused == 1, "the size is remembered after one refusal"
 
 
 def test_a_report_with_additional_fields_from_a_newer_rotator_can_be_read() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     month = {"from": "2026-01-01T00:00:00Z", "to": "2026-02-01T00:00:00Z", "currency": "USD"}
-    lab.vault.put("state/spend/2026-01", {**month, "targets": {"svc": [1.5, 0.5, 7]}})
-    found = read_period_usage(lab.context.ledgers, "2026-01")
+    harness.vault.put("state/spend/2026-01", {**month, "targets": {"svc": [1.5, 0.5, 7]}})
+    found = read_period_usage(harness.context.ledgers, "2026-01")
     assert found is not None
     assert found.targets == {"svc": SpendAmount(1.5, 0.5)}
 
 
-def _books_of_many(lab: Lab, spent: float, month: float, limit: float | None = None) -> None:
+def _books_of_many(
+    harness: EngineHarness, spent: float, month: float, limit: float | None = None
+) -> None:
     """Keep the books of 10,001 customers, each of which has spent the same."""
     books, keys = _many(10_001, SpendCounters(spent, 0.0, 0.0, month))
-    keep(lab.context, books, keys, limit=limit)
+    keep(harness.context, books, keys, limit=limit)
 
 
 @pytest.mark.slow
 def test_a_report_that_needs_several_parts_is_complete_after_a_failed_write_is_retried() -> None:
-    lab = Lab()
-    _books_of_many(lab, 1.0, 1.0)
-    lab.clock.advance(31 * DAY)
-    lab.process.boot()
-    lab.faults.choose = nth("vault.write_ledger", 2, Kind.ERROR)  # after one part of the month
-    _books_of_many(lab, 3.0, 0.5)
-    assert lab.faults.hit
-    assert read_period_usage(lab.context.ledgers, "2026-03") is None
-    _books_of_many(lab, 3.0, 0.5)
-    month = read_period_usage(lab.context.ledgers, "2026-03")
+    harness = EngineHarness()
+    _books_of_many(harness, 1.0, 1.0)
+    harness.clock.advance(31 * DAY)
+    harness.process.boot()
+    harness.faults.choose = nth("vault.write_ledger", 2, Kind.ERROR)  # after one part of the month
+    _books_of_many(harness, 3.0, 0.5)
+    assert harness.faults.hit
+    assert read_period_usage(harness.context.ledgers, "2026-03") is None
+    _books_of_many(harness, 3.0, 0.5)
+    month = read_period_usage(harness.context.ledgers, "2026-03")
     assert month is not None
     assert len(month.targets) == 10_001
     assert set(month.targets.values()) == {SpendAmount(2.5)}
-    first = lab.vault.current("state/spend/2026-03") or {}
+    first = harness.vault.current("state/spend/2026-03") or {}
     assert len(first["targets"]) == 10_000, "release 2 can read these"
 
 
 @pytest.mark.slow
 def test_each_customers_limit_is_in_exactly_one_part_of_a_split_report() -> None:
-    lab = Lab()
-    _books_of_many(lab, 3.0, 0.5, limit=20.0)
+    harness = EngineHarness()
+    _books_of_many(harness, 3.0, 0.5, limit=20.0)
     path = "state/spend/so-far"
-    first = lab.vault.current(path) or {}
+    first = harness.vault.current(path) or {}
     assert len(first["targets"]) == 10_000, "release 2 can read these"
-    others = [lab.vault.current(f"{path}.{2 + n}") or {} for n in range(len(first["parts"]))]
+    others = [harness.vault.current(f"{path}.{2 + n}") or {} for n in range(len(first["parts"]))]
     found = [name for part in (first, *others) for name in part["allowances"]]
     assert len(found) == len(set(found)) == 10_001
-    whole = read_chunked_document(lab.context.ledgers, "spend/so-far").document or {}
+    whole = read_chunked_document(harness.context.ledgers, "spend/so-far").document or {}
     assert len(whole["allowances"]) == len(whole["targets"]) == 10_001

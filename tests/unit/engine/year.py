@@ -19,7 +19,7 @@ from rotator.engine.usage import save_usage
 from rotator.sandbox.openrouter import OpenRouterAccount
 from tests.support.fakes.faults import Kind, ProcessDeath
 from tests.support.fakes.sandbox import SandboxIssuer
-from tests.unit.engine.harness import Lab, Process
+from tests.unit.engine.harness import EngineHarness, Process
 
 _HOUR = timedelta(hours=1)
 _MINUTE = timedelta(minutes=1)
@@ -34,7 +34,7 @@ _USAGE_FIELDS = [
 
 
 class Daemon(Process):
-    """A process that uses the simulated account instead of the lab's fake account."""
+    """A process that uses the simulated account instead of the harness's fake account."""
 
     world: Year
 
@@ -73,9 +73,11 @@ class Year:
         crash_rate: float = 0,
     ) -> None:
         self.rng = random.Random(seed)
-        self.lab = Lab(targets)
-        self.lab.trail.on_append = lambda _: None  # the lab's checker watches another account
-        self.lab.clock.on_advance = lambda: None
+        self.harness = EngineHarness(targets)
+        self.harness.trail.on_append = lambda _: (
+            None
+        )  # the harness's checker watches another account
+        self.harness.clock.on_advance = lambda: None
         self.wants = wants
         self.crash_rate = crash_rate
         self.spent: dict[str, dict[date, float]] = defaultdict(lambda: defaultdict(float))
@@ -87,22 +89,22 @@ class Year:
         self.on_spend: Callable[[Target, float], None] = lambda *_: None
         self.on_rejection: Callable[[Target], None] = lambda _: None
         self.crashes: dict[str, int] = defaultdict(int)
-        self.account = OpenRouterAccount(now=self.lab.clock.now, rng=self.rng)
+        self.account = OpenRouterAccount(now=self.harness.clock.now, rng=self.rng)
         self.management_key = self.account.add_management_key()
         self._last_usage: dict[str, dict[str, Any]] = {}
         self._reports: dict[str, ReconcileReport] = {}
         self._keys_in_use: dict[str, list[str]] = defaultdict(list)
         Daemon.world = self
-        self.daemon = Daemon(self.lab, "daemon")
+        self.daemon = Daemon(self.harness, "daemon")
 
     @property
     def now(self) -> datetime:
-        return self.lab.clock.now()
+        return self.harness.clock.now()
 
     def configure(self, *targets: Target) -> None:
         """Change the configuration. The daemon then reconciles the new and changed targets."""
-        unchanged = {target.name for target in {*self.lab.targets}.intersection(targets)}
-        self.lab.targets = targets
+        unchanged = {target.name for target in {*self.harness.targets}.intersection(targets)}
+        self.harness.targets = targets
         self.daemon.context.fleet.configure(targets)
         self._reports = {
             name: report for name, report in self._reports.items() if name in unchanged
@@ -139,9 +141,9 @@ class Year:
             until_window = 24 * _HOUR - before - since_midnight
             is_near_midnight = until_window <= timedelta() or since_midnight < after
             gap = 5 * _MINUTE if is_near_midnight else min(self.poll_interval, until_window)
-            for target in self.lab.targets:
+            for target in self.harness.targets:
                 self._spend(target, gap / _HOUR)
-            self.lab.clock.advance(gap)
+            self.harness.clock.advance(gap)
             try:
                 self._poll_and_reconcile()
                 self.longest_poll_gap, polled_at = (
@@ -149,7 +151,7 @@ class Year:
                     self.now,
                 )
                 self.on_poll()
-                for target in self.lab.targets:
+                for target in self.harness.targets:
                     if self.rng.random() < rotate:
                         self._reconcile(target, request=OperatorRequest())
             except ProcessDeath:
@@ -160,7 +162,7 @@ class Year:
         """Poll the key listing and reconcile what changed or is due. Resync after a restart."""
         context = self.daemon.context
         if not self._reports:
-            reports = resync(context, self.lab.targets).reports
+            reports = resync(context, self.harness.targets).reports
             self._reports = {report.target.name: report for report in reports}
             return
         snapshots = [
@@ -172,7 +174,7 @@ class Year:
             usage is None or usage.observed_at < get_limit_period_start("daily", self.now)
         ):
             save_usage(context, snapshots, listing)
-        for target in self.lab.targets:
+        for target in self.harness.targets:
             report = self._reports.get(target.name)
             wake_at = report.wake_at if report is not None else self.now
             if target.name in changed:
@@ -187,7 +189,7 @@ class Year:
 
     def _spend(self, target: Target, hours: float) -> None:
         """Spend with the served key, and for a while with the previous one, within their limits."""
-        served = self.lab.served_hash(target.secret.path)
+        served = self.harness.served_hash(target.secret.path)
         used = self._keys_in_use[target.name]
         if served is not None and served not in used:
             used[:] = [*used, served][-2:]
@@ -218,4 +220,4 @@ class Year:
 
     def limits_set(self) -> int:
         """Return how often a key's limit was changed."""
-        return sum(event.name == "key.limit" for _, event in self.lab.trail.lines) // 2
+        return sum(event.name == "key.limit" for _, event in self.harness.trail.lines) // 2

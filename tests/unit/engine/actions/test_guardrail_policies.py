@@ -34,7 +34,7 @@ from tests.unit.engine.actions.test_attachments import (
     served,
     take_out,
 )
-from tests.unit.engine.harness import PATH, Lab
+from tests.unit.engine.harness import PATH, EngineHarness
 
 BUDGET = Attachment(AttachmentKind.BUDGET_POLICY, "five-dollars")
 MODELS = Attachment(AttachmentKind.MODEL_AVAILABILITY_POLICY, "approved-models")
@@ -43,156 +43,156 @@ REPLACED_MIRROR = Attachment(AttachmentKind.BUDGET_POLICY, "synced-budget")
 TAGS = (KeyTag("team", "search"), KeyTag("production"))
 
 
-def with_everything() -> Lab:
+def with_everything() -> EngineHarness:
     """Return a target whose key has tags, lists, and a guardrail whose budget a policy replaces."""
-    lab = adopted(*ALL, BUDGET, MODELS, MIRROR)
-    lab.account.policies[REPLACED_MIRROR] = frozenset()
-    lab.account.mirrors[STRICT] = frozenset({MIRROR, REPLACED_MIRROR})
-    lab.account.change(served(lab), tags=TAGS)
-    return lab
+    harness = adopted(*ALL, BUDGET, MODELS, MIRROR)
+    harness.account.policies[REPLACED_MIRROR] = frozenset()
+    harness.account.mirrors[STRICT] = frozenset({MIRROR, REPLACED_MIRROR})
+    harness.account.change(served(harness), tags=TAGS)
+    return harness
 
 
-def stored(lab: Lab) -> dict:
-    return encode_ledger(lab.ledger())["served"]
+def stored(harness: EngineHarness) -> dict:
+    return encode_ledger(harness.ledger())["served"]
 
 
-def recover(lab: Lab) -> None:
-    lab.faults.choose = lambda *_: None
-    lab.live(2 * HOUR)
+def recover(harness: EngineHarness) -> None:
+    harness.faults.choose = lambda *_: None
+    harness.live(2 * HOUR)
 
 
 def test_a_new_key_has_the_policies_and_tags_of_the_old_key() -> None:
-    lab = with_everything()
-    old = served(lab)
-    lab.run(demand=NOW)
-    assert served(lab) != old
-    assert attached(lab) == {*ALL, BUDGET, MODELS, MIRROR}
-    assert lab.account.keys[served(lab)].tags == TAGS
+    harness = with_everything()
+    old = served(harness)
+    harness.run(demand=NOW)
+    assert served(harness) != old
+    assert attached(harness) == {*ALL, BUDGET, MODELS, MIRROR}
+    assert harness.account.keys[served(harness)].tags == TAGS
 
 
 def test_policies_are_stored_apart_from_the_kinds_that_release_4_knows() -> None:
-    lab = with_everything()
-    lab.run(demand=NOW)
-    assert {place["kind"] for place in stored(lab)["attached"]} == {place.kind for place in ALL}
-    assert [place["id"] for place in stored(lab)["policies"]] == [BUDGET.id, MODELS.id]
-    assert decode_ledger(encode_ledger(lab.ledger())) == lab.ledger()
+    harness = with_everything()
+    harness.run(demand=NOW)
+    assert {place["kind"] for place in stored(harness)["attached"]} == {place.kind for place in ALL}
+    assert [place["id"] for place in stored(harness)["policies"]] == [BUDGET.id, MODELS.id]
+    assert decode_ledger(encode_ledger(harness.ledger())) == harness.ledger()
 
 
 def test_a_key_with_only_a_guardrail_needs_no_new_ledger_field() -> None:
-    lab = adopted(GUARDRAIL, MIRROR)
-    lab.account.mirrors[STRICT] = frozenset({MIRROR})
-    lab.run(demand=NOW)
-    assert attached(lab) == {GUARDRAIL, MIRROR}
-    assert "policies" not in stored(lab)
-    assert "tags" not in stored(lab)["terms"]
+    harness = adopted(GUARDRAIL, MIRROR)
+    harness.account.mirrors[STRICT] = frozenset({MIRROR})
+    harness.run(demand=NOW)
+    assert attached(harness) == {GUARDRAIL, MIRROR}
+    assert "policies" not in stored(harness)
+    assert "tags" not in stored(harness)["terms"]
 
 
 def test_a_mirror_that_was_assigned_without_its_guardrail_is_copied() -> None:
-    lab = adopted(MIRROR)
-    lab.account.mirrors[STRICT] = frozenset({MIRROR})
-    lab.run(demand=NOW)
-    assert attached(lab) == {MIRROR}
+    harness = adopted(MIRROR)
+    harness.account.mirrors[STRICT] = frozenset({MIRROR})
+    harness.run(demand=NOW)
+    assert attached(harness) == {MIRROR}
 
 
 def test_a_newly_configured_guardrail_replaces_mirrors_but_not_the_keys_own_policy() -> None:
-    lab = configured(STRICT)
-    put(lab, served(lab), GUARDRAIL, MIRROR, BUDGET)
+    harness = configured(STRICT)
+    put(harness, served(harness), GUARDRAIL, MIRROR, BUDGET)
     filters = replace(MIRROR, id="other-filters")
-    lab.account.policies |= {filters: frozenset(), REPLACED_MIRROR: frozenset()}
-    lab.account.mirrors = {
+    harness.account.policies |= {filters: frozenset(), REPLACED_MIRROR: frozenset()}
+    harness.account.mirrors = {
         STRICT: frozenset({MIRROR}),
         OTHER: frozenset({filters, REPLACED_MIRROR}),
     }
-    lab.clock.advance(HOUR / 20)
-    configured(OTHER, lab)
+    harness.clock.advance(HOUR / 20)
+    configured(OTHER, harness)
     expected = {replace(GUARDRAIL, id=OTHER), filters, BUDGET}
-    assert attached(lab) == expected
-    lab.run(demand=NOW)
-    assert attached(lab) == expected
+    assert attached(harness) == expected
+    harness.run(demand=NOW)
+    assert attached(harness) == expected
 
 
 @pytest.mark.parametrize("call", ["policies", "assignment"])
 def test_no_key_is_created_while_the_old_keys_policies_are_unknown(call: str) -> None:
-    lab = adopted(BUDGET)
-    fail(lab, call)
-    assert lab.run(demand=NOW).failure is not None
-    assert lab.account.minted == 1
+    harness = adopted(BUDGET)
+    fail(harness, call)
+    assert harness.run(demand=NOW).failure is not None
+    assert harness.account.minted == 1
 
 
 def test_a_key_that_cannot_get_a_policy_is_not_published() -> None:
-    lab = adopted(BUDGET)
-    old = served(lab)
-    fail(lab, "attach", kind=Kind.REFUSED)
-    lab.run(demand=NOW)
-    assert served(lab) == old
-    assert lab.ledger().failure.reason is Reason.NOT_GUARDED
+    harness = adopted(BUDGET)
+    old = served(harness)
+    fail(harness, "attach", kind=Kind.REFUSED)
+    harness.run(demand=NOW)
+    assert served(harness) == old
+    assert harness.ledger().failure.reason is Reason.NOT_GUARDED
 
 
 @pytest.mark.parametrize("calls", [READS, ("policies",), ("assignment",), ("attach",)])
 def test_an_emergency_does_not_wait_and_the_policy_follows(calls: tuple[str, ...]) -> None:
-    lab = adopted(BUDGET)
-    old, began = served(lab), lab.clock.monotonic()
-    fail(lab, *calls)
-    leak(lab)
-    assert not lab.account.accepts(old)
-    assert lab.clock.monotonic() - began <= EMERGENCY_WAIT_SECONDS
-    assert attached(lab) == set()
-    assert Reason.UNGUARDED in findings(lab)
-    lab.process.boot()
-    recover(lab)
-    assert attached(lab) == {BUDGET}
-    assert Reason.UNGUARDED not in findings(lab)
+    harness = adopted(BUDGET)
+    old, began = served(harness), harness.clock.monotonic()
+    fail(harness, *calls)
+    leak(harness)
+    assert not harness.account.accepts(old)
+    assert harness.clock.monotonic() - began <= EMERGENCY_WAIT_SECONDS
+    assert attached(harness) == set()
+    assert Reason.UNGUARDED in findings(harness)
+    harness.process.boot()
+    recover(harness)
+    assert attached(harness) == {BUDGET}
+    assert Reason.UNGUARDED not in findings(harness)
 
 
 def test_an_emergency_that_cannot_read_policies_still_attaches_the_guardrail() -> None:
-    lab = adopted(GUARDRAIL, BUDGET)
-    fail(lab, "policies")
-    leak(lab)
-    assert attached(lab) == {GUARDRAIL}
+    harness = adopted(GUARDRAIL, BUDGET)
+    fail(harness, "policies")
+    leak(harness)
+    assert attached(harness) == {GUARDRAIL}
 
 
 def test_the_replacement_of_a_deleted_key_gets_its_policies_and_tags() -> None:
-    lab = with_everything()
-    lab.run(demand=NOW)
-    gone = served(lab)
-    lab.excused.add(gone)
-    take_out(lab, gone)
-    del lab.account.keys[gone]
-    lab.live(HOUR)
-    assert attached(lab) == {*ALL, BUDGET, MODELS, MIRROR}
-    assert lab.account.keys[served(lab)].tags == TAGS
+    harness = with_everything()
+    harness.run(demand=NOW)
+    gone = served(harness)
+    harness.excused.add(gone)
+    take_out(harness, gone)
+    del harness.account.keys[gone]
+    harness.live(HOUR)
+    assert attached(harness) == {*ALL, BUDGET, MODELS, MIRROR}
+    assert harness.account.keys[served(harness)].tags == TAGS
 
 
 def test_a_rollback_serves_no_key_with_fewer_policies() -> None:
-    lab = adopted(BUDGET)
-    old = served(lab)
-    lab.run(demand=NOW)
-    take_out(lab, old)
-    lab.run(demand=OperatorRequest(rollback=RollbackSelection(old)))
-    assert (served(lab), attached(lab)) == (old, {BUDGET})
+    harness = adopted(BUDGET)
+    old = served(harness)
+    harness.run(demand=NOW)
+    take_out(harness, old)
+    harness.run(demand=OperatorRequest(rollback=RollbackSelection(old)))
+    assert (served(harness), attached(harness)) == (old, {BUDGET})
 
 
 @pytest.mark.parametrize("chosen", [set(), {replace(BUDGET, id="ten-dollars")}])
 def test_a_policy_that_an_operator_changed_or_removed_stays_so(chosen: set[Attachment]) -> None:
-    lab = adopted(BUDGET)
-    lab.run(demand=NOW)
-    put(lab, served(lab), *chosen)
-    lab.process.boot()
-    lab.live(3 * HOUR)
-    assert attached(lab) == chosen
-    lab.run(demand=NOW)
-    assert attached(lab) == chosen
+    harness = adopted(BUDGET)
+    harness.run(demand=NOW)
+    put(harness, served(harness), *chosen)
+    harness.process.boot()
+    harness.live(3 * HOUR)
+    assert attached(harness) == chosen
+    harness.run(demand=NOW)
+    assert attached(harness) == chosen
 
 
 def test_policies_are_listed_once_a_minute_and_an_overlooked_one_follows() -> None:
-    lab = adopted()
-    lab.run(demand=NOW)
-    put(lab, served(lab), BUDGET)
-    lab.run(demand=NOW)
-    assert lab.faults.calls.count("openrouter.policies") == 1
-    assert "openrouter.assignment" not in lab.faults.calls
-    lab.live(2 * HOUR)
-    assert attached(lab) == {BUDGET}
+    harness = adopted()
+    harness.run(demand=NOW)
+    put(harness, served(harness), BUDGET)
+    harness.run(demand=NOW)
+    assert harness.faults.calls.count("openrouter.policies") == 1
+    assert "openrouter.assignment" not in harness.faults.calls
+    harness.live(2 * HOUR)
+    assert attached(harness) == {BUDGET}
 
 
 @pytest.mark.parametrize(
@@ -202,110 +202,110 @@ def test_policies_are_listed_once_a_minute_and_an_overlooked_one_follows() -> No
 def test_without_permission_a_key_that_is_known_to_have_a_policy_is_not_replaced(
     policy: Attachment, known: bool, rotates: bool
 ) -> None:
-    lab = adopted(policy)
+    harness = adopted(policy)
     if known:
-        lab.run(demand=NOW)
-    old = served(lab)
-    lab.account.withheld.add(policy.kind)
-    lab.run(demand=NOW)
-    assert (served(lab) != old) is rotates
-    assert describe_missing_permissions(lab.context) is not None
+        harness.run(demand=NOW)
+    old = served(harness)
+    harness.account.withheld.add(policy.kind)
+    harness.run(demand=NOW)
+    assert (served(harness) != old) is rotates
+    assert describe_missing_permissions(harness.context) is not None
 
 
 def test_an_emergency_omits_tags_that_are_rejected() -> None:
-    lab = with_everything()
-    old, check = served(lab), lab.account.on_make
+    harness = with_everything()
+    old, check = served(harness), harness.account.on_make
 
     def refuse_tags(new: NewKeySpec) -> None:
         if new.tags:
             raise RejectedError("openrouter", "create key", "too many distinct tags", status=400)
         check(new)
 
-    lab.account.on_make = refuse_tags
-    assert "remove them from the old key" in lab.run(demand=NOW).failure.detail
-    assert served(lab) == old
-    leak(lab)
-    assert served(lab) != old
-    assert not lab.account.accepts(old)
+    harness.account.on_make = refuse_tags
+    assert "remove them from the old key" in harness.run(demand=NOW).failure.detail
+    assert served(harness) == old
+    leak(harness)
+    assert served(harness) != old
+    assert not harness.account.accepts(old)
 
 
 @pytest.mark.parametrize("place", [GUARDRAIL, BUDGET])
 def test_a_400_for_a_key_that_was_just_created_is_retried(place: Attachment) -> None:
-    lab = adopted(place)
+    harness = adopted(place)
     method = "assign_policy" if place.kind.is_policy else "attach"
-    attach, visible_at = getattr(lab.account, method), lab.clock.monotonic() + 5
+    attach, visible_at = getattr(harness.account, method), harness.clock.monotonic() + 5
 
     def lagging(key: str, to: Attachment) -> None:
-        if lab.clock.monotonic() < visible_at:
+        if harness.clock.monotonic() < visible_at:
             raise RejectedError("openrouter", "attach a key", "unknown key", status=400)
         attach(key, to)
 
-    setattr(lab.account, method, lagging)
-    old = served(lab)
-    lab.run(demand=NOW)
-    assert served(lab) != old
-    assert (attached(lab), lab.account.minted) == ({place}, 2)
+    setattr(harness.account, method, lagging)
+    old = served(harness)
+    harness.run(demand=NOW)
+    assert served(harness) != old
+    assert (attached(harness), harness.account.minted) == ({place}, 2)
 
 
 @pytest.mark.parametrize("fails", [False, True])
 def test_an_old_key_leaves_its_guardrail_right_before_it_is_deleted(fails: bool) -> None:
-    lab = adopted(GUARDRAIL)
-    old, at_delete, check = served(lab), [], lab.account.on_delete
-    lab.account.on_delete = lambda key: (at_delete.append(attached(lab, key)), check(key))
-    lab.run(demand=NOW)
-    fail(lab, *(["detach"] if fails else []))
-    lab.live(8 * HOUR)
-    assert lab.account.deleted == [old]
+    harness = adopted(GUARDRAIL)
+    old, at_delete, check = served(harness), [], harness.account.on_delete
+    harness.account.on_delete = lambda key: (at_delete.append(attached(harness, key)), check(key))
+    harness.run(demand=NOW)
+    fail(harness, *(["detach"] if fails else []))
+    harness.live(8 * HOUR)
+    assert harness.account.deleted == [old]
     assert at_delete == [{GUARDRAIL} if fails else set()]
 
 
 def test_a_key_that_is_put_back_after_a_failed_delete_gets_its_guardrail_again() -> None:
-    lab = adopted(GUARDRAIL)
-    lab.run(demand=NOW)
-    lab.live(8 * HOUR)
-    old, fields = served(lab), lab.vault.current(PATH)
-    lab.run(demand=NOW)
-    fail(lab, "delete")
-    lab.live(8 * HOUR)
-    assert attached(lab, old) == set()
-    lab.excused.add(old)
-    lab.vault.put(PATH, fields)
-    recover(lab)
-    assert (served(lab), attached(lab)) == (old, {GUARDRAIL})
+    harness = adopted(GUARDRAIL)
+    harness.run(demand=NOW)
+    harness.live(8 * HOUR)
+    old, fields = served(harness), harness.vault.current(PATH)
+    harness.run(demand=NOW)
+    fail(harness, "delete")
+    harness.live(8 * HOUR)
+    assert attached(harness, old) == set()
+    harness.excused.add(old)
+    harness.vault.put(PATH, fields)
+    recover(harness)
+    assert (served(harness), attached(harness)) == (old, {GUARDRAIL})
 
 
 def test_a_crash_after_an_emergency_publish_does_not_lose_policies() -> None:
-    lab = adopted(BUDGET)
-    lab.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
-    leak(lab)
-    recover(lab)
-    lab.run(demand=NOW)
-    assert attached(lab) == {BUDGET}
+    harness = adopted(BUDGET)
+    harness.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
+    leak(harness)
+    recover(harness)
+    harness.run(demand=NOW)
+    assert attached(harness) == {BUDGET}
 
 
 @pytest.mark.parametrize("calls", [READS, ("attach",)])
 @pytest.mark.parametrize("emergency", [False, True])
 def test_the_successor_of_an_unguarded_key_gets_what_that_key_should_have_had(calls, emergency):
-    lab = adopted(GUARDRAIL, BUDGET)
-    fail(lab, *calls)
-    leak(lab)
-    assert attached(lab) == set()
-    lab.faults.choose = lambda *_: None
-    lab.clock.advance(HOUR / 60)
-    leak(lab) if emergency else lab.run(demand=NOW)
-    assert lab.account.minted == 3
-    assert attached(lab) == {GUARDRAIL, BUDGET}
+    harness = adopted(GUARDRAIL, BUDGET)
+    fail(harness, *calls)
+    leak(harness)
+    assert attached(harness) == set()
+    harness.faults.choose = lambda *_: None
+    harness.clock.advance(HOUR / 60)
+    leak(harness) if emergency else harness.run(demand=NOW)
+    assert harness.account.minted == 3
+    assert attached(harness) == {GUARDRAIL, BUDGET}
 
 
 @pytest.mark.parametrize("kind", [Kind.ERROR, Kind.DIE_AFTER])
 def test_a_fault_during_a_change_of_the_guardrail_does_not_lose_the_keys_own_policy(kind):
-    lab = configured(STRICT)
-    put(lab, served(lab), GUARDRAIL, MIRROR, BUDGET)
-    lab.account.policies |= {REPLACED_MIRROR: frozenset()}
-    lab.account.mirrors = {STRICT: frozenset({MIRROR}), OTHER: frozenset({REPLACED_MIRROR})}
-    lab.clock.advance(HOUR / 20)
-    lab.run(demand=NOW)
-    lab.live(8 * HOUR)
+    harness = configured(STRICT)
+    put(harness, served(harness), GUARDRAIL, MIRROR, BUDGET)
+    harness.account.policies |= {REPLACED_MIRROR: frozenset()}
+    harness.account.mirrors = {STRICT: frozenset({MIRROR}), OTHER: frozenset({REPLACED_MIRROR})}
+    harness.clock.advance(HOUR / 20)
+    harness.run(demand=NOW)
+    harness.live(8 * HOUR)
     attaches = count(1)
 
     def after_the_guardrail(_service, name, _number):
@@ -314,8 +314,8 @@ def test_a_fault_during_a_change_of_the_guardrail_does_not_lose_the_keys_own_pol
         is_first = next(attaches) == 1
         return kind if is_first == (kind is Kind.DIE_AFTER) else None
 
-    lab.faults.choose = after_the_guardrail
-    configured(OTHER, lab)
-    assert BUDGET not in attached(lab)
-    recover(lab)
-    assert BUDGET in attached(lab)
+    harness.faults.choose = after_the_guardrail
+    configured(OTHER, harness)
+    assert BUDGET not in attached(harness)
+    recover(harness)
+    assert BUDGET in attached(harness)

@@ -19,7 +19,7 @@ from rotator.engine.observation.observe import observe
 from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import TransientError
 from rotator.services.status_query import StatusRow
-from tests.unit.engine.harness import POLICY, Lab, operation
+from tests.unit.engine.harness import POLICY, EngineHarness, operation
 
 LIFE = timedelta(hours=26)
 """Two rotations, and the end of the first old key."""
@@ -44,25 +44,25 @@ class Heard:
         self.calls.append((event, facts["key"]))
 
 
-def lab_with(heard: Heard) -> Lab:
-    lab = Lab()
-    lab.process.context = replace(lab.context, hooks=heard)
-    return lab
+def harness_with(heard: Heard) -> EngineHarness:
+    harness = EngineHarness()
+    harness.process.context = replace(harness.context, hooks=heard)
+    return harness
 
 
-def published(lab: Lab) -> list[str | None]:
+def published(harness: EngineHarness) -> list[str | None]:
     """Return the keys that were published, in order."""
-    events = lab.trail.events("secret.publish")
+    events = harness.trail.events("secret.publish")
     return [each.key_hash for each in events if each.result is not None]
 
 
 def test_hooks_run_once_for_each_new_key_and_before_each_old_key_is_disabled() -> None:
     heard = Heard()
-    lab = lab_with(heard)
-    lab.live(LIFE)
-    lab.come_to_rest()
+    harness = harness_with(heard)
+    harness.live(LIFE)
+    harness.come_to_rest()
     news = [key for event, key in heard.calls if event is HookEvent.PUBLISHED]
-    assert news == published(lab)
+    assert news == published(harness)
     assert len(news) > 2
     gone = [key for event, key in heard.calls if event is HookEvent.BEFORE_DISABLE]
     assert gone == news[: len(gone)]
@@ -72,64 +72,70 @@ def test_hooks_run_once_for_each_new_key_and_before_each_old_key_is_disabled() -
 @pytest.mark.parametrize("event", HookEvent)
 def test_an_old_key_stays_until_the_hook_succeeds(event: HookEvent) -> None:
     heard = Heard(fail=frozenset({event}))
-    lab = lab_with(heard)
-    lab.live(LIFE)
-    assert all(lab.account.accepts(each or "") for each in published(lab))
-    ledger = lab.ledger()
+    harness = harness_with(heard)
+    harness.live(LIFE)
+    assert all(harness.account.accepts(each or "") for each in published(harness))
+    ledger = harness.ledger()
     assert ledger is not None
     assert ledger.failure is not None
     assert ledger.failure.reason is Reason.HOOK_FAILED
     heard.fail = frozenset()
-    lab.come_to_rest()
+    harness.come_to_rest()
     assert heard.calls
 
 
 def test_a_manual_rotation_reports_a_failed_hook() -> None:
-    lab = lab_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
-    outcome = rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(names_target=True))
+    harness = harness_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
+    outcome = rotate_key(
+        operation(harness.context, harness.targets[0]), OperatorRequest(names_target=True)
+    )
     assert outcome.verdict is ResultCode.ROTATED
     assert "A hook failed" in outcome.detail
     assert "exit code 1" in outcome.detail
 
 
 def test_the_plan_says_that_a_failed_hook_runs_again() -> None:
-    lab = lab_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
-    lab.run()
-    lab.clock.advance(timedelta(minutes=1))
-    snapshot = observe(lab.context, lab.targets[0], may_read_values=False).snapshot
+    harness = harness_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
+    harness.run()
+    harness.clock.advance(timedelta(minutes=1))
+    snapshot = observe(harness.context, harness.targets[0], may_read_values=False).snapshot
     chosen = plan_target(snapshot)
     row = StatusRow(build_target_status(snapshot, chosen), chosen)
     assert describe_next_step(row) == "run the hooks (not_announced)"
 
 
 def test_a_hook_that_always_fails_does_not_stop_rotations() -> None:
-    lab = lab_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
-    lab.targets = (replace(lab.targets[0], key=KeySettings(expires_in=timedelta(hours=20))),)
-    lab.live(timedelta(days=3))
-    assert lab.account.accepts(lab.served_hash() or "")
-    assert len(published(lab)) >= 5
+    harness = harness_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
+    harness.targets = (
+        replace(harness.targets[0], key=KeySettings(expires_in=timedelta(hours=20))),
+    )
+    harness.live(timedelta(days=3))
+    assert harness.account.accepts(harness.served_hash() or "")
+    assert len(published(harness)) >= 5
 
 
 def test_a_leaked_key_does_not_wait_for_a_hook() -> None:
     heard = Heard(fail=frozenset(HookEvent))
-    lab = lab_with(heard)
-    lab.run(full=True)
-    leaked = lab.served_hash() or ""
-    lab.excused.add(leaked)
-    outcome = rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
+    harness = harness_with(heard)
+    harness.run(full=True)
+    leaked = harness.served_hash() or ""
+    harness.excused.add(leaked)
+    outcome = rotate_key(
+        operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True)
+    )
     assert outcome.new is not None
-    assert not lab.account.accepts(leaked)
+    assert not harness.account.accepts(leaked)
 
 
 def test_a_new_hook_does_not_run_for_keys_that_were_already_published() -> None:
-    lab = Lab()
-    lab.run(full=True)
+    harness = EngineHarness()
+    harness.run(full=True)
     heard = Heard()
-    lab.process.context = replace(lab.context, hooks=heard)
-    lab.live(POLICY.grace)
+    harness.process.context = replace(harness.context, hooks=heard)
+    harness.live(POLICY.grace)
     assert not heard.calls
     assert (
-        rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest()).new
-        == lab.served_hash()
+        rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest()).new
+        == harness.served_hash()
     )
-    assert heard.calls == [(HookEvent.PUBLISHED, lab.served_hash())]
+    assert heard.calls == [(HookEvent.PUBLISHED, harness.served_hash())]

@@ -17,7 +17,7 @@ from rotator.engine.observation.observe import observe, satisfy_needs
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind
 from tests.support.tiers import FULL
-from tests.unit.engine.harness import POLICY, Lab, target
+from tests.unit.engine.harness import POLICY, EngineHarness, target
 from tests.unit.engine.year import Daemon, Year
 
 LIMITS: dict[LimitReset | None, float] = {
@@ -79,7 +79,7 @@ def test_spending_just_before_a_create_is_deducted_at_the_next_listing() -> None
     life = next(each for each in TARGETS if each.name == "life-busy")
     year = Year((life,), {life.name: 0.0})
     year.live(year.now + timedelta(hours=2))
-    first = year.lab.served_hash(life.secret.path)
+    first = year.harness.served_hash(life.secret.path)
     assert first is not None
 
     def spend(_service: str, name: str, _acts: bool) -> None:
@@ -88,7 +88,7 @@ def test_spending_just_before_a_create_is_deducted_at_the_next_listing() -> None
 
     year.daemon.faults.choose = spend
     year.live(year.now + timedelta(hours=1), rotate=1.0)
-    second = year.lab.served_hash(life.secret.path)
+    second = year.harness.served_hash(life.secret.path)
     assert second not in (None, first)
     assert year.account._keys[second].limit == 500.0
     year.live(year.now + timedelta(hours=1))
@@ -121,11 +121,11 @@ def test_a_rejected_limit_update_does_not_block_rotations() -> None:
     year.daemon.faults.choose = lambda _, name, __: Kind.REFUSED if name == "limit" else None
     lower = replace(TARGETS[0], key=replace(TARGETS[0].key, limit=5.0))
     year.configure(lower)
-    first = year.lab.served_hash(lower.secret.path)
+    first = year.harness.served_hash(lower.secret.path)
     year.live(year.now + timedelta(days=6))
-    ledger = year.lab.ledger(lower.name)
+    ledger = year.harness.ledger(lower.name)
     assert ledger is not None
-    assert year.lab.served_hash(lower.secret.path) != first, "its key is rotated"
+    assert year.harness.served_hash(lower.secret.path) != first, "its key is rotated"
     assert len(ledger.retiring) <= 1
     tried = year.daemon.faults.calls.count("openrouter.limit")
     assert 24 < tried < 150, "about once an hour"
@@ -145,7 +145,7 @@ def test_a_key_over_its_limit_is_disabled_within_one_poll_and_enabled_after_the_
 
     def looked() -> None:
         for each in targets:
-            served = year.lab.served_hash(each.secret.path)
+            served = year.harness.served_hash(each.secret.path)
             began = get_limit_period_start(each.key.resolve_limit_reset(None), year.now)
             spent = year.windows(each).get(began, 0.0)
             over = spent >= (each.key.limit or 0.0) - 1e-9
@@ -162,50 +162,52 @@ def test_a_key_over_its_limit_is_disabled_within_one_poll_and_enabled_after_the_
     year.live(year.now + timedelta(days=DAYS), rotate=0.01)
     assert max(waits[True], default=timedelta()) <= year.longest_poll_gap, "on again"
     assert max(waits[False], default=timedelta()) <= year.longest_poll_gap + UNSURE, "off"
-    states = {each.reason for _, each in year.lab.trail.lines if each.name == "key.disable"}
+    states = {each.reason for _, each in year.harness.trail.lines if each.name == "key.disable"}
     assert Reason.OVER_LIMIT in states
 
 
 def test_a_limit_is_not_corrected_from_outdated_settings() -> None:
-    lab = Lab()
-    lab.run()
-    old, served = lab.targets[0], lab.served_hash()
+    harness = EngineHarness()
+    harness.run()
+    old, served = harness.targets[0], harness.served_hash()
     assert served is not None
     raised = replace(old, key=replace(old.key, limit=100.0))
-    lab.targets = (raised,)  # this is what the configuration says, and not what the process knows
-    lab.account.change(served, limit=100.0)
-    observation = observe(lab.context, old)
-    satisfy_needs(lab.context, observation, (NeedKeyListing(),))
-    before = len(lab.faults.calls)
-    reconcile(lab.context, old, observation=observation)
-    assert "openrouter.limit" not in lab.faults.calls[before:]
-    assert lab.account.keys[served].limit == 100.0
+    harness.targets = (
+        raised,
+    )  # this is what the configuration says, and not what the process knows
+    harness.account.change(served, limit=100.0)
+    observation = observe(harness.context, old)
+    satisfy_needs(harness.context, observation, (NeedKeyListing(),))
+    before = len(harness.faults.calls)
+    reconcile(harness.context, old, observation=observation)
+    assert "openrouter.limit" not in harness.faults.calls[before:]
+    assert harness.account.keys[served].limit == 100.0
 
 
 def test_two_rotators_with_different_limits_do_not_keep_overwriting_each_other() -> None:
     """The old server was never switched off. Who pays for more keeps it, and people are told."""
     year = Year(TARGETS[:1], {TARGETS[0].name: 0.1})
     year.live(year.now + timedelta(hours=1))
-    lab, name = year.lab, TARGETS[0].name
-    served = lab.served_hash(TARGETS[0].secret.path)
+    harness, name = year.harness, TARGETS[0].name
+    served = harness.served_hash(TARGETS[0].secret.path)
     assert served is not None
     servers = [
         (
             replace(each, refresh_target=lambda target: target),
             replace(TARGETS[0], key=KeySettings(limit=limit, limit_reset="daily")),
         )
-        for each, limit in ((year.daemon.context, 50.0), (Daemon(lab, "rival").context, 80.0))
+        for each, limit in ((year.daemon.context, 50.0), (Daemon(harness, "rival").context, 80.0))
     ]
     before = year.limits_set()
     for _ in range(60):
         for context, each in servers:
-            lab.clock.advance(timedelta(seconds=30))
+            harness.clock.advance(timedelta(seconds=30))
             observation = observe(context, each)
             satisfy_needs(context, observation, (NeedKeyListing(),))
             reconcile(context, each, observation=observation)
     assert year.account._keys[served].limit == 80.0
     assert year.limits_set() - before <= 8
-    ledger = lab.ledger(name)
+    ledger = harness.ledger(name)
     assert ledger is not None
     assert ledger.failure is not None
     assert "another rotator" in ledger.failure.detail
@@ -229,7 +231,7 @@ def test_a_limit_that_two_keys_have_exhausted_is_not_restored_by_a_third_key(
     year = Year((monthly,), {monthly.name: 0.0})
 
     def served() -> str:
-        return year.lab.served_hash(monthly.secret.path) or ""
+        return year.harness.served_hash(monthly.secret.path) or ""
 
     year.live(year.now + timedelta(hours=2))
     year.account.spend(served(), 200.0)
@@ -248,10 +250,10 @@ def test_a_key_that_was_stopped_at_a_limit_of_zero_gets_its_limit_back_after_the
     daily = TARGETS[0]
     year = Year((daily,), {daily.name: 0.0})
     year.live(year.now + timedelta(hours=1))
-    year.account.spend(year.lab.served_hash(daily.secret.path) or "", 20.0)
+    year.account.spend(year.harness.served_hash(daily.secret.path) or "", 20.0)
     year.live(year.now + timedelta(hours=1))
     reconcile(year.daemon.context, daily, request=OperatorRequest())
-    served = year.account._keys[year.lab.served_hash(daily.secret.path) or ""]
+    served = year.account._keys[year.harness.served_hash(daily.secret.path) or ""]
     year.live(year.now + timedelta(hours=8))
     assert served.limit == 0.0
     year.live(get_limit_period_start("daily", year.now) + timedelta(days=1, minutes=10))

@@ -18,156 +18,156 @@ from rotator.daemon.notifications import collect_target_alerts
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.events import TargetAttention
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
+from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
 from tests.unit.engine.invariants import FIELD
 
 MINUTE = timedelta(minutes=1)
 MONTHLY = replace(POLICY, every=timedelta(days=30))
 
 
-def paste(lab, limit=None):
-    name = f"console {lab.account.minted}"
-    minted = lab.account.make(NewKeySpec(name, limit=limit, limit_reset="monthly"))
-    lab.excused.add(minted.key.hash)
-    lab.vault.put(PATH, {**lab.vault.current(PATH), FIELD: minted.secret.reveal()})
+def paste(harness, limit=None):
+    name = f"console {harness.account.minted}"
+    minted = harness.account.make(NewKeySpec(name, limit=limit, limit_reset="monthly"))
+    harness.excused.add(minted.key.hash)
+    harness.vault.put(PATH, {**harness.vault.current(PATH), FIELD: minted.secret.reveal()})
     return minted.key.hash
 
 
-def set_in_console(lab, limit):
-    lab.account.set_limit(lab.served_hash(), KeyLimit(limit, "monthly", include_byok=False))
+def set_in_console(harness, limit):
+    harness.account.set_limit(harness.served_hash(), KeyLimit(limit, "monthly", include_byok=False))
 
 
 def started(limit=5.0, configured=None):
-    """Return a lab whose target serves a key from the console."""
-    lab = Lab(targets=(target(policy=MONTHLY, key=KeySettings(limit=configured)),))
-    paste(lab, limit)
-    lab.run()
-    lab.clock.advance(MINUTE)
-    return lab
+    """Return a harness whose target serves a key from the console."""
+    harness = EngineHarness(targets=(target(policy=MONTHLY, key=KeySettings(limit=configured)),))
+    paste(harness, limit)
+    harness.run()
+    harness.clock.advance(MINUTE)
+    return harness
 
 
-def reports(lab):
+def reports(harness):
     """Run twice, each time as a new process, and return all reports of a lost limit."""
     for _ in range(2):
-        lab.process.boot()
-        lab.run()
-    return [e.detail for e in lab.trail.events(TargetAttention.name) if "no limit" in e.detail]
+        harness.process.boot()
+        harness.run()
+    return [e.detail for e in harness.trail.events(TargetAttention.name) if "no limit" in e.detail]
 
 
-def notifications(lab):
-    return dict(collect_target_alerts({"app": lab.run()}, None, {}))["app"].alerts
+def notifications(harness):
+    return dict(collect_target_alerts({"app": harness.run()}, None, {}))["app"].alerts
 
 
 def test_a_pasted_key_without_a_limit_is_reported_once_and_changes_nothing(caplog):
-    lab = started()
-    old, new = lab.served_hash(), paste(lab)
-    (detail,) = reports(lab)
+    harness = started()
+    old, new = harness.served_hash(), paste(harness)
+    (detail,) = reports(harness)
     assert all(part in detail for part in ("$5/month", old[:12], new[:12], "`limit`"))
     assert [r.getMessage() for r in caplog.records] == [f"target app: {detail}"]
-    assert list(notifications(lab).values()) == [detail]
-    assert (lab.account.keys[new].limit, lab.run().status.state) == (None, TargetState.OK)
+    assert list(notifications(harness).values()) == [detail]
+    assert (harness.account.keys[new].limit, harness.run().status.state) == (None, TargetState.OK)
 
 
 def test_a_limit_that_was_set_just_before_the_paste_counts():
-    lab = started(limit=None)
-    set_in_console(lab, 5.0)
-    paste(lab)
-    lab.run()
-    assert len(reports(lab)) == 1
+    harness = started(limit=None)
+    set_in_console(harness, 5.0)
+    paste(harness)
+    harness.run()
+    assert len(reports(harness)) == 1
 
 
 def test_a_rollback_to_a_key_without_a_limit_is_reported():
-    lab = started(limit=None)
-    lab.run(demand=OperatorRequest())
-    set_in_console(lab, 5.0)
-    lab.run(full=True)
-    roll_back_key(operation(lab.context, lab.targets[0]), None)
-    assert len(reports(lab)) == 1
+    harness = started(limit=None)
+    harness.run(demand=OperatorRequest())
+    set_in_console(harness, 5.0)
+    harness.run(full=True)
+    roll_back_key(operation(harness.context, harness.targets[0]), None)
+    assert len(reports(harness)) == 1
 
 
 def test_an_old_key_without_a_limit_that_is_put_back_is_reported():
-    lab = started(limit=None)
-    before = lab.vault.current(PATH)
-    paste(lab, 5.0)
-    lab.run()
-    lab.vault.put(PATH, before)
-    assert len(reports(lab)) == 1
+    harness = started(limit=None)
+    before = harness.vault.current(PATH)
+    paste(harness, 5.0)
+    harness.run()
+    harness.vault.put(PATH, before)
+    assert len(reports(harness)) == 1
 
 
 def test_a_limit_that_was_removed_just_before_an_old_key_is_put_back_is_not_reported():
-    lab = started(limit=None)
-    before = lab.vault.current(PATH)
-    paste(lab, 5.0)
-    lab.run()
-    set_in_console(lab, None)
-    lab.vault.put(PATH, before)
-    lab.run()
-    assert reports(lab) == []
+    harness = started(limit=None)
+    before = harness.vault.current(PATH)
+    paste(harness, 5.0)
+    harness.run()
+    set_in_console(harness, None)
+    harness.vault.put(PATH, before)
+    harness.run()
+    assert reports(harness) == []
 
 
 @pytest.mark.parametrize("crash", [False, True])
 def test_a_new_first_key_after_all_old_ones_were_deleted_is_reported(crash):
-    lab = started()
-    active = lab.targets
-    lab.targets = (replace(active[0], access=AccessState.ENDED),)
-    lab.live(2 * POLICY.quarantine + 10 * MINUTE)
-    assert lab.account.keys == {}
-    lab.began.clear()
-    lab.targets = active
+    harness = started()
+    active = harness.targets
+    harness.targets = (replace(active[0], access=AccessState.ENDED),)
+    harness.live(2 * POLICY.quarantine + 10 * MINUTE)
+    assert harness.account.keys == {}
+    harness.began.clear()
+    harness.targets = active
     if crash:
-        lab.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
-    lab.live(20 * MINUTE)
-    assert len(reports(lab)) == 1
+        harness.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
+    harness.live(20 * MINUTE)
+    assert len(reports(harness)) == 1
 
 
 def test_a_rotation_before_the_report_does_not_lose_it():
-    lab = started()
-    paste(lab)
-    lab.run(demand=OperatorRequest())
-    assert len(reports(lab)) == 1
+    harness = started()
+    paste(harness)
+    harness.run(demand=OperatorRequest())
+    assert len(reports(harness)) == 1
 
 
 def test_the_replacement_of_a_deleted_key_inherits_a_limit_that_was_set_later():
-    lab = started(limit=None)
-    set_in_console(lab, 5.0)
-    lab.run(full=True)
-    lab.began.clear()
-    del lab.account.keys[lab.served_hash()]
-    lab.run(full=True)
-    assert lab.account.keys[lab.served_hash()].limit == 5.0
-    assert reports(lab) == []
+    harness = started(limit=None)
+    set_in_console(harness, 5.0)
+    harness.run(full=True)
+    harness.began.clear()
+    del harness.account.keys[harness.served_hash()]
+    harness.run(full=True)
+    assert harness.account.keys[harness.served_hash()].limit == 5.0
+    assert reports(harness) == []
 
 
 @pytest.mark.parametrize(
-    "then", [paste, lambda lab: lab.run(demand=OperatorRequest()), lambda lab: None]
+    "then", [paste, lambda harness: harness.run(demand=OperatorRequest()), lambda harness: None]
 )
 def test_a_limit_that_was_removed_in_the_console_is_not_reported(then):
-    lab = started()
-    set_in_console(lab, None)
-    then(lab)
-    assert reports(lab) == []
-    assert "lost_limit" not in encode_ledger(lab.ledger())
+    harness = started()
+    set_in_console(harness, None)
+    then(harness)
+    assert reports(harness) == []
+    assert "lost_limit" not in encode_ledger(harness.ledger())
 
 
 @pytest.mark.parametrize(("configured", "pasted"), [(inf, None), (20.0, None), (None, 50.0)])
 def test_nothing_is_lost_if_the_configuration_or_the_new_key_has_a_limit(configured, pasted):
-    lab = started(configured=configured)
-    paste(lab, pasted)
-    assert reports(lab) == []
-    assert "lost_limit" not in encode_ledger(lab.ledger())
+    harness = started(configured=configured)
+    paste(harness, pasted)
+    assert reports(harness) == []
+    assert "lost_limit" not in encode_ledger(harness.ledger())
 
 
 @pytest.mark.parametrize("end", ["console", "configuration", "time"])
 def test_the_ledger_forgets_a_reported_loss(end):
-    lab = started()
-    paste(lab)
-    lab.run()
+    harness = started()
+    paste(harness)
+    harness.run()
     if end == "console":
-        set_in_console(lab, 5.0)
+        set_in_console(harness, 5.0)
     elif end == "configuration":
-        lab.targets = (replace(lab.targets[0], key=KeySettings(limit=inf)),)
+        harness.targets = (replace(harness.targets[0], key=KeySettings(limit=inf)),)
     else:
-        lab.clock.advance(LOST_LIMIT_RETENTION + MINUTE)
-    assert len(reports(lab)) == 1
-    assert notifications(lab) == {}
-    assert "lost_limit" not in encode_ledger(lab.ledger())
+        harness.clock.advance(LOST_LIMIT_RETENTION + MINUTE)
+    assert len(reports(harness)) == 1
+    assert notifications(harness) == {}
+    assert "lost_limit" not in encode_ledger(harness.ledger())

@@ -8,7 +8,7 @@ import pytest
 
 from rotator.core.keys.model import NewKeySpec
 from rotator.core.target import KeySettings, RotationPolicy
-from tests.unit.engine.harness import PATH, Lab, target
+from tests.unit.engine.harness import PATH, EngineHarness, target
 from tests.unit.engine.invariants import FIELD
 
 DAY = timedelta(days=1)
@@ -18,12 +18,12 @@ DAY = timedelta(days=1)
 def test_an_application_has_a_working_key_for_months_with_few_rotations(
     days: int, most: int
 ) -> None:
-    lab, life = Lab((target(policy=RotationPolicy(), key=KeySettings()),)), days * DAY
-    lab.account.max_lifetime = life
-    made = lab.account.make(NewKeySpec("by hand", expires_at=lab.clock.now() + life))
-    lab.vault.put(PATH, {"OTHER": "stays", FIELD: made.secret.reveal()})
+    harness, life = EngineHarness((target(policy=RotationPolicy(), key=KeySettings()),)), days * DAY
+    harness.account.max_lifetime = life
+    made = harness.account.make(NewKeySpec("by hand", expires_at=harness.clock.now() + life))
+    harness.vault.put(PATH, {"OTHER": "stays", FIELD: made.secret.reveal()})
     for _ in range(min(240, 24 * days)):
-        lab.run(full=True)
-        assert lab.account.accepts(lab.served_hash() or "")
-        lab.clock.advance(DAY / 2)
-    assert lab.account.minted <= most
+        harness.run(full=True)
+        assert harness.account.accepts(harness.served_hash() or "")
+        harness.clock.advance(DAY / 2)
+    assert harness.account.minted <= most

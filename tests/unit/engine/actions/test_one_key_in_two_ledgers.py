@@ -13,72 +13,72 @@ from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.actions.test_leaked_keys_stay_disabled import HOUR, let, sharing
-from tests.unit.engine.harness import Lab, operation
+from tests.unit.engine.harness import EngineHarness, operation
 
 
-def off_for_both() -> tuple[Lab, str]:
+def off_for_both() -> tuple[EngineHarness, str]:
     """Return a life in which a former key of two targets is in quarantine."""
-    lab, key = sharing()
-    for number, each in enumerate(lab.targets):
-        rotate_key(operation(lab.another(f"cli{number}").context, each), OperatorRequest())
-    lab.excused.update(lab.account.keys)
-    lab.live(2.5 * HOUR)
-    assert not lab.account.accepts(key)
-    return lab, key
+    harness, key = sharing()
+    for number, each in enumerate(harness.targets):
+        rotate_key(operation(harness.another(f"cli{number}").context, each), OperatorRequest())
+    harness.excused.update(harness.account.keys)
+    harness.live(2.5 * HOUR)
+    assert not harness.account.accepts(key)
+    return harness, key
 
 
 def test_a_suspended_target_does_not_disable_the_key_that_another_target_rolls_back_to() -> None:
-    lab, key = off_for_both()
-    let(lab, "search", AccessState.SUSPENDED)
-    back = lab.another("back")
+    harness, key = off_for_both()
+    let(harness, "search", AccessState.SUSPENDED)
+    back = harness.another("back")
 
     def meanwhile(_seconds: float) -> None:
-        lab.run(full=True)
+        harness.run(full=True)
 
     back.faults.choose, back.faults.sleep = nth("openrouter.whoami", 1, Kind.SLOW_AFTER), meanwhile
     assert (
-        roll_back_key(operation(back.context, lab.targets[0]), key).verdict
+        roll_back_key(operation(back.context, harness.targets[0]), key).verdict
         is ResultCode.ROLLED_BACK
     )
-    assert lab.account.accepts(key)
+    assert harness.account.accepts(key)
 
 
 def test_a_key_that_another_target_is_just_disabling_is_not_deleted() -> None:
     """It was served there again, and search's ledger still has the day on which it was first off."""
-    lab, key = off_for_both()
-    app, search = lab.targets
-    lab.targets = (app,)
-    roll_back_key(operation(lab.another("back").context, app), key)
-    rotate_key(operation(lab.another("on").context, app), OperatorRequest())
-    lab.clock.advance(3 * HOUR)
-    lab.targets = (app, search)
-    retiring = lab.another("retire")
+    harness, key = off_for_both()
+    app, search = harness.targets
+    harness.targets = (app,)
+    roll_back_key(operation(harness.another("back").context, app), key)
+    rotate_key(operation(harness.another("on").context, app), OperatorRequest())
+    harness.clock.advance(3 * HOUR)
+    harness.targets = (app, search)
+    retiring = harness.another("retire")
     retiring.faults.choose = lambda _service, name, _acts: (
         Kind.SLOW_AFTER if name == "disable" else None
     )
 
     def meanwhile(_seconds: float) -> None:
-        if not lab.account.accepts(key):
-            reconcile(lab.another("daemon").context, search)
+        if not harness.account.accepts(key):
+            reconcile(harness.another("daemon").context, search)
 
     retiring.faults.sleep = meanwhile
     assert retire_keys(operation(retiring.context, app), key).verdict is ResultCode.DONE
-    assert key in lab.account.keys
+    assert key in harness.account.keys
 
 
 @pytest.mark.parametrize("call", ["openrouter.disable", "openrouter.delete"])
 def test_a_rollback_waits_while_another_target_removes_the_key(call: str) -> None:
-    lab, key = sharing()
-    app, search = lab.targets
-    for number, each in enumerate(lab.targets):
-        rotate_key(operation(lab.another(f"cli{number}").context, each), OperatorRequest())
-    removing, verdicts = lab.another("daemon"), []
+    harness, key = sharing()
+    app, search = harness.targets
+    for number, each in enumerate(harness.targets):
+        rotate_key(operation(harness.another(f"cli{number}").context, each), OperatorRequest())
+    removing, verdicts = harness.another("daemon"), []
     removing.faults.choose = nth(call, 1, Kind.SLOW)
     removing.faults.sleep = lambda _: verdicts.append(
-        roll_back_key(operation(lab.another("back").context, app, timeout=5), key).verdict
+        roll_back_key(operation(harness.another("back").context, app, timeout=5), key).verdict
     )
     for _ in ("disable", "delete"):
-        lab.clock.advance(3 * HOUR)
+        harness.clock.advance(3 * HOUR)
         reconcile(removing.context, search)
     assert verdicts == [ResultCode.FAILED]
-    assert lab.account.accepts(lab.served_hash() or "")
+    assert harness.account.accepts(harness.served_hash() or "")

@@ -11,7 +11,7 @@ from rotator.core.target import Target
 from rotator.engine.reconcile import reconcile
 from rotator.errors import RejectedError
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.harness import Lab, target
+from tests.unit.engine.harness import EngineHarness, target
 
 MINUTE = timedelta(minutes=1)
 NO_CREDIT = "insufficient credits"
@@ -21,13 +21,15 @@ class Account:
     """Many targets that need a first key, and an account that refuses them."""
 
     def __init__(self, names: list[str]) -> None:
-        self.lab = Lab(targets=tuple(target(name, path=f"secret/{name}") for name in names))
-        for each in self.lab.targets:
-            self.lab.vault.put(each.secret.path, {"OTHER": "stays"})
-        self.wakes: dict[str, datetime | None] = dict.fromkeys(names, self.lab.clock.now())
+        self.harness = EngineHarness(
+            targets=tuple(target(name, path=f"secret/{name}") for name in names)
+        )
+        for each in self.harness.targets:
+            self.harness.vault.put(each.secret.path, {"OTHER": "stays"})
+        self.wakes: dict[str, datetime | None] = dict.fromkeys(names, self.harness.clock.now())
         self.refused: dict[str, str] = dict.fromkeys(names, NO_CREDIT)
         self.tries: list[str] = []
-        self.lab.account.on_make = self._make
+        self.harness.account.on_make = self._make
 
     def _make(self, new: NewKeySpec) -> None:
         name = next(each for each in self.wakes if f"/{each}/" in new.name)
@@ -37,20 +39,22 @@ class Account:
 
     def live(self, until: timedelta) -> None:
         """Look at each target when it asks for it."""
-        ends = self.lab.clock.now() + until
-        while self.lab.clock.now() < ends:
-            for each in self.lab.targets:
+        ends = self.harness.clock.now() + until
+        while self.harness.clock.now() < ends:
+            for each in self.harness.targets:
                 wake = self.wakes[each.name]
-                if wake is not None and wake <= self.lab.clock.now():
+                if wake is not None and wake <= self.harness.clock.now():
                     self.look(each)
-            self.lab.clock.advance(MINUTE / 4)
+            self.harness.clock.advance(MINUTE / 4)
 
     def look(self, each: Target) -> None:
-        self.wakes[each.name] = reconcile(self.lab.context, each).wake_at
+        self.wakes[each.name] = reconcile(self.harness.context, each).wake_at
 
     def without_key(self) -> set[str]:
         return {
-            each.name for each in self.lab.targets if not self.lab.served_hash(each.secret.path)
+            each.name
+            for each in self.harness.targets
+            if not self.harness.served_hash(each.secret.path)
         }
 
 
@@ -75,7 +79,7 @@ def test_after_a_short_outage_all_targets_have_a_key_within_minutes() -> None:
 def test_new_targets_and_those_rejected_for_another_reason_do_not_share_the_backoff() -> None:
     account = Account(["a", "b", "c", "new"])
     account.refused |= {"c": "no such workspace"}
-    new = account.lab.targets[3]
+    new = account.harness.targets[3]
     account.wakes["new"] = None
     account.live(timedelta(hours=2))
     del account.refused["new"], account.refused["c"]
@@ -87,13 +91,13 @@ def test_new_targets_and_those_rejected_for_another_reason_do_not_share_the_back
 
 @pytest.mark.parametrize("full", [True, False])
 def test_a_resync_ends_the_backoff_once_the_management_key_works_again(full: bool) -> None:
-    lab = Lab()
-    lab.faults.choose = lambda _, name, __: Kind.UNAUTHORISED if name == "create" else None
+    harness = EngineHarness()
+    harness.faults.choose = lambda _, name, __: Kind.UNAUTHORISED if name == "create" else None
     for _ in range(5):
-        report = lab.run()
+        report = harness.run()
         assert report.wake_at is not None
-        lab.clock.advance(report.wake_at - lab.clock.now())
-    lab.run()
-    lab.faults.choose = lambda *_: None
-    lab.run(full=full)
-    assert (lab.served_hash() is not None) is full, "only a listing shows that it works"
+        harness.clock.advance(report.wake_at - harness.clock.now())
+    harness.run()
+    harness.faults.choose = lambda *_: None
+    harness.run(full=full)
+    assert (harness.served_hash() is not None) is full, "only a listing shows that it works"

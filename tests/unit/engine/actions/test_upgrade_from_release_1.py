@@ -40,7 +40,7 @@ class Upgraded(Year):
     ) -> None:
         aim = replace(TARGET, key=replace(TARGET.key, over_limit=over_limit))
         super().__init__((aim,), {aim.name: per_hour})
-        self.lab.clock.advance(AT - self.now)
+        self.harness.clock.advance(AT - self.now)
         text = json.dumps(LEDGER).replace(LEDGER["secret"]["path"], PATH)
         self.old: list[str] = []
         for entry, usd in zip((LEDGER["served"], *LEDGER["retiring"]), spent, strict=True):
@@ -50,8 +50,8 @@ class Upgraded(Year):
             self.account.spend(self.old[-1], usd)
             text = text.replace(entry["hash"], self.old[-1])
             if entry is LEDGER["served"]:
-                self.lab.vault.put(PATH, {"OTHER": "stays", FIELD: made["key"]})
-        self.lab.vault.put(f"state/targets/{aim.name}", json.loads(text))
+                self.harness.vault.put(PATH, {"OTHER": "stays", FIELD: made["key"]})
+        self.harness.vault.put(f"state/targets/{aim.name}", json.loads(text))
 
     def had(self) -> float:
         """What the application could spend since the upgrade."""
@@ -99,7 +99,7 @@ def test_a_release_1_key_is_not_disabled_for_exceeding_the_configured_limit() ->
 def test_a_release_1_key_triggers_a_warning_before_it_exhausts_its_own_limit() -> None:
     life = Upgraded(10.0, (6.0, 7.0, 0.0))
     life.live(AT + timedelta(days=1))
-    found = life.lab.ledger()
+    found = life.harness.ledger()
     assert found is not None
     assert found.warned is not None
     assert (found.warned.share, found.warned.limit) == (50, 10.0)
@@ -116,6 +116,6 @@ def test_the_spending_of_a_release_1_key_is_in_the_reports() -> None:
 def test_a_month_later_the_ledger_has_no_migration_fields_left() -> None:
     life = Upgraded(None)
     life.live(AT + timedelta(days=45))
-    written = json.dumps(life.lab.vault.current("state/targets/app"))
+    written = json.dumps(life.harness.vault.current("state/targets/app"))
     assert "limit_kept" not in written
     assert "uncounted" not in written

@@ -19,74 +19,80 @@ from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.support.tiers import sample
 from tests.unit.engine.actions.test_deactivation import ROTATED, turn, working
 from tests.unit.engine.customers.test_registry import group
-from tests.unit.engine.harness import POLICY, Lab, operation
+from tests.unit.engine.harness import POLICY, EngineHarness, operation
 from tests.unit.engine.invariants import FIELD
 
 
-def suspended(lab: Lab) -> str:
+def suspended(harness: EngineHarness) -> str:
     """Return who suspended the first target by hand, or ""."""
-    ledger = lab.checker.ledger()
+    ledger = harness.checker.ledger()
     return ledger.paused.by if ledger is not None and ledger.paused is not None else ""
 
 
-def customer() -> Lab:
+def customer() -> EngineHarness:
     """Return a world with a customer who has an old key beside the served one."""
-    lab = Lab()
-    lab.live(ROTATED)
-    assert len(working(lab)) == 2
-    return lab
+    harness = EngineHarness()
+    harness.live(ROTATED)
+    assert len(working(harness)) == 2
+    return harness
 
 
 def test_the_customer_list_applies_again_once_it_also_says_suspended() -> None:
-    lab = customer()
-    served = lab.served_hash()
-    assert suspend_customer(operation(lab.context, lab.targets[0])).reason is Reason.SUSPENDED
-    lab.live(timedelta(days=2))
-    assert not working(lab)
-    assert suspended(lab) == "me@here"
-    turn(lab, AccessState.SUSPENDED)
-    lab.run()
-    assert not suspended(lab)
-    turn(lab, AccessState.ACTIVE)
-    lab.run()
-    assert working(lab) >= {served}
-    lab.come_to_rest()
+    harness = customer()
+    served = harness.served_hash()
+    assert (
+        suspend_customer(operation(harness.context, harness.targets[0])).reason is Reason.SUSPENDED
+    )
+    harness.live(timedelta(days=2))
+    assert not working(harness)
+    assert suspended(harness) == "me@here"
+    turn(harness, AccessState.SUSPENDED)
+    harness.run()
+    assert not suspended(harness)
+    turn(harness, AccessState.ACTIVE)
+    harness.run()
+    assert working(harness) >= {served}
+    harness.come_to_rest()
 
 
 def test_only_an_operator_can_end_a_lock() -> None:
-    lab = customer()
-    served = lab.served_hash()
-    suspend_customer(operation(lab.context, lab.targets[0]), lock=True)
-    suspend_customer(operation(lab.context, lab.targets[0]))
+    harness = customer()
+    served = harness.served_hash()
+    suspend_customer(operation(harness.context, harness.targets[0]), lock=True)
+    suspend_customer(operation(harness.context, harness.targets[0]))
     for access in (
         AccessState.SUSPENDED,
         AccessState.ACTIVE,
         AccessState.ENDED,
         AccessState.ACTIVE,
     ):
-        turn(lab, access)
-        lab.live(timedelta(hours=1))
-        assert not working(lab)
-        assert suspended(lab) == "me@here"
-    assert resume_customer(operation(lab.context, lab.targets[0])).verdict is ResultCode.DONE
-    assert working(lab) >= {served}
-    lab.come_to_rest()
+        turn(harness, access)
+        harness.live(timedelta(hours=1))
+        assert not working(harness)
+        assert suspended(harness) == "me@here"
+    assert (
+        resume_customer(operation(harness.context, harness.targets[0])).verdict is ResultCode.DONE
+    )
+    assert working(harness) >= {served}
+    harness.come_to_rest()
 
 
 def test_an_operator_can_resume_before_the_customer_list_shows_the_suspension() -> None:
-    lab = customer()
-    served = lab.served_hash()
-    suspend_customer(operation(lab.context, lab.targets[0]))
-    assert resume_customer(operation(lab.context, lab.targets[0])).verdict is ResultCode.DONE
-    assert working(lab) >= {served}
-    lab.come_to_rest()
+    harness = customer()
+    served = harness.served_hash()
+    suspend_customer(operation(harness.context, harness.targets[0]))
+    assert (
+        resume_customer(operation(harness.context, harness.targets[0])).verdict is ResultCode.DONE
+    )
+    assert working(harness) >= {served}
+    harness.come_to_rest()
 
 
 def calls_of_a_suspension() -> int:
-    lab = customer()
-    before = len(lab.faults.calls)
-    suspend_customer(operation(lab.context, lab.targets[0]))
-    return len(lab.faults.calls) - before
+    harness = customer()
+    before = len(harness.faults.calls)
+    suspend_customer(operation(harness.context, harness.targets[0]))
+    return len(harness.faults.calls) - before
 
 
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER])
@@ -96,45 +102,48 @@ def calls_of_a_suspension() -> int:
 def test_a_recorded_suspension_is_completed_after_a_crash_at_any_call(
     number: int, kind: Kind
 ) -> None:
-    lab = customer()
-    lab.faults.plan[len(lab.faults.calls) + number] = kind
+    harness = customer()
+    harness.faults.plan[len(harness.faults.calls) + number] = kind
     with pytest.raises(ProcessDeath):
-        suspend_customer(operation(lab.context, lab.targets[0]))
-    begun = suspended(lab)
-    lab.process.boot()
-    lab.live(timedelta(hours=1))
-    assert bool(working(lab)) is not bool(begun)
-    lab.live(timedelta(days=1))
-    assert (lab.served_hash() in working(lab)) is not bool(begun)
+        suspend_customer(operation(harness.context, harness.targets[0]))
+    begun = suspended(harness)
+    harness.process.boot()
+    harness.live(timedelta(hours=1))
+    assert bool(working(harness)) is not bool(begun)
+    harness.live(timedelta(days=1))
+    assert (harness.served_hash() in working(harness)) is not bool(begun)
 
 
 def test_a_key_that_another_process_creates_during_a_suspension_is_disabled() -> None:
-    lab = customer()
-    rival = lab.another()
+    harness = customer()
+    rival = harness.another()
     rival.faults.choose = nth("vault.write_ledger", 1, Kind.DIE_AFTER)
-    before = lab.faults.before_each
+    before = harness.faults.before_each
 
     def each(service: str, name: str, acts: bool) -> None:
         before(service, name, acts)
-        if name == "create" and not suspended(lab):
+        if name == "create" and not suspended(harness):
             with pytest.raises(ProcessDeath):
-                suspend_customer(operation(rival.context, lab.targets[0]))
+                suspend_customer(operation(rival.context, harness.targets[0]))
 
-    lab.faults.before_each = each
-    lab.live(timedelta(days=1))
-    assert suspended(lab)
-    assert not working(lab)
+    harness.faults.before_each = each
+    harness.live(timedelta(days=1))
+    assert suspended(harness)
+    assert not working(harness)
 
 
 SHOP = replace(group("shop"), secret="secret/{member}", field=FIELD, policies={"standard": POLICY})
 LIST = {"app": {"state": "active"}, "beta": {"state": "active"}}
 
 
-def own_faults(lab: Lab) -> tuple[Context, Faults]:
-    """Return ports for lists of customers, which the lab's promises do not know."""
-    faults = Faults(lab.clock.now, lab.clock.sleep)
-    stores = {"secrets": FakeSecrets(lab.vault, faults), "ledgers": FakeLedgers(lab.vault, faults)}
-    return replace(lab.context, **stores), faults  # type: ignore[arg-type]
+def own_faults(harness: EngineHarness) -> tuple[Context, Faults]:
+    """Return ports for lists of customers, which the harness's promises do not know."""
+    faults = Faults(harness.clock.now, harness.clock.sleep)
+    stores = {
+        "secrets": FakeSecrets(harness.vault, faults),
+        "ledgers": FakeLedgers(harness.vault, faults),
+    }
+    return replace(harness.context, **stores), faults  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER])
@@ -142,19 +151,19 @@ def own_faults(lab: Lab) -> tuple[Context, Faults]:
 def test_a_crash_while_updating_the_customer_list_affects_no_other_customer(
     number: int, kind: Kind
 ) -> None:
-    lab = Lab()
-    lab.vault.put("secret/shop", LIST)
+    harness = EngineHarness()
+    harness.vault.put("secret/shop", LIST)
     person, daemon = (
         CustomerRegistry([SHOP], writable=True),
         CustomerRegistry([SHOP], writable=True),
     )
     for each in (person, daemon):
-        each.sync(own_faults(lab)[0])
-    lab.targets = tuple(daemon.targets())
-    lab.run()
-    (first, _), before = lab.targets, working(lab)
-    suspend_customer(operation(lab.context, first))
-    context, faults = own_faults(lab)
+        each.sync(own_faults(harness)[0])
+    harness.targets = tuple(daemon.targets())
+    harness.run()
+    (first, _), before = harness.targets, working(harness)
+    suspend_customer(operation(harness.context, first))
+    context, faults = own_faults(harness)
     faults.plan[number] = kind
     with pytest.raises(ProcessDeath):
         person.write_settings(
@@ -164,23 +173,27 @@ def test_a_crash_while_updating_the_customer_list_affects_no_other_customer(
         daemon,
         CustomerRegistry([SHOP], writable=True),
     ):  # one that ran on, and one that starts
-        groups.sync(own_faults(lab)[0])
-        lab.targets = tuple(groups.targets())
-        lab.live(timedelta(hours=1))
-        assert working(lab) == before - {lab.served_hash()}
+        groups.sync(own_faults(harness)[0])
+        harness.targets = tuple(groups.targets())
+        harness.live(timedelta(hours=1))
+        assert working(harness) == before - {harness.served_hash()}
 
 
 def test_a_key_disabled_during_a_vault_outage_works_again_after_the_suspension() -> None:
-    lab = customer()
-    served, until = lab.served_hash() or "", lab.clock.now() + timedelta(seconds=10)
+    harness = customer()
+    served, until = harness.served_hash() or "", harness.clock.now() + timedelta(seconds=10)
 
     def away(service: str, name: str, acts: bool) -> Kind | None:
         del name, acts
-        return Kind.ERROR if service == "vault" and lab.clock.now() < until else None
+        return Kind.ERROR if service == "vault" and harness.clock.now() < until else None
 
-    lab.faults.choose, lab.faults.before_each = away, lambda *_: None  # it needs no claim
-    lab.excused.update(lab.account.keys)
-    assert suspend_customer(operation(lab.context, lab.targets[0])).verdict is ResultCode.DONE
-    assert not working(lab)
-    assert resume_customer(operation(lab.context, lab.targets[0])).verdict is ResultCode.DONE
-    assert working(lab) == {served}
+    harness.faults.choose, harness.faults.before_each = away, lambda *_: None  # it needs no claim
+    harness.excused.update(harness.account.keys)
+    assert (
+        suspend_customer(operation(harness.context, harness.targets[0])).verdict is ResultCode.DONE
+    )
+    assert not working(harness)
+    assert (
+        resume_customer(operation(harness.context, harness.targets[0])).verdict is ResultCode.DONE
+    )
+    assert working(harness) == {served}

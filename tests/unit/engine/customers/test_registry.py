@@ -17,7 +17,7 @@ from rotator.engine.customers.store import roster_document_name
 from rotator.errors import ServiceError
 from tests.support.fakes.faults import Faults, Kind, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 
 def group(name: str) -> Group:
@@ -35,11 +35,11 @@ def group(name: str) -> Group:
 
 
 def opened() -> tuple[FakeVault, Context]:
-    """Return a Vault, and the ports of a process that follows members; the lab checks only targets."""
-    lab = Lab()
-    faults = Faults(lab.clock.now, lab.clock.sleep)
-    stores = FakeSecrets(lab.vault, faults), FakeLedgers(lab.vault, faults)
-    return lab.vault, replace(lab.context, secrets=stores[0], ledgers=stores[1])
+    """Return a Vault, and the ports of a process that follows members; the harness checks only targets."""
+    harness = EngineHarness()
+    faults = Faults(harness.clock.now, harness.clock.sleep)
+    stores = FakeSecrets(harness.vault, faults), FakeLedgers(harness.vault, faults)
+    return harness.vault, replace(harness.context, secrets=stores[0], ledgers=stores[1])
 
 
 def by_name(groups: CustomerRegistry) -> dict[str, Target]:

@@ -17,7 +17,7 @@ from rotator.engine.customers.store import roster_document_name
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, next_write
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine.customers.test_registry import by_name, group
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 SHOP = replace(group("shop"), max_ended=SafetyThreshold(count=10_000))
 LIST = "secret/shop"
@@ -30,14 +30,14 @@ class Company:
     """A customers' list, and the ports of a process that follows it."""
 
     def __init__(self) -> None:
-        self.lab = Lab()
-        self.vault = self.lab.vault
+        self.harness = EngineHarness()
+        self.vault = self.harness.vault
         self.faults, self.context = self.process()
 
     def process(self) -> tuple[Faults, Context]:
-        faults = Faults(self.lab.clock.now, self.lab.clock.sleep)
+        faults = Faults(self.harness.clock.now, self.harness.clock.sleep)
         stores = FakeSecrets(self.vault, faults), FakeLedgers(self.vault, faults)
-        return faults, replace(self.lab.context, secrets=stores[0], ledgers=stores[1])
+        return faults, replace(self.harness.context, secrets=stores[0], ledgers=stores[1])
 
     def follow(self, *lists: dict[str, Any]) -> CustomerRegistry:
         """Write lists one after the other, and let a new process follow each."""
@@ -180,7 +180,7 @@ def test_a_read_only_process_warns_of_a_stale_list_without_repairing_it(company:
 def test_the_stale_list_warning_lasts_two_days(company: Company) -> None:
     groups = company.follow(FIRST)
     assert any("outdated copy" in note for note in groups.warnings())
-    company.lab.clock.sleep(timedelta(days=2).total_seconds())
+    company.harness.clock.sleep(timedelta(days=2).total_seconds())
     assert groups.sync(company.context)
     assert not list(groups.warnings())
 

@@ -135,7 +135,7 @@ class Till(Shop):
 
     def write(self, *customers: Customer) -> None:
         self.secret.update({each.name: each.settings() for each in customers})
-        self.year.lab.vault.put("secret/shop", self.secret)
+        self.year.harness.vault.put("secret/shop", self.secret)
         self.follow()
 
     def day(self) -> None:
@@ -208,12 +208,12 @@ def test_a_thousand_changes_at_one_midnight_take_a_thousand_calls_and_need_no_re
     shop.group = replace(shop.group, max_ended=SafetyThreshold(count=3))
     shop.groups.configure([shop.group])
     month = datetime(2026, 5, 1, tzinfo=UTC)
-    year.lab.clock.advance(month - 6 * LATE - year.now)
+    year.harness.clock.advance(month - 6 * LATE - year.now)
     year.wants = dict.fromkeys((f"shop/{name}" for name in names), 4.0)
     shop.secret = {name: {"plan": "pro"} for name in names}
 
     def write() -> None:
-        year.lab.vault.put("secret/shop", shop.secret)
+        year.harness.vault.put("secret/shop", shop.secret)
         shop.follow()
 
     write()
@@ -227,10 +227,10 @@ def test_a_thousand_changes_at_one_midnight_take_a_thousand_calls_and_need_no_re
     write()
     assert shop.done.pop("release"), "a person agreed when it was written"
     year.live(month - LATE / 2)
-    before = len(year.lab.trail.lines)
+    before = len(year.harness.trail.lines)
 
     def calls() -> int:
-        lines = year.lab.trail.lines[before:]
+        lines = year.harness.trail.lines[before:]
         return sum(each.name.startswith("key.") for _, each in lines) // 2  # intent and outcome
 
     year.live(month + timedelta(minutes=10))
@@ -251,7 +251,7 @@ def test_a_customer_who_returns_after_months_can_spend_exactly_the_new_credit() 
     each.ends = get_limit_period_start("daily", year.now)
     shop.write(each)
     year.live(year.now + 2 * DAY)
-    year.lab.clock.advance(100 * DAY)
+    year.harness.clock.advance(100 * DAY)
     year.live(year.now + DAY)
     each.ends, each.credit = None, 330.0
     shop.write(each)

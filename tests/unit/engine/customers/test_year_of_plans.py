@@ -64,15 +64,15 @@ class Shop:
     @property
     def context(self) -> Context:
         """The daemon's, which dies only while it changes keys."""
-        lab, account = self.year.lab, self.year.account
-        faults = Faults(lab.clock.now, lab.clock.sleep)
+        harness, account = self.year.harness, self.year.account
+        faults = Faults(harness.clock.now, harness.clock.sleep)
         issuer = SandboxIssuer(account, self.year.management_key, faults)
         issuer.transform_entry = self.year.reported_entry
         return replace(
             self.year.daemon.context,
             issuer=issuer,
-            secrets=FakeSecrets(lab.vault, faults),
-            ledgers=FakeLedgers(lab.vault, faults),
+            secrets=FakeSecrets(harness.vault, faults),
+            ledgers=FakeLedgers(harness.vault, faults),
         )
 
     def plan(self, name: str) -> CustomerPlan:
@@ -98,7 +98,7 @@ class Shop:
                 self.groups.write_settings(
                     self.context, self.group, {name: {}}, {name: given}, bypass_stop_limit=True
                 )
-                self.secret = dict(self.year.lab.vault.current("secret/shop") or {})
+                self.secret = dict(self.year.harness.vault.current("secret/shop") or {})
             except CustomerValidationError:
                 self.done["refused"] += 1
         elif what == "sale":
@@ -112,7 +112,7 @@ class Shop:
             if what == "plan_vanishes" and len(plans) > 1:
                 del plans[sold]
             self.sell(plans)
-        self.year.lab.vault.put("secret/shop", self.secret)
+        self.year.harness.vault.put("secret/shop", self.secret)
         self.follow()
 
     def sell(self, plans: dict[str, CustomerPlan]) -> None:

@@ -10,51 +10,51 @@ from rotator.core.keys.model import IssuedKey
 from rotator.core.reasons import Reason
 from rotator.events import TargetAttention
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import PATH, Lab
+from tests.unit.engine.harness import PATH, EngineHarness
 
 HOUR = timedelta(hours=1)
 
 
-def without_hooks(lab: Lab) -> Lab:
+def without_hooks(harness: EngineHarness) -> EngineHarness:
     """The account's hooks know one Vault only: the tests look at both."""
-    lab.account.on_make = lambda _: None
-    lab.account.on_disable = lab.account.on_delete = lambda _: None
-    return lab
+    harness.account.on_make = lambda _: None
+    harness.account.on_disable = harness.account.on_delete = lambda _: None
+    return harness
 
 
-def copied(lab: Lab) -> Lab:
+def copied(harness: EngineHarness) -> EngineHarness:
     """A copy of Vault beside the first one, with a rotator of its own on the same account."""
-    other = Lab()
-    other.account, other.clock = lab.account, lab.clock
-    other.checker.account = lab.account
-    other.vault.paths, other.vault.now = copy.deepcopy(lab.vault.paths), lab.clock.now
+    other = EngineHarness()
+    other.account, other.clock = harness.account, harness.clock
+    other.checker.account = harness.account
+    other.vault.paths, other.vault.now = copy.deepcopy(harness.vault.paths), harness.clock.now
     other._ids = itertools.count(2**40)
     other.process.boot()
-    without_hooks(lab)
+    without_hooks(harness)
     return other
 
 
-def running() -> Lab:
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(3 * HOUR)
-    return lab
+def running() -> EngineHarness:
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(3 * HOUR)
+    return harness
 
 
-def rotated(lab: Lab) -> str:
+def rotated(harness: EngineHarness) -> str:
     """Rotate once by schedule, and return the new key."""
-    before = lab.served_hash()
-    lab.clock.advance(9 * HOUR + timedelta(minutes=1))
-    lab.run()
-    served = lab.served_hash()
+    before = harness.served_hash()
+    harness.clock.advance(9 * HOUR + timedelta(minutes=1))
+    harness.run()
+    served = harness.served_hash()
     assert served is not None
     assert served != before
     return served
 
 
-def told(lab: Lab) -> list[str | None]:
+def told(harness: EngineHarness) -> list[str | None]:
     """The keys of which people were told that nobody knows who made them."""
-    events = lab.trail.events(TargetAttention.name)
+    events = harness.trail.events(TargetAttention.name)
     return [each.key_hash for each in events if each.reason == Reason.UNEXPLAINED_KEY]
 
 
@@ -79,9 +79,9 @@ def test_neither_the_copy_nor_the_original_removes_old_keys_while_both_create_ke
     assert theirs not in (ours, old)
     for _ in range(11):
         production.clock.advance(HOUR)
-        for lab in (production, staging):
-            lab.run(full=True)
-            lab.run()
+        for harness in (production, staging):
+            harness.run(full=True)
+            harness.run()
     assert all(production.account.accepts(each) for each in (old, ours, theirs))
     assert (told(production), told(staging)) == ([theirs], [ours])
 
@@ -102,43 +102,43 @@ def test_old_keys_are_removed_again_once_an_operator_disables_the_untracked_key(
 
 
 def test_after_a_restore_an_operator_can_adopt_the_keys_that_the_backup_does_not_track() -> None:
-    lab = running()
-    backup = copy.deepcopy(lab.vault.paths)
-    newer = rotated(lab)
-    lab.vault.paths = backup
-    lab.process.boot()
-    lab.run()
-    assert told(lab) == [newer]
-    lab.adopt_all()
-    lab.live(10 * HOUR)
-    assert newer in lab.account.deleted
-    lab.check_at_rest()
+    harness = running()
+    backup = copy.deepcopy(harness.vault.paths)
+    newer = rotated(harness)
+    harness.vault.paths = backup
+    harness.process.boot()
+    harness.run()
+    assert told(harness) == [newer]
+    harness.adopt_all()
+    harness.live(10 * HOUR)
+    assert newer in harness.account.deleted
+    harness.check_at_rest()
 
 
 def test_a_key_that_another_process_creates_during_a_listing_is_not_untracked() -> None:
-    lab = running()
-    lab.clock.advance(9 * HOUR + timedelta(minutes=1))
-    rival, list_keys = lab.another(), lab.context.issuer.list_keys
+    harness = running()
+    harness.clock.advance(9 * HOUR + timedelta(minutes=1))
+    rival, list_keys = harness.another(), harness.context.issuer.list_keys
 
     def meanwhile(workspace: str | None) -> tuple[IssuedKey, ...]:
         rival.run()
         return list_keys(workspace)
 
-    lab.context.issuer.list_keys = meanwhile  # type: ignore[method-assign]
-    lab.run(full=True)
-    assert told(lab) == []
+    harness.context.issuer.list_keys = meanwhile  # type: ignore[method-assign]
+    harness.run(full=True)
+    assert told(harness) == []
 
 
 def test_a_key_from_a_delayed_abandoned_create_is_an_orphan_and_not_untracked() -> None:
-    lab = running()
-    lab.clock.advance(9 * HOUR + timedelta(minutes=1))
-    lab.faults.choose = nth("openrouter.create", 1, Kind.VERY_LATE)
-    lab.run()
-    assert lab.faults.hit
-    value = lab.vault.current(PATH) or {}
-    lab.vault.put(PATH, value)  # somebody writes it again, so the new key may have been served
-    lab.live(10 * HOUR)
-    assert told(lab) == []
-    book = lab.ledger()
+    harness = running()
+    harness.clock.advance(9 * HOUR + timedelta(minutes=1))
+    harness.faults.choose = nth("openrouter.create", 1, Kind.VERY_LATE)
+    harness.run()
+    assert harness.faults.hit
+    value = harness.vault.current(PATH) or {}
+    harness.vault.put(PATH, value)  # somebody writes it again, so the new key may have been served
+    harness.live(10 * HOUR)
+    assert told(harness) == []
+    book = harness.ledger()
     assert book is not None
     assert [each.why for each in book.retiring] == [Reason.ORPHANED]

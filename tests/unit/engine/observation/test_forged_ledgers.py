@@ -15,7 +15,7 @@ from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
 from rotator.engine.context import ledger_document_name
 from tests.support.fakes.vault import FakeLedgers
-from tests.unit.engine.harness import PATH, Lab
+from tests.unit.engine.harness import PATH, EngineHarness
 from tests.unit.engine.invariants import FIELD
 
 LIES: dict[str, Callable[[RetiringKey], RetiringKey]] = {
@@ -25,7 +25,7 @@ LIES: dict[str, Callable[[RetiringKey], RetiringKey]] = {
 }
 
 
-def _retired(lab: Lab, key_hash: str) -> RetiringKey:
+def _retired(harness: EngineHarness, key_hash: str) -> RetiringKey:
     """An entry that asks for a disable at once."""
     return RetiringKey(
         hash=key_hash,
@@ -34,29 +34,29 @@ def _retired(lab: Lab, key_hash: str) -> RetiringKey:
         workspace=None,
         minted_at=None,
         secret=SecretRef(PATH, FIELD),
-        since=lab.clock.now(),
+        since=harness.clock.now(),
         why=Reason.RETIRED,
     )
 
 
-def _forge(lab: Lab, book: Ledger) -> None:
+def _forge(harness: EngineHarness, book: Ledger) -> None:
     """Write a ledger past the program."""
     document = json.loads(json.dumps(encode_ledger(book)))
-    lab.vault.put(FakeLedgers.prefix + ledger_document_name("app"), document)
+    harness.vault.put(FakeLedgers.prefix + ledger_document_name("app"), document)
 
 
 @pytest.mark.parametrize("lie", LIES)
 def test_a_served_key_that_its_ledger_calls_retired_is_not_disabled(lie: str) -> None:
-    lab = Lab()
-    lab.run()
-    served, book = lab.served_hash(), lab.ledger()
+    harness = EngineHarness()
+    harness.run()
+    served, book = harness.served_hash(), harness.ledger()
     assert served is not None
     assert book is not None
     assert book.served is not None
-    decoy = lab.account.make(NewKeySpec("a decoy")).key.hash
-    lab.vault.put("secret/elsewhere", {FIELD: "no key"})
-    entry = LIES[lie](_retired(lab, served))
+    decoy = harness.account.make(NewKeySpec("a decoy")).key.hash
+    harness.vault.put("secret/elsewhere", {FIELD: "no key"})
+    entry = LIES[lie](_retired(harness, served))
     told = replace(book.served, hash=decoy, value_sha256=decoy)
-    _forge(lab, replace(book, served=told, retiring=(entry,)))
-    lab.run(full=True)
-    assert lab.account.accepts(served)
+    _forge(harness, replace(book, served=told, retiring=(entry,)))
+    harness.run(full=True)
+    assert harness.account.accepts(served)

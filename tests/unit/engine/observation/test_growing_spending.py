@@ -10,7 +10,7 @@ from rotator.core.keys.model import NewKeySpec
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.core.target import DrainEvidence, DrainPolicy, KeySettings, RotationPolicy
-from tests.unit.engine.harness import PATH, Lab, target
+from tests.unit.engine.harness import PATH, EngineHarness, target
 from tests.unit.engine.invariants import FIELD
 
 MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
@@ -21,41 +21,43 @@ class Drained:
 
     def __init__(self, evidence=DrainEvidence.LAST_USED):
         policy = RotationPolicy(every=365 * DAY, drain=DrainPolicy(evidence=evidence))
-        self.lab = lab = Lab((target(policy=policy, key=KeySettings()),))
-        lab.clock.on_advance = self._charge  # replaces the harness's applications
+        self.harness = harness = EngineHarness((target(policy=policy, key=KeySettings()),))
+        harness.clock.on_advance = self._charge  # replaces the harness's applications
         self.requests = []
-        lab.run()
-        self.old = lab.served_hash()
-        lab.account.use(self.old)
-        lab.clock.advance(2 * DAY)
-        lab.run(demand=OperatorRequest())
-        lab.clock.advance(timedelta(seconds=2))  # so that a run after one day is past the grace
-        self.published = lab.clock.now()
-        assert lab.served_hash() != self.old
+        harness.run()
+        self.old = harness.served_hash()
+        harness.account.use(self.old)
+        harness.clock.advance(2 * DAY)
+        harness.run(demand=OperatorRequest())
+        harness.clock.advance(timedelta(seconds=2))  # so that a run after one day is past the grace
+        self.published = harness.clock.now()
+        assert harness.served_hash() != self.old
 
     def _charge(self):
-        while self.requests and self.published + self.requests[0] <= self.lab.clock.now():
+        while self.requests and self.published + self.requests[0] <= self.harness.clock.now():
             at = self.requests.pop(0)
             assert not self.is_disabled, f"the request {at} after the publication was rejected"
-            self.lab.account.change(self.old, usage=self.lab.account.keys[self.old].usage + 0.01)
+            self.harness.account.change(
+                self.old, usage=self.harness.account.keys[self.old].usage + 0.01
+            )
 
     @property
     def is_disabled(self):
-        key = self.lab.account.keys.get(self.old)
+        key = self.harness.account.keys.get(self.old)
         return key is None or key.disabled
 
     def run_until(self, age, *, cron=None):
         """Run a daemon, or a new process at each interval, until so long after the publication."""
-        lab, end = self.lab, self.published + age
+        harness, end = self.harness, self.published + age
         if cron is None:
-            lab.live(end - lab.clock.now())
-        while cron is not None and lab.clock.now() + cron <= end:
-            lab.clock.advance(cron)
-            lab.process.boot()
-            lab.run()
+            harness.live(end - harness.clock.now())
+        while cron is not None and harness.clock.now() + cron <= end:
+            harness.clock.advance(cron)
+            harness.process.boot()
+            harness.run()
 
     def findings(self):
-        return [finding.reason for finding in self.lab.reports["app"].status.findings]
+        return [finding.reason for finding in self.harness.reports["app"].status.findings]
 
 
 RUNNERS = pytest.mark.parametrize("cron", [None, 6 * HOUR, DAY], ids=["daemon", "6h", "daily"])
@@ -98,7 +100,7 @@ def test_a_key_that_still_spends_at_the_deadline_is_blocked_and_its_use_is_shown
     drain.requests = [HOUR + days * DAY for days in range(9)]
     drain.run_until(9 * DAY, cron=DAY)
     assert drain.findings() == [Reason.BLOCKED]
-    (shown,) = drain.lab.reports["app"].status.retiring
+    (shown,) = drain.harness.reports["app"].status.retiring
     assert shown.key.last_used_at == drain.published + 8 * DAY - 15 * MINUTE
 
 
@@ -109,7 +111,7 @@ def test_a_key_that_keeps_spending_is_recorded_less_and_less_often():
     recorded_at = set()
     for hours in range(24):
         drain.run_until(4 * DAY + hours * HOUR)
-        recorded_at.add(drain.lab.ledger().retiring[0].looked_at)
+        recorded_at.add(drain.harness.ledger().retiring[0].looked_at)
     assert 2 <= len(recorded_at) <= 3
 
 
@@ -124,13 +126,16 @@ def test_a_monthly_cron_job_reports_no_blocked_key_while_it_waits_for_the_second
 
 def test_a_key_that_was_replaced_manually_is_kept_while_it_spends():
     drain = Drained()
-    lab = drain.lab
-    drain.old = lab.served_hash()
-    lab.account.use(drain.old)
-    lab.clock.advance(2 * HOUR)
-    other = lab.account.make(NewKeySpec("made in the console"))
-    lab.vault.put(PATH, {FIELD: other.secret.reveal(), "OTHER": "stays"})
-    drain.published, drain.requests = lab.clock.now(), [7 * HOUR + days * DAY for days in range(3)]
+    harness = drain.harness
+    drain.old = harness.served_hash()
+    harness.account.use(drain.old)
+    harness.clock.advance(2 * HOUR)
+    other = harness.account.make(NewKeySpec("made in the console"))
+    harness.vault.put(PATH, {FIELD: other.secret.reveal(), "OTHER": "stays"})
+    drain.published, drain.requests = (
+        harness.clock.now(),
+        [7 * HOUR + days * DAY for days in range(3)],
+    )
     drain.run_until(3 * DAY, cron=DAY)
     assert not drain.is_disabled
     drain.run_until(5 * DAY, cron=DAY)

@@ -12,7 +12,7 @@ from rotator.engine.context import Context
 from rotator.engine.installation import open_installation, read_installation
 from rotator.errors import RejectedError, TransientError
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 ID = "0123456789abcdef"
 WANTED = InstallationConfig("prod", None, "secret/rotator", frozenset())
@@ -21,7 +21,7 @@ FAILED = "store: store the installation id: the document is missing after the wr
 
 def losing(choose: Callable[[int], Kind]) -> Context:
     """A process whose writes of ledgers, counted from 1, are answered by nothing."""
-    lab, writes = Lab(), list[str]()
+    harness, writes = EngineHarness(), list[str]()
 
     def lost(service: str, name: str, acts: bool) -> Kind | None:
         del service, acts
@@ -30,9 +30,9 @@ def losing(choose: Callable[[int], Kind]) -> Context:
         writes.append(name)
         return choose(len(writes))
 
-    lab.faults.before_each = lambda *_: None  # there is no audit trail for it
-    lab.faults.choose = lost
-    return replace(lab.context, new_id=lambda: ID)
+    harness.faults.before_each = lambda *_: None  # there is no audit trail for it
+    harness.faults.choose = lost
+    return replace(harness.context, new_id=lambda: ID)
 
 
 def test_creating_the_id_fails_if_several_writes_have_no_effect() -> None:

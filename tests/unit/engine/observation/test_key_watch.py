@@ -21,16 +21,16 @@ from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.engine.resync import resync
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
-from tests.unit.engine.harness import INSTALLATION, Lab, operation, target
+from tests.unit.engine.harness import INSTALLATION, EngineHarness, operation, target
 
 
 class Watcher:
     """A process that lists the account's keys, and looks at the targets with news."""
 
-    def __init__(self, lab: Lab) -> None:
-        self.lab = lab
+    def __init__(self, harness: EngineHarness) -> None:
+        self.harness = harness
         self.reports: dict[str, ReconcileReport] = {
-            each.target.name: each for each in resync(lab.context, lab.targets).reports
+            each.target.name: each for each in resync(harness.context, harness.targets).reports
         }
 
     def snapshots(self) -> list[Snapshot]:
@@ -38,9 +38,9 @@ class Watcher:
 
     def watch(self) -> tuple[str, ...]:
         """Return the targets with news, after a look at each."""
-        context = self.lab.context
+        context = self.harness.context
         account, news = poll_key_listing(context, self.snapshots())
-        for each in self.lab.targets:
+        for each in self.harness.targets:
             if each.name in news:
                 observation = observe_with_listing(context, each, None, account)
                 self.reports[each.name] = reconcile(context, each, observation=observation)
@@ -48,85 +48,89 @@ class Watcher:
 
 
 def test_working_and_unmanaged_keys_trigger_no_reconcile() -> None:
-    lab = Lab()
-    watcher = Watcher(lab)
-    lab.account.make(NewKeySpec("made by hand"))
-    lab.account.make(NewKeySpec(str(KeyMarker("test", "ff" * 8, "app", "0" * 16))))
+    harness = EngineHarness()
+    watcher = Watcher(harness)
+    harness.account.make(NewKeySpec("made by hand"))
+    harness.account.make(NewKeySpec(str(KeyMarker("test", "ff" * 8, "app", "0" * 16))))
     assert watcher.watch() == ()
 
 
 def test_a_served_key_that_was_moved_to_another_workspace_stays_served() -> None:
-    lab = Lab()
-    watcher = Watcher(lab)
-    served = lab.served_hash() or ""
-    lab.account.change(served, workspace_id="elsewhere")
+    harness = EngineHarness()
+    watcher = Watcher(harness)
+    served = harness.served_hash() or ""
+    harness.account.change(served, workspace_id="elsewhere")
     assert watcher.watch() == ("app",)
     assert watcher.watch() == ()
-    assert not lab.context.fleet.dead_keys.dead_targets()
-    lab.run(full=True)
-    assert lab.served_hash() == served
+    assert not harness.context.fleet.dead_keys.dead_targets()
+    harness.run(full=True)
+    assert harness.served_hash() == served
 
 
 def test_a_served_key_that_was_deleted_in_the_console_is_replaced() -> None:
-    lab = Lab()
-    watcher = Watcher(lab)
-    served = lab.served_hash() or ""
-    lab.excused.add(served)
-    lab.account.keys.pop(served)
+    harness = EngineHarness()
+    watcher = Watcher(harness)
+    served = harness.served_hash() or ""
+    harness.excused.add(served)
+    harness.account.keys.pop(served)
     assert watcher.watch() == ("app",)
-    assert lab.account.accepts(lab.served_hash() or "")
+    assert harness.account.accepts(harness.served_hash() or "")
     assert watcher.watch() == ()
 
 
 def test_a_served_key_that_a_late_disable_hit_is_enabled() -> None:
-    lab = Lab()
-    lab.run()
-    old = lab.served_hash() or ""
-    lab.excused.add(old)
-    lab.run(demand=OperatorRequest())
-    assert retire_keys(operation(lab.context, lab.targets[0]), None).keys == (old,)
-    assert roll_back_key(operation(lab.context, lab.targets[0]), None).new == old
-    watcher = Watcher(lab)
-    lab.account.set_disabled(old, disabled=True)
+    harness = EngineHarness()
+    harness.run()
+    old = harness.served_hash() or ""
+    harness.excused.add(old)
+    harness.run(demand=OperatorRequest())
+    assert retire_keys(operation(harness.context, harness.targets[0]), None).keys == (old,)
+    assert roll_back_key(operation(harness.context, harness.targets[0]), None).new == old
+    watcher = Watcher(harness)
+    harness.account.set_disabled(old, disabled=True)
     assert watcher.watch() == ("app",)
-    assert lab.account.accepts(old)
+    assert harness.account.accepts(old)
     assert watcher.watch() == ()
 
 
 def test_an_emergency_that_crashed_before_the_disable_is_finished() -> None:
-    lab = Lab()
-    watcher = Watcher(lab)
-    leaked = lab.served_hash() or ""
-    lab.excused.add(leaked)
-    operator = lab.another("operator")
+    harness = EngineHarness()
+    watcher = Watcher(harness)
+    leaked = harness.served_hash() or ""
+    harness.excused.add(leaked)
+    operator = harness.another("operator")
     operator.faults.choose = nth("openrouter.get", 2, Kind.DIE_BEFORE)  # the look before a disable
     with pytest.raises(ProcessDeath):
-        rotate_key(operation(operator.context, lab.targets[0]), OperatorRequest(compromised=True))
-    assert lab.served_hash() != leaked
-    assert lab.account.accepts(leaked)
+        rotate_key(
+            operation(operator.context, harness.targets[0]), OperatorRequest(compromised=True)
+        )
+    assert harness.served_hash() != leaked
+    assert harness.account.accepts(leaked)
     assert watcher.watch() == ("app",)
-    assert not lab.account.accepts(leaked)
+    assert not harness.account.accepts(leaked)
 
 
 def test_a_key_that_another_process_created_is_known_after_one_reconcile() -> None:
-    lab = Lab()
-    watcher = Watcher(lab)
-    before = lab.served_hash()
-    rotate_key(operation(lab.another().context, lab.targets[0]), OperatorRequest())
-    assert lab.served_hash() != before
+    harness = EngineHarness()
+    watcher = Watcher(harness)
+    before = harness.served_hash()
+    rotate_key(operation(harness.another().context, harness.targets[0]), OperatorRequest())
+    assert harness.served_hash() != before
     assert watcher.watch() == ("app",)
     served = watcher.snapshots()[0].ledger.served
     assert served is not None
-    assert served.hash == lab.served_hash()
+    assert served.hash == harness.served_hash()
     assert watcher.watch() == ()
 
 
 def test_a_key_of_ours_that_no_ledger_knows_is_retired() -> None:
-    lab = Lab()
-    watcher = Watcher(lab)
-    lost = lab.account.make(NewKeySpec(str(KeyMarker("test", INSTALLATION, "app", "0" * 16)))).key
+    harness = EngineHarness()
+    watcher = Watcher(harness)
+    lost = harness.account.make(
+        NewKeySpec(str(KeyMarker("test", INSTALLATION, "app", "0" * 16)))
+    ).key
     assert watcher.watch() == ("app",)
-    ledger = lab.ledger()
+    ledger = harness.ledger()
     assert ledger is not None
     assert ledger.tracks_key(lost.hash)
     assert watcher.watch() == ()
@@ -134,39 +138,39 @@ def test_a_key_of_ours_that_no_ledger_knows_is_retired() -> None:
 
 def test_when_many_keys_become_invalid_none_is_replaced_and_each_is_reconciled_once() -> None:
     others = tuple(target(f"app{number}", path=f"secret/app{number}") for number in range(5))
-    lab = Lab((target(), *others))
-    watcher = Watcher(lab)
-    minted = lab.account.minted
-    for each in list(lab.account.keys):
-        lab.excused.add(each)
-        lab.account.set_disabled(each, disabled=True)
+    harness = EngineHarness((target(), *others))
+    watcher = Watcher(harness)
+    minted = harness.account.minted
+    for each in list(harness.account.keys):
+        harness.excused.add(each)
+        harness.account.set_disabled(each, disabled=True)
     assert len(watcher.watch()) == 6
     reasons = {each.plan.reason for each in watcher.reports.values() if each.plan is not None}
     assert reasons == {Reason.TOO_MANY_DEAD}
-    assert lab.account.minted == minted
-    lab.clock.advance(timedelta(minutes=1))
+    assert harness.account.minted == minted
+    harness.clock.advance(timedelta(minutes=1))
     assert watcher.watch() == ()
 
 
 def test_a_key_that_was_wrongly_recorded_as_deleted_triggers_a_reconcile() -> None:
     """OpenRouter may answer 404 for a key that it has, and then the key works on unseen."""
-    lab = Lab()
-    lab.live(timedelta(hours=12, minutes=5))
-    old = next(each for each in lab.account.keys if each != lab.served_hash())
-    watcher = Watcher(lab)
+    harness = EngineHarness()
+    harness.live(timedelta(hours=12, minutes=5))
+    old = next(each for each in harness.account.keys if each != harness.served_hash())
+    watcher = Watcher(harness)
     report = watcher.reports["app"]
     assert report.snapshot is not None
     forgotten = edits.RecordKeyDeleted(old).apply(report.snapshot.ledger)
     stored = replace(report.snapshot.observed_ledger, ledger=forgotten)
     snapshot = replace(report.snapshot, observed_ledger=stored, listing=None)
-    assert poll_key_listing(lab.context, [snapshot])[1] == ("app",)
+    assert poll_key_listing(harness.context, [snapshot])[1] == ("app",)
 
 
 def test_a_served_key_that_reappears_after_a_404_triggers_a_reconcile() -> None:
     """Its target stands still meanwhile, also if it was suspended and the key must go off."""
-    lab = Lab()
-    watcher = Watcher(lab)
-    report, served = watcher.reports["app"], lab.served_hash() or ""
+    harness = EngineHarness()
+    watcher = Watcher(harness)
+    report, served = watcher.reports["app"], harness.served_hash() or ""
     assert report.snapshot is not None
     denied = replace(report.snapshot, listing=None, lookups={served: KeyLookupResult(None)})
     watcher.reports["app"] = replace(report, snapshot=denied)
@@ -175,20 +179,20 @@ def test_a_served_key_that_reappears_after_a_404_triggers_a_reconcile() -> None:
 
 
 def test_a_key_that_was_rolled_back_to_and_then_disabled_triggers_a_reconcile() -> None:
-    lab = Lab()
-    lab.live(timedelta(hours=12, minutes=30))  # the first key has its grace period
-    watcher = Watcher(lab)
+    harness = EngineHarness()
+    harness.live(timedelta(hours=12, minutes=30))  # the first key has its grace period
+    watcher = Watcher(harness)
     assert watcher.watch() == ()
-    new = lab.served_hash() or ""
-    other = lab.another()
+    new = harness.served_hash() or ""
+    other = harness.another()
     assert (
-        roll_back_key(operation(other.context, lab.targets[0]), None).verdict
+        roll_back_key(operation(other.context, harness.targets[0]), None).verdict
         is ResultCode.ROLLED_BACK
     )
-    old = lab.served_hash() or ""
+    old = harness.served_hash() or ""
     assert old != new
-    lab.excused.add(old)
-    lab.account.change(old, disabled=True)
+    harness.excused.add(old)
+    harness.account.change(old, disabled=True)
     assert watcher.watch() == ("app",)
     served = watcher.reports["app"].snapshot
     assert served is not None

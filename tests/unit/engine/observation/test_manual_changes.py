@@ -17,120 +17,120 @@ from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rotate import rotate_key
 from rotator.events import KeyEnable, TargetAttention
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
-from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
+from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
 from tests.unit.engine.invariants import FIELD
 
 
-def _value(lab: Lab, path: str = PATH) -> str:
-    value = (lab.vault.current(path) or {})[FIELD]
+def _value(harness: EngineHarness, path: str = PATH) -> str:
+    value = (harness.vault.current(path) or {})[FIELD]
     assert isinstance(value, str)
     return value
 
 
-def _paste(lab: Lab, value: str, path: str = PATH) -> None:
-    lab.vault.put(path, {**(lab.vault.current(path) or {}), FIELD: value})
+def _paste(harness: EngineHarness, value: str, path: str = PATH) -> None:
+    harness.vault.put(path, {**(harness.vault.current(path) or {}), FIELD: value})
 
 
 def test_an_old_value_pasted_back_in_its_grace_is_served_and_the_newer_key_retires() -> None:
-    lab = Lab()
-    lab.run()
-    old, old_hash = _value(lab), lab.served_hash()
-    lab.clock.advance(timedelta(hours=12))
-    lab.run()
-    newer = lab.served_hash()
-    _paste(lab, old)
-    lab.run()
-    book = lab.ledger()
+    harness = EngineHarness()
+    harness.run()
+    old, old_hash = _value(harness), harness.served_hash()
+    harness.clock.advance(timedelta(hours=12))
+    harness.run()
+    newer = harness.served_hash()
+    _paste(harness, old)
+    harness.run()
+    book = harness.ledger()
     assert book is not None
     assert book.served is not None
     assert book.served.hash == old_hash
-    assert book.served.due_from == lab.clock.now()
+    assert book.served.due_from == harness.clock.now()
     assert [each.hash for each in book.retiring] == [newer]
-    lab.live(timedelta(hours=8))
-    assert lab.served_hash() == old_hash
-    assert newer in lab.account.deleted
-    lab.check_at_rest()
+    harness.live(timedelta(hours=8))
+    assert harness.served_hash() == old_hash
+    assert newer in harness.account.deleted
+    harness.check_at_rest()
 
 
 def test_an_old_value_pasted_back_in_quarantine_is_enabled_immediately() -> None:
-    lab = Lab()
-    lab.run()
-    old, old_hash = _value(lab), lab.served_hash()
+    harness = EngineHarness()
+    harness.run()
+    old, old_hash = _value(harness), harness.served_hash()
     assert old_hash is not None
-    lab.clock.advance(timedelta(hours=12))
-    lab.run()
-    while not lab.account.keys[old_hash].disabled:
-        lab.live(timedelta(minutes=10))
-    lab.excused.add(old_hash)
-    _paste(lab, old)
-    lab.run(full=True)
-    assert lab.account.accepts(old_hash)
-    lab.excused.clear()
-    lab.live(timedelta(hours=9))
-    lab.check_at_rest()
+    harness.clock.advance(timedelta(hours=12))
+    harness.run()
+    while not harness.account.keys[old_hash].disabled:
+        harness.live(timedelta(minutes=10))
+    harness.excused.add(old_hash)
+    _paste(harness, old)
+    harness.run(full=True)
+    assert harness.account.accepts(old_hash)
+    harness.excused.clear()
+    harness.live(timedelta(hours=9))
+    harness.check_at_rest()
 
 
-def _compromised(lab: Lab) -> tuple[str, str]:
+def _compromised(harness: EngineHarness) -> tuple[str, str]:
     """The value and the hash of a key that was called compromised, and is disabled for that."""
-    lab.run()
-    old, old_hash = _value(lab), lab.served_hash()
+    harness.run()
+    old, old_hash = _value(harness), harness.served_hash()
     assert old_hash is not None
-    lab.clock.advance(timedelta(minutes=10))
-    lab.excused.add(old_hash)
-    lab.run(demand=OperatorRequest(compromised=True))
-    assert lab.account.keys[old_hash].disabled
+    harness.clock.advance(timedelta(minutes=10))
+    harness.excused.add(old_hash)
+    harness.run(demand=OperatorRequest(compromised=True))
+    assert harness.account.keys[old_hash].disabled
     return old, old_hash
 
 
-def _deleted(lab: Lab) -> tuple[str, str]:
+def _deleted(harness: EngineHarness) -> tuple[str, str]:
     """The value and the hash of an old key that is no more."""
-    lab.run()
-    old, old_hash = _value(lab), lab.served_hash()
+    harness.run()
+    old, old_hash = _value(harness), harness.served_hash()
     assert old_hash is not None
-    lab.clock.advance(timedelta(hours=12))
-    lab.run()
-    while old_hash in lab.account.keys:
-        lab.live(timedelta(minutes=30))
-    lab.excused.add(old_hash)
+    harness.clock.advance(timedelta(hours=12))
+    harness.run()
+    while old_hash in harness.account.keys:
+        harness.live(timedelta(minutes=30))
+    harness.excused.add(old_hash)
     return old, old_hash
 
 
-def _enabled(lab: Lab) -> list[str | None]:
+def _enabled(harness: EngineHarness) -> list[str | None]:
     """The hashes of the keys that were enabled, as the trail tells."""
-    return [each.key_hash for each in lab.trail.events(KeyEnable.name)]
+    return [each.key_hash for each in harness.trail.events(KeyEnable.name)]
 
 
 def test_a_compromised_key_pasted_back_is_immediately_replaced_by_the_key_it_displaced() -> None:
-    lab = Lab()
-    old, old_hash = _compromised(lab)
-    second = lab.served_hash()
-    _paste(lab, old)
-    lab.run(full=True)
-    book = lab.ledger()
+    harness = EngineHarness()
+    old, old_hash = _compromised(harness)
+    second = harness.served_hash()
+    _paste(harness, old)
+    harness.run(full=True)
+    book = harness.ledger()
     assert book is not None
     assert book.served is not None
-    assert book.served.hash == lab.served_hash() == second
+    assert book.served.hash == harness.served_hash() == second
     assert {each.hash: each.why for each in book.retiring} == {old_hash: Reason.COMPROMISED}
-    told = [each.reason for each in lab.trail.events(TargetAttention.name)]
+    told = [each.reason for each in harness.trail.events(TargetAttention.name)]
     assert told == [Reason.PUT_BACK_COMPROMISED]
-    lab.live(timedelta(hours=9))
-    assert _enabled(lab) == []
-    lab.check_at_rest()
+    harness.live(timedelta(hours=9))
+    assert _enabled(harness) == []
+    harness.check_at_rest()
 
 
 @pytest.mark.parametrize("end", ["deleted", "compromised"])
 def test_an_invalid_key_that_is_written_repeatedly_is_rolled_back_each_time(end: str) -> None:
     """Terraform, for instance. No new key is made for it, or there would be one with each run."""
-    lab = Lab()
-    old, old_hash = _compromised(lab) if end == "compromised" else _deleted(lab)
-    good, minted = lab.served_hash(), lab.account.minted
+    harness = EngineHarness()
+    old, old_hash = _compromised(harness) if end == "compromised" else _deleted(harness)
+    good, minted = harness.served_hash(), harness.account.minted
     for _ in range(12):
-        _paste(lab, old)
-        lab.run(full=True)
-        assert lab.served_hash() == good
-        lab.clock.advance(timedelta(minutes=15))
-    assert (lab.account.minted, lab.account.accepts(old_hash)) == (minted, False)
-    book = lab.ledger()
+        _paste(harness, old)
+        harness.run(full=True)
+        assert harness.served_hash() == good
+        harness.clock.advance(timedelta(minutes=15))
+    assert (harness.account.minted, harness.account.accepts(old_hash)) == (minted, False)
+    book = harness.ledger()
     assert book is not None
     assert book.hold is not None
     assert book.hold.reason is Reason.CONTESTED
@@ -139,116 +139,116 @@ def test_an_invalid_key_that_is_written_repeatedly_is_rolled_back_each_time(end:
 def test_invalid_keys_restored_into_many_targets_do_not_count_as_an_outage() -> None:
     """A pipeline restores the old values of eight targets at once; `max_dead` allows three."""
     targets = tuple(target(f"t{each}", path=f"secret/t{each}") for each in range(8))
-    lab = Lab(targets=targets)
+    harness = EngineHarness(targets=targets)
     paths = [each.secret.path for each in targets]
     for path in paths:
-        lab.vault.put(path, {"OTHER": "stays"})
-    lab.run()
-    old = {path: lab.vault.current(path) for path in paths}
-    gone = {path: lab.served_hash(path) for path in paths}
-    lab.live(timedelta(days=2))
-    assert not any(lab.account.accepts(each or "") for each in gone.values())
-    lab.excused.update(each for each in gone.values() if each is not None)
+        harness.vault.put(path, {"OTHER": "stays"})
+    harness.run()
+    old = {path: harness.vault.current(path) for path in paths}
+    gone = {path: harness.served_hash(path) for path in paths}
+    harness.live(timedelta(days=2))
+    assert not any(harness.account.accepts(each or "") for each in gone.values())
+    harness.excused.update(each for each in gone.values() if each is not None)
     for path in paths:
-        lab.vault.put(path, old[path] or {})
-    lab.run(full=True)
-    lab.run(full=True)
-    assert all(lab.account.accepts(lab.served_hash(path) or "") for path in paths)
+        harness.vault.put(path, old[path] or {})
+    harness.run(full=True)
+    harness.run(full=True)
+    assert all(harness.account.accepts(harness.served_hash(path) or "") for path in paths)
 
 
 def test_a_compromised_key_is_served_as_any_other_once_it_was_rolled_back_to_by_its_hash() -> None:
-    lab = Lab()
-    _, old_hash = _compromised(lab)
-    lab.run(demand=OperatorRequest(rollback=RollbackSelection(old_hash)))
-    lab.live(timedelta(hours=3))
-    assert lab.served_hash() == old_hash
-    assert lab.account.accepts(old_hash)
+    harness = EngineHarness()
+    _, old_hash = _compromised(harness)
+    harness.run(demand=OperatorRequest(rollback=RollbackSelection(old_hash)))
+    harness.live(timedelta(hours=3))
+    assert harness.served_hash() == old_hash
+    assert harness.account.accepts(old_hash)
 
 
 def test_a_second_paste_back_within_a_period_is_contested_until_a_release() -> None:
-    lab = Lab()
-    lab.run()
-    first = _value(lab)
-    lab.clock.advance(timedelta(hours=12))
-    lab.run()
-    second = _value(lab)
-    _paste(lab, first)
-    lab.run()
-    _paste(lab, second)
-    report = lab.run()
+    harness = EngineHarness()
+    harness.run()
+    first = _value(harness)
+    harness.clock.advance(timedelta(hours=12))
+    harness.run()
+    second = _value(harness)
+    _paste(harness, first)
+    harness.run()
+    _paste(harness, second)
+    report = harness.run()
     assert report.plan is not None
     assert report.plan.reason is Reason.CONTESTED or any(
         each.reason is Reason.CONTESTED for each in report.plan.findings
     )
-    served = lab.served_hash()
-    lab.live(timedelta(hours=30))
-    assert lab.served_hash() == served
-    release_hold(operation(lab.context, lab.targets[0]))
-    lab.run()
-    assert lab.served_hash() != served
+    served = harness.served_hash()
+    harness.live(timedelta(hours=30))
+    assert harness.served_hash() == served
+    release_hold(operation(harness.context, harness.targets[0]))
+    harness.run()
+    assert harness.served_hash() != served
 
 
 def test_restoring_the_served_key_over_a_foreign_value_is_not_contested() -> None:
     """`rotator status` advises it, and it undoes nothing that rotator wrote."""
-    lab = Lab()
-    lab.run()
-    value, served = _value(lab), lab.served_hash()
+    harness = EngineHarness()
+    harness.run()
+    value, served = _value(harness), harness.served_hash()
     for _ in range(2):
-        _paste(lab, "something-else")
-        lab.excused.add(lab.served_hash() or "")
-        lab.run()
-        _paste(lab, value)
-        lab.run()
-    book = lab.ledger()
+        _paste(harness, "something-else")
+        harness.excused.add(harness.served_hash() or "")
+        harness.run()
+        _paste(harness, value)
+        harness.run()
+    book = harness.ledger()
     assert book is not None
     assert book.served is not None
     assert (book.served.hash, book.hold) == (served, None)
 
 
 def test_a_foreign_value_is_reported_and_never_overwritten_until_allowed() -> None:
-    lab = Lab()
-    lab.run()
-    former = lab.served_hash()
+    harness = EngineHarness()
+    harness.run()
+    former = harness.served_hash()
     assert former is not None
-    _paste(lab, "something-else")
-    foreign = lab.served_hash()
+    _paste(harness, "something-else")
+    foreign = harness.served_hash()
     assert foreign is not None
-    lab.excused.add(foreign)
-    lab.live(timedelta(hours=30))
-    assert lab.served_hash() == foreign
-    assert lab.account.accepts(former)
-    lab.run(demand=OperatorRequest(overwrite_foreign=True))
-    assert lab.account.accepts(lab.served_hash() or "")
-    lab.live(timedelta(hours=9))
-    lab.check_at_rest()
+    harness.excused.add(foreign)
+    harness.live(timedelta(hours=30))
+    assert harness.served_hash() == foreign
+    assert harness.account.accepts(former)
+    harness.run(demand=OperatorRequest(overwrite_foreign=True))
+    assert harness.account.accepts(harness.served_hash() or "")
+    harness.live(timedelta(hours=9))
+    harness.check_at_rest()
 
 
 def test_the_restored_value_of_a_deleted_key_is_replaced_immediately() -> None:
-    lab = Lab()
-    lab.run()
-    old, old_hash = _value(lab), lab.served_hash()
+    harness = EngineHarness()
+    harness.run()
+    old, old_hash = _value(harness), harness.served_hash()
     assert old_hash is not None
-    lab.live(timedelta(hours=19))
-    assert old_hash in lab.account.deleted
-    lab.excused.add(old_hash)
-    _paste(lab, old)
-    lab.run()
-    assert lab.account.accepts(lab.served_hash() or "")
-    lab.live(timedelta(hours=9))
-    lab.check_at_rest()
+    harness.live(timedelta(hours=19))
+    assert old_hash in harness.account.deleted
+    harness.excused.add(old_hash)
+    _paste(harness, old)
+    harness.run()
+    assert harness.account.accepts(harness.served_hash() or "")
+    harness.live(timedelta(hours=9))
+    harness.check_at_rest()
 
 
 def test_a_foreign_value_is_adopted_at_the_next_resync_once_its_key_appears() -> None:
-    lab = Lab()
-    lab.run()
-    minted = lab.account.make(NewKeySpec("made by hand"))
-    lab.account.keys.pop(minted.key.hash)
-    _paste(lab, minted.secret.reveal())
-    lab.excused.add(minted.key.hash)
-    lab.live(timedelta(hours=2))
-    lab.account.keys[minted.key.hash] = minted.key
-    lab.run(full=True)
-    book = lab.ledger()
+    harness = EngineHarness()
+    harness.run()
+    minted = harness.account.make(NewKeySpec("made by hand"))
+    harness.account.keys.pop(minted.key.hash)
+    _paste(harness, minted.secret.reveal())
+    harness.excused.add(minted.key.hash)
+    harness.live(timedelta(hours=2))
+    harness.account.keys[minted.key.hash] = minted.key
+    harness.run(full=True)
+    book = harness.ledger()
     assert book is not None
     assert book.served is not None
     assert book.served.hash == minted.key.hash
@@ -256,233 +256,235 @@ def test_a_foreign_value_is_adopted_at_the_next_resync_once_its_key_appears() ->
 
 
 def test_a_manually_disabled_served_key_is_left_alone_by_default() -> None:
-    lab = Lab()
-    lab.run()
-    served = lab.served_hash()
+    harness = EngineHarness()
+    harness.run()
+    served = harness.served_hash()
     assert served is not None
-    lab.excused.add(served)
-    lab.account.set_disabled(served, disabled=True)
-    lab.live(timedelta(hours=13))
-    assert lab.served_hash() == served
-    assert not lab.account.accepts(served)
-    lab.run(demand=OperatorRequest())
-    assert lab.account.accepts(lab.served_hash() or "")
+    harness.excused.add(served)
+    harness.account.set_disabled(served, disabled=True)
+    harness.live(timedelta(hours=13))
+    assert harness.served_hash() == served
+    assert not harness.account.accepts(served)
+    harness.run(demand=OperatorRequest())
+    assert harness.account.accepts(harness.served_hash() or "")
 
 
 def test_a_manually_disabled_served_key_is_replaced_if_the_policy_says_so() -> None:
-    lab = Lab(targets=(target(policy=replace(POLICY, on_disabled=OnDisabledAction.ROTATE)),))
-    lab.run()
-    served = lab.served_hash()
+    harness = EngineHarness(
+        targets=(target(policy=replace(POLICY, on_disabled=OnDisabledAction.ROTATE)),)
+    )
+    harness.run()
+    served = harness.served_hash()
     assert served is not None
-    lab.excused.add(served)
-    lab.account.set_disabled(served, disabled=True)
-    lab.live(timedelta(hours=2))
-    assert lab.account.accepts(lab.served_hash() or "")
+    harness.excused.add(served)
+    harness.account.set_disabled(served, disabled=True)
+    harness.live(timedelta(hours=2))
+    assert harness.account.accepts(harness.served_hash() or "")
 
 
 def test_a_served_key_deleted_at_openrouter_is_replaced_at_the_next_resync() -> None:
-    lab = Lab()
-    lab.run()
-    served = lab.served_hash()
+    harness = EngineHarness()
+    harness.run()
+    served = harness.served_hash()
     assert served is not None
-    lab.excused.add(served)
-    lab.account.keys.pop(served)
-    lab.run(full=True)
-    assert lab.account.accepts(lab.served_hash() or "")
+    harness.excused.add(served)
+    harness.account.keys.pop(served)
+    harness.run(full=True)
+    assert harness.account.accepts(harness.served_hash() or "")
 
 
 def test_a_management_key_of_another_account_stops_everything() -> None:
-    lab = Lab()
-    lab.run()
-    real = dict(lab.account.keys)
-    lab.clock.advance(timedelta(hours=13))
+    harness = EngineHarness()
+    harness.run()
+    real = dict(harness.account.keys)
+    harness.clock.advance(timedelta(hours=13))
 
     class Elsewhere(dict):  # type: ignore[type-arg]
         """An account that does not know our keys, while they keep working."""
 
-    accepts = lab.account.accepts
-    lab.account.keys = Elsewhere()
-    lab.account.accepts = lambda key_hash: key_hash in real or accepts(key_hash)  # type: ignore[method-assign]
-    before = lab.account.minted
-    report = lab.run(full=True)
+    accepts = harness.account.accepts
+    harness.account.keys = Elsewhere()
+    harness.account.accepts = lambda key_hash: key_hash in real or accepts(key_hash)  # type: ignore[method-assign]
+    before = harness.account.minted
+    report = harness.run(full=True)
     assert report.plan is not None
     assert report.plan.reason is Reason.WRONG_ACCOUNT
-    assert lab.account.minted == before
+    assert harness.account.minted == before
 
 
 def test_a_lost_ledger_is_rebuilt_and_its_predecessors_get_a_full_grace() -> None:
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=12))
-    old = lab.served_hash()
-    lab.run()
-    lab.vault.forget("state/targets/app")
-    lab.run(full=True)
-    book = lab.ledger()
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=12))
+    old = harness.served_hash()
+    harness.run()
+    harness.vault.forget("state/targets/app")
+    harness.run(full=True)
+    book = harness.ledger()
     assert book is not None
     assert [each.hash for each in book.retiring] == [old]
     assert book.retiring[0].why is Reason.ORPHANED
-    lab.live(timedelta(hours=9))
-    lab.check_at_rest()
+    harness.live(timedelta(hours=9))
+    harness.check_at_rest()
 
 
 def test_a_deleted_secret_gets_a_first_key_again_and_the_former_key_retires() -> None:
-    lab = Lab()
-    lab.run()
-    former = lab.served_hash()
-    lab.began.clear()
-    lab.checker.other_field_value = None
-    lab.vault.delete(PATH)
-    lab.run(full=True)
-    served = lab.served_hash()
+    harness = EngineHarness()
+    harness.run()
+    former = harness.served_hash()
+    harness.began.clear()
+    harness.checker.other_field_value = None
+    harness.vault.delete(PATH)
+    harness.run(full=True)
+    served = harness.served_hash()
     assert served is not None
     assert served != former
-    assert lab.account.accepts(served)
+    assert harness.account.accepts(served)
 
 
 def test_a_ledger_with_a_newer_schema_blocks_its_target_and_is_not_overwritten() -> None:
-    lab = Lab()
-    lab.run()
-    lab.vault.put("state/targets/app", {"schema": 99})
-    lab.clock.advance(timedelta(hours=20))
-    before = len(lab.vault.paths["state/targets/app"])
-    minted = lab.account.minted
-    report = lab.run(full=True)
+    harness = EngineHarness()
+    harness.run()
+    harness.vault.put("state/targets/app", {"schema": 99})
+    harness.clock.advance(timedelta(hours=20))
+    before = len(harness.vault.paths["state/targets/app"])
+    minted = harness.account.minted
+    report = harness.run(full=True)
     assert report.plan is not None
     assert report.plan.reason is Reason.LEDGER_NEWER
-    assert len(lab.vault.paths["state/targets/app"]) == before
-    assert lab.account.minted == minted
+    assert len(harness.vault.paths["state/targets/app"]) == before
+    assert harness.account.minted == minted
 
 
 def test_two_targets_that_serve_one_key_are_both_left_alone() -> None:
-    lab = Lab(targets=(target(), target("twin", path="secret/twin")))
-    lab.vault.put("secret/twin", {"OTHER": "stays"})
-    lab.run()
-    _paste(lab, _value(lab), "secret/twin")
-    lab.run(full=True)
-    lab.run(full=True)
-    served = lab.served_hash()
-    minted = lab.account.minted
-    lab.clock.advance(timedelta(hours=13))
-    report = lab.run(full=True)
+    harness = EngineHarness(targets=(target(), target("twin", path="secret/twin")))
+    harness.vault.put("secret/twin", {"OTHER": "stays"})
+    harness.run()
+    _paste(harness, _value(harness), "secret/twin")
+    harness.run(full=True)
+    harness.run(full=True)
+    served = harness.served_hash()
+    minted = harness.account.minted
+    harness.clock.advance(timedelta(hours=13))
+    report = harness.run(full=True)
     assert report.plan is not None
     assert report.plan.reason is Reason.SERVED_TWICE
-    assert lab.served_hash() == served
-    assert lab.account.minted == minted
+    assert harness.served_hash() == served
+    assert harness.account.minted == minted
 
 
 def test_a_removed_target_still_retires_its_old_keys() -> None:
-    lab = Lab(targets=(target(), target("other", path="secret/other")))
-    lab.vault.put("secret/other", {"OTHER": "stays"})
-    lab.run()
-    lab.clock.advance(timedelta(hours=12, minutes=1))
-    lab.run(full=True)
-    book = lab.ledger("other")
+    harness = EngineHarness(targets=(target(), target("other", path="secret/other")))
+    harness.vault.put("secret/other", {"OTHER": "stays"})
+    harness.run()
+    harness.clock.advance(timedelta(hours=12, minutes=1))
+    harness.run(full=True)
+    book = harness.ledger("other")
     assert book is not None
     old = book.retiring[0].hash
-    lab.targets = lab.targets[:1]
-    served = lab.served_hash("secret/other")
-    lab.live(timedelta(hours=9))
-    assert old in lab.account.deleted
+    harness.targets = harness.targets[:1]
+    served = harness.served_hash("secret/other")
+    harness.live(timedelta(hours=9))
+    assert old in harness.account.deleted
     assert served is not None
-    assert lab.account.accepts(served)
-    assert lab.served_hash("secret/other") == served
+    assert harness.account.accepts(served)
+    assert harness.served_hash("secret/other") == served
 
 
 def test_a_target_moved_to_another_path_starts_there_with_a_first_key() -> None:
-    lab = Lab()
-    lab.run()
-    left = lab.served_hash()
-    lab.vault.put("secret/new", {"OTHER": "stays"})
-    lab.targets = (target(path="secret/new"),)
-    lab.began.clear()
-    lab.live(timedelta(hours=9))
-    assert lab.account.accepts(lab.served_hash("secret/new") or "")
+    harness = EngineHarness()
+    harness.run()
+    left = harness.served_hash()
+    harness.vault.put("secret/new", {"OTHER": "stays"})
+    harness.targets = (target(path="secret/new"),)
+    harness.began.clear()
+    harness.live(timedelta(hours=9))
+    assert harness.account.accepts(harness.served_hash("secret/new") or "")
     assert left is not None
-    assert lab.account.accepts(left)
-    assert lab.served_hash(PATH) == left
+    assert harness.account.accepts(left)
+    assert harness.served_hash(PATH) == left
 
 
 def test_a_target_that_moves_takes_its_spending_cap_and_workspace_along() -> None:
     plain = target(key=KeySettings())
-    lab = Lab((plain,))
+    harness = EngineHarness((plain,))
     by_hand = NewKeySpec("by hand", 20.0, "monthly", workspace_id="w-1", creator_user_id="user-1")
-    _paste(lab, lab.account.make(by_hand).secret.reveal())
-    lab.run()
-    lab.vault.put("secret/new", {"OTHER": "stays"})
-    lab.targets = (replace(plain, secret=SecretRef("secret/new", FIELD)),)
-    lab.began.clear()
-    lab.run(full=True)
-    new = lab.account.keys[lab.served_hash("secret/new") or ""]
+    _paste(harness, harness.account.make(by_hand).secret.reveal())
+    harness.run()
+    harness.vault.put("secret/new", {"OTHER": "stays"})
+    harness.targets = (replace(plain, secret=SecretRef("secret/new", FIELD)),)
+    harness.began.clear()
+    harness.run(full=True)
+    new = harness.account.keys[harness.served_hash("secret/new") or ""]
     assert (new.limit, new.limit_reset) == (20.0, "monthly")
     assert (new.workspace_id, new.creator_user_id) == ("w-1", "user-1")
 
 
 def test_a_target_that_moves_takes_along_what_is_left_of_a_lifetime_cap() -> None:
-    lab = Lab((target(key=KeySettings(limit=50.0)),))
-    lab.run()
-    left = lab.served_hash() or ""
-    lab.account.change(left, limit_remaining=2.0)
-    lab.vault.put("secret/new", {"OTHER": "stays"})
-    lab.targets = (target(path="secret/new", key=KeySettings(limit=50.0)),)
-    lab.began.clear()
-    lab.run(full=True)
-    assert lab.account.keys[lab.served_hash("secret/new") or ""].limit == 2.0
+    harness = EngineHarness((target(key=KeySettings(limit=50.0)),))
+    harness.run()
+    left = harness.served_hash() or ""
+    harness.account.change(left, limit_remaining=2.0)
+    harness.vault.put("secret/new", {"OTHER": "stays"})
+    harness.targets = (target(path="secret/new", key=KeySettings(limit=50.0)),)
+    harness.began.clear()
+    harness.run(full=True)
+    assert harness.account.keys[harness.served_hash("secret/new") or ""].limit == 2.0
 
 
 def test_a_held_target_is_not_rotated_and_keeps_its_old_keys() -> None:
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=12))
-    old = lab.served_hash()
-    lab.run()
-    place_hold(operation(lab.context, lab.targets[0]), "audit")
-    served = lab.served_hash()
-    lab.live(timedelta(hours=40))
-    assert lab.served_hash() == served
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=12))
+    old = harness.served_hash()
+    harness.run()
+    place_hold(operation(harness.context, harness.targets[0]), "audit")
+    served = harness.served_hash()
+    harness.live(timedelta(hours=40))
+    assert harness.served_hash() == served
     assert old is not None
-    assert lab.account.accepts(old)
-    release_hold(operation(lab.context, lab.targets[0]))
-    lab.live(timedelta(hours=10))
-    lab.check_at_rest()
+    assert harness.account.accepts(old)
+    release_hold(operation(harness.context, harness.targets[0]))
+    harness.live(timedelta(hours=10))
+    harness.check_at_rest()
 
 
 def test_the_retire_command_disables_a_blocked_key_immediately() -> None:
-    lab = Lab(cache=timedelta(days=30))
-    lab.run()
-    lab.clock.advance(timedelta(hours=12))
-    old = lab.served_hash()
+    harness = EngineHarness(cache=timedelta(days=30))
+    harness.run()
+    harness.clock.advance(timedelta(hours=12))
+    old = harness.served_hash()
     assert old is not None
-    lab.run()
-    lab.live(timedelta(hours=7))
-    assert lab.account.accepts(old)
-    lab.excused.add(old)
-    assert retire_keys(operation(lab.context, lab.targets[0]), None).keys == (old,)
-    lab.run()
-    assert not lab.account.accepts(old)
+    harness.run()
+    harness.live(timedelta(hours=7))
+    assert harness.account.accepts(old)
+    harness.excused.add(old)
+    assert retire_keys(operation(harness.context, harness.targets[0]), None).keys == (old,)
+    harness.run()
+    assert not harness.account.accepts(old)
 
 
 def test_a_retiring_key_that_is_served_at_a_path_left_behind_is_left_alone_and_reported() -> None:
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=12))
-    old_value, old = _value(lab), lab.served_hash()
-    lab.run()
-    lab.vault.put("secret/new", {"OTHER": "stays"})
-    lab.targets = (target(path="secret/new"),)
-    lab.began.clear()
-    lab.run(full=True)
-    _paste(lab, old_value, PATH)
-    writes = len(lab.vault.paths["state/targets/app"])
-    lab.live(timedelta(hours=9))
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=12))
+    old_value, old = _value(harness), harness.served_hash()
+    harness.run()
+    harness.vault.put("secret/new", {"OTHER": "stays"})
+    harness.targets = (target(path="secret/new"),)
+    harness.began.clear()
+    harness.run(full=True)
+    _paste(harness, old_value, PATH)
+    writes = len(harness.vault.paths["state/targets/app"])
+    harness.live(timedelta(hours=9))
     assert old is not None
-    assert lab.account.accepts(old)
-    book = lab.ledger()
+    assert harness.account.accepts(old)
+    book = harness.ledger()
     assert book is not None
     entry = book.find_retiring_key(old)
     assert entry is not None
     assert entry.why is Reason.LEFT_BEHIND
-    assert len(lab.vault.paths["state/targets/app"]) - writes < 12, "it does not claim for ever"
+    assert len(harness.vault.paths["state/targets/app"]) - writes < 12, "it does not claim for ever"
 
 
 @pytest.mark.parametrize("seen", [True, False], ids=["seen there", "not seen"])
@@ -490,149 +492,151 @@ def test_an_old_key_restored_for_a_removed_target_still_works_when_it_is_replace
     *, seen: bool
 ) -> None:
     """rotator does not watch that secret any more. The key may have been served until just now."""
-    lab = Lab((target(), target("two", path="secret/two")))
-    lab.run(full=True)
-    lab.clock.advance(timedelta(hours=12, minutes=1))
-    old_value, old = _value(lab, "secret/two"), lab.served_hash("secret/two") or ""
-    lab.run(full=True)
-    new_value = _value(lab, "secret/two")
+    harness = EngineHarness((target(), target("two", path="secret/two")))
+    harness.run(full=True)
+    harness.clock.advance(timedelta(hours=12, minutes=1))
+    old_value, old = _value(harness, "secret/two"), harness.served_hash("secret/two") or ""
+    harness.run(full=True)
+    new_value = _value(harness, "secret/two")
     assert new_value != old_value
-    lab.targets = lab.targets[:1]
-    _paste(lab, old_value, "secret/two")
+    harness.targets = harness.targets[:1]
+    _paste(harness, old_value, "secret/two")
     if seen:
-        lab.live(timedelta(hours=9))
-    lab.clock.advance(timedelta(hours=9))
-    _paste(lab, new_value, "secret/two")
-    lab.run(full=True)
-    assert lab.account.accepts(old)
-    lab.live(timedelta(hours=30))
-    assert old not in lab.account.keys
+        harness.live(timedelta(hours=9))
+    harness.clock.advance(timedelta(hours=9))
+    _paste(harness, new_value, "secret/two")
+    harness.run(full=True)
+    assert harness.account.accepts(old)
+    harness.live(timedelta(hours=30))
+    assert old not in harness.account.keys
 
 
 def test_a_restored_vault_that_serves_a_disabled_key_gets_a_new_key() -> None:
-    lab = Lab()
-    lab.run()
-    old, backup = lab.served_hash() or "", copy.deepcopy(lab.vault.paths)
-    lab.clock.advance(timedelta(hours=12))
-    lab.run()
-    newer = lab.served_hash()
-    while not lab.account.keys[old].disabled:
-        lab.live(timedelta(minutes=10))
-    lab.excused.add(old)
-    lab.vault.paths = backup
-    lab.process.boot()
-    lab.run()
-    assert lab.served_hash() not in (old, newer)
-    assert lab.account.accepts(lab.served_hash() or "")
-    assert _enabled(lab) == [], "it may have leaked, and nobody knows that any more"
-    lab.adopt_all()  # the backup does not know the newer key
-    lab.live(timedelta(hours=9))
-    lab.check_at_rest()
+    harness = EngineHarness()
+    harness.run()
+    old, backup = harness.served_hash() or "", copy.deepcopy(harness.vault.paths)
+    harness.clock.advance(timedelta(hours=12))
+    harness.run()
+    newer = harness.served_hash()
+    while not harness.account.keys[old].disabled:
+        harness.live(timedelta(minutes=10))
+    harness.excused.add(old)
+    harness.vault.paths = backup
+    harness.process.boot()
+    harness.run()
+    assert harness.served_hash() not in (old, newer)
+    assert harness.account.accepts(harness.served_hash() or "")
+    assert _enabled(harness) == [], "it may have leaked, and nobody knows that any more"
+    harness.adopt_all()  # the backup does not know the newer key
+    harness.live(timedelta(hours=9))
+    harness.check_at_rest()
 
 
 def test_a_manually_disabled_served_key_is_left_alone_even_if_it_displaced_a_newer_key() -> None:
-    lab = Lab()
-    lab.run()
-    old, value = lab.served_hash() or "", _value(lab)
-    lab.clock.advance(timedelta(hours=12))
-    lab.run()
-    _paste(lab, value)
-    lab.run(full=True)
-    lab.excused.add(old)
-    lab.account.change(old, disabled=True)
-    report = lab.run(full=True)
+    harness = EngineHarness()
+    harness.run()
+    old, value = harness.served_hash() or "", _value(harness)
+    harness.clock.advance(timedelta(hours=12))
+    harness.run()
+    _paste(harness, value)
+    harness.run(full=True)
+    harness.excused.add(old)
+    harness.account.change(old, disabled=True)
+    report = harness.run(full=True)
     assert report.plan is not None
     assert report.plan.reason is Reason.DISABLED_BY_HAND
-    assert lab.served_hash() == old
+    assert harness.served_hash() == old
 
 
 def test_the_finding_for_a_pasted_old_key_of_another_target_advises_replacing_it() -> None:
-    lab = Lab(targets=(target(), target("other", path="secret/other")))
-    lab.vault.put("secret/other", {})
-    lab.run(full=True)
-    old, value = lab.served_hash() or "", _value(lab)
-    rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest())
-    lab.live(timedelta(hours=1, minutes=30))
-    assert not lab.account.accepts(old)
-    lab.excused.update(lab.account.keys)
-    _paste(lab, value, "secret/other")
-    lab.run(full=True)
-    (told,) = lab.trail.events(TargetAttention.name)
+    harness = EngineHarness(targets=(target(), target("other", path="secret/other")))
+    harness.vault.put("secret/other", {})
+    harness.run(full=True)
+    old, value = harness.served_hash() or "", _value(harness)
+    rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest())
+    harness.live(timedelta(hours=1, minutes=30))
+    assert not harness.account.accepts(old)
+    harness.excused.update(harness.account.keys)
+    _paste(harness, value, "secret/other")
+    harness.run(full=True)
+    (told,) = harness.trail.events(TargetAttention.name)
     assert isinstance(told, TargetAttention)
     assert (told.target, told.reason) == ("other", Reason.DISABLED_BY_HAND)
     assert "an old key of app and may have leaked: replace it" in (told.detail or "")
 
 
 def test_a_leaked_key_that_is_pasted_into_another_target_is_replaced_there() -> None:
-    lab = Lab(targets=(target(), target("other", path="secret/other")))
-    lab.vault.put("secret/other", {})
-    lab.run(full=True)
-    leaked, value = lab.served_hash() or "", _value(lab)
-    lab.excused.update(lab.account.keys)
+    harness = EngineHarness(targets=(target(), target("other", path="secret/other")))
+    harness.vault.put("secret/other", {})
+    harness.run(full=True)
+    leaked, value = harness.served_hash() or "", _value(harness)
+    harness.excused.update(harness.account.keys)
     assert rotate_key(
-        operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True)
+        operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True)
     ).keys == (leaked,)
-    _paste(lab, value, "secret/other")
-    lab.run(full=True)
-    assert not lab.account.accepts(leaked)
-    assert lab.account.accepts(lab.served_hash("secret/other") or "")
+    _paste(harness, value, "secret/other")
+    harness.run(full=True)
+    assert not harness.account.accepts(leaked)
+    assert harness.account.accepts(harness.served_hash("secret/other") or "")
 
 
 def test_a_shared_leaked_key_is_replaced_even_if_the_emergency_command_crashed() -> None:
-    lab = Lab(targets=(target(), target("other", path="secret/other")))
-    lab.vault.put("secret/other", {})
-    lab.run(full=True)
-    leaked = lab.served_hash() or ""
-    lab.excused.update(lab.account.keys)
-    _paste(lab, _value(lab), "secret/other")
-    lab.run(full=True)
-    operator = lab.another("operator")
+    harness = EngineHarness(targets=(target(), target("other", path="secret/other")))
+    harness.vault.put("secret/other", {})
+    harness.run(full=True)
+    leaked = harness.served_hash() or ""
+    harness.excused.update(harness.account.keys)
+    _paste(harness, _value(harness), "secret/other")
+    harness.run(full=True)
+    operator = harness.another("operator")
     operator.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
     with pytest.raises(ProcessDeath):
-        rotate_key(operation(operator.context, lab.targets[0]), OperatorRequest(compromised=True))
-    lab.live(timedelta(minutes=2))
-    assert lab.served_hash() != leaked
+        rotate_key(
+            operation(operator.context, harness.targets[0]), OperatorRequest(compromised=True)
+        )
+    harness.live(timedelta(minutes=2))
+    assert harness.served_hash() != leaked
 
 
-def _empty(lab: Lab) -> None:
+def _empty(harness: EngineHarness) -> None:
     """Take the key out of the secret, as `vault kv put` of another field does."""
-    lab.began.clear()
-    lab.vault.put(PATH, {"OTHER": "stays"})
+    harness.began.clear()
+    harness.vault.put(PATH, {"OTHER": "stays"})
 
 
 def test_a_deployment_that_replaces_all_fields_each_day_does_not_keep_old_keys_for_ever() -> None:
-    lab = Lab()
-    lab.run()
-    first = lab.served_hash()
+    harness = EngineHarness()
+    harness.run()
+    first = harness.served_hash()
     for _ in range(5):
-        lab.live(POLICY.grace * 0.75)
-        _empty(lab)
-        lab.live(timedelta(minutes=1))
-        assert lab.served_hash() is not None
-    told = [each for _, each in lab.trail.lines if isinstance(each, TargetAttention)]
+        harness.live(POLICY.grace * 0.75)
+        _empty(harness)
+        harness.live(timedelta(minutes=1))
+        assert harness.served_hash() is not None
+    told = [each for _, each in harness.trail.lines if isinstance(each, TargetAttention)]
     assert [each.reason for each in told] == [Reason.WITHDRAWN] * 5
     assert "vault kv patch" in told[0].detail
-    assert first in lab.account.deleted
+    assert first in harness.account.deleted
 
 
 def test_a_key_that_was_served_between_two_reconciles_gets_a_new_grace_period() -> None:
     """The field is empty before and after, and only Vault's older versions tell."""
-    lab = Lab()
-    lab.run()
-    old, old_hash = _value(lab), lab.served_hash() or ""
-    lab.live(timedelta(hours=12, minutes=40))
-    _empty(lab)
-    lab.faults.choose = nth("openrouter.create", 1, Kind.FORBIDDEN)
-    lab.run()
-    ledger = lab.ledger()
+    harness = EngineHarness()
+    harness.run()
+    old, old_hash = _value(harness), harness.served_hash() or ""
+    harness.live(timedelta(hours=12, minutes=40))
+    _empty(harness)
+    harness.faults.choose = nth("openrouter.create", 1, Kind.FORBIDDEN)
+    harness.run()
+    ledger = harness.ledger()
     assert ledger is not None
     assert ledger.served is None
     assert ledger.find_retiring_key(old_hash) is not None
-    _paste(lab, old)
-    _empty(lab)
-    pasted = lab.clock.now()
-    lab.live(timedelta(minutes=30))
-    ledger = lab.ledger()
+    _paste(harness, old)
+    _empty(harness)
+    pasted = harness.clock.now()
+    harness.live(timedelta(minutes=30))
+    ledger = harness.ledger()
     assert ledger is not None
     assert ledger.served is not None
     entry = ledger.find_retiring_key(old_hash)

@@ -41,17 +41,17 @@ from rotator.ports import LedgerRecord, SecretVersion
 from rotator.secret import Secret
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.issuer import FakeIssuer
-from tests.unit.engine.harness import PATH, Lab, target
+from tests.unit.engine.harness import PATH, EngineHarness, target
 from tests.unit.engine.invariants import FIELD
 
 
-def living() -> Lab:
+def living() -> EngineHarness:
     """A target that serves its second key."""
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=13))
-    lab.run()
-    return lab
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=13))
+    harness.run()
+    return harness
 
 
 def drawn(snapshot: Snapshot) -> Snapshot:
@@ -60,20 +60,23 @@ def drawn(snapshot: Snapshot) -> Snapshot:
 
 
 def test_a_snapshot_holds_what_vault_and_this_process_know_of_a_target() -> None:
-    lab = living()
-    lab.context.fleet.dead_keys.mark_dead("other")
-    served = lab.served_hash() or ""
-    lab.context.fleet.configure((*lab.targets, target("other")))
-    lab.context.fleet.index.record_served_key("other", served, observed_at=0.0)
+    harness = living()
+    harness.context.fleet.dead_keys.mark_dead("other")
+    served = harness.served_hash() or ""
+    harness.context.fleet.configure((*harness.targets, target("other")))
+    harness.context.fleet.index.record_served_key("other", served, observed_at=0.0)
     demand = OperatorRequest(names_target=False)
-    seen = observe(lab.context, lab.targets[0], request=demand, may_read_values=False)
-    record, now = lab.context.ledgers.read("targets/app"), lab.context.secrets.metadata(PATH)
+    seen = observe(harness.context, harness.targets[0], request=demand, may_read_values=False)
+    record, now = (
+        harness.context.ledgers.read("targets/app"),
+        harness.context.secrets.metadata(PATH),
+    )
     assert drawn(seen.snapshot) == Snapshot(
-        target=lab.targets[0],
-        identity=lab.context.identity,
-        settings=lab.context.settings,
+        target=harness.targets[0],
+        identity=harness.context.identity,
+        settings=harness.context.settings,
         claim_ids=ClaimIds("a", "b"),
-        now=lab.clock.now(),
+        now=harness.clock.now(),
         vault_now=max(record.vault_time, now.vault_time),
         observed_ledger=parse_ledger_record(record),
         secret=ObservedSecret(now.version, now.created_time, now.live),
@@ -86,15 +89,15 @@ def test_a_snapshot_holds_what_vault_and_this_process_know_of_a_target() -> None
     assert seen.snapshot.request is not None
     assert not seen.snapshot.request.names_target
     assert seen.snapshot.claim_ids.op != seen.snapshot.claim_ids.nonce
-    assert observe(lab.context, lab.targets[0]).snapshot.may_read_values
+    assert observe(harness.context, harness.targets[0]).snapshot.may_read_values
     assert (seen.secret_value, seen.lookup_times) == (None, {})
 
 
 def test_a_plans_needs_are_added_to_the_snapshot_starting_with_the_listing() -> None:
-    lab = living()
-    seen = observe(lab.context, lab.targets[0])
-    served = lab.served_hash() or ""
-    calls = len(lab.faults.calls)
+    harness = living()
+    seen = observe(harness.context, harness.targets[0])
+    served = harness.served_hash() or ""
+    calls = len(harness.faults.calls)
     needs = (
         NeedKeyLookup(served),
         NeedSecretValue(),
@@ -102,76 +105,76 @@ def test_a_plans_needs_are_added_to_the_snapshot_starting_with_the_listing() -> 
         NeedServedKeyProbe(),
         NeedKeyListing(),
     )
-    satisfy_needs(lab.context, seen, needs)
+    satisfy_needs(harness.context, seen, needs)
     found = seen.snapshot
-    assert lab.faults.calls[calls] == "openrouter.list"
+    assert harness.faults.calls[calls] == "openrouter.list"
     assert found.listing is not None
-    assert (found.listing.keys, found.listing.is_fresh) == (lab.account.keys, True)
-    assert found.lookups[served].key == lab.account.keys[served]
-    assert seen.lookup_times == {served: lab.clock.monotonic()}
+    assert (found.listing.keys, found.listing.is_fresh) == (harness.account.keys, True)
+    assert found.lookups[served].key == harness.account.keys[served]
+    assert seen.lookup_times == {served: harness.clock.monotonic()}
     assert found.secret.value == ObservedValue(served)
     assert seen.secret_value is not None
     assert seen.secret_value.sha256() == served
     assert found.served_key_accepted is True
-    older = next(each for each in lab.account.keys if each != served)
+    older = next(each for each in harness.account.keys if each != served)
     assert found.version_digests == {2: older, 99: None}
 
 
 def test_a_forbidden_version_is_recorded_as_none_and_the_next_one_is_read() -> None:
-    lab = living()
-    seen = observe(lab.context, lab.targets[0])
-    lab.faults.choose = nth("vault.read", 1, Kind.FORBIDDEN)
-    satisfy_needs(lab.context, seen, (NeedSecretVersions((2, 3)),))
-    assert seen.snapshot.version_digests == {2: None, 3: lab.served_hash()}
+    harness = living()
+    seen = observe(harness.context, harness.targets[0])
+    harness.faults.choose = nth("vault.read", 1, Kind.FORBIDDEN)
+    satisfy_needs(harness.context, seen, (NeedSecretVersions((2, 3)),))
+    assert seen.snapshot.version_digests == {2: None, 3: harness.served_hash()}
 
 
 def test_the_served_value_is_read_only_once_for_repeated_probes() -> None:
-    lab = living()
-    seen = observe(lab.context, lab.targets[0])
-    calls = len(lab.faults.calls)
-    satisfy_needs(lab.context, seen, (NeedServedKeyProbe(),))
-    satisfy_needs(lab.context, seen, (NeedServedKeyProbe(),))
-    made = lab.faults.calls[calls:]
+    harness = living()
+    seen = observe(harness.context, harness.targets[0])
+    calls = len(harness.faults.calls)
+    satisfy_needs(harness.context, seen, (NeedServedKeyProbe(),))
+    satisfy_needs(harness.context, seen, (NeedServedKeyProbe(),))
+    made = harness.faults.calls[calls:]
     assert made == ["vault.read", "openrouter.whoami", "openrouter.whoami"]
-    lab.excused.add(lab.served_hash() or "")
-    lab.account.rejected_keys.add(lab.served_hash() or "")
-    satisfy_needs(lab.context, seen, (NeedServedKeyProbe(),))
+    harness.excused.add(harness.served_hash() or "")
+    harness.account.rejected_keys.add(harness.served_hash() or "")
+    satisfy_needs(harness.context, seen, (NeedServedKeyProbe(),))
     assert seen.snapshot.served_key_accepted is False
 
 
 def test_a_non_string_field_has_a_digest_and_a_missing_field_has_none() -> None:
-    lab = Lab((target(key=KeySettings(workspace_id="w1")),))
-    seen = observe(lab.context, lab.targets[0])
-    satisfy_needs(lab.context, seen, (NeedSecretValue(),))
+    harness = EngineHarness((target(key=KeySettings(workspace_id="w1")),))
+    seen = observe(harness.context, harness.targets[0])
+    satisfy_needs(harness.context, seen, (NeedSecretValue(),))
     assert seen.snapshot.secret.value == ObservedValue(None)
     number = hashlib.sha256(b"5").hexdigest()
-    lab.excused.add(number)
-    lab.vault.put(PATH, {"OTHER": "stays", FIELD: 5})
-    satisfy_needs(lab.context, seen, (NeedSecretValue(),))
+    harness.excused.add(number)
+    harness.vault.put(PATH, {"OTHER": "stays", FIELD: 5})
+    satisfy_needs(harness.context, seen, (NeedSecretValue(),))
     assert seen.snapshot.secret.value == ObservedValue(number)
-    assert seen.snapshot.secret.version == len(lab.vault.paths[PATH])
+    assert seen.snapshot.secret.version == len(harness.vault.paths[PATH])
 
 
 def test_the_observation_after_an_action_keeps_what_was_written_and_drops_the_rest() -> None:
-    lab = living()
-    seen = observe(lab.context, lab.targets[0])
-    served = lab.served_hash() or ""
+    harness = living()
+    seen = observe(harness.context, harness.targets[0])
+    served = harness.served_hash() or ""
     satisfy_needs(
-        lab.context,
+        harness.context,
         seen,
         (NeedKeyLookup(served), NeedSecretValue(), NeedSecretVersions((2,)), NeedServedKeyProbe()),
     )
     before = seen.snapshot
-    lab.clock.advance(timedelta(hours=13))
-    lab.run()
-    lab.context.fleet.dead_keys.record_listing({"other"}, unknown_workspaces={"w9"})
-    stored = parse_ledger_record(lab.context.ledgers.read("targets/app"))
-    fresh = ActionAttempt(lab.context, seen, stored, "", Reason.EVERY).next_observation()
-    now = lab.context.secrets.metadata(PATH)
+    harness.clock.advance(timedelta(hours=13))
+    harness.run()
+    harness.context.fleet.dead_keys.record_listing({"other"}, unknown_workspaces={"w9"})
+    stored = parse_ledger_record(harness.context.ledgers.read("targets/app"))
+    fresh = ActionAttempt(harness.context, seen, stored, "", Reason.EVERY).next_observation()
+    now = harness.context.secrets.metadata(PATH)
     assert drawn(fresh.snapshot) == drawn(
         replace(
             before,
-            now=lab.clock.now(),
+            now=harness.clock.now(),
             vault_now=stored.created_time or before.vault_now,
             observed_ledger=stored,
             secret=ObservedSecret(now.version, now.created_time, live=True),
@@ -187,11 +190,11 @@ def test_the_observation_after_an_action_keeps_what_was_written_and_drops_the_re
 
 
 def test_a_key_that_an_action_changed_is_dropped_from_the_listing() -> None:
-    lab = living()
-    seen = observe(lab.context, lab.targets[0])
-    satisfy_needs(lab.context, seen, (NeedKeyListing(),))
-    old, served = lab.account.keys
-    attempt = ActionAttempt.start(lab.context, seen, Reason.DRAINED)
+    harness = living()
+    seen = observe(harness.context, harness.targets[0])
+    satisfy_needs(harness.context, seen, (NeedKeyListing(),))
+    old, served = harness.account.keys
+    attempt = ActionAttempt.start(harness.context, seen, Reason.DRAINED)
     attempt.changed_keys = (old,)
     fresh = attempt.next_observation()
     assert fresh.snapshot.listing is not None
@@ -199,10 +202,10 @@ def test_a_key_that_an_action_changed_is_dropped_from_the_listing() -> None:
 
 
 def test_the_next_observation_keeps_a_secret_version_that_is_newer_than_the_ledgers() -> None:
-    lab = living()
-    lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "THEIRS": "new"})
-    seen = observe(lab.context, lab.targets[0])
-    fresh = ActionAttempt.start(lab.context, seen, Reason.EVERY).next_observation()
+    harness = living()
+    harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), "THEIRS": "new"})
+    seen = observe(harness.context, harness.targets[0])
+    fresh = ActionAttempt.start(harness.context, seen, Reason.EVERY).next_observation()
     assert fresh.snapshot.secret == seen.snapshot.secret
 
 
@@ -234,56 +237,59 @@ def test_a_deleted_version_is_observed_with_its_number_and_time_and_is_not_live(
 def test_the_ledgers_served_key_counts_as_served_if_the_secret_cannot_be_read(
     call: str, kind: Kind, waits: bool
 ) -> None:
-    lab = living()
-    served = lab.served_hash() or ""
-    seen = observe(lab.context, lab.targets[0])
-    lab.process.context = replace(lab.context, fleet=Fleet.for_targets(lab.targets))
-    lab.faults.choose = lambda _service, name, _acts: kind if name == call else None
+    harness = living()
+    served = harness.served_hash() or ""
+    seen = observe(harness.context, harness.targets[0])
+    harness.process.context = replace(harness.context, fleet=Fleet.for_targets(harness.targets))
+    harness.faults.choose = lambda _service, name, _acts: kind if name == call else None
     if call == "read":
         with pytest.raises(ServiceError):
-            satisfy_needs(lab.context, seen, (NeedSecretValue(),))
+            satisfy_needs(harness.context, seen, (NeedSecretValue(),))
     else:
         with pytest.raises(ServiceError):
-            observe(lab.context, lab.targets[0])
-    assert lab.context.fleet.index.other_targets_serving(served, "other") == {"app"}
-    unseen = lab.context.fleet.index.targets_not_observed_since(0.0, excluding="other")
-    assert unseen == (lab.targets if waits else ())
+            observe(harness.context, harness.targets[0])
+    assert harness.context.fleet.index.other_targets_serving(served, "other") == {"app"}
+    unseen = harness.context.fleet.index.targets_not_observed_since(0.0, excluding="other")
+    assert unseen == (harness.targets if waits else ())
 
 
 def test_a_target_whose_secret_changed_is_unobserved_until_its_value_is_read() -> None:
-    lab = living()
-    lab.process.context = replace(lab.context, fleet=Fleet.for_targets(lab.targets))
-    lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "THEIRS": "new"})
-    seen = observe(lab.context, lab.targets[0])
-    assert lab.context.fleet.index.targets_not_observed_since(0.0, excluding="other") == lab.targets
-    satisfy_needs(lab.context, seen, (NeedSecretValue(),))
-    assert lab.context.fleet.index.targets_not_observed_since(0.0, excluding="other") == ()
+    harness = living()
+    harness.process.context = replace(harness.context, fleet=Fleet.for_targets(harness.targets))
+    harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), "THEIRS": "new"})
+    seen = observe(harness.context, harness.targets[0])
+    assert (
+        harness.context.fleet.index.targets_not_observed_since(0.0, excluding="other")
+        == harness.targets
+    )
+    satisfy_needs(harness.context, seen, (NeedSecretValue(),))
+    assert harness.context.fleet.index.targets_not_observed_since(0.0, excluding="other") == ()
 
 
 def test_a_value_without_a_ledger_counts_as_served_by_its_own_hash() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     digest = Secret("made by hand").sha256()
-    lab.excused.add(digest)
-    lab.vault.put(PATH, {FIELD: "made by hand", "OTHER": "stays"})
-    seen = observe(lab.context, lab.targets[0])
-    satisfy_needs(lab.context, seen, (NeedSecretValue(),))
-    assert lab.context.fleet.index.other_targets_serving(digest, "other") == {"app"}
+    harness.excused.add(digest)
+    harness.vault.put(PATH, {FIELD: "made by hand", "OTHER": "stays"})
+    seen = observe(harness.context, harness.targets[0])
+    satisfy_needs(harness.context, seen, (NeedSecretValue(),))
+    assert harness.context.fleet.index.other_targets_serving(digest, "other") == {"app"}
 
 
 def test_reading_a_value_updates_the_vault_time() -> None:
-    lab = living()
-    seen = observe(lab.context, lab.targets[0])
+    harness = living()
+    seen = observe(harness.context, harness.targets[0])
     before = seen.snapshot.vault_now
-    lab.clock.advance(timedelta(minutes=1))
-    satisfy_needs(lab.context, seen, (NeedSecretValue(),))
+    harness.clock.advance(timedelta(minutes=1))
+    satisfy_needs(harness.context, seen, (NeedSecretValue(),))
     assert seen.snapshot.vault_now >= before + timedelta(minutes=1)
 
 
 class Workspaces(FakeIssuer):
     """An account with one key in each of some workspaces, and no others."""
 
-    def __init__(self, lab: Lab, *there: str, default: str | None = "") -> None:
-        super().__init__(lab.account, lab.faults)
+    def __init__(self, harness: EngineHarness, *there: str, default: str | None = "") -> None:
+        super().__init__(harness.account, harness.faults)
         self.there = there
         self.default = default
         self.listed: list[str | None] = []
@@ -303,17 +309,17 @@ class Workspaces(FakeIssuer):
 
 
 def test_a_listing_continues_after_a_workspace_that_cannot_be_listed() -> None:
-    lab = Lab()
-    context = replace(lab.context, issuer=Workspaces(lab, "w2", "w3"))
+    harness = EngineHarness()
+    context = replace(harness.context, issuer=Workspaces(harness, "w2", "w3"))
     account = list_account_keys(context, frozenset({"w1", "w2"}), frozenset({"w3"}))
     assert set(account.keys) == account.workspaces == {"w2", "w3"}
     assert set(account.workspace_errors) == {"w1"}
 
 
 def test_an_account_without_a_default_workspace_is_listed_like_any_other() -> None:
-    lab = Lab()
-    issuer = Workspaces(lab, "w1", default=None)
-    context = replace(lab.context, issuer=issuer)
+    harness = EngineHarness()
+    issuer = Workspaces(harness, "w1", default=None)
+    context = replace(harness.context, issuer=issuer)
     account = list_account_keys(context, frozenset({"w1"}))
     assert (set(account.keys), account.workspace_errors) == ({"w1"}, {})
     for named in (frozenset[str](), frozenset({"w2"})):
@@ -324,18 +330,18 @@ def test_an_account_without_a_default_workspace_is_listed_like_any_other() -> No
 
 
 def test_the_default_workspace_is_not_listed_twice_if_a_ledger_names_it() -> None:
-    lab = Lab()
-    issuer = Workspaces(lab, "w1", "w2", default="w1")
-    context = replace(lab.context, issuer=issuer)
+    harness = EngineHarness()
+    issuer = Workspaces(harness, "w1", "w2", default="w1")
+    context = replace(harness.context, issuer=issuer)
     account = list_account_keys(context, frozenset({"w1", "w2"}))
     assert account.workspaces == {"w1", "w2"}
     assert issuer.listed == [None, "w2"]
 
 
 def test_a_listing_for_a_plan_includes_the_targets_own_workspace() -> None:
-    lab = Lab((target(key=KeySettings(workspace_id="w1")),))
-    context = replace(lab.context, issuer=Workspaces(lab, "w1", "w2"))
-    seen = observe(context, lab.targets[0])
+    harness = EngineHarness((target(key=KeySettings(workspace_id="w1")),))
+    context = replace(harness.context, issuer=Workspaces(harness, "w1", "w2"))
+    seen = observe(context, harness.targets[0])
     satisfy_needs(context, seen, (NeedKeyListing(),))
     assert seen.snapshot.listing is not None
     assert seen.account_listing is not None

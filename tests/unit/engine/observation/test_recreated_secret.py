@@ -14,7 +14,7 @@ from rotator.core.target import AccessState, DeadlineAction
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rotate import rotate_key
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
+from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
 from tests.unit.engine.observation.test_restarted_grace_periods import DEADLINE, MINUTE, status
 
 DISABLING = replace(
@@ -23,97 +23,97 @@ DISABLING = replace(
 
 
 def deleted(*, all_versions=True):
-    """Return a lab whose secret was just deleted, and the hash of the key that it held."""
-    lab = Lab(targets=(target(policy=DISABLING),))
-    lab.run()
-    old = lab.served_hash()
-    lab.clock.advance(MINUTE)
-    lab.began.clear()
-    lab.checker.other_field_value = None
-    (lab.vault.forget if all_versions else lab.vault.delete)(PATH)
-    return lab, old
+    """Return a harness whose secret was just deleted, and the hash of the key that it held."""
+    harness = EngineHarness(targets=(target(policy=DISABLING),))
+    harness.run()
+    old = harness.served_hash()
+    harness.clock.advance(MINUTE)
+    harness.began.clear()
+    harness.checker.other_field_value = None
+    (harness.vault.forget if all_versions else harness.vault.delete)(PATH)
+    return harness, old
 
 
 def recreated():
-    lab, old = deleted()
-    lab.run()
-    assert lab.account.accepts(lab.served_hash())
-    return lab, old
+    harness, old = deleted()
+    harness.run()
+    assert harness.account.accepts(harness.served_hash())
+    return harness, old
 
 
-def assert_cleared(lab):
-    assert Reason.SECRET_RECREATED not in status(lab).problem_reasons
-    assert "secret_recreated" not in str(encode_ledger(lab.ledger()))
+def assert_cleared(harness):
+    assert Reason.SECRET_RECREATED not in status(harness).problem_reasons
+    assert "secret_recreated" not in str(encode_ledger(harness.ledger()))
 
 
 def test_the_old_key_needs_attention_immediately_and_is_not_disabled_by_any_deadline():
-    lab, old = recreated()
+    harness, old = recreated()
     for _ in range(2):
-        seen = status(lab)
+        seen = status(harness)
         assert seen.state is TargetState.ATTENTION
         (finding,) = seen.attention_findings
         assert (finding.reason, finding.key) == (Reason.SECRET_RECREATED, old)
         assert f"rotator retire app {old[:12]}" in finding.detail
-        lab.live(2 * DEADLINE)
-        assert lab.account.accepts(old)
+        harness.live(2 * DEADLINE)
+        assert harness.account.accepts(old)
 
 
 @pytest.mark.parametrize("kind", [Kind.DIE_AFTER, Kind.LATE, Kind.VERY_LATE])
 def test_an_interrupted_publish_does_not_lose_the_finding(kind):
-    lab, old = deleted()
-    lab.faults.choose = nth("vault.write", 1, kind)
-    lab.live(2 * DEADLINE)
-    assert lab.account.accepts(old)
+    harness, old = deleted()
+    harness.faults.choose = nth("vault.write", 1, kind)
+    harness.live(2 * DEADLINE)
+    assert harness.account.accepts(old)
     assert (Reason.SECRET_RECREATED, old) in {
-        (x.reason, x.key) for x in status(lab).attention_findings
+        (x.reason, x.key) for x in status(harness).attention_findings
     }
 
 
 def test_a_soft_deleted_version_does_not_count_as_a_recreated_secret():
-    lab, old = deleted(all_versions=False)
-    lab.live(DEADLINE)
-    assert not lab.account.accepts(old)
+    harness, old = deleted(all_versions=False)
+    harness.live(DEADLINE)
+    assert not harness.account.accepts(old)
 
 
 def test_retire_disables_the_key_and_clears_the_finding():
-    lab, old = recreated()
-    lab.excused.add(old)
-    retire_keys(operation(lab.context, lab.targets[0]), old[:12])
-    assert not lab.account.accepts(old)
-    assert_cleared(lab)
-    lab.live(POLICY.quarantine + 2 * MINUTE)
-    assert old in lab.account.deleted
+    harness, old = recreated()
+    harness.excused.add(old)
+    retire_keys(operation(harness.context, harness.targets[0]), old[:12])
+    assert not harness.account.accepts(old)
+    assert_cleared(harness)
+    harness.live(POLICY.quarantine + 2 * MINUTE)
+    assert old in harness.account.deleted
 
 
 @pytest.mark.parametrize("before_recreation", [True, False])
 def test_a_leak_is_not_delayed(before_recreation):
-    lab, old = deleted() if before_recreation else recreated()
-    lab.excused.update(lab.account.keys)
-    rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
-    assert not lab.account.accepts(old)
-    assert_cleared(lab)
+    harness, old = deleted() if before_recreation else recreated()
+    harness.excused.update(harness.account.keys)
+    rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True))
+    assert not harness.account.accepts(old)
+    assert_cleared(harness)
 
 
 @pytest.mark.parametrize("access", [AccessState.SUSPENDED, AccessState.ENDED])
 def test_a_suspension_is_not_delayed(access):
-    lab, old = recreated()
-    lab.targets = (replace(lab.targets[0], access=access),)
-    lab.run()
-    assert not lab.account.accepts(old)
-    assert_cleared(lab)
+    harness, old = recreated()
+    harness.targets = (replace(harness.targets[0], access=access),)
+    harness.run()
+    assert not harness.account.accepts(old)
+    assert_cleared(harness)
 
 
 @pytest.mark.parametrize("how", ["disabled", "deleted", "expired"])
 def test_the_finding_ends_when_the_key_no_longer_works(how):
-    lab, old = recreated()
-    lab.excused.add(old)
+    harness, old = recreated()
+    harness.excused.add(old)
     if how == "deleted":
-        del lab.account.keys[old]
+        del harness.account.keys[old]
     else:
-        change = {"disabled": True} if how == "disabled" else {"expires_at": lab.clock.now()}
-        lab.account.change(old, **change)
-    lab.clock.advance(MINUTE)
-    lab.run(full=True)
-    assert_cleared(lab)
-    lab.live(DEADLINE)
-    assert lab.ledger().retiring == ()
+        change = {"disabled": True} if how == "disabled" else {"expires_at": harness.clock.now()}
+        harness.account.change(old, **change)
+    harness.clock.advance(MINUTE)
+    harness.run(full=True)
+    assert_cleared(harness)
+    harness.live(DEADLINE)
+    assert harness.ledger().retiring == ()

@@ -23,217 +23,219 @@ from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.resync import ResyncReport, resync
 from rotator.events import Resync
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import INSTALLATION, PATH, Lab, target
+from tests.unit.engine.harness import INSTALLATION, PATH, EngineHarness, target
 from tests.unit.engine.invariants import FIELD
 
 
 def test_unmanaged_keys_are_counted_and_those_of_another_installation_are_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    lab = Lab()
-    lab.run()
-    lab.account.make(NewKeySpec("made by hand"))
-    lab.account.make(NewKeySpec(str(KeyMarker("test", "ff" * 8, "app", "0" * 16))))
-    lab.account.make(NewKeySpec(str(KeyMarker("another", "ff" * 8, "app", "0" * 16))))
-    report = resync(lab.context, lab.targets)
+    harness = EngineHarness()
+    harness.run()
+    harness.account.make(NewKeySpec("made by hand"))
+    harness.account.make(NewKeySpec(str(KeyMarker("test", "ff" * 8, "app", "0" * 16))))
+    harness.account.make(NewKeySpec(str(KeyMarker("another", "ff" * 8, "app", "0" * 16))))
+    report = resync(harness.context, harness.targets)
     assert (report.key_count, report.foreign_key_count) == (4, 3)
     assert "another installation with the same instance name: 1." in caplog.text
-    assert len(lab.account.keys) == 4, "none of them is touched"
+    assert len(harness.account.keys) == 4, "none of them is touched"
 
 
 def test_a_resync_that_cannot_be_audited_logs_the_error_and_still_succeeds(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    lab = Lab()
-    lab.run()
-    lab.faults.choose = nth("audit.append", 1, Kind.ERROR)
-    report = resync(lab.context, lab.targets)
-    assert lab.faults.hit == [("audit.append", Kind.ERROR)]
+    harness = EngineHarness()
+    harness.run()
+    harness.faults.choose = nth("audit.append", 1, Kind.ERROR)
+    report = resync(harness.context, harness.targets)
+    assert harness.faults.hit == [("audit.append", Kind.ERROR)]
     assert (report.listing_error, report.key_count) == (None, 1)
     assert "the audit trail cannot be written" in caplog.text
 
 
 def test_a_failed_listing_does_not_block_writes_or_a_first_key() -> None:
-    lab = Lab()
-    lab.faults.choose = lambda _service, name, _acts: Kind.ERROR if name == "list" else None
-    report = resync(lab.context, lab.targets)
+    harness = EngineHarness()
+    harness.faults.choose = lambda _service, name, _acts: Kind.ERROR if name == "list" else None
+    report = resync(harness.context, harness.targets)
     assert report.listing_error is not None
     assert report.key_count == 0
-    assert lab.context.rate_limiter.blocked_reason() is None
-    assert lab.account.accepts(lab.served_hash() or "")
+    assert harness.context.rate_limiter.blocked_reason() is None
+    assert harness.account.accepts(harness.served_hash() or "")
 
 
 def test_a_failed_lookup_that_cannot_be_stored_in_the_ledger_is_kept_in_the_report(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=13))
-    lab.faults.choose = lambda _service, name, _acts: (
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=13))
+    harness.faults.choose = lambda _service, name, _acts: (
         Kind.ERROR if name in ("get", "write_ledger") else None
     )
-    report = lab.run()
+    report = harness.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAVAILABLE
     assert "failed to record the failure in the ledger" in caplog.text
-    book = lab.ledger()
+    book = harness.ledger()
     assert book is not None
     assert book.failure is None
 
 
 def test_a_finding_that_cannot_be_audited_stops_the_reconcile() -> None:
-    lab = Lab()
-    lab.run()
-    lab.vault.put(PATH, {FIELD: "theirs", "OTHER": "stays"})
-    lab.excused.add(lab.served_hash() or "")
-    lab.run(full=True)
-    lab.context.fleet.findings.record("app", frozenset())  # as in a new process
-    before = lab.account.minted
-    lab.faults.choose = nth("audit.append", 1, Kind.ERROR)
-    report = reconcile.reconcile(lab.context, lab.targets[0])
+    harness = EngineHarness()
+    harness.run()
+    harness.vault.put(PATH, {FIELD: "theirs", "OTHER": "stays"})
+    harness.excused.add(harness.served_hash() or "")
+    harness.run(full=True)
+    harness.context.fleet.findings.record("app", frozenset())  # as in a new process
+    before = harness.account.minted
+    harness.faults.choose = nth("audit.append", 1, Kind.ERROR)
+    report = reconcile.reconcile(harness.context, harness.targets[0])
     assert report.failure is not None
     assert report.failure.reason is Reason.AUDIT_UNAVAILABLE
-    assert lab.account.minted == before
+    assert harness.account.minted == before
 
 
 def test_a_plan_that_violates_an_invariant_is_an_internal_error_and_is_not_executed(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    lab = Lab()
-    lab.run()
-    served = lab.served_hash()
+    harness = EngineHarness()
+    harness.run()
+    served = harness.served_hash()
     assert served is not None
     wrong = Plan(Reason.GONE, EnableServedKey("1" * 64))
     monkeypatch.setattr("rotator.core.planner.plan._choose_plan", lambda *_: wrong)
     with caplog.at_level(logging.ERROR):
-        report = lab.run()
+        report = harness.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.DEFECT
     assert "Enable" in report.failure.detail
-    assert lab.account.accepts(served)
+    assert harness.account.accepts(served)
 
 
 def test_planning_fails_if_it_exceeds_the_maximum_number_of_observations(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=13))
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=13))
     monkeypatch.setattr(resolve_plan, "_MAX_OBSERVATION_ROUNDS", 1)
-    report = lab.run()
+    report = harness.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAVAILABLE
     assert report.failure.detail == "rotator: plan: no final plan after 1 observations"
-    assert lab.account.minted == 1
+    assert harness.account.minted == 1
 
 
 @pytest.mark.parametrize("meddled", [False, True])
 def test_a_rotation_requested_in_a_resync_happens_even_after_a_ledger_conflict(
     meddled: bool,
 ) -> None:
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=1))
-    first, before_each = lab.served_hash(), lab.faults.before_each
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=1))
+    first, before_each = harness.served_hash(), harness.faults.before_each
     left = ["write_ledger"] if meddled else []
 
     def before(service: str, name: str, acts: bool) -> None:
         if name in left:
             left.remove(name)
-            lab.vault.put("state/targets/app", lab.vault.current("state/targets/app") or {})
+            harness.vault.put("state/targets/app", harness.vault.current("state/targets/app") or {})
         before_each(service, name, acts)
 
-    lab.faults.before_each = before
-    lab.run(demand=OperatorRequest(), full=True)
+    harness.faults.before_each = before
+    harness.run(demand=OperatorRequest(), full=True)
     assert not left
-    assert lab.served_hash() != first
+    assert harness.served_hash() != first
 
 
 def test_a_resync_keeps_counting_failures_that_could_not_be_stored_in_the_ledger() -> None:
-    lab = Lab()
-    lab.run()
-    now = lab.clock.now()
-    lab.faults.choose = lambda service, *_: Kind.ERROR if service == "vault" else None
+    harness = EngineHarness()
+    harness.run()
+    now = harness.clock.now()
+    harness.faults.choose = lambda service, *_: Kind.ERROR if service == "vault" else None
     earlier = {"app": FailureRecord(Reason.UNAVAILABLE, "vault was away", now, 3, now)}
-    (report,) = resync(lab.context, lab.targets, previous_failures=earlier).reports
+    (report,) = resync(harness.context, harness.targets, previous_failures=earlier).reports
     assert report.failure is not None
     assert report.failure.count == 4
 
 
 def test_a_finding_about_a_key_is_audited_only_once() -> None:
-    lab = Lab()
-    lab.run()
-    lab.vault.put("secret/moved", {"OTHER": "stays"})
-    lab.targets = (target(path="secret/moved"),)
-    lab.began.clear()
+    harness = EngineHarness()
+    harness.run()
+    harness.vault.put("secret/moved", {"OTHER": "stays"})
+    harness.targets = (target(path="secret/moved"),)
+    harness.began.clear()
     for _ in range(3):
-        lab.run(full=True)
-    (event,) = lab.trail.events("target.attention")
-    assert (event.reason, event.key_hash) == (Reason.LEFT_BEHIND, lab.served_hash(PATH))
+        harness.run(full=True)
+    (event,) = harness.trail.events("target.attention")
+    assert (event.reason, event.key_hash) == (Reason.LEFT_BEHIND, harness.served_hash(PATH))
 
 
 def test_two_blocked_old_keys_are_audited_once_each() -> None:
-    lab = Lab()
-    lab.run()
+    harness = EngineHarness()
+    harness.run()
     for nonce in ("0" * 16, "1" * 16):
-        lab.account.make(NewKeySpec(str(KeyMarker("test", INSTALLATION, "app", nonce))))
-    lab.run(full=True)
-    lab.live(timedelta(hours=9))
-    reasons = [event.reason for event in lab.trail.events("target.attention")]
+        harness.account.make(NewKeySpec(str(KeyMarker("test", INSTALLATION, "app", nonce))))
+    harness.run(full=True)
+    harness.live(timedelta(hours=9))
+    reasons = [event.reason for event in harness.trail.events("target.attention")]
     assert reasons == [Reason.BLOCKED, Reason.BLOCKED]
 
 
 def test_every_workspace_that_a_target_names_is_listed() -> None:
     keys = [KeySettings(workspace_id=each) for each in ("w1", "w2", None)]
-    lab = Lab(tuple(target(f"t{n}", path=f"secret/t{n}", key=key) for n, key in enumerate(keys)))
-    lab.checker.other_field_value = None
-    lab.run(full=True)
-    report = resync(lab.context, lab.targets)
+    harness = EngineHarness(
+        tuple(target(f"t{n}", path=f"secret/t{n}", key=key) for n, key in enumerate(keys))
+    )
+    harness.checker.other_field_value = None
+    harness.run(full=True)
+    report = resync(harness.context, harness.targets)
     assert (report.key_count, report.foreign_key_count) == (3, 0)
-    assert lab.context.fleet.dead_keys.dead_targets() == frozenset()
+    assert harness.context.fleet.dead_keys.dead_targets() == frozenset()
 
 
 def test_a_listing_rejected_as_unauthorized_blocks_all_writes() -> None:
-    lab = Lab()
-    lab.run()
-    lab.faults.choose = nth("openrouter.list", 1, Kind.UNAUTHORISED)
-    report = resync(lab.context, lab.targets)
+    harness = EngineHarness()
+    harness.run()
+    harness.faults.choose = nth("openrouter.list", 1, Kind.UNAUTHORISED)
+    report = resync(harness.context, harness.targets)
     assert report.listing_error == "openrouter: list: refused"
-    assert lab.context.rate_limiter.blocked_reason() == report.listing_error
+    assert harness.context.rate_limiter.blocked_reason() == report.listing_error
 
 
 def test_a_served_key_counts_as_invalid_if_deleted_expired_or_disabled_by_others() -> None:
     names = ("a_new", "alive", "gone", "disabled", "ours", "expired", "lasting")
-    lab = Lab(tuple(target(each, path=f"secret/{each}") for each in names[1:]))
-    lab.checker.other_field_value = None
-    lab.run(full=True)
-    served = {each: lab.served_hash(f"secret/{each}") or "" for each in names[1:]}
-    lab.excused.update(served.values())
-    now = lab.context.ledgers.read("targets/alive").vault_time
-    del lab.account.keys[served["gone"]]
-    lab.account.change(served["disabled"], disabled=True)
-    lab.account.change(served["ours"], disabled=True)
-    lab.account.change(served["expired"], expires_at=now)
-    lab.account.change(served["lasting"], expires_at=now + timedelta(hours=1))
-    book = lab.ledger("ours")
+    harness = EngineHarness(tuple(target(each, path=f"secret/{each}") for each in names[1:]))
+    harness.checker.other_field_value = None
+    harness.run(full=True)
+    served = {each: harness.served_hash(f"secret/{each}") or "" for each in names[1:]}
+    harness.excused.update(served.values())
+    now = harness.context.ledgers.read("targets/alive").vault_time
+    del harness.account.keys[served["gone"]]
+    harness.account.change(served["disabled"], disabled=True)
+    harness.account.change(served["ours"], disabled=True)
+    harness.account.change(served["expired"], expires_at=now)
+    harness.account.change(served["lasting"], expires_at=now + timedelta(hours=1))
+    book = harness.ledger("ours")
     assert book is not None
     assert book.served is not None
     claimed = replace(book, served=replace(book.served, disable_claimed=True))
-    lab.vault.put("state/targets/ours", encode_ledger(claimed))
-    lab.targets = (target("a_new", path="secret/a_new"), *lab.targets)
+    harness.vault.put("state/targets/ours", encode_ledger(claimed))
+    harness.targets = (target("a_new", path="secret/a_new"), *harness.targets)
     found: list[frozenset[str]] = []
 
     def for_each(
         work: Callable[[Target], ReconcileReport], targets: Iterable[Target]
     ) -> Iterable[ReconcileReport]:
-        found.append(lab.context.fleet.dead_keys.dead_targets())
+        found.append(harness.context.fleet.dead_keys.dead_targets())
         return (
             [work(each) for each in targets if each.name == "alive"]
             if found[1:]
             else [work(each) for each in targets]
         )
 
-    reports = resync(lab.context, lab.targets, map_targets=for_each).reports
+    reports = resync(harness.context, harness.targets, map_targets=for_each).reports
     assert found[1] == {"gone", "disabled", "expired"}
     (alive,) = reports
     assert alive.snapshot is not None
@@ -242,14 +244,16 @@ def test_a_served_key_counts_as_invalid_if_deleted_expired_or_disabled_by_others
 
 @pytest.mark.parametrize("trouble", ["forgotten", "unreadable"])
 def test_a_removed_target_with_a_missing_or_unreadable_ledger_blocks_no_other(trouble: str) -> None:
-    lab = Lab(tuple(target(each, path=f"secret/{each}") for each in ("app", "one", "two")))
-    lab.run(full=True)
-    lab.targets = lab.targets[:1]
+    harness = EngineHarness(
+        tuple(target(each, path=f"secret/{each}") for each in ("app", "one", "two"))
+    )
+    harness.run(full=True)
+    harness.targets = harness.targets[:1]
     if trouble == "forgotten":
-        lab.vault.forget("state/targets/one")
+        harness.vault.forget("state/targets/one")
     else:
-        lab.faults.choose = nth("vault.read_ledger", 2, Kind.ERROR)
-    reports = resync(lab.context, lab.targets).reports
+        harness.faults.choose = nth("vault.read_ledger", 2, Kind.ERROR)
+    reports = resync(harness.context, harness.targets).reports
     assert [each.target.name for each in reports] == ["app", "two"]
 
 
@@ -257,15 +261,15 @@ WORKSPACE = "7b3b1c9e-4c2f-4a5e-9a53-0d7d5a1f9f10"
 APART = KeySettings(limit=50.0, limit_reset="daily", workspace_id=WORKSPACE)
 
 
-def _apart(*, known: bool) -> Lab:
+def _apart(*, known: bool) -> EngineHarness:
     """A target in the default workspace, and one whose workspace OpenRouter may not know (yet)."""
-    lab = Lab()
-    lab.account.workspaces = {WORKSPACE} if known else set()
-    lab.vault.put("secret/two", {"OTHER": "stays"})
-    lab.run()
-    lab.targets = (target(), target("two", path="secret/two", key=APART))
-    lab.process.boot()
-    return lab
+    harness = EngineHarness()
+    harness.account.workspaces = {WORKSPACE} if known else set()
+    harness.vault.put("secret/two", {"OTHER": "stays"})
+    harness.run()
+    harness.targets = (target(), target("two", path="secret/two", key=APART))
+    harness.process.boot()
+    return harness
 
 
 def _of(report: ResyncReport, name: str) -> ReconcileReport:
@@ -275,19 +279,19 @@ def _of(report: ResyncReport, name: str) -> ReconcileReport:
 def test_an_unknown_workspace_does_not_block_the_other_targets(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    lab = _apart(known=False)
-    dead = lab.served_hash() or ""
-    lab.excused.add(dead)
-    del lab.account.keys[dead]
-    stray = lab.account.make(
+    harness = _apart(known=False)
+    dead = harness.served_hash() or ""
+    harness.excused.add(dead)
+    del harness.account.keys[dead]
+    stray = harness.account.make(
         NewKeySpec(str(KeyMarker("test", INSTALLATION, "app", "0" * 16)))
     ).key.hash
-    lab.account.use(stray)
-    report = resync(lab.context, lab.targets)
+    harness.account.use(stray)
+    report = resync(harness.context, harness.targets)
     assert report.listing_error is None
-    assert lab.account.accepts(lab.served_hash() or ""), "the dead key was noticed"
-    lab.live(timedelta(hours=6))
-    assert stray not in lab.account.keys, "the orphan was removed"
+    assert harness.account.accepts(harness.served_hash() or ""), "the dead key was noticed"
+    harness.live(timedelta(hours=6))
+    assert stray not in harness.account.keys, "the orphan was removed"
     app, two = (_of(report, each) for each in ("app", "two"))
     assert app.plan is not None
     assert app.plan.findings == ()
@@ -298,115 +302,115 @@ def test_an_unknown_workspace_does_not_block_the_other_targets(
 
 
 def test_a_target_has_a_finding_for_as_long_as_its_workspace_is_unknown() -> None:
-    lab = _apart(known=True)
-    lab.run(full=True)
-    served = lab.served_hash("secret/two") or ""
-    lab.account.workspaces = set()
+    harness = _apart(known=True)
+    harness.run(full=True)
+    served = harness.served_hash("secret/two") or ""
+    harness.account.workspaces = set()
     for _ in range(2):
-        lab.run(full=True)
-        two = _of(resync(lab.context, lab.targets), "two")
-        again = reconcile.reconcile(lab.context, lab.targets[1])
+        harness.run(full=True)
+        two = _of(resync(harness.context, harness.targets), "two")
+        again = reconcile.reconcile(harness.context, harness.targets[1])
         for report in (two, again):
             assert report.plan is not None
             assert report.failure is None, "its key is served and works"
             (finding,) = report.plan.findings
             assert (finding.reason, finding.attention) == (Reason.WORKSPACE_UNKNOWN, True)
             assert WORKSPACE in finding.detail
-    (event,) = lab.trail.events("target.attention")
+    (event,) = harness.trail.events("target.attention")
     assert (event.target, event.reason) == ("two", Reason.WORKSPACE_UNKNOWN)
-    lab.account.workspaces = {WORKSPACE}
-    two = _of(resync(lab.context, lab.targets), "two")
+    harness.account.workspaces = {WORKSPACE}
+    two = _of(resync(harness.context, harness.targets), "two")
     assert two.plan is not None
     assert two.plan.findings == ()
-    assert lab.account.accepts(served)
-    assert lab.served_hash("secret/two") == served
+    assert harness.account.accepts(served)
+    assert harness.served_hash("secret/two") == served
 
 
 def test_a_key_in_a_workspace_that_cannot_be_listed_does_not_count_as_invalid() -> None:
-    lab = _apart(known=True)
-    lab.run(full=True)
-    lab.account.workspaces = set()
+    harness = _apart(known=True)
+    harness.run(full=True)
+    harness.account.workspaces = set()
     found: list[frozenset[str]] = []
 
     def for_each(
         work: Callable[[Target], ReconcileReport], targets: Iterable[Target]
     ) -> Iterable[ReconcileReport]:
-        found.append(lab.context.fleet.dead_keys.dead_targets())
+        found.append(harness.context.fleet.dead_keys.dead_targets())
         return [work(each) for each in targets]
 
-    resync(lab.context, lab.targets, map_targets=for_each)
+    resync(harness.context, harness.targets, map_targets=for_each)
     assert set(found) == {frozenset()}
 
 
 def test_an_orphaned_key_is_removed_once_its_workspace_can_be_listed_again() -> None:
-    lab = _apart(known=True)
-    lab.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
-    lab.run(full=True)
-    lab.faults.choose = lambda *_: None
-    made = next(each for each in lab.account.keys.values() if each.workspace_id == WORKSPACE)
-    lab.clock.advance(timedelta(minutes=10))
-    lab.account.workspaces = set()
-    two = _of(resync(lab.context, lab.targets), "two")
+    harness = _apart(known=True)
+    harness.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
+    harness.run(full=True)
+    harness.faults.choose = lambda *_: None
+    made = next(each for each in harness.account.keys.values() if each.workspace_id == WORKSPACE)
+    harness.clock.advance(timedelta(minutes=10))
+    harness.account.workspaces = set()
+    two = _of(resync(harness.context, harness.targets), "two")
     assert two.failure is not None
     assert two.failure.reason is Reason.MINT_REFUSED
-    lab.account.workspaces = {WORKSPACE}
-    lab.clock.advance(timedelta(minutes=10))
-    lab.live(timedelta(hours=6))
-    assert made.hash not in lab.account.keys
-    assert lab.account.accepts(lab.served_hash("secret/two") or "")
+    harness.account.workspaces = {WORKSPACE}
+    harness.clock.advance(timedelta(minutes=10))
+    harness.live(timedelta(hours=6))
+    assert made.hash not in harness.account.keys
+    assert harness.account.accepts(harness.served_hash("secret/two") or "")
 
 
 @pytest.mark.parametrize("kind", [Kind.ERROR, Kind.UNAUTHORISED])
 def test_a_transient_or_authentication_error_in_one_workspace_fails_the_whole_listing(
     kind: Kind,
 ) -> None:
-    lab = _apart(known=True)
-    lab.faults.choose = nth("openrouter.list", 2, kind)
-    report = resync(lab.context, lab.targets)
-    assert lab.faults.hit == [("openrouter.list", kind)]
+    harness = _apart(known=True)
+    harness.faults.choose = nth("openrouter.list", 2, kind)
+    report = resync(harness.context, harness.targets)
+    assert harness.faults.hit == [("openrouter.list", kind)]
     assert report.listing_error is not None
 
 
 def test_a_forbidden_workspace_does_not_fail_the_listing_of_the_others() -> None:
-    lab = _apart(known=True)
-    lab.faults.choose = nth("openrouter.list", 2, Kind.FORBIDDEN)
-    report = resync(lab.context, lab.targets)
-    assert lab.faults.hit == [("openrouter.list", Kind.FORBIDDEN)]
+    harness = _apart(known=True)
+    harness.faults.choose = nth("openrouter.list", 2, Kind.FORBIDDEN)
+    report = resync(harness.context, harness.targets)
+    assert harness.faults.hit == [("openrouter.list", Kind.FORBIDDEN)]
     assert report.listing_error is None
 
 
-def _let_go_apart() -> tuple[Lab, str]:
+def _let_go_apart() -> tuple[EngineHarness, str]:
     """A target alone in its workspace was rotated, then taken out; its old key is enabled still."""
-    lab = _apart(known=True)
-    lab.run(full=True)
-    old = lab.served_hash("secret/two") or ""
-    lab.account.use(old)
-    lab.clock.advance(timedelta(hours=12, minutes=1))
-    lab.run(full=True)
-    assert lab.served_hash("secret/two") != old
-    lab.targets = lab.targets[:1]
-    lab.process.boot()
-    return lab, old
+    harness = _apart(known=True)
+    harness.run(full=True)
+    old = harness.served_hash("secret/two") or ""
+    harness.account.use(old)
+    harness.clock.advance(timedelta(hours=12, minutes=1))
+    harness.run(full=True)
+    assert harness.served_hash("secret/two") != old
+    harness.targets = harness.targets[:1]
+    harness.process.boot()
+    return harness, old
 
 
 def test_a_removed_target_that_was_alone_in_its_workspace_still_retires_its_old_key() -> None:
-    lab, old = _let_go_apart()
-    served = lab.served_hash("secret/two") or ""
-    lab.live(timedelta(hours=30))
-    assert old not in lab.account.keys
-    assert lab.account.accepts(served), "what a target let go serves is left alone"
+    harness, old = _let_go_apart()
+    served = harness.served_hash("secret/two") or ""
+    harness.live(timedelta(hours=30))
+    assert old not in harness.account.keys
+    assert harness.account.accepts(served), "what a target let go serves is left alone"
 
 
 @pytest.mark.parametrize("kind", [Kind.FORBIDDEN, Kind.ERROR])
 def test_if_workspaces_cannot_be_enumerated_only_the_configured_ones_are_listed(
     kind: Kind, caplog: pytest.LogCaptureFixture
 ) -> None:
-    lab, old = _let_go_apart()
-    lab.faults.choose = lambda _service, name, _acts: kind if name == "workspaces" else None
-    report = resync(lab.context, lab.targets)
+    harness, old = _let_go_apart()
+    harness.faults.choose = lambda _service, name, _acts: kind if name == "workspaces" else None
+    report = resync(harness.context, harness.targets)
     assert report.listing_error is None
     assert [each.target.name for each in report.reports] == ["app"]
-    assert lab.account.accepts(old)
+    assert harness.account.accepts(old)
     assert "failed to list workspaces, using only those of targets" in caplog.text
 
 
@@ -414,72 +418,74 @@ def test_if_workspaces_cannot_be_enumerated_only_the_configured_ones_are_listed(
 def test_an_unconfigured_workspace_is_skipped_if_it_cannot_be_listed(
     kind: Kind, caplog: pytest.LogCaptureFixture
 ) -> None:
-    lab, old = _let_go_apart()
-    lab.faults.choose = nth("openrouter.list", 2, kind)
-    report = resync(lab.context, lab.targets)
+    harness, old = _let_go_apart()
+    harness.faults.choose = nth("openrouter.list", 2, kind)
+    report = resync(harness.context, harness.targets)
     assert report.listing_error is None
     assert [each.target.name for each in report.reports] == ["app"]
     assert "(used by no target)" in caplog.text
     assert not report.reports[0].status.attention_findings
-    (_, two) = resync(lab.context, lab.targets).reports
+    (_, two) = resync(harness.context, harness.targets).reports
     assert two.target.name == "two"
-    assert lab.account.accepts(old), "its grace is not over"
+    assert harness.account.accepts(old), "its grace is not over"
 
 
 def test_an_unauthorized_listing_of_an_unconfigured_workspace_blocks_all_writes() -> None:
-    lab, _ = _let_go_apart()
-    lab.faults.choose = nth("openrouter.list", 2, Kind.UNAUTHORISED)
-    report = resync(lab.context, lab.targets)
+    harness, _ = _let_go_apart()
+    harness.faults.choose = nth("openrouter.list", 2, Kind.UNAUTHORISED)
+    report = resync(harness.context, harness.targets)
     assert report.listing_error is not None
-    assert lab.context.rate_limiter.blocked_reason() == report.listing_error
+    assert harness.context.rate_limiter.blocked_reason() == report.listing_error
 
 
 def test_a_removed_targets_claim_is_recovered_with_a_listing_newer_than_its_ledger() -> None:
-    lab = _apart(known=True)
-    lab.run(full=True)
-    lab.clock.advance(timedelta(hours=12, minutes=1))
-    lab.faults.choose = nth("openrouter.create", 2, Kind.DIE_AFTER)
-    lab.run(full=True)
-    assert lab.faults.hit == [("openrouter.create", Kind.DIE_AFTER)]
-    book = lab.ledger("two")
+    harness = _apart(known=True)
+    harness.run(full=True)
+    harness.clock.advance(timedelta(hours=12, minutes=1))
+    harness.faults.choose = nth("openrouter.create", 2, Kind.DIE_AFTER)
+    harness.run(full=True)
+    assert harness.faults.hit == [("openrouter.create", Kind.DIE_AFTER)]
+    book = harness.ledger("two")
     assert book is not None
     assert book.claim is not None
-    lab.faults.choose = lambda *_: None
-    lab.targets = lab.targets[:1]
-    *_, made = lab.account.keys
-    lab.excused.add(made)  # the judge calls what was never served foreign once its target is gone
-    lab.clock.advance(timedelta(minutes=10))
-    before = lab.faults.calls.count("openrouter.list")
-    resync(lab.context, lab.targets)
-    assert made not in lab.account.keys
-    assert lab.faults.calls.count("openrouter.list") - before == 2 + 2
-    book = lab.ledger("two")
+    harness.faults.choose = lambda *_: None
+    harness.targets = harness.targets[:1]
+    *_, made = harness.account.keys
+    harness.excused.add(
+        made
+    )  # the judge calls what was never served foreign once its target is gone
+    harness.clock.advance(timedelta(minutes=10))
+    before = harness.faults.calls.count("openrouter.list")
+    resync(harness.context, harness.targets)
+    assert made not in harness.account.keys
+    assert harness.faults.calls.count("openrouter.list") - before == 2 + 2
+    book = harness.ledger("two")
     assert book is not None
     assert book.claim is None
 
 
 def test_a_resync_counts_orphaned_and_unmanaged_keys() -> None:
-    lab = Lab(targets=(target(), target("b", path="secret/b")))
+    harness = EngineHarness(targets=(target(), target("b", path="secret/b")))
     for _ in range(2):
-        lab.run(full=True)
-        lab.clock.advance(timedelta(hours=13))
+        harness.run(full=True)
+        harness.clock.advance(timedelta(hours=13))
     for name in ("gone", "lost"):
-        lab.account.make(NewKeySpec(str(KeyMarker("test", INSTALLATION, name, "0" * 16))))
-    lab.account.make(NewKeySpec(str(KeyMarker("another", "ff" * 8, "app", "0" * 16))))
-    lab.account.make(NewKeySpec(str(KeyMarker("another", "ff" * 8, "b", "0" * 16))))
-    report = resync(lab.context, lab.targets)
+        harness.account.make(NewKeySpec(str(KeyMarker("test", INSTALLATION, name, "0" * 16))))
+    harness.account.make(NewKeySpec(str(KeyMarker("another", "ff" * 8, "app", "0" * 16))))
+    harness.account.make(NewKeySpec(str(KeyMarker("another", "ff" * 8, "b", "0" * 16))))
+    report = resync(harness.context, harness.targets)
     assert report.foreign_key_count == 2
-    told = lab.trail.events(Resync.name)[-1]
+    told = harness.trail.events(Resync.name)[-1]
     assert isinstance(told, Resync)
     assert (told.orphans, told.foreign) == (2, 2)
 
 
 def test_a_requested_rotation_happens_even_if_the_first_ledger_read_failed() -> None:
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=1))
-    first = lab.served_hash()
-    lab.faults.choose = nth("vault.read_ledger", 1, Kind.ERROR)
-    resync(lab.context, lab.targets, get_request=lambda _: OperatorRequest())
-    assert lab.faults.hit == [("vault.read_ledger", Kind.ERROR)]
-    assert lab.served_hash() != first
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=1))
+    first = harness.served_hash()
+    harness.faults.choose = nth("vault.read_ledger", 1, Kind.ERROR)
+    resync(harness.context, harness.targets, get_request=lambda _: OperatorRequest())
+    assert harness.faults.hit == [("vault.read_ledger", Kind.ERROR)]
+    assert harness.served_hash() != first

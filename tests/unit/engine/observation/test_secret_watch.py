@@ -8,32 +8,32 @@ from rotator.core.keys.model import NewKeySpec
 from rotator.engine.observation.secret_watch import SecretChangeDetector
 from rotator.errors import TransientError
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.harness import PATH, Lab
+from tests.unit.engine.harness import PATH, EngineHarness
 from tests.unit.engine.invariants import FIELD
 
 
 class Watcher:
     """A process that looks at targets whose secret holds something else."""
 
-    def __init__(self, lab: Lab) -> None:
-        self.lab = lab
+    def __init__(self, harness: EngineHarness) -> None:
+        self.harness = harness
         self.watch = SecretChangeDetector()
-        lab.run(full=True)
+        harness.run(full=True)
 
     def news(self, path: str = PATH) -> tuple[str, ...]:
         """Return the targets with news."""
-        reports = [self.lab.reports.get(each.name) for each in self.lab.targets]
+        reports = [self.harness.reports.get(each.name) for each in self.harness.targets]
         seen = [each.snapshot for each in reports if each and each.snapshot]
-        return self.watch.find_changed_targets(self.lab.context, path, seen)
+        return self.watch.find_changed_targets(self.harness.context, path, seen)
 
     def calls(self) -> tuple[int, int]:
         """Return how often the secrets' metadata and values were read."""
-        calls = self.lab.faults.calls
+        calls = self.harness.faults.calls
         return calls.count("vault.metadata"), calls.count("vault.read")
 
 
 def test_an_unchanged_secret_costs_one_call_and_its_value_is_not_read() -> None:
-    watcher = Watcher(Lab())
+    watcher = Watcher(EngineHarness())
     asked, read = watcher.calls()
     assert watcher.news() == ()
     assert watcher.calls() == (asked + 1, read)
@@ -41,27 +41,27 @@ def test_an_unchanged_secret_costs_one_call_and_its_value_is_not_read() -> None:
 
 @pytest.mark.parametrize("how", ["deleted", "pasted", "without the field"])
 def test_an_out_of_band_change_is_reported_until_the_target_is_reconciled(how: str) -> None:
-    lab = Lab()
-    watcher = Watcher(lab)
-    pasted = lab.account.make(NewKeySpec("made by hand")).secret.reveal()
-    lab.began.clear()
+    harness = EngineHarness()
+    watcher = Watcher(harness)
+    pasted = harness.account.make(NewKeySpec("made by hand")).secret.reveal()
+    harness.began.clear()
     if how == "deleted":
-        lab.vault.delete(PATH)
-        lab.checker.other_field_value = None
+        harness.vault.delete(PATH)
+        harness.checker.other_field_value = None
     else:
-        lab.vault.put(PATH, {"OTHER": "stays"} | ({FIELD: pasted} if how == "pasted" else {}))
+        harness.vault.put(PATH, {"OTHER": "stays"} | ({FIELD: pasted} if how == "pasted" else {}))
     assert watcher.news() == ("app",)
     assert watcher.news() == ("app",), "the look that was under way may have missed it"
-    lab.run()
+    harness.run()
     assert watcher.news() == ()
 
 
 def test_a_change_of_other_fields_is_read_once_and_not_reported() -> None:
     """If three hundred targets share a secret, looking at all of them would take 1,500 calls."""
-    lab = Lab()
-    watcher = Watcher(lab)
-    lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "OTHER": "changed"})
-    lab.checker.other_field_value = "changed"
+    harness = EngineHarness()
+    watcher = Watcher(harness)
+    harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), "OTHER": "changed"})
+    harness.checker.other_field_value = "changed"
     asked, read = watcher.calls()
     assert watcher.news() == ()
     assert watcher.calls() == (asked + 1, read + 1)
@@ -70,11 +70,11 @@ def test_a_change_of_other_fields_is_read_once_and_not_reported() -> None:
 
 
 def test_a_secret_whose_poll_fails_moves_to_the_end_of_the_polling_order() -> None:
-    lab = Lab()
-    watcher = Watcher(lab)
+    harness = EngineHarness()
+    watcher = Watcher(harness)
     paths = {PATH, "secret/other"}
     assert watcher.watch.order_for_polling(paths)[-1] in paths
-    lab.faults.choose = lambda *_: Kind.ERROR
+    harness.faults.choose = lambda *_: Kind.ERROR
     with pytest.raises(TransientError):
         watcher.news()
     assert watcher.watch.order_for_polling(paths) == ["secret/other", PATH]

@@ -6,24 +6,24 @@ from datetime import timedelta
 
 from rotator.core.reasons import Reason
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import CLAIM_TIMEOUT, Lab
+from tests.unit.engine.harness import CLAIM_TIMEOUT, EngineHarness
 
 
 def test_no_key_is_created_in_the_wrong_account_and_the_orphan_is_removed_later() -> None:
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=12))
-    lab.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
-    lab.run()
-    lab.clock.advance(CLAIM_TIMEOUT)
-    ours, accepts = lab.account.keys, lab.account.accepts
-    served = lab.served_hash()
-    lab.account.keys = {}
-    lab.account.accepts = lambda key_hash: key_hash == served or accepts(key_hash)  # type: ignore[method-assign]
-    report = lab.run(full=True)
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=12))
+    harness.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
+    harness.run()
+    harness.clock.advance(CLAIM_TIMEOUT)
+    ours, accepts = harness.account.keys, harness.account.accepts
+    served = harness.served_hash()
+    harness.account.keys = {}
+    harness.account.accepts = lambda key_hash: key_hash == served or accepts(key_hash)  # type: ignore[method-assign]
+    report = harness.run(full=True)
     assert report.plan is not None
     assert report.plan.reason is Reason.WRONG_ACCOUNT
-    assert not lab.account.keys
-    lab.account.keys = ours
-    lab.live(timedelta(hours=9))
-    lab.come_to_rest()
+    assert not harness.account.keys
+    harness.account.keys = ours
+    harness.live(timedelta(hours=9))
+    harness.come_to_rest()

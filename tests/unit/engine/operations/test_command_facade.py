@@ -6,21 +6,21 @@ from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.engine.commands import Command
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 
 def test_every_method_of_release_4_performs_its_operation() -> None:
-    lab = Lab()
-    lab.run()
-    first = lab.served_hash()
-    command = Command(lab.context, lab.targets[0], by="me@here", limit=600.0, tell=print)
+    harness = EngineHarness()
+    harness.run()
+    first = harness.served_hash()
+    command = Command(harness.context, harness.targets[0], by="me@here", limit=600.0, tell=print)
     assert command.name == "app"
     assert command.adopt().verdict is ResultCode.UNCHANGED
 
     second = command.rotate(OperatorRequest(), reads_newer=False).new
-    assert second == lab.served_hash() != first
-    assert command.roll_back(prefix=None).new == lab.served_hash() == first
-    lab.excused.update((first, second))  # both are disabled without a grace period
+    assert second == harness.served_hash() != first
+    assert command.roll_back(prefix=None).new == harness.served_hash() == first
+    harness.excused.update((first, second))  # both are disabled without a grace period
     assert command.retire(prefix=None).keys == (second,)
     assert command.stop_leak(key=first).keys == (first,)
 
@@ -32,6 +32,6 @@ def test_every_method_of_release_4_performs_its_operation() -> None:
 
     assert command.suspend(listed=True, lock=True).reason is Reason.SUSPENDED
     command.let_settings_count(beside=(), resumes=True)
-    assert command.follow_settings().new == lab.served_hash()
+    assert command.follow_settings().new == harness.served_hash()
     command.suspend(lock=True)
-    assert command.resume(beside=()).new == lab.served_hash()
+    assert command.resume(beside=()).new == harness.served_hash()

@@ -23,74 +23,74 @@ from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import ReconcileReport
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, operation, target
+from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
 from tests.unit.engine.invariants import FIELD
 from tests.unit.engine.mutants import OffsetClock
 
 HOUR = timedelta(hours=1)
 
 
-def living(*, rotated: bool = False) -> Lab:
+def living(*, rotated: bool = False) -> EngineHarness:
     """A target that serves a key, an hour old; its second one, where it was rotated."""
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(HOUR)
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(HOUR)
     if rotated:
-        rotate(lab)
-        lab.clock.advance(timedelta(minutes=1))
-    return lab
+        rotate(harness)
+        harness.clock.advance(timedelta(minutes=1))
+    return harness
 
 
-def by_hand() -> Lab:
+def by_hand() -> EngineHarness:
     """A target that serves a key that a person made and pasted, before anything was managed."""
-    lab = Lab()
-    minted = lab.account.make(NewKeySpec("made by hand"))
-    lab.vault.put(PATH, {"OTHER": "stays", FIELD: minted.secret.reveal()})
-    return lab
+    harness = EngineHarness()
+    minted = harness.account.make(NewKeySpec("made by hand"))
+    harness.vault.put(PATH, {"OTHER": "stays", FIELD: minted.secret.reveal()})
+    return harness
 
 
-def moved() -> Lab:
+def moved() -> EngineHarness:
     """A target that has left a key behind at its old path, and serves another at its new one."""
-    lab = living()
-    lab.targets = (replace(lab.targets[0], secret=SecretRef("secret/new", FIELD)),)
-    lab.vault.put("secret/new", {"OTHER": "stays"})
-    lab.began.clear()  # at the new path, nothing was served yet
-    lab.process.boot()
-    lab.run()
-    lab.clock.advance(timedelta(minutes=5))
-    return lab
+    harness = living()
+    harness.targets = (replace(harness.targets[0], secret=SecretRef("secret/new", FIELD)),)
+    harness.vault.put("secret/new", {"OTHER": "stays"})
+    harness.began.clear()  # at the new path, nothing was served yet
+    harness.process.boot()
+    harness.run()
+    harness.clock.advance(timedelta(minutes=5))
+    return harness
 
 
-def interrupted() -> Lab:
+def interrupted() -> EngineHarness:
     """A target that serves a key, and whose rotation has just died after the new key was made."""
-    lab = living()
-    lab.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
-    lab.run(demand=OperatorRequest())
-    lab.faults.choose = lambda *_: None
-    lab.clock.advance(timedelta(seconds=5))
-    return lab
+    harness = living()
+    harness.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
+    harness.run(demand=OperatorRequest())
+    harness.faults.choose = lambda *_: None
+    harness.clock.advance(timedelta(seconds=5))
+    return harness
 
 
-def given(lab: Lab, limit: float = 600.0) -> Operation:
+def given(harness: EngineHarness, limit: float = 600.0) -> Operation:
     """Return a command for the first target."""
-    return operation(lab.context, lab.targets[0], limit)
+    return operation(harness.context, harness.targets[0], limit)
 
 
-def rotate(lab: Lab, *, named: bool = True, compromised: bool = False) -> Outcome:
+def rotate(harness: EngineHarness, *, named: bool = True, compromised: bool = False) -> Outcome:
     """Give the command to rotate."""
-    return rotate_key(given(lab), OperatorRequest(names_target=named, compromised=compromised))
+    return rotate_key(given(harness), OperatorRequest(names_target=named, compromised=compromised))
 
 
-def refuse(lab: Lab, call: str) -> None:
+def refuse(harness: EngineHarness, call: str) -> None:
     """From now on a call is refused for certain."""
-    lab.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == call else None
+    harness.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == call else None
 
 
-def vault_away(lab: Lab, span: timedelta = timedelta(days=1)) -> None:
+def vault_away(harness: EngineHarness, span: timedelta = timedelta(days=1)) -> None:
     """Vault cannot be asked for a while."""
-    again = lab.clock.now() + span
-    lab.faults.choose = lambda service, *_: (
-        Kind.ERROR if service == "vault" and lab.clock.now() < again else None
+    again = harness.clock.now() + span
+    harness.faults.choose = lambda service, *_: (
+        Kind.ERROR if service == "vault" and harness.clock.now() < again else None
     )
 
 
@@ -98,14 +98,14 @@ def vault_away(lab: Lab, span: timedelta = timedelta(days=1)) -> None:
 
 
 def test_a_rotation_ends_with_the_new_key_read_back() -> None:
-    lab = living()
-    old = lab.served_hash()
-    outcome = rotate(lab)
-    new = lab.served_hash()
+    harness = living()
+    old = harness.served_hash()
+    outcome = rotate(harness)
+    new = harness.served_hash()
     assert new != old
     assert (outcome.verdict, outcome.old, outcome.new) == (ResultCode.ROTATED, old, new)
-    assert outcome.version == len(lab.vault.paths[PATH])
-    assert lab.account.accepts(old or ""), "its grace is not over"
+    assert outcome.version == len(harness.vault.paths[PATH])
+    assert harness.account.accepts(old or ""), "its grace is not over"
 
 
 @pytest.mark.parametrize(
@@ -116,125 +116,135 @@ def test_a_rotation_ends_with_the_new_key_read_back() -> None:
 def test_a_target_on_hold_is_left_alone_by_a_rotation_of_all(
     named: bool, verdict: ResultCode
 ) -> None:
-    lab = living()
-    place_hold(given(lab), "audit week")
-    assert rotate(lab, named=named).verdict is verdict
+    harness = living()
+    place_hold(given(harness), "audit week")
+    assert rotate(harness, named=named).verdict is verdict
 
 
 @pytest.mark.parametrize("named", [False, True], ids=["all", "named"])
 def test_a_foreign_value_needs_attention_whether_its_target_was_named_or_not(named: bool) -> None:
-    lab = living()
-    lab.vault.put(PATH, {"OTHER": "stays", FIELD: "what nobody knows"})
-    lab.excused.add(lab.served_hash() or "")
-    outcome = rotate(lab, named=named)
+    harness = living()
+    harness.vault.put(PATH, {"OTHER": "stays", FIELD: "what nobody knows"})
+    harness.excused.add(harness.served_hash() or "")
+    outcome = rotate(harness, named=named)
     assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.FOREIGN_VALUE)
 
 
 def test_a_rejected_create_ends_the_command_immediately() -> None:
-    lab = living()
-    refuse(lab, "create")
-    began = lab.clock.now()
-    outcome = rotate(lab)
+    harness = living()
+    refuse(harness, "create")
+    began = harness.clock.now()
+    outcome = rotate(harness)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.MINT_REFUSED)
-    assert (outcome.old, outcome.new) == (lab.served_hash(), None)
+    assert (outcome.old, outcome.new) == (harness.served_hash(), None)
     assert outcome.detail.endswith("openrouter: create: refused")
-    assert lab.clock.now() - began < timedelta(minutes=1)
+    assert harness.clock.now() - began < timedelta(minutes=1)
 
 
 def test_a_command_waits_out_a_short_vault_outage_and_reports_the_wait_once() -> None:
-    lab = living()
-    vault_away(lab, timedelta(seconds=30))
+    harness = living()
+    vault_away(harness, timedelta(seconds=30))
     told: list[str] = []
     waiting = Operation.start(
-        lab.context, lab.targets[0], operator="me@here", timeout=600.0, on_progress=told.append
+        harness.context,
+        harness.targets[0],
+        operator="me@here",
+        timeout=600.0,
+        on_progress=told.append,
     )
     assert rotate_key(waiting, OperatorRequest()).verdict is ResultCode.ROTATED
-    assert len(lab.faults.hit) > 1
+    assert len(harness.faults.hit) > 1
     (line,) = told
     assert line.startswith("app: waiting: ")
 
 
 def test_a_command_that_times_out_says_what_it_waited_for() -> None:
-    lab = living()
-    vault_away(lab)
-    began, old = lab.clock.now(), lab.served_hash()
-    outcome = rotate_key(given(lab, 20.0), OperatorRequest())
+    harness = living()
+    vault_away(harness)
+    began, old = harness.clock.now(), harness.served_hash()
+    outcome = rotate_key(given(harness, 20.0), OperatorRequest())
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.UNAVAILABLE)
     assert outcome.detail.startswith("not done within 20 s: ")
-    assert lab.clock.now() - began <= timedelta(seconds=20)
-    assert lab.served_hash() == old
+    assert harness.clock.now() - began <= timedelta(seconds=20)
+    assert harness.served_hash() == old
 
 
 def test_a_command_that_is_asked_to_stop_ends_after_the_current_reconcile() -> None:
-    lab = living()
-    vault_away(lab)
-    lab.process.context = replace(lab.context, is_stopping=lambda: True)
-    outcome = rotate(lab)
+    harness = living()
+    vault_away(harness)
+    harness.process.context = replace(harness.context, is_stopping=lambda: True)
+    outcome = rotate(harness)
     assert outcome.verdict is ResultCode.FAILED
     assert outcome.detail.startswith("asked to stop: ")
 
 
 def test_a_clock_that_is_set_back_before_the_claim_causes_only_one_rotation() -> None:
-    lab = living()
-    clock = OffsetClock(lab.clock, ahead=timedelta(minutes=4))
-    lab.process.context = replace(lab.context, clock=clock)
+    harness = living()
+    clock = OffsetClock(harness.clock, ahead=timedelta(minutes=4))
+    harness.process.context = replace(harness.context, clock=clock)
 
     def set_right() -> None:
         clock.ahead = timedelta()
 
-    lab.faults.after_each = set_right
-    made = lab.account.minted
-    outcome = rotate(lab)
-    assert (outcome.verdict, outcome.new) == (ResultCode.ROTATED, lab.served_hash())
-    assert lab.account.minted == made + 1
+    harness.faults.after_each = set_right
+    made = harness.account.minted
+    outcome = rotate(harness)
+    assert (outcome.verdict, outcome.new) == (ResultCode.ROTATED, harness.served_hash())
+    assert harness.account.minted == made + 1
 
 
 def test_a_rotation_waits_for_the_claim_of_another_process() -> None:
-    lab = interrupted()
-    old, began = lab.served_hash(), lab.clock.now()
-    outcome = rotate(lab)
+    harness = interrupted()
+    old, began = harness.served_hash(), harness.clock.now()
+    outcome = rotate(harness)
     assert outcome.verdict is ResultCode.ROTATED
-    assert lab.clock.now() - began > timedelta(minutes=4), "as long as the claim of the dead stood"
-    assert outcome.new == lab.served_hash() != old
+    assert harness.clock.now() - began > timedelta(minutes=4), (
+        "as long as the claim of the dead stood"
+    )
+    assert outcome.new == harness.served_hash() != old
 
 
 def test_a_command_that_gives_up_says_what_was_served_before() -> None:
-    lab = interrupted()
-    outcome = rotate_key(given(lab, 20.0), OperatorRequest())
-    assert (outcome.verdict, outcome.old) == (ResultCode.FAILED, lab.served_hash())
+    harness = interrupted()
+    outcome = rotate_key(given(harness, 20.0), OperatorRequest())
+    assert (outcome.verdict, outcome.old) == (ResultCode.FAILED, harness.served_hash())
 
 
 def test_a_rate_limited_command_reports_the_end_of_the_pause_once() -> None:
-    lab = living()
+    harness = living()
     asked = itertools.count()
 
     def limited(_service: str, name: str, _acts: bool) -> Kind | None:
         return Kind.LIMITED if name == "create" and not next(asked) else None
 
-    lab.faults.choose = limited
-    lab.context.rate_limiter.throttle(60.0)
+    harness.faults.choose = limited
+    harness.context.rate_limiter.throttle(60.0)
     told: list[str] = []
     waiting = Operation.start(
-        lab.context, lab.targets[0], operator="me@here", timeout=600.0, on_progress=told.append
+        harness.context,
+        harness.targets[0],
+        operator="me@here",
+        timeout=600.0,
+        on_progress=told.append,
     )
-    ends = lab.clock.now() + timedelta(minutes=1)
+    ends = harness.clock.now() + timedelta(minutes=1)
     assert rotate_key(waiting, OperatorRequest()).verdict is ResultCode.ROTATED
     assert [f"{ends:%H:%M:%S} UTC" in each for each in told] == [True, False]
     assert all("OpenRouter is rate limiting requests (HTTP 429)" in each for each in told)
 
 
 def test_a_rotation_that_cannot_be_read_back_is_reported_as_failed() -> None:
-    lab = living()
+    harness = living()
     published: list[bool] = []
 
     def choose(service: str, name: str, acts: bool) -> Kind | None:
         published.extend([acts] * ((service, name) == ("vault", "write")))
         return Kind.ERROR if published and (service, name) == ("vault", "read") else None
 
-    lab.faults.choose = choose
-    outcome = rotate(lab)
+    harness.faults.choose = choose
+    outcome = rotate(harness)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.UNAVAILABLE)
-    assert outcome.new == lab.served_hash()
+    assert outcome.new == harness.served_hash()
     assert outcome.detail.startswith("done, but the secret could not be read back: ")
 
 
@@ -245,210 +255,215 @@ def test_a_rotation_that_cannot_be_read_back_is_reported_as_failed() -> None:
 def test_an_emergency_disables_an_old_key_that_was_enabled_manually_in_quarantine(
     noticed: bool,
 ) -> None:
-    lab = living()
-    old = lab.served_hash()
+    harness = living()
+    old = harness.served_hash()
     assert old is not None
-    lab.live(timedelta(hours=12))
-    while not lab.account.keys[old].disabled:
-        lab.live(timedelta(minutes=10))
-    lab.account.change(old, disabled=False)
-    lab.excused.add(old)
+    harness.live(timedelta(hours=12))
+    while not harness.account.keys[old].disabled:
+        harness.live(timedelta(minutes=10))
+    harness.account.change(old, disabled=False)
+    harness.excused.add(old)
     if noticed:
-        lab.live(timedelta(hours=4))
-        book = lab.ledger()
+        harness.live(timedelta(hours=4))
+        book = harness.ledger()
         entry = book.find_retiring_key(old) if book is not None else None
         assert entry is not None
         assert entry.enabled_by_hand
-    lab.excused.add(lab.served_hash() or "")  # it goes without its grace
-    assert rotate(lab, compromised=True).verdict is ResultCode.ROTATED
-    assert not lab.account.accepts(old)
+    harness.excused.add(harness.served_hash() or "")  # it goes without its grace
+    assert rotate(harness, compromised=True).verdict is ResultCode.ROTATED
+    assert not harness.account.accepts(old)
 
 
-def shared(*, rotated: bool = False) -> tuple[Lab, str]:
+def shared(*, rotated: bool = False) -> tuple[EngineHarness, str]:
     """Two targets that serve the same key, which has leaked; the first may have a newer one."""
-    lab = living()
-    leaked, value = lab.served_hash(), (lab.vault.current(PATH) or {})[FIELD]
+    harness = living()
+    leaked, value = harness.served_hash(), (harness.vault.current(PATH) or {})[FIELD]
     assert leaked is not None
-    lab.excused.add(leaked)
+    harness.excused.add(leaked)
     if rotated:
-        rotate(lab)
-        lab.excused.add(lab.served_hash() or "")
-    lab.targets = (*lab.targets, target("search", path="secret/search"))
-    lab.vault.put("secret/search", {FIELD: value})
-    lab.run(full=True)
-    return lab, leaked
+        rotate(harness)
+        harness.excused.add(harness.served_hash() or "")
+    harness.targets = (*harness.targets, target("search", path="secret/search"))
+    harness.vault.put("secret/search", {FIELD: value})
+    harness.run(full=True)
+    return harness, leaked
 
 
 @pytest.mark.parametrize("rotated", [False, True], ids=["served", "retiring"])
 def test_a_leaked_key_is_replaced_in_every_target_that_serves_it(rotated: bool) -> None:
-    lab, leaked = shared(rotated=rotated)
-    outcome = rotate(lab, compromised=True)
+    harness, leaked = shared(rotated=rotated)
+    outcome = rotate(harness, compromised=True)
     assert outcome.verdict is ResultCode.ROTATED, outcome
     assert leaked in outcome.keys
     assert [(each.name, each.verdict) for each in outcome.elsewhere] == [
         ("search", ResultCode.ROTATED)
     ]
-    assert not lab.account.accepts(leaked)
-    assert lab.account.accepts(lab.served_hash("secret/search") or "")
-    assert lab.account.accepts(lab.served_hash() or "")
+    assert not harness.account.accepts(leaked)
+    assert harness.account.accepts(harness.served_hash("secret/search") or "")
+    assert harness.account.accepts(harness.served_hash() or "")
 
 
 def test_only_the_leaked_key_skips_its_grace_period_in_the_other_targets() -> None:
-    lab = living()
-    leaked, value = lab.served_hash() or "", (lab.vault.current(PATH) or {})[FIELD]
-    lab.excused.add(leaked)
-    lab.targets = (*lab.targets, target("search", path="secret/search"))
-    lab.vault.put("secret/search", {})
-    lab.run(full=True)
-    own = lab.served_hash("secret/search") or ""
-    lab.vault.put("secret/search", {FIELD: value})  # somebody pastes the leaked key there
-    lab.run(full=True)
-    assert rotate(lab, compromised=True).verdict is ResultCode.ROTATED
-    assert not lab.account.accepts(leaked)
-    assert lab.account.accepts(own), "consumers may use it until its grace is over"
-    lab.live(timedelta(minutes=30))
-    assert lab.account.accepts(own)
+    harness = living()
+    leaked, value = harness.served_hash() or "", (harness.vault.current(PATH) or {})[FIELD]
+    harness.excused.add(leaked)
+    harness.targets = (*harness.targets, target("search", path="secret/search"))
+    harness.vault.put("secret/search", {})
+    harness.run(full=True)
+    own = harness.served_hash("secret/search") or ""
+    harness.vault.put("secret/search", {FIELD: value})  # somebody pastes the leaked key there
+    harness.run(full=True)
+    assert rotate(harness, compromised=True).verdict is ResultCode.ROTATED
+    assert not harness.account.accepts(leaked)
+    assert harness.account.accepts(own), "consumers may use it until its grace is over"
+    harness.live(timedelta(minutes=30))
+    assert harness.account.accepts(own)
 
 
 def test_an_emergency_does_not_ask_the_operator_to_replace_a_key_that_it_replaces_itself() -> None:
-    lab, _ = shared()
+    harness, _ = shared()
     told: list[str] = []
     command = Operation.start(
-        lab.context, lab.targets[0], operator="me@here", timeout=600.0, on_progress=told.append
+        harness.context,
+        harness.targets[0],
+        operator="me@here",
+        timeout=600.0,
+        on_progress=told.append,
     )
     assert rotate_key(command, OperatorRequest(compromised=True)).verdict is ResultCode.ROTATED
     assert told == []
 
 
 def test_the_outcome_names_a_target_in_which_the_leaked_key_could_not_be_replaced() -> None:
-    lab, leaked = shared()
+    harness, leaked = shared()
     minted = itertools.count(1)
-    lab.faults.choose = lambda _service, name, _acts: (
+    harness.faults.choose = lambda _service, name, _acts: (
         Kind.REFUSED if name == "create" and next(minted) > 1 else None
     )
-    outcome = rotate(lab, compromised=True)
+    outcome = rotate(harness, compromised=True)
     assert outcome.verdict is ResultCode.FAILED
     assert f"{leaked[:12]} still works, because search uses it" in outcome.detail
-    assert outcome.new == lab.served_hash() != leaked
+    assert outcome.new == harness.served_hash() != leaked
 
 
 @pytest.mark.parametrize("kind", [Kind.REFUSED, Kind.ERROR], ids=["refused", "not in time"])
 def test_a_leaked_key_that_cannot_be_disabled_is_reported_as_still_working(kind: Kind) -> None:
-    lab = living()
-    old = lab.served_hash() or ""
-    lab.faults.choose = lambda _service, name, _acts: kind if name == "disable" else None
-    outcome = rotate_key(given(lab, 60.0), OperatorRequest(compromised=True))
+    harness = living()
+    old = harness.served_hash() or ""
+    harness.faults.choose = lambda _service, name, _acts: kind if name == "disable" else None
+    outcome = rotate_key(given(harness, 60.0), OperatorRequest(compromised=True))
     assert outcome.verdict is ResultCode.FAILED
-    assert (outcome.old, outcome.new) == (old, lab.served_hash())
+    assert (outcome.old, outcome.new) == (old, harness.served_hash())
     assert outcome.detail.startswith(f"{old[:12]} still works (`rotator retire app` tries again): ")
 
 
 def test_compromised_keys_are_replaced_though_one_was_left_behind_at_an_old_path() -> None:
-    lab = moved()
-    old = lab.served_hash("secret/new")
-    lab.excused.add(old or "")
-    outcome = rotate(lab, compromised=True)
-    new = lab.served_hash("secret/new")
+    harness = moved()
+    old = harness.served_hash("secret/new")
+    harness.excused.add(old or "")
+    outcome = rotate(harness, compromised=True)
+    new = harness.served_hash("secret/new")
     assert (outcome.verdict, outcome.old, outcome.new) == (ResultCode.ROTATED, old, new)
     assert outcome.keys == (old,)
     assert new != old
-    assert not lab.account.accepts(old or "")
-    assert lab.account.accepts(lab.served_hash(PATH) or "")
+    assert not harness.account.accepts(old or "")
+    assert harness.account.accepts(harness.served_hash(PATH) or "")
 
 
 def test_a_leaked_key_still_served_at_an_old_path_is_reported_as_still_working() -> None:
-    lab = living()
-    leaked = lab.served_hash() or ""
-    lab.targets = (replace(lab.targets[0], secret=SecretRef("secret/new", FIELD)),)
-    lab.vault.put("secret/new", {"OTHER": "stays"})
-    lab.began.clear()
-    outcome = rotate(lab, compromised=True)
-    new = lab.served_hash("secret/new")
+    harness = living()
+    leaked = harness.served_hash() or ""
+    harness.targets = (replace(harness.targets[0], secret=SecretRef("secret/new", FIELD)),)
+    harness.vault.put("secret/new", {"OTHER": "stays"})
+    harness.began.clear()
+    outcome = rotate(harness, compromised=True)
+    new = harness.served_hash("secret/new")
     assert (outcome.verdict, outcome.old, outcome.new) == (ResultCode.FAILED, leaked, new)
     assert outcome.detail.startswith(f"{leaked[:12]} still works, because secret/app#")
-    lab.excused.add(leaked)
-    lab.vault.delete(PATH)
-    assert retire_keys(given(lab), leaked[:12]).verdict is ResultCode.DONE
-    assert not lab.account.accepts(leaked)
+    harness.excused.add(leaked)
+    harness.vault.delete(PATH)
+    assert retire_keys(given(harness), leaked[:12]).verdict is ResultCode.DONE
+    assert not harness.account.accepts(leaked)
 
 
 def test_a_key_left_behind_in_a_deleted_secret_does_not_block_an_emergency() -> None:
-    lab = living(rotated=True)  # the first key has its grace period at the old path
-    lab.targets = (replace(lab.targets[0], secret=SecretRef("secret/new", FIELD)),)
-    lab.vault.put("secret/new", {"OTHER": "stays"})
-    lab.began.clear()
-    lab.run(full=True)
-    lab.excused.update(lab.account.keys)
-    lab.vault.delete(PATH)
-    leaked = lab.served_hash("secret/new") or ""
-    assert rotate(lab, compromised=True).verdict is ResultCode.ROTATED
-    assert not lab.account.accepts(leaked)
+    harness = living(rotated=True)  # the first key has its grace period at the old path
+    harness.targets = (replace(harness.targets[0], secret=SecretRef("secret/new", FIELD)),)
+    harness.vault.put("secret/new", {"OTHER": "stays"})
+    harness.began.clear()
+    harness.run(full=True)
+    harness.excused.update(harness.account.keys)
+    harness.vault.delete(PATH)
+    leaked = harness.served_hash("secret/new") or ""
+    assert rotate(harness, compromised=True).verdict is ResultCode.ROTATED
+    assert not harness.account.accepts(leaked)
 
 
 def test_retire_ends_an_emergency_although_a_group_cannot_be_read() -> None:
-    lab = living()
-    leaked = lab.served_hash() or ""
-    lab.excused.add(leaked)
-    lab.context.fleet.configure(lab.targets, complete=False)
-    lab.faults.choose = lambda _, name, __: Kind.ERROR if name == "disable" else None
+    harness = living()
+    leaked = harness.served_hash() or ""
+    harness.excused.add(leaked)
+    harness.context.fleet.configure(harness.targets, complete=False)
+    harness.faults.choose = lambda _, name, __: Kind.ERROR if name == "disable" else None
     assert (
-        rotate_key(given(lab, 60.0), OperatorRequest(compromised=True)).verdict is ResultCode.FAILED
+        rotate_key(given(harness, 60.0), OperatorRequest(compromised=True)).verdict
+        is ResultCode.FAILED
     )
-    lab.faults.choose = lambda *_: None
-    assert retire_keys(given(lab), None).verdict is ResultCode.DONE
-    assert not lab.account.accepts(leaked)
+    harness.faults.choose = lambda *_: None
+    assert retire_keys(given(harness), None).verdict is ResultCode.DONE
+    assert not harness.account.accepts(leaked)
 
 
 def test_the_advice_for_a_leak_under_a_foreign_value_keeps_the_compromised_flag() -> None:
-    lab = living()
-    lab.excused.add(lab.served_hash() or "")
-    lab.vault.put(PATH, {"OTHER": "stays", FIELD: "REVOKED"})
-    lab.excused.add(lab.served_hash() or "")
-    outcome = rotate(lab, compromised=True)
+    harness = living()
+    harness.excused.add(harness.served_hash() or "")
+    harness.vault.put(PATH, {"OTHER": "stays", FIELD: "REVOKED"})
+    harness.excused.add(harness.served_hash() or "")
+    outcome = rotate(harness, compromised=True)
     assert "`rotator rotate app --compromised --overwrite-foreign`" in outcome.detail
 
 
 def test_an_emergency_waits_for_a_deferred_disable_even_if_a_key_was_left_behind() -> None:
-    lab = moved()
-    old = lab.served_hash("secret/new")
-    lab.excused.add(old or "")
-    minted = lab.account.minted
+    harness = moved()
+    old = harness.served_hash("secret/new")
+    harness.excused.add(old or "")
+    minted = harness.account.minted
     paused: list[str] = []
 
     def pause_once() -> None:
-        if lab.account.minted > minted and not paused:
+        if harness.account.minted > minted and not paused:
             paused.append("after the new key was made")
-            lab.context.rate_limiter.throttle(120.0)
+            harness.context.rate_limiter.throttle(120.0)
 
-    lab.faults.after_each = pause_once
-    assert rotate(lab, compromised=True).verdict is ResultCode.ROTATED
+    harness.faults.after_each = pause_once
+    assert rotate(harness, compromised=True).verdict is ResultCode.ROTATED
     assert paused
-    assert not lab.account.accepts(old or "")
+    assert not harness.account.accepts(old or "")
 
 
 # rollback
 
 
 def test_a_rollback_serves_the_previous_key() -> None:
-    lab = living()
-    first = lab.served_hash()
-    rotate(lab)
-    second = lab.served_hash()
-    outcome = roll_back_key(given(lab), None)
+    harness = living()
+    first = harness.served_hash()
+    rotate(harness)
+    second = harness.served_hash()
+    outcome = roll_back_key(given(harness), None)
     assert (outcome.verdict, outcome.old, outcome.new) == (ResultCode.ROLLED_BACK, second, first)
-    assert lab.served_hash() == first
+    assert harness.served_hash() == first
 
 
 def test_a_rollback_accepts_a_hash_prefix() -> None:
-    lab = living()
-    first = lab.served_hash()
+    harness = living()
+    first = harness.served_hash()
     assert first is not None
-    rotate(lab)
-    assert roll_back_key(given(lab), first[:8]).new == first
-    again = roll_back_key(given(lab), first[:8])
+    rotate(harness)
+    assert roll_back_key(given(harness), first[:8]).new == first
+    again = roll_back_key(given(harness), first[:8])
     assert (again.verdict, again.old, again.new) == (ResultCode.UNCHANGED, first, first)
     with pytest.raises(UnknownKeyError, match="no key whose hash begins with 'xyz'"):
-        roll_back_key(given(lab), "xyz")
+        roll_back_key(given(harness), "xyz")
 
 
 def test_a_rollback_fails_without_an_older_key() -> None:
@@ -457,79 +472,79 @@ def test_a_rollback_fails_without_an_older_key() -> None:
 
 
 def test_a_rollback_needs_attention_if_the_served_key_changed_in_the_meantime() -> None:
-    lab = living(rotated=True)
-    value = lab.vault.paths[PATH][1].data
+    harness = living(rotated=True)
+    value = harness.vault.paths[PATH][1].data
     assert value is not None
-    lab.vault.put(PATH, value)  # a person was faster, and nobody has noted it yet
-    outcome = roll_back_key(given(lab), None)
+    harness.vault.put(PATH, value)  # a person was faster, and nobody has noted it yet
+    outcome = roll_back_key(given(harness), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.VALUE_MOVED)
 
 
 def test_a_rollback_to_a_key_that_does_not_work_fails() -> None:
-    lab = living()
-    first = lab.served_hash()
+    harness = living()
+    first = harness.served_hash()
     assert first is not None
-    rotate(lab)
-    lab.account.rejected_keys.add(first)
-    outcome = roll_back_key(given(lab), None)
+    rotate(harness)
+    harness.account.rejected_keys.add(first)
+    outcome = roll_back_key(given(harness), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.OLD_KEY_REFUSED)
-    assert lab.served_hash() != first
+    assert harness.served_hash() != first
 
 
 def test_a_rollback_fails_if_the_secret_was_deleted() -> None:
-    lab = living(rotated=True)
-    lab.checker.began, lab.checker.other_field_value = set(), None  # a person deletes both
-    lab.vault.delete(PATH)
-    outcome = roll_back_key(given(lab), None)
+    harness = living(rotated=True)
+    harness.checker.began, harness.checker.other_field_value = set(), None  # a person deletes both
+    harness.vault.delete(PATH)
+    outcome = roll_back_key(given(harness), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.NO_LIVE_VERSION)
-    assert lab.served_hash() is None
+    assert harness.served_hash() is None
 
 
 def test_an_earlier_failure_does_not_fail_a_rollback() -> None:
-    lab = living(rotated=True)
-    refuse(lab, "create")
-    assert rotate(lab).reason is Reason.MINT_REFUSED
-    lab.faults.choose = lambda *_: None
-    assert roll_back_key(given(lab), None).verdict is ResultCode.ROLLED_BACK
+    harness = living(rotated=True)
+    refuse(harness, "create")
+    assert rotate(harness).reason is Reason.MINT_REFUSED
+    harness.faults.choose = lambda *_: None
+    assert roll_back_key(given(harness), None).verdict is ResultCode.ROLLED_BACK
 
 
 # adopt
 
 
 def test_adopting_a_managed_key_changes_nothing() -> None:
-    lab = living()
-    outcome = adopt_key(given(lab))
-    assert (outcome.verdict, outcome.new) == (ResultCode.UNCHANGED, lab.served_hash())
+    harness = living()
+    outcome = adopt_key(given(harness))
+    assert (outcome.verdict, outcome.new) == (ResultCode.UNCHANGED, harness.served_hash())
     assert outcome.old == outcome.new
 
 
 def test_a_manually_created_key_is_adopted() -> None:
-    lab = by_hand()
-    outcome = adopt_key(given(lab))
-    assert (outcome.verdict, outcome.new) == (ResultCode.ADOPTED, lab.served_hash())
+    harness = by_hand()
+    outcome = adopt_key(given(harness))
+    assert (outcome.verdict, outcome.new) == (ResultCode.ADOPTED, harness.served_hash())
 
 
 def test_an_adoption_fails_if_no_key_is_served() -> None:
-    outcome = adopt_key(given(Lab()))
+    outcome = adopt_key(given(EngineHarness()))
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.NOTHING_TO_ADOPT)
 
 
 def test_an_earlier_failure_does_not_fail_an_adoption() -> None:
-    lab = living()
-    refuse(lab, "create")
-    assert rotate(lab).reason is Reason.MINT_REFUSED
-    lab.faults.choose = lambda *_: None
-    book = lab.ledger()
+    harness = living()
+    refuse(harness, "create")
+    assert rotate(harness).reason is Reason.MINT_REFUSED
+    harness.faults.choose = lambda *_: None
+    book = harness.ledger()
     assert book is not None
     assert book.failure is not None
-    assert adopt_key(given(lab)).verdict is ResultCode.UNCHANGED
+    assert adopt_key(given(harness)).verdict is ResultCode.UNCHANGED
 
 
 def test_an_adoption_waits_for_the_claim_of_another_process() -> None:
-    lab = interrupted()
-    began = lab.clock.now()
-    assert adopt_key(given(lab)).verdict is ResultCode.UNCHANGED
-    assert lab.clock.now() - began > timedelta(minutes=4)
+    harness = interrupted()
+    began = harness.clock.now()
+    assert adopt_key(given(harness)).verdict is ResultCode.UNCHANGED
+    assert harness.clock.now() - began > timedelta(minutes=4)
 
 
 @pytest.mark.parametrize(
@@ -542,61 +557,61 @@ def test_an_adoption_waits_for_the_claim_of_another_process() -> None:
 def test_an_adoption_fails_on_a_non_retryable_error(
     service: str, kind: Kind, reason: Reason
 ) -> None:
-    lab = living()
-    lab.vault.put(PATH, {"OTHER": "stays", FIELD: "what nobody knows"})
-    lab.excused.add(lab.served_hash() or "")
+    harness = living()
+    harness.vault.put(PATH, {"OTHER": "stays", FIELD: "what nobody knows"})
+    harness.excused.add(harness.served_hash() or "")
     asked: list[str] = []
 
     def choose(each: str, _name: str, _acts: bool) -> Kind | None:
         asked.append(each)
         return kind if each == service and len(asked) > 1 else None  # who asked is written down
 
-    lab.faults.choose = choose
-    outcome = adopt_key(given(lab))
+    harness.faults.choose = choose
+    outcome = adopt_key(given(harness))
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, reason)
 
 
 @pytest.mark.parametrize("what", ["rotate", "roll back", "adopt"])
 def test_a_command_waits_until_vault_is_available_again(what: str) -> None:
-    lab = living(rotated=True)
-    waiting = given(lab)
-    vault_away(lab, timedelta(seconds=20))
+    harness = living(rotated=True)
+    waiting = given(harness)
+    vault_away(harness, timedelta(seconds=20))
     outcome = {
         "rotate": lambda: rotate_key(waiting, OperatorRequest()),
         "roll back": lambda: roll_back_key(waiting, None),
         "adopt": lambda: adopt_key(waiting),
     }[what]()
     assert outcome.verdict in (ResultCode.ROTATED, ResultCode.ROLLED_BACK, ResultCode.UNCHANGED)
-    assert outcome.new == lab.served_hash()
+    assert outcome.new == harness.served_hash()
 
 
 # hold, release, retire
 
 
 def test_a_hold_returns_once_no_change_is_in_progress() -> None:
-    lab = interrupted()
-    began = lab.clock.now()
-    assert place_hold(given(lab), "audit week").verdict is ResultCode.DONE
-    assert lab.clock.now() - began >= CLAIM_TIMEOUT - timedelta(seconds=10)
-    book = lab.ledger()
+    harness = interrupted()
+    began = harness.clock.now()
+    assert place_hold(given(harness), "audit week").verdict is ResultCode.DONE
+    assert harness.clock.now() - began >= CLAIM_TIMEOUT - timedelta(seconds=10)
+    book = harness.ledger()
     assert book is not None
     assert book.hold is not None
     assert (book.hold.why, book.hold.by) == ("audit week", "me@here")
 
 
 def test_a_hold_can_end_by_itself() -> None:
-    lab = living()
-    first, ends = lab.served_hash(), lab.clock.now() + timedelta(hours=20)
-    place_hold(given(lab), "audit week", ends)
-    lab.live(timedelta(hours=19))
-    assert lab.served_hash() == first
-    lab.live(timedelta(hours=2))
-    assert lab.served_hash() != first
+    harness = living()
+    first, ends = harness.served_hash(), harness.clock.now() + timedelta(hours=20)
+    place_hold(given(harness), "audit week", ends)
+    harness.live(timedelta(hours=19))
+    assert harness.served_hash() == first
+    harness.live(timedelta(hours=2))
+    assert harness.served_hash() != first
 
 
 def test_a_hold_that_times_out_waiting_for_a_claim_says_that_it_is_in_place() -> None:
-    lab = interrupted()
-    outcome = place_hold(given(lab, 20.0), "audit week")
+    harness = interrupted()
+    outcome = place_hold(given(harness, 20.0), "audit week")
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.CLAIMED)
     assert outcome.detail.startswith(
         "the hold is in place, but process-1 is still finishing a rotate"
@@ -604,39 +619,39 @@ def test_a_hold_that_times_out_waiting_for_a_claim_says_that_it_is_in_place() ->
 
 
 def test_a_release_ends_the_hold_and_reconciles_the_target() -> None:
-    lab = living()
-    first = lab.served_hash()
-    place_hold(given(lab), "audit week")
-    lab.clock.advance(timedelta(hours=13))
-    lab.run()
-    assert lab.served_hash() == first
-    assert release_hold(given(lab)).verdict is ResultCode.DONE
-    assert lab.served_hash() != first
+    harness = living()
+    first = harness.served_hash()
+    place_hold(given(harness), "audit week")
+    harness.clock.advance(timedelta(hours=13))
+    harness.run()
+    assert harness.served_hash() == first
+    assert release_hold(given(harness)).verdict is ResultCode.DONE
+    assert harness.served_hash() != first
 
 
 def test_a_retired_key_is_disabled_once_the_command_returns_and_a_second_one_changes_nothing() -> (
     None
 ):
-    lab = living()
-    old = lab.served_hash() or ""
-    rotate(lab)
-    lab.excused.add(old)  # it goes without its grace
-    outcome = retire_keys(given(lab), old[:8])
+    harness = living()
+    old = harness.served_hash() or ""
+    rotate(harness)
+    harness.excused.add(old)  # it goes without its grace
+    outcome = retire_keys(given(harness), old[:8])
     assert (outcome.verdict, outcome.keys) == (ResultCode.DONE, (old,))
-    assert not lab.account.accepts(old)
-    assert retire_keys(given(lab), None).verdict is ResultCode.UNCHANGED
+    assert not harness.account.accepts(old)
+    assert retire_keys(given(harness), None).verdict is ResultCode.UNCHANGED
 
 
 def test_retire_disables_a_manually_enabled_key_that_no_reconcile_has_noticed() -> None:
-    lab = living()
-    old = lab.served_hash() or ""
-    lab.excused.add(old)
-    rotate(lab)
-    retire_keys(given(lab), None)
-    lab.account.change(old, disabled=False)
-    outcome = retire_keys(given(lab), None)
+    harness = living()
+    old = harness.served_hash() or ""
+    harness.excused.add(old)
+    rotate(harness)
+    retire_keys(given(harness), None)
+    harness.account.change(old, disabled=False)
+    outcome = retire_keys(given(harness), None)
     assert (outcome.verdict, outcome.keys) == (ResultCode.DONE, (old,))
-    assert not lab.account.accepts(old)
+    assert not harness.account.accepts(old)
 
 
 @pytest.mark.parametrize(
@@ -647,22 +662,22 @@ def test_retire_disables_a_manually_enabled_key_that_no_reconcile_has_noticed() 
 def test_a_key_that_cannot_be_retired_is_reported_as_still_working(
     kind: Kind, reason: Reason
 ) -> None:
-    lab = living()
-    old = lab.served_hash() or ""
-    rotate(lab)
-    lab.faults.choose = lambda _service, name, _acts: kind if name == "disable" else None
-    outcome = retire_keys(given(lab, 60.0), None)
+    harness = living()
+    old = harness.served_hash() or ""
+    rotate(harness)
+    harness.faults.choose = lambda _service, name, _acts: kind if name == "disable" else None
+    outcome = retire_keys(given(harness, 60.0), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, reason)
     assert outcome.detail.startswith(f"{old[:12]} still works: ")
-    assert lab.account.accepts(old)
+    assert harness.account.accepts(old)
 
 
 # words
 
 
 def test_a_hash_prefix_must_match_exactly_one_key() -> None:
-    lab = living(rotated=True)
-    book, it = lab.ledger(), lab.targets[0]
+    harness = living(rotated=True)
+    book, it = harness.ledger(), harness.targets[0]
     assert book is not None
     assert book.served is not None
     (old,) = book.retiring
@@ -677,8 +692,8 @@ def test_a_hash_prefix_must_match_exactly_one_key() -> None:
 
 
 def test_a_report_without_a_plan_says_that_nothing_was_observed() -> None:
-    lab = Lab()
+    harness = EngineHarness()
     assert (
-        describe_blocker(ReconcileReport(lab.targets[0], lab.clock.now(), None, None))
+        describe_blocker(ReconcileReport(harness.targets[0], harness.clock.now(), None, None))
         == "the target's state could not be read"
     )

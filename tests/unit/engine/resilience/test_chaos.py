@@ -20,7 +20,7 @@ from rotator.engine.operations.retire import retire_keys
 from rotator.errors import RotatorError
 from tests.support.fakes.faults import Kind
 from tests.support.tiers import FULL
-from tests.unit.engine.harness import PATH, Lab, Process, operation
+from tests.unit.engine.harness import PATH, EngineHarness, Process, operation
 from tests.unit.engine.invariants import FIELD, BrokenInvariantError
 
 SEEDS = range(40 if FULL else 10)
@@ -33,38 +33,38 @@ class Chaos:
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
-        self.lab = Lab(cache=timedelta(minutes=self.random.choice([0, 5, 30, 45])))
-        self.rival = self.lab.another()
-        self.processes = (self.lab.process, self.rival)
+        self.harness = EngineHarness(cache=timedelta(minutes=self.random.choice([0, 5, 30, 45])))
+        self.rival = self.harness.another()
+        self.processes = (self.harness.process, self.rival)
         self.values: dict[str, str] = {}
         self.own_field: object = None
         self.retired: set[str] = set()
         kinds = [*Kind, *[Kind.SLOW, Kind.SLOW_AFTER] * 3]
-        for process, calls in ((self.lab.process, 170), (self.rival, 60)):
+        for process, calls in ((self.harness.process, 170), (self.rival, 60)):
             count = self.random.choice([0, 1, 2, 3, 4])
             numbers = [self.random.randint(1, calls) for _ in range(count)]
             process.faults.plan = {each: self.random.choice(kinds) for each in numbers}
             process.faults.late_by = self.random.choice(SPANS)
             process.faults.very_late_by = self.random.choice(SPANS)
             process.faults.after_each = self.check
-        self.lab.late.after_each = self.check
-        self.lab.faults.sleep = self.pause
-        self.lab.account.on_disable = self.before_disable
+        self.harness.late.after_each = self.check
+        self.harness.faults.sleep = self.pause
+        self.harness.account.on_disable = self.before_disable
 
     def check(self) -> None:
         """Check the promises, and that a field that people write keeps its value."""
-        data = self.lab.vault.current(PATH) or {}
+        data = self.harness.vault.current(PATH) or {}
         if (value := data.get(FIELD)) is not None:
             self.values[hashlib.sha256(value.encode()).hexdigest()] = value
-        self.lab.checker.check()
+        self.harness.checker.check()
         if data.get("OWN") != self.own_field:
             raise BrokenInvariantError("a field that a person wrote was changed back")
 
     def before_disable(self, key_hash: str) -> None:
         """What an operator retired may go at once, unless it is served."""
-        served = self.lab.served_hash() == key_hash
+        served = self.harness.served_hash() == key_hash
         if key_hash not in self.retired or served:
-            self.lab.checker._before_disable(key_hash)
+            self.harness.checker._before_disable(key_hash)
 
     def pause(self, seconds: float) -> None:
         """The first process stands still; the other one lives, or nobody does."""
@@ -72,7 +72,7 @@ class Chaos:
         if self.random.random() < 0.3:
             self.hand(paused=True)
         if self.random.random() < 0.15:
-            self.lab.clock.advance(span)
+            self.harness.clock.advance(span)
         else:
             self.rival.live(span)
         if self.random.random() < 0.3:
@@ -91,47 +91,47 @@ class Chaos:
         what = self.random.choice(
             ["paste", "paste", "field", "command", "forget", "rotate", "back"]
         )
-        if self.lab.late.effects or (paused and removing):
+        if self.harness.late.effects or (paused and removing):
             return
-        data = self.lab.vault.current(PATH) or {}
+        data = self.harness.vault.current(PATH) or {}
         if what == "paste" and (value := self.known_value()) is not None:
-            self.lab.vault.put(PATH, {**data, FIELD: value})
+            self.harness.vault.put(PATH, {**data, FIELD: value})
         elif what == "field":
             self.own_field = self.random.random()
-            self.lab.vault.put(PATH, {**data, "OWN": self.own_field})
+            self.harness.vault.put(PATH, {**data, "OWN": self.own_field})
         elif what == "command":
             with contextlib.suppress(RotatorError):
                 self.command()
         elif what == "forget" and not paused:
-            self.lab.vault.forget("state/targets/app")
+            self.harness.vault.forget("state/targets/app")
         elif what == "rotate":
-            self.lab.another("asked").run(demand=OperatorRequest())
+            self.harness.another("asked").run(demand=OperatorRequest())
         elif what == "back" and (key := self.retiring_key()) is not None:
-            asked = self.lab.another("asked")
+            asked = self.harness.another("asked")
             asked.faults.plan = {self.random.randint(1, 60): self.random.choice(list(Kind))}
             asked.run(demand=OperatorRequest(rollback=RollbackSelection(key)))
 
     def retiring_key(self) -> str | None:
         """Return an older key to go back to, in whatever stage it is, if there is one."""
-        book = self.lab.ledger()
+        book = self.harness.ledger()
         found = [each.hash for each in book.retiring] if book is not None else []
         return self.random.choice(found) if found else None
 
     def known_value(self) -> str | None:
         """Return the value of a key that was served before and still works, if there is one."""
-        keys = self.lab.account.keys
+        keys = self.harness.account.keys
         found = [
             value
             for key_hash, value in self.values.items()
             if key_hash in keys
             and not keys[key_hash].disabled
-            and key_hash != self.lab.served_hash()
+            and key_hash != self.harness.served_hash()
         ]
         return self.random.choice(found) if found else None
 
     def command(self) -> None:
         """An operator holds, releases or retires."""
-        context, target = self.lab.another("operator").context, self.lab.targets[0]
+        context, target = self.harness.another("operator").context, self.harness.targets[0]
         match self.random.choice(["hold", "release", "retire"]):
             case "hold":
                 place_hold(operation(context, target), "chaos")
@@ -142,27 +142,29 @@ class Chaos:
 
     def live(self) -> None:
         """Live with everything that goes wrong, and then without, until all is at rest."""
-        ends = self.lab.clock.now() + timedelta(hours=20)
-        while self.lab.clock.now() < ends:
+        ends = self.harness.clock.now() + timedelta(hours=20)
+        while self.harness.clock.now() < ends:
             process: Process = self.random.choices(self.processes, [3, 1])[0]
             process.live(timedelta(minutes=self.random.choice([1, 20, 60, 240])))
             if self.random.random() < 0.25:
                 self.hand()
         for each in self.processes:
             each.faults.plan = {}
-        self.lab.run(full=True)
-        release_hold(operation(self.lab.context, self.lab.targets[0]))
-        self.lab.live(timedelta(hours=40))
+        self.harness.run(full=True)
+        release_hold(operation(self.harness.context, self.harness.targets[0]))
+        self.harness.live(timedelta(hours=40))
         self.retire_what_was_never_used()
-        self.lab.come_to_rest()
+        self.harness.come_to_rest()
 
     def retire_what_was_never_used(self) -> None:
         """No evidence is not quiet: a key that was never used waits for an operator."""
-        book = self.lab.ledger()
+        book = self.harness.ledger()
         for entry in book.retiring if book is not None else ():
-            if entry.hash not in self.lab.checker.last_served:
+            if entry.hash not in self.harness.checker.last_served:
                 self.retired |= set(
-                    retire_keys(operation(self.lab.context, self.lab.targets[0]), entry.hash).keys
+                    retire_keys(
+                        operation(self.harness.context, self.harness.targets[0]), entry.hash
+                    ).keys
                 )
 
 
@@ -170,5 +172,5 @@ class Chaos:
 def test_no_combination_of_faults_and_operator_actions_violates_an_invariant(seed: int) -> None:
     chaos = Chaos(seed)
     chaos.live()
-    assert chaos.lab.account.minted > 0
-    assert chaos.lab.account.accepts(chaos.lab.served_hash() or "")
+    assert chaos.harness.account.minted > 0
+    assert chaos.harness.account.accepts(chaos.harness.served_hash() or "")

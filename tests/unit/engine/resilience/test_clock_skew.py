@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import POLICY, Lab
+from tests.unit.engine.harness import POLICY, EngineHarness
 
 
 class BehindClock:
@@ -23,24 +23,24 @@ class BehindClock:
 
 
 def test_a_quarantine_does_not_begin_before_the_disable_where_the_clock_is_behind() -> None:
-    lab = Lab()
-    lab.process.context = replace(lab.context, clock=BehindClock(lab.clock))
+    harness = EngineHarness()
+    harness.process.context = replace(harness.context, clock=BehindClock(harness.clock))
     disabled_at: list[datetime] = []
-    lab.faults.slow_by = timedelta(seconds=100)
-    lab.faults.choose = nth("openrouter.disable", 1, Kind.SLOW)
-    judge = lab.account.on_disable
+    harness.faults.slow_by = timedelta(seconds=100)
+    harness.faults.choose = nth("openrouter.disable", 1, Kind.SLOW)
+    judge = harness.account.on_disable
 
     def disabled(key_hash: str) -> None:
         judge(key_hash)
-        disabled_at.append(lab.clock.now())
+        disabled_at.append(harness.clock.now())
 
-    lab.account.on_disable = disabled
+    harness.account.on_disable = disabled
     while not disabled_at:
-        lab.live(timedelta(minutes=5))
-    book = lab.ledger()
+        harness.live(timedelta(minutes=5))
+    book = harness.ledger()
     assert book is not None
     recorded = book.retiring[0].disabled_at
     assert recorded is not None
     assert recorded >= disabled_at[0]
-    lab.live(POLICY.quarantine * 2)
-    assert lab.account.deleted
+    harness.live(POLICY.quarantine * 2)
+    assert harness.account.deleted

@@ -9,20 +9,20 @@ import pytest
 
 from rotator.core.ledger.codec import encode_ledger
 from rotator.core.target import RotationPolicy
-from tests.unit.engine.harness import POLICY, Lab, target
+from tests.unit.engine.harness import POLICY, EngineHarness, target
 
 HOUR = timedelta(hours=1)
 EVERY = replace(POLICY, every=1.5 * HOUR)
 CRON = replace(POLICY, every=None, cron="0 * * * *", min_age=HOUR / 2)
 
 
-def keys_made_in(lab: Lab, hours: int) -> int:
+def keys_made_in(harness: EngineHarness, hours: int) -> int:
     """Look every minute for some hours, and return how many keys there were."""
-    ends = lab.clock.now() + hours * HOUR
-    while lab.clock.now() < ends and lab.account.minted < 20:
-        lab.run()
-        lab.clock.advance(timedelta(minutes=1))
-    return lab.account.minted
+    ends = harness.clock.now() + hours * HOUR
+    while harness.clock.now() < ends and harness.account.minted < 20:
+        harness.run()
+        harness.clock.advance(timedelta(minutes=1))
+    return harness.account.minted
 
 
 @pytest.mark.parametrize("behind", [2 * HOUR, -2 * HOUR], ids=["behind", "ahead"])
@@ -30,18 +30,18 @@ def keys_made_in(lab: Lab, hours: int) -> int:
 def test_the_clock_of_openrouter_does_not_decide_how_often_keys_are_replaced(
     behind: timedelta, policy: RotationPolicy, keys: int
 ) -> None:
-    lab = Lab(targets=(target(policy=policy),))
-    right = lab.account.now
-    lab.account.now = lambda: right() - behind
-    assert keys_made_in(lab, 6) == keys
+    harness = EngineHarness(targets=(target(policy=policy),))
+    right = harness.account.now
+    harness.account.now = lambda: right() - behind
+    assert keys_made_in(harness, 6) == keys
 
 
 def test_a_key_whose_age_an_earlier_release_took_from_openrouter_is_not_rotated_early() -> None:
-    lab = Lab(targets=(target(policy=EVERY),))
-    lab.run()
-    document = encode_ledger(lab.ledger() or pytest.fail("no ledger"))
-    hours_ago = (lab.clock.now() - 2 * HOUR).isoformat()
+    harness = EngineHarness(targets=(target(policy=EVERY),))
+    harness.run()
+    document = encode_ledger(harness.ledger() or pytest.fail("no ledger"))
+    hours_ago = (harness.clock.now() - 2 * HOUR).isoformat()
     document["served"] |= {"minted_at": hours_ago, "due_from": hours_ago}
-    lab.vault.put("state/targets/app", document)
-    lab.run()
-    assert lab.account.minted == 1
+    harness.vault.put("state/targets/app", document)
+    harness.run()
+    assert harness.account.minted == 1

@@ -12,156 +12,156 @@ from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
 from rotator.ports import MintedKey
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import Lab, target
+from tests.unit.engine.harness import EngineHarness, target
 
 Make = Callable[[NewKeySpec], MintedKey]
 
 
-def refuse_new_keys(lab: Lab) -> Make:
+def refuse_new_keys(harness: EngineHarness) -> Make:
     """From now on OpenRouter never lets a new key in; return how keys were made before."""
-    make = lab.account.make
+    make = harness.account.make
 
     def refused(new: NewKeySpec) -> MintedKey:
         minted = make(new)
-        lab.account.rejected_keys.add(minted.key.hash)
+        harness.account.rejected_keys.add(minted.key.hash)
         return minted
 
-    lab.account.make = refused  # type: ignore[method-assign]
+    harness.account.make = refused  # type: ignore[method-assign]
     return make
 
 
-def give_another_limit(lab: Lab) -> Make:
+def give_another_limit(harness: EngineHarness) -> Make:
     """From now on a new key has a limit that nobody asked for; return how keys were made before."""
-    make = lab.account.make
-    lab.account.make = lambda new: make(replace(new, limit=5000.0))  # type: ignore[method-assign]
+    make = harness.account.make
+    harness.account.make = lambda new: make(replace(new, limit=5000.0))  # type: ignore[method-assign]
     return make
 
 
 def test_new_keys_that_never_work_are_retried_with_backoff_and_cleaned_up() -> None:
-    lab = Lab()
-    lab.run()
-    make = refuse_new_keys(lab)
-    lab.clock.advance(timedelta(hours=12))
-    before = lab.account.minted
-    lab.run()
-    assert lab.account.minted == before + 1
-    book = lab.ledger()
+    harness = EngineHarness()
+    harness.run()
+    make = refuse_new_keys(harness)
+    harness.clock.advance(timedelta(hours=12))
+    before = harness.account.minted
+    harness.run()
+    assert harness.account.minted == before + 1
+    book = harness.ledger()
     assert book is not None
     assert book.failure is not None
     assert book.failure.reason is Reason.NEW_KEY_REFUSED
     assert not book.retiring, "the key that never worked is gone at once"
-    lab.live(timedelta(hours=6))
-    book = lab.ledger()
+    harness.live(timedelta(hours=6))
+    book = harness.ledger()
     assert book is not None
     assert book.failure is not None
-    assert book.failure.count == lab.account.minted - before < 20
-    lab.account.make = make  # type: ignore[assignment, method-assign]
-    lab.live(timedelta(hours=9))
-    lab.come_to_rest()
+    assert book.failure.count == harness.account.minted - before < 20
+    harness.account.make = make  # type: ignore[assignment, method-assign]
+    harness.live(timedelta(hours=9))
+    harness.come_to_rest()
 
 
 def test_a_request_whose_new_key_never_works_makes_one_key_and_cleans_it_up() -> None:
-    lab = Lab()
-    lab.run()
-    refuse_new_keys(lab)
-    lab.clock.advance(timedelta(hours=1))
-    before = lab.account.minted
-    report = lab.run(demand=OperatorRequest())
-    assert lab.account.minted == before + 1
+    harness = EngineHarness()
+    harness.run()
+    refuse_new_keys(harness)
+    harness.clock.advance(timedelta(hours=1))
+    before = harness.account.minted
+    report = harness.run(demand=OperatorRequest())
+    assert harness.account.minted == before + 1
     assert report.failure is not None
     assert report.failure.reason is Reason.NEW_KEY_REFUSED
-    book = lab.ledger()
+    book = harness.ledger()
     assert book is not None
     assert not book.retiring
 
 
 def test_the_retry_after_a_failed_lookup_waits_at_most_half_the_keys_remaining_lifetime() -> None:
-    lab = Lab(targets=(target(key=KeySettings(expires_in=timedelta(hours=17))),))
-    lab.run()
-    lab.clock.advance(timedelta(hours=17, seconds=-20))
-    lab.faults.choose = nth("openrouter.get", 1, Kind.ERROR)
-    report = lab.run()
+    harness = EngineHarness(targets=(target(key=KeySettings(expires_in=timedelta(hours=17))),))
+    harness.run()
+    harness.clock.advance(timedelta(hours=17, seconds=-20))
+    harness.faults.choose = nth("openrouter.get", 1, Kind.ERROR)
+    report = harness.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAVAILABLE
     assert report.failure.next_try - report.finished_at <= timedelta(seconds=10)
 
 
 def test_a_rejected_ledger_write_is_retried_with_backoff() -> None:
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=12))
-    lab.faults.choose = lambda _service, name, _acts: (
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=12))
+    harness.faults.choose = lambda _service, name, _acts: (
         Kind.REFUSED if name == "write_ledger" else None
     )
-    began, waits = lab.clock.now(), []
+    began, waits = harness.clock.now(), []
     for count in range(1, 7):
-        report = lab.run()
+        report = harness.run()
         assert report.failure is not None
         assert (report.failure.count, report.failure.since) == (count, began)
         waits.append(report.failure.next_try - report.finished_at)
-        lab.clock.advance(waits[-1])
+        harness.clock.advance(waits[-1])
     assert waits[-1] > 8 * waits[0]
 
 
 def test_a_rejected_first_key_is_cleaned_up_and_does_not_count_as_an_outage() -> None:
-    lab = Lab()
-    refuse_new_keys(lab)
-    report = lab.run()
+    harness = EngineHarness()
+    refuse_new_keys(harness)
+    report = harness.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.NEW_KEY_REFUSED
-    assert lab.served_hash() is None
-    assert not lab.account.keys
+    assert harness.served_hash() is None
+    assert not harness.account.keys
 
 
 def test_a_key_with_another_limit_than_was_asked_for_is_never_served() -> None:
-    lab = Lab()
-    lab.run()
-    first = lab.served_hash()
-    make = give_another_limit(lab)
-    lab.clock.advance(timedelta(hours=12))
-    report = lab.run()
+    harness = EngineHarness()
+    harness.run()
+    first = harness.served_hash()
+    make = give_another_limit(harness)
+    harness.clock.advance(timedelta(hours=12))
+    report = harness.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.NOT_AS_ORDERED
     assert "requested limit $50/day, got $5,000/day" in report.failure.detail
-    assert lab.served_hash() == first
-    assert set(lab.account.keys) == {first}
-    lab.account.make = make  # type: ignore[assignment, method-assign]
-    lab.live(timedelta(hours=9))
-    lab.come_to_rest()
+    assert harness.served_hash() == first
+    assert set(harness.account.keys) == {first}
+    harness.account.make = make  # type: ignore[assignment, method-assign]
+    harness.live(timedelta(hours=9))
+    harness.come_to_rest()
 
 
 def test_a_request_whose_new_key_is_abandoned_creates_no_second_key_in_that_reconcile() -> None:
-    lab = Lab()
-    lab.run()
-    first = lab.served_hash()
-    give_another_limit(lab)
-    lab.clock.advance(timedelta(hours=1))
-    before = lab.account.minted
-    report = lab.run(demand=OperatorRequest(names_target=True))
+    harness = EngineHarness()
+    harness.run()
+    first = harness.served_hash()
+    give_another_limit(harness)
+    harness.clock.advance(timedelta(hours=1))
+    before = harness.account.minted
+    report = harness.run(demand=OperatorRequest(names_target=True))
     assert report.failure is not None
     assert report.failure.reason is Reason.NOT_AS_ORDERED
-    assert lab.account.minted == before + 1
-    assert set(lab.account.keys) == {first}, "what was given up is gone"
+    assert harness.account.minted == before + 1
+    assert set(harness.account.keys) == {first}, "what was given up is gone"
 
 
 def test_a_key_whose_hash_is_not_that_of_its_plaintext_is_known_by_both() -> None:
-    lab = Lab()
-    make, accepts = lab.account.make, lab.account.accepts
+    harness = EngineHarness()
+    make, accepts = harness.account.make, harness.account.accepts
     digests: dict[str, str] = {}
 
     def otherwise(new: NewKeySpec) -> MintedKey:
         minted = make(new)
         key = replace(minted.key, hash="f" * 64)
         digests[minted.key.hash] = key.hash
-        del lab.account.keys[minted.key.hash]
-        lab.account.keys[key.hash] = key
+        del harness.account.keys[minted.key.hash]
+        harness.account.keys[key.hash] = key
         return MintedKey(key, minted.secret)
 
-    lab.account.make = otherwise  # type: ignore[method-assign]
-    lab.account.accepts = lambda key_hash: accepts(digests.get(key_hash, key_hash))  # type: ignore[method-assign]
-    assert lab.run().failure is None
-    book = lab.ledger()
+    harness.account.make = otherwise  # type: ignore[method-assign]
+    harness.account.accepts = lambda key_hash: accepts(digests.get(key_hash, key_hash))  # type: ignore[method-assign]
+    assert harness.run().failure is None
+    book = harness.ledger()
     assert book is not None
     assert book.served is not None
     assert book.served.hash == "f" * 64
-    assert book.served.value_sha256 == lab.served_hash()
+    assert book.served.value_sha256 == harness.served_hash()

@@ -18,7 +18,7 @@ from tests.unit.engine.baseline import (
     run_and_check,
 )
 from tests.unit.engine.faults import FAULTS, Fault
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 pytestmark = pytest.mark.slow
 
@@ -52,11 +52,13 @@ def test_a_single_trouble_at_any_call_breaks_no_promise(trouble: Fault, sample) 
     broken: list[str] = []
 
     def has_an_effect(number: int, name: str) -> bool:
-        lab = Lab()
-        trouble.inject(lab, number)
-        if error := run_and_check(lab, (BASELINE_DURATION, SECOND_ROTATION + trouble.extra_time)):
+        harness = EngineHarness()
+        trouble.inject(harness, number)
+        if error := run_and_check(
+            harness, (BASELINE_DURATION, SECOND_ROTATION + trouble.extra_time)
+        ):
             broken.append(f"call {number} ({name}): {error}")
-        return history(lab) != calm
+        return history(harness) != calm
 
     effects = [has_an_effect(*cell) for cell in sampled]
     # Some faults matter at few calls. A sample that missed them all would have tested nothing.

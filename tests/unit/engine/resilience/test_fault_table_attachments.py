@@ -25,7 +25,7 @@ from tests.unit.engine.actions.test_guardrail_policies import (
 )
 from tests.unit.engine.baseline import run_and_check
 from tests.unit.engine.faults import FAULTS, Fault
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 from tests.unit.engine.invariants import BrokenInvariantError
 
 ALL = {*LISTED, BUDGET, MODELS, MIRROR}
@@ -34,58 +34,62 @@ LIFE = timedelta(hours=8)
 """Long enough for the rotation, its predecessor deleted, and a delay."""
 
 
-def due() -> Lab:
+def due() -> EngineHarness:
     """Return a target that knows what its key has, at the moment at which that is due."""
-    lab = with_everything()
-    lab.run(demand=NOW)
-    lab.live(timedelta(hours=11, minutes=50))
-    lab.clock.advance(HOUR / 4)
-    lab.faults.calls.clear()
-    return lab
+    harness = with_everything()
+    harness.run(demand=NOW)
+    harness.live(timedelta(hours=11, minutes=50))
+    harness.clock.advance(HOUR / 4)
+    harness.faults.calls.clear()
+    return harness
 
 
 @cache
 def calls() -> tuple[str, ...]:
     """Return the names of all calls of the undisturbed rotation."""
-    lab = due()
-    lab.run(full=True)  # as `Lab.live` begins, so that the numbers match
-    return tuple(lab.faults.calls)
+    harness = due()
+    harness.run(full=True)  # as `EngineHarness.live` begins, so that the numbers match
+    return tuple(harness.faults.calls)
 
 
-def watch(lab: Lab) -> None:
+def watch(harness: EngineHarness) -> None:
     """Let no served key have less than it had, or than the one had whose place it takes."""
-    check, (key, has), known = lab.faults.after_each, (lab.served_hash(), ALL), {*lab.account.keys}
+    check, (key, has), known = (
+        harness.faults.after_each,
+        (harness.served_hash(), ALL),
+        {*harness.account.keys},
+    )
     tags: tuple[KeyTag, ...] = TAGS
 
     def each() -> None:
         nonlocal key, has, tags
         check()
-        new = lab.served_hash()
-        if not all(lab.account.lists.values()):
+        new = harness.served_hash()
+        if not all(harness.account.lists.values()):
             raise BrokenInvariantError("a list is empty, which means all keys")
-        if new not in lab.account.keys:
+        if new not in harness.account.keys:
             return  # a person wrote something else there
-        put_there = new in known or parse_marker(lab.account.keys[new].name) is None
-        counts = new == key or (lab.account.accepts(key or "") and not put_there)
-        if counts and not attached(lab, new) >= has:
+        put_there = new in known or parse_marker(harness.account.keys[new].name) is None
+        counts = new == key or (harness.account.accepts(key or "") and not put_there)
+        if counts and not attached(harness, new) >= has:
             raise BrokenInvariantError("an application reads a key with less protection")
-        if counts and new != key and lab.account.keys[new].tags != tags:
+        if counts and new != key and harness.account.keys[new].tags != tags:
             raise BrokenInvariantError("an application reads a key without the old key's tags")
-        tags = lab.account.keys[new].tags
-        key, has = new, attached(lab, new)
+        tags = harness.account.keys[new].tags
+        key, has = new, attached(harness, new)
         known.add(new)
 
-    lab.faults.after_each = lab.late.after_each = each
+    harness.faults.after_each = harness.late.after_each = each
 
 
 def broken(trouble: Fault, number: int) -> str | None:
     """Return the promise that is broken if something goes wrong at the call of a number, or None."""
-    lab = due()
-    watch(lab)
-    trouble.inject(lab, number)
-    error = run_and_check(lab, (LIFE + trouble.extra_time,))
+    harness = due()
+    watch(harness)
+    trouble.inject(harness, number)
+    error = run_and_check(harness, (LIFE + trouble.extra_time,))
     by_hand = trouble.name == "console key pasted"  # such a key is as a person wants it
-    return error or (None if by_hand or attached(lab) == ALL else "it lacks some in the end")
+    return error or (None if by_hand or attached(harness) == ALL else "it lacks some in the end")
 
 
 def cells(trouble: Fault) -> list[int]:

@@ -11,64 +11,64 @@ from rotator.engine.resync import close_interrupted_intents
 from rotator.errors import TransientError
 from rotator.events import KeyDisable, Phase, Result, StepSettled
 from tests.support.fakes.faults import Kind
-from tests.unit.engine.harness import CLAIM_TIMEOUT, Lab
+from tests.unit.engine.harness import CLAIM_TIMEOUT, EngineHarness
 
 SOON = timedelta(seconds=1)
 
 
-def left_open(lab: Lab, *names: str) -> None:
+def left_open(harness: EngineHarness, *names: str) -> None:
     """A process died before it could tell what came of these steps."""
     for name in names:
-        lab.trail.add(
+        harness.trail.add(
             KeyDisable(phase=Phase.INTENT, op=f"{name}/disable", target="app", key_hash=name * 64)
         )
 
 
-def settled(lab: Lab) -> list[tuple[str, str | None, str | None, Result | None]]:
+def settled(harness: EngineHarness) -> list[tuple[str, str | None, str | None, Result | None]]:
     """What was closed."""
-    found = lab.trail.events(StepSettled.name)
+    found = harness.trail.events(StepSettled.name)
     return [(each.op, each.target, each.key_hash, each.result) for each in found]
 
 
 def test_open_intents_without_a_claim_are_closed_after_the_claim_timeout() -> None:
-    lab = Lab()
-    lab.run()
-    left_open(lab, "a", "b", "c")
-    assert close_interrupted_intents(lab.context, lab.targets) == 0
-    lab.clock.advance(CLAIM_TIMEOUT + SOON)
-    left_open(lab, "d")
-    assert close_interrupted_intents(lab.context, lab.targets) == 3
-    assert settled(lab) == [
+    harness = EngineHarness()
+    harness.run()
+    left_open(harness, "a", "b", "c")
+    assert close_interrupted_intents(harness.context, harness.targets) == 0
+    harness.clock.advance(CLAIM_TIMEOUT + SOON)
+    left_open(harness, "d")
+    assert close_interrupted_intents(harness.context, harness.targets) == 3
+    assert settled(harness) == [
         (f"{each}/disable", "app", each * 64, Result.INTERRUPTED) for each in "abc"
     ]
-    assert close_interrupted_intents(lab.context, lab.targets) == 0
+    assert close_interrupted_intents(harness.context, harness.targets) == 0
 
 
 def test_an_intent_under_a_claim_is_left_to_recovery_and_the_others_are_closed() -> None:
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=1))
-    left_open(lab, "a")
-    lab.faults.choose = lambda _, name, __: Kind.DIE_AFTER if name == "create" else None
-    lab.run(demand=OperatorRequest())
-    left_open(lab, "b")
-    lab.clock.advance(CLAIM_TIMEOUT + SOON)
-    assert close_interrupted_intents(lab.context, lab.targets) == 2
-    assert [op for op, *_ in settled(lab)] == ["a/disable", "b/disable"]
-    book = lab.ledger()
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=1))
+    left_open(harness, "a")
+    harness.faults.choose = lambda _, name, __: Kind.DIE_AFTER if name == "create" else None
+    harness.run(demand=OperatorRequest())
+    left_open(harness, "b")
+    harness.clock.advance(CLAIM_TIMEOUT + SOON)
+    assert close_interrupted_intents(harness.context, harness.targets) == 2
+    assert [op for op, *_ in settled(harness)] == ["a/disable", "b/disable"]
+    book = harness.ledger()
     assert book is not None
     assert book.claim is not None
-    assert [each.op.split("/")[0] for each in lab.trail.unsettled()] == [book.claim.op]
+    assert [each.op.split("/")[0] for each in harness.trail.unsettled()] == [book.claim.op]
 
 
 def test_no_intent_is_closed_if_the_ledger_cannot_be_read() -> None:
-    lab = Lab()
-    lab.run()
-    left_open(lab, "a")
-    lab.clock.advance(CLAIM_TIMEOUT + SOON)
-    lab.faults.choose = lambda _, name, __: Kind.ERROR if name == "read_ledger" else None
+    harness = EngineHarness()
+    harness.run()
+    left_open(harness, "a")
+    harness.clock.advance(CLAIM_TIMEOUT + SOON)
+    harness.faults.choose = lambda _, name, __: Kind.ERROR if name == "read_ledger" else None
     with pytest.raises(TransientError) as raised:
-        close_interrupted_intents(lab.context, lab.targets)
+        close_interrupted_intents(harness.context, harness.targets)
     assert raised.value.service == "store"
     assert raised.value.detail == "vault: read_ledger: not now"
-    assert settled(lab) == []
+    assert settled(harness) == []

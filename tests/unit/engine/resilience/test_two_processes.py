@@ -14,7 +14,7 @@ import pytest
 from rotator.events import LedgerChange
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.baseline import BASELINE_DURATION, SECOND_ROTATION, baseline_calls
-from tests.unit.engine.harness import Lab
+from tests.unit.engine.harness import EngineHarness
 
 pytestmark = pytest.mark.slow
 
@@ -35,14 +35,14 @@ def test_a_process_that_was_paused_at_any_call_breaks_no_promise(
     """SLOW pauses before the call's effect, SLOW_AFTER between the effect and the answer."""
     broken: list[str] = []
     for number, name in sample(enumerate(baseline_calls(), start=1), one_in=12):
-        lab = Lab()
-        lab.let_another_live_in_pauses()
-        lab.faults.slow_by = pause
-        lab.faults.plan = {number: kind}
+        harness = EngineHarness()
+        harness.let_another_live_in_pauses()
+        harness.faults.slow_by = pause
+        harness.faults.plan = {number: kind}
         try:
-            lab.live(BASELINE_DURATION)
-            lab.live(SECOND_ROTATION)
-            lab.come_to_rest()
+            harness.live(BASELINE_DURATION)
+            harness.live(SECOND_ROTATION)
+            harness.come_to_rest()
         except AssertionError as error:
             broken.append(f"call {number} ({name}): {error}")
     assert not broken, "\n".join(broken)
@@ -50,18 +50,18 @@ def test_a_process_that_was_paused_at_any_call_breaks_no_promise(
 
 def test_the_other_process_takes_over_the_claim_of_the_stalled_one() -> None:
     """So that the table above pauses beside a process that does something."""
-    lab = Lab()
-    lab.run()
-    lab.clock.advance(timedelta(hours=12))
-    rival = lab.let_another_live_in_pauses()
-    lab.faults.choose = nth("vault.write", 1, Kind.SLOW)
-    lab.run()
-    changes = [each for _, each in lab.trail.lines if isinstance(each, LedgerChange)]
+    harness = EngineHarness()
+    harness.run()
+    harness.clock.advance(timedelta(hours=12))
+    rival = harness.let_another_live_in_pauses()
+    harness.faults.choose = nth("vault.write", 1, Kind.SLOW)
+    harness.run()
+    changes = [each for _, each in harness.trail.lines if isinstance(each, LedgerChange)]
     assert "take_over" in {each.change for each in changes}
     assert rival.faults.calls.count("openrouter.create") == 1
-    book = lab.ledger()
+    book = harness.ledger()
     assert book is not None
     assert book.served is not None
-    assert book.served.hash == lab.served_hash()
-    lab.live(timedelta(hours=9))
-    lab.come_to_rest()
+    assert book.served.hash == harness.served_hash()
+    harness.live(timedelta(hours=9))
+    harness.come_to_rest()
