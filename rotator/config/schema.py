@@ -304,8 +304,8 @@ class OpenRouterConfig(ConfigTable):
     """The maximum number of key changes per day (UTC). A rotation takes three changes: creating
     the new key, and later disabling and deleting the old key. OpenRouter allows 10,000 per account,
     and its support can raise that quota. Scheduled work stops when 90% of the quota is used, which
-    leaves the rest for new customers and urgent work. First keys may use at most 80% of the quota,
-    so that a flood of sign-ups cannot exhaust it.
+    leaves the rest for new customers and urgent work. Creating the first keys of new targets and
+    customers may use at most 80% of the quota, so that a flood of sign-ups cannot exhaust it.
     """
     timeout: PositiveDuration = timedelta(seconds=60)
     """The timeout for one request."""
@@ -410,8 +410,8 @@ class DaemonConfig(ConfigTable):
     workers: Annotated[StrictInt, Field(ge=1, le=64)] = 8
     """The number of targets that are processed concurrently, from 1 to 64."""
     claim_timeout: PositiveDuration = timedelta(minutes=5)
-    """How long a process's claim on a target lasts. If an operation takes longer, another process
-    may take over and finish it.
+    """How long a process's claim on a target lasts, counted from that process's last write to the
+    ledger. After that time, another process may take over and finish the operation.
     """
     shutdown_grace: PositiveDuration = timedelta(seconds=30)
     """How long a shutdown waits for steps that are in progress."""

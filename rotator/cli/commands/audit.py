@@ -42,7 +42,7 @@ def audit() -> None:
     "heads",
     multiple=True,
     metavar="HASH",
-    help="Fail if no line has this SHA-256, which shows that the file was truncated or rewritten. Repeatable.",
+    help="The SHA-256 of a line that the audit trail must contain. If that line is missing, the file was truncated or rewritten, and the check fails. Repeatable.",
 )
 @click.option(
     "--ledgers",

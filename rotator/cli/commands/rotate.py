@@ -99,9 +99,9 @@ def rotate(
 
     If the key has leaked, add --compromised to also revoke (disable) all old keys immediately. Other
     targets that use one of these keys get a new key too. With this option, the command waits at
-    most 3 seconds for another process that is changing the target. If no new key can be published,
-    the leaked key stays enabled, and the error shows the `rotator leaked` command that revokes it
-    anyway.
+    most 3 seconds for another process that is changing the target, unless that process is running a
+    rollback or also replacing a leaked key. If no new key can be published, the leaked key stays
+    enabled, and the error shows the `rotator leaked` command that revokes it anyway.
 
     \b
     Examples:

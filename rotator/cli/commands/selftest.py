@@ -93,7 +93,7 @@ def _parse_key_hash_option(value: str) -> str:
     "--other-workspace-key",
     type=_parse_key_hash_option,
     metavar="HASH",
-    help="The hash of an existing key in another workspace. Check that looking it up does not make the key appear deleted. The key is not changed.",
+    help="The hash of an existing key in another workspace. Check that OpenRouter does not report this key as not found (HTTP 404), which rotator would take for a deletion. The key is not changed.",
 )
 @key_file_option
 @base_url_option(help="The URL of the OpenRouter API, when running without a configuration.")

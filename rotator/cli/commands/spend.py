@@ -62,10 +62,10 @@ def spend(
     that target or group of customers. For a single target with a spending limit, the last line shows
     how much of the limit is used.
 
-    A past week or month has a report only if rotator was running when that period ended. The
-    figures in such a report are final.
-    Amounts are in US dollars, and days start at midnight UTC. For earlier days, or for costs by
-    model, see https://openrouter.ai/activity.
+    A past week or month has a report only if the daemon or `rotator run --once` ran around the end
+    of that period. The figures in such a report are final. Amounts are in US dollars, and days
+    start at midnight UTC. For earlier days, or for costs by model, see
+    https://openrouter.ai/activity.
 
     \b
     Examples:

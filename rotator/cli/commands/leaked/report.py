@@ -105,8 +105,8 @@ def build_json_document(results: Sequence[CandidateResult], *, single_key: bool)
         verdict: [the result for the candidate](leaked-key.md#verdicts): `rejected`,
             `propagating`, `not_stopped`, `unidentified`, `not_checked` or `no_match`
         other_candidates: hashes that appeared alongside keys, and candidates that were not
-            identified as a key. Each has `candidate` (masked), `verdict`, `key` and `detail`. The
-            hash of a known key has all the fields of a key
+            identified as a key. Each has `candidate` (masked), `verdict`, `key` and `detail`. If
+            the candidate is the hash of a known key, the entry also has the fields above
     """
     keys, others = [], []
     for result in results:
