@@ -1,23 +1,12 @@
-"""rotator's own credentials: the management key, the Vault login and proxy passwords.
+"""rotator's own credentials: the management key, proxy passwords and their references.
 
 Credentials are read when they are used, so a replaced credential takes effect without a restart.
 """
 
 from __future__ import annotations
 
-from typing import assert_never
-
-from rotator.adapters.vault.login import (
-    AppRoleLogin,
-    CertLogin,
-    JwtLogin,
-    LoginMethod,
-    SecretIdUnwrapper,
-    TokenLogin,
-)
 from rotator.config import Config, SecretResolver, SecretSource
 from rotator.config.errors import format_key_path
-from rotator.config.schema import AppRoleAuth, CertAuth, JwtAuth, KubernetesAuth, TokenAuth
 from rotator.config.validation import iter_auth_sources
 from rotator.engine.rate_limiter import RateLimiter
 from rotator.errors import ConfigurationError, RejectedError, UnauthorizedError
@@ -29,61 +18,6 @@ COMMANDS_WITHOUT_OPENROUTER = frozenset({"status", "hold", "release", "store"})
 
 MANAGEMENT_KEY_CACHE_SECONDS = 300.0
 """How long a management key that is stored in Vault is cached."""
-
-
-def build_vault_login(config: Config, resolver: SecretResolver) -> LoginMethod:
-    """Build the Vault login method that ``vault.auth`` describes."""
-    vault = config.require_vault()
-    auth = vault.auth
-    match auth:
-        case TokenAuth():
-            token = resolver.reader(auth.token, "vault.auth.token")
-            return TokenLogin(token, resolver.stamp(auth.token), rejected_token_advice(auth.token))
-        case AppRoleAuth():
-            return _build_approle_login(auth, resolver, vault.namespace)
-        case KubernetesAuth() | JwtAuth():
-            jwt = resolver.reader(auth.jwt, "vault.auth.jwt")
-            return JwtLogin(auth.method, auth.role, jwt, auth.mount)
-        case CertAuth():
-            return CertLogin(auth.role, auth.mount)
-        case _:
-            assert_never(auth)
-
-
-def rejected_token_advice(source: SecretSource) -> str:
-    """Return how to replace a rejected Vault token, in the only source that rotator reads."""
-    if source.file is not None and source.file.name == ".vault-token":
-        return (
-            f"rotator reads the token from {source.file}: run `vault login` (or `bao login`) again. "
-            "A service needs its own login: see `rotator docs security`"
-        )
-    if source.file is not None:
-        step = f"write a valid token to {source.file}"
-    elif source.env is not None:
-        step = f"set {source.env} to a valid token, and start rotator again"
-    else:
-        step = f"store a valid token in the systemd {source}, and restart the service"
-    return f"{step}. A token that was created without `-orphan` expires with its parent token"
-
-
-def _build_approle_login(
-    auth: AppRoleAuth, resolver: SecretResolver, namespace: str | None
-) -> AppRoleLogin:
-    """Build an AppRole login that reads its credentials at each login. Nothing is read yet."""
-    sources = [auth.secret_id]
-    if isinstance(auth.role_id, SecretSource):
-        sources.append(auth.role_id)
-        role_id = resolver.reader(auth.role_id, "vault.auth.role_id")
-    else:
-        inline_role_id = Secret(auth.role_id)
-        role_id = lambda: inline_role_id  # noqa: E731 - the other branch assigns it too
-    return AppRoleLogin(
-        role_id,
-        resolver.reader(auth.secret_id, "vault.auth.secret_id"),
-        auth.mount,
-        resolver.stamp(*sources),
-        SecretIdUnwrapper(namespace) if auth.wrapped else None,
-    )
 
 
 class ManagementKeyProvider:

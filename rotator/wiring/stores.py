@@ -17,7 +17,7 @@ from rotator.core.target import SecretRef
 from rotator.ports import Clock
 from rotator.secret import Secret
 from rotator.wait_budget import WaitBudget
-from rotator.wiring.credentials import build_vault_login, resolve_proxy_url
+from rotator.wiring.credentials import resolve_proxy_url
 
 if TYPE_CHECKING:
     from rotator.adapters.embedded.database import Database
@@ -57,6 +57,7 @@ def open_vault_stores(
         VaultSecretStore,
         VaultSettings,
     )
+    from rotator.wiring.vault_login import build_vault_login
 
     table = config.require_vault()
     vault = VaultClient(

@@ -24,7 +24,7 @@ from rotator.services.init.vault_environment import (
     validate_vault_address,
 )
 from rotator.services.standalone import StandaloneAccess
-from rotator.wiring.credentials import rejected_token_advice
+from rotator.wiring.vault_login import rejected_token_advice
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ import pytest
 from rotator.adapters.vault.login import AppRoleLogin, CertLogin, JwtLogin, TokenLogin
 from rotator.config import Config, SecretResolver, parse
 from rotator.wiring import credential_sources
-from rotator.wiring.credentials import build_vault_login as login
+from rotator.wiring.vault_login import build_vault_login as login
 
 TEXT = """
 instance = "prod"
