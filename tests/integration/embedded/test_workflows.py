@@ -68,7 +68,8 @@ def test_all_commands_work(embedded):
     assert not embedded.works(compromised)
     assert not embedded.works(leaked)
 
-    run(embedded, "customer", "add", "acme")
+    added = run(embedded, "customer", "add", "acme")
+    assert f"is served at {embedded.file('customers/acme')}" in added
     run(embedded, "customer", "set", "acme", "--limit", "40")
     assert embedded.issued()[embedded.served("customers/acme")]["limit"] == 40
     assert str(embedded.file("customers/acme")) in run(embedded, "rotate", "customers/acme")

@@ -48,7 +48,7 @@ _MAX_EXPLANATIONS = 5
 def run_update(config: Config, request: CustomerUpdateRequest, *, as_json: bool) -> int:
     """Update customers, print each outcome as it arrives, and return the exit code."""
     group = request.customers.primary_group
-    on_outcome = (lambda _: None) if as_json else partial(_print_update_outcome, group)
+    on_outcome = (lambda _: None) if as_json else partial(_print_update_outcome, config, group)
     with _terminal_callbacks() as (caller, confirm):
         result = update_customers(config, request, caller, confirm, on_outcome)
     outcomes = [target.outcome for target in result.outcomes]
@@ -72,7 +72,7 @@ def run_suspension(config: Config, request: SuspensionRequest, *, as_json: bool)
         _print_json(outcomes, locations)
     else:
         for outcome in outcomes:
-            _print_outcome(outcome, SUSPENDED_SETTINGS, locations[outcome.name])
+            _print_outcome(config, outcome, SUSPENDED_SETTINGS, locations[outcome.name])
         _explain_resume(outcomes)
     return outcomes_exit_code(outcomes)
 
@@ -126,19 +126,23 @@ def _print_json(outcomes: Sequence[Outcome], locations: Mapping[str, SecretRef])
     print_json(entries[0] if len(entries) == 1 else {"targets": entries})
 
 
-def _print_update_outcome(group: Group, target: CustomerOutcome) -> None:
+def _print_update_outcome(config: Config, group: Group, target: CustomerOutcome) -> None:
     """Print one target's outcome. Outside the primary group, only the state applies."""
     settings = target.change.settings
     if target.is_primary:
         upcoming = _describe_upcoming(group, target.change)
-        _print_outcome(target.outcome, settings, target.key_location, upcoming)
+        _print_outcome(config, target.outcome, settings, target.key_location, upcoming)
     else:
         state = {name: value for name, value in settings.items() if name == "state"}
-        _print_outcome(target.outcome, state, target.key_location)
+        _print_outcome(config, target.outcome, state, target.key_location)
 
 
 def _print_outcome(
-    outcome: Outcome, settings: Mapping[str, Any], location: SecretRef, upcoming: Iterable[str] = ()
+    config: Config,
+    outcome: Outcome,
+    settings: Mapping[str, Any],
+    location: SecretRef,
+    upcoming: Iterable[str] = (),
 ) -> None:
     """Print a customer's changed settings and served key, or why the change failed."""
     if outcome.verdict is not ResultCode.DONE:
@@ -153,7 +157,8 @@ def _print_outcome(
         echo(f"{outcome.name} is {outcome.reason}: all its keys are disabled{pending}")
         return
     if outcome.new is not None:
-        parts.append(f"{short_hash(outcome.new)} is served at {location.path}")
+        file_or_secret = config.locate_file(location.path) or location.path
+        parts.append(f"{short_hash(outcome.new)} is served at {file_or_secret}")
     if outcome.detail:
         parts.append(outcome.detail)
     echo(f"{outcome.name}: {'; '.join(parts)}")
