@@ -25,6 +25,7 @@ from rotator.cli.config_lookup import (
     UserConfigError,
     find_default_config,
     find_user_config,
+    locate_user_config,
 )
 from rotator.cli.output import reserve_stdout_for_audit, warn, warn_lines
 from rotator.errors import (
@@ -146,12 +147,15 @@ class CliSession:
             raise ConfigurationError((*error.problems, *self._explain_lookup(), hint)) from None
 
     def _explain_lookup(self) -> Iterator[str]:
-        """Yield why the user's default configuration was not used, if there is such a file."""
+        """Yield why the user's default configuration was not used."""
         if str(self.config_path) == DEFAULT_CONFIG_PATH:
             try:
                 find_user_config(os.environ)
             except UserConfigError as error:
                 yield str(error)
+            path = locate_user_config(os.environ)
+            if path is not None and not any(map(os.path.lexists, (self.config_path, path))):
+                yield f"the per-user configuration {path} does not exist either"
 
     def set_up_logging(self, config: Config, log_level: str | None = None) -> None:
         """Configure logging. ``--log-level`` overrides `log_level`, which overrides `config`."""

@@ -33,7 +33,7 @@ def find_user_config(environ: Mapping[str, str]) -> Path | None:
     Raises:
         UserConfigError: the link is broken, or another user could change the file or the link.
     """
-    path = _locate_user_config(environ)
+    path = locate_user_config(environ)
     if path is None or not os.path.lexists(path):
         return None
     try:
@@ -52,7 +52,7 @@ def set_user_config(file: Path, environ: Mapping[str, str]) -> Path | None:
     Raises:
         UserConfigError: commands will not find the file by default.
     """
-    link = _locate_user_config(environ)
+    link = locate_user_config(environ)
     for default in (Path(DEFAULT_CONFIG_PATH), link):
         if default is not None and os.path.exists(default):  # noqa: PTH110 - never raises
             if not default.samefile(file):
@@ -75,7 +75,7 @@ def set_user_config(file: Path, environ: Mapping[str, str]) -> Path | None:
     return link
 
 
-def _locate_user_config(environ: Mapping[str, str]) -> Path | None:
+def locate_user_config(environ: Mapping[str, str]) -> Path | None:
     """Return the per-user path. A relative variable is ignored, as the XDG specification says."""
     folders = (Path(environ.get("XDG_CONFIG_HOME", "")), Path(environ.get("HOME", ""), ".config"))
     folder = next((folder for folder in folders if folder.is_absolute()), None)

@@ -91,6 +91,11 @@ def test_only_the_key_is_copied_and_then_rotated(user):
     assert not any(b"hunter2" in file.read_bytes() for file in (*files, user.config))
 
 
+def test_error_for_a_missing_configuration_names_the_per_user_path(user):
+    path = user.stand.folder / ".config/rotator/config.toml"
+    assert f"{path} does not exist either" in user.run("status", code=2, XDG_CONFIG_HOME=None)
+
+
 def test_files_in_any_encoding_are_read(user):
     encodings = ("utf-8-sig", "utf-16", "utf-16-be", "cp1252")
     keys = {encoding: user.stand.make_key() for encoding in encodings}
@@ -150,7 +155,9 @@ def test_disabled_key_is_imported_with_advice(user):
         ("../store", (".",), "Is a directory"),
         (".env", (), "is not a directory: --store takes"),
         ("", (".env",), "--store is empty"),
-        (None, (".env",), "rotator init --store DIR"),
+        (None, (".env",), "to import keys from .env, add --store DIR"),
+        (None, ("secret/apps",), "Without Vault, run `rotator init --store DIR"),
+        (None, (), "Without Vault, run `rotator init --store DIR"),
     ],
 )
 def test_usage_errors_write_nothing(user, store, files, message):

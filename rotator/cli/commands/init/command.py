@@ -28,6 +28,7 @@ from rotator.cli.common.standalone import (
 )
 from rotator.cli.config_lookup import UserConfigError, set_user_config
 from rotator.cli.output import echo, warn
+from rotator.core.formatting import format_names
 from rotator.errors import ServiceError
 from rotator.services.init.access import (
     fetch_account_keys,
@@ -98,10 +99,17 @@ def init(
     prompts = TerminalPrompts() if not yes and sys.stdin.isatty() else None
     # Paths that are not files are paths in Vault, so the operator has chosen already.
     may_offer_store = store is None and start is None and all(map(os.path.isfile, paths))
-    if prompts is not None and may_offer_store and not has_vault_address(os.environ):
-        store = prompts.offer_embedded_store()
-        if store is not None and not paths:
-            paths = prompts.ask_env_files()
+    if may_offer_store and not has_vault_address(os.environ):
+        if prompts is not None:
+            store = prompts.offer_embedded_store()
+            if store is not None and not paths:
+                paths = prompts.ask_env_files()
+        elif paths:
+            raise click.UsageError(
+                f"to import keys from {format_names(paths)}, add --store DIR, such as "
+                "`--store ~/.local/share/rotator`. rotator keeps the keys and its state in DIR. "
+                "To search Vault instead, set VAULT_ADDR and VAULT_TOKEN"
+            )
     if store is not None and start is not None:
         raise click.UsageError("--from resumes a search of Vault, and cannot be used with --store")
     session.set_up_standalone_logs()
