@@ -15,13 +15,13 @@ LIVENESS_INTERVAL = timedelta(minutes=5)
 _MAX_CRON_RUN_GAP = timedelta(days=2)
 """The age at which a record from `run --once` is stale: a nightly job has then missed two runs."""
 
-_NO_RUN_PREFIX = "no run of rotator is recorded"
+_NO_RUN_PREFIX = "there is no record of `rotator run`"
 NO_RUN_MESSAGE = (
-    f"{_NO_RUN_PREFIX}, and only a run disables old keys: start the daemon, or run "
+    f"{_NO_RUN_PREFIX}, which is what disables old keys: start the daemon, or run "
     "`rotator run --once` from cron"
 )
 LEGACY_DAEMON_WARNING = (
-    f"{_NO_RUN_PREFIX}, but daemons of 0.3.0 or earlier record none, so one may be running: "
+    f"{_NO_RUN_PREFIX}, but daemons of 0.3.0 or earlier leave no record, so one may be running: "
     "stop it first, with `systemctl stop rotator` or `kubectl -n rotator scale deployment rotator --replicas 0`"
 )
 

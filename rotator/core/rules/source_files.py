@@ -30,7 +30,7 @@ def check_key_in_source_file(snapshot: Snapshot, entry: RetiringKey) -> Finding 
     if not files or not _is_awaiting_drain(snapshot, entry):
         return None
     detail = (
-        f"The old key is still in {format_names(files)}, so it does not count as unused. "
+        f"The old key is still in {format_names(files)}, so rotator treats the key as in use. "
         f"Remove it there. {_format_switch_advice(snapshot)}"
     )
     return Finding(Reason.NOT_SWITCHED, detail, entry.hash)

@@ -65,17 +65,17 @@ def test_status_and_check_warn_if_rotator_has_not_run_recently(stand: Stand) -> 
 def test_status_warns_that_old_keys_stay_enabled_if_only_manual_rotations_have_run(
     stand: Stand,
 ) -> None:
-    assert "no run" not in stand.call("status").stdout
+    assert "no record" not in stand.call("status").stdout
     stand.call("rotate", "--all")
     assert (
-        "no run of rotator is recorded, and only a run disables old keys: start"
+        "there is no record of `rotator run`, which is what disables old keys: start"
         in stand.call("status").stdout
     )
     assert stand.document("status")["last_run"] is None
     (found,) = (each for each in stand.document("check")["checks"] if each["name"] == "last run")
     assert found["warning"]
     stand.call("run", "--once")
-    assert "no run" not in stand.call("status").stdout
+    assert "no record" not in stand.call("status").stdout
 
 
 def test_a_daemon_writes_its_liveness_record_at_startup_and_status_shows_it(stand: Stand) -> None:

@@ -84,7 +84,7 @@ def test_a_daemon_must_be_stopped_first(stand: Stand) -> None:
 def test_a_daemon_of_an_earlier_release_may_run_unseen(stand: Stand) -> None:
     stand.call("rotate", "--all")
     told = stand.call("uninstall", "--dry-run").stderr
-    assert "daemons of 0.3.0 or earlier record none, so one may be running: stop it" in told
+    assert "daemons of 0.3.0 or earlier leave no record, so one may be running: stop it" in told
     stand.call("run", "--once")
     assert "0.3.0" not in stand.call("uninstall", "--dry-run").stderr
 
