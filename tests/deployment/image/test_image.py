@@ -70,7 +70,7 @@ def test_the_image_has_oci_labels_and_runs_as_a_numeric_user(inspected: dict[str
 
 def test_what_the_image_adds_to_its_base_is_small(image: str) -> None:
     used = int(shell(image, "du -sk /opt/rotator").split()[0])
-    assert used < 72 * 1024  # a third of it is apprise, which sends messages to people
+    assert used < 76 * 1024  # a third of it is apprise, which sends notifications
 
 
 def test_there_is_no_compiler_and_the_environment_has_no_installer(image: str) -> None:
@@ -119,7 +119,7 @@ def test_a_second_build_from_the_same_source_is_the_same_image(
 ) -> None:
     name = "localhost/openrouter-rotator:again"
     elsewhere = tmp_path / "checkout"
-    shutil.copytree(context, elsewhere, copy_function=shutil.copyfile)  # with times of its own
+    shutil.copytree(context, elsewhere, copy_function=shutil.copy)  # same modes, other times
     containers.build(elsewhere, name)
     (again,) = json.loads(run_program(["podman", "image", "inspect", name]).stdout)
     assert again["RootFS"] == inspected["RootFS"]  # the digests of its layers

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from hashlib import sha256
 from urllib.parse import urlsplit
 
@@ -53,8 +54,12 @@ DynamicUser=yes
 
 STAND_INS = {
     "gh": 'echo "$* with $GH_TOKEN: $(cat)" > /var/lib/rotator/gh-call',
-    "docker": """echo "$* with $(cat $(awk '/env_file/ { print $2 }' compose.yaml))" > /run/docker-call""",
+    "docker": """echo "$* with $(cat $(grep env_file compose.yaml | cut -d: -f2))" > /run/docker-call""",
 }
+
+
+def key_hash(key: str) -> str:
+    return sha256(key.encode()).hexdigest()
 
 
 def wrote(host: SystemdHost, text: str) -> str:
@@ -70,14 +75,14 @@ def test_following_the_guide_installs_a_service_that_rotates_and_then_removes_it
     assert "billing-api" in wrote(host, "rotator plan")
     assert "active (running)" in wrote(host, "systemctl status --no-pager")
     first = host.wait_for_key("billing")
-    assert host.sandbox.account.works(first), "the key from the quickstart"
+    assert host.sandbox.account.works(key_hash(first)), "the key from the quickstart"
     machine.run("tar", "-cPf", "/opt/kept.tar", "/etc/rotator", *INSTALLED)
     host.follow(host.remaining_blocks, until="rotator status")
     second = host.wait_for_key("billing", other_than=first)
-    assert host.sandbox.account.works(second)
+    assert host.sandbox.account.works(key_hash(second))
     assert "billing-api" in wrote(host, "rotator status")
     known = machine.run("rotator", "status", "--json").stdout
-    assert sha256(first.encode()).hexdigest() in known, "the quickstart's key is not forgotten"
+    assert key_hash(first) in known, "the quickstart's key is not forgotten"
     host.follow(host.remaining_blocks, until="systemctl reload")
     host.follow(host.remaining_blocks, until="systemctl restart")
     host.follow(host.remaining_blocks, until="pip install")
@@ -135,7 +140,7 @@ def test_from_an_env_file_to_the_service_and_rotations_without_a_rejected_call(
         return machine.read(KEY_FILE).strip().removeprefix("OPENROUTER_API_KEY=")
 
     def wait_for_call_with(key: str) -> None:
-        call = f"200 {sha256(key.encode()).hexdigest()}"
+        call = f"200 {key_hash(key)}"
         eventually(lambda: call in machine.journal("billing.service"), "the key is in use", 60)
 
     # An unprivileged application runs with a key from its .env file.
@@ -172,7 +177,7 @@ def test_from_an_env_file_to_the_service_and_rotations_without_a_rejected_call(
     assert served_key() != first
     wait_for_call_with(served_key())
     machine.run("rotator", "retire", "billing")
-    assert not sandbox.account.works(first)
+    assert not sandbox.account.works(key_hash(first))
 
     # An unprivileged user cannot open the file, but systemd can pass it as a credential.
     as_user = ("systemd-run", "--quiet", "--pipe", "--wait", "--property=DynamicUser=yes")
@@ -208,7 +213,10 @@ def test_from_an_env_file_to_the_service_and_rotations_without_a_rejected_call(
         "/run/docker-call": "compose up -d with OPENROUTER_API_KEY=",
     }
     expected = "".join(f"{call}{served_key()}\n" for call in calls.values())
-    eventually(lambda: machine.run("cat", *calls, check=False).stdout == expected, "copies", 30)
+    with suppress(AssertionError):  # The assertion below shows what is missing.
+        eventually(lambda: machine.run("cat", *calls, check=False).stdout == expected, "copies", 30)
+    actual = machine.run("cat", *calls, check=False).stdout
+    assert actual == expected, machine.journal("billing-restart.service")
 
     journal = machine.journal("billing.service", 100_000)
     assert set(re.findall(r"^(\d{3}) [0-9a-f]{64}$", journal, re.MULTILINE)) == {"200"}
