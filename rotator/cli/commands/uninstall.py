@@ -80,6 +80,7 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
     except CancelledError:
         warn("nothing was removed (without a terminal, add --yes)")
         return exit_codes.FAILURE
+    _print_database_notice(config)
     if commands := [*_vault_cleanup_commands(leftovers), *_host_cleanup_commands(config)]:
         echo("To remove the rest, run:")
     for command in commands:
@@ -149,6 +150,9 @@ def _print_old_keys(heading: str, entries: Sequence[OldKeyEntry]) -> None:
     for entry in entries:
         state = "disabled" if entry.is_disabled else "enabled"
         cells = [entry.target, entry.key.hash, state, "-" if entry.name is None else entry.name]
+        if entry.key.compromised:
+            advice = "do not enable it again" if entry.is_disabled else "delete it now"
+            cells.append(f"(compromised: {advice})")
         if secrets := entry.possibly_served_in:
             cells.append(f"(may still be served in {', '.join(map(str, secrets))})")
         echo("    " + "  ".join(cells), wrap=False)
@@ -161,6 +165,17 @@ def _print_remaining_keys(config: Config, entries: Sequence[OldKeyEntry]) -> Non
     echo(
         "Save this list. When no application uses a key any more, delete it by name in "
         f"OpenRouter's console, or with the management key: `DELETE {url}`"
+    )
+
+
+def _print_database_notice(config: Config) -> None:
+    """Say that the embedded store's database still contains keys, and can be deleted."""
+    if config.store is None or not (database := config.store.path / "rotator.db").exists():
+        return
+    echo(
+        f"{database} still contains API keys, and applications do not need it. Unless another "
+        "configuration uses this store or you want to keep the customer lists, you can delete it, "
+        "together with rotator.db-wal and rotator.db-shm if they exist."
     )
 
 

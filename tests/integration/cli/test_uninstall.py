@@ -10,6 +10,7 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.sandbox.faults import Fault, FaultKind
+from tests.integration.cli.test_leaked import leaked
 from tests.integration.cli.test_real_vault import prepared
 from tests.integration.daemon.harness import running
 from tests.support.servers.vault_server import VaultServer
@@ -115,7 +116,11 @@ def test_old_keys_are_retired_by_the_usual_rules(
     old = {name: stand.served(name) for name in ("used", "unused", "leaked")}
     values = {name: stand.value(name) for name in old}
     stand.call("rotate", "--all")
-    stand.call("leaked", "--yes", values["leaked"])
+    leaked(stand, values["leaked"], "--yes")
+    assert not stand.sandbox.account.works(old["leaked"])
+    preview = stand.call("uninstall", "--dry-run").stdout.splitlines()
+    (marked,) = [line for line in preview if "(compromised: do not enable it again)" in line]
+    assert f"{old['leaked']}  disabled" in marked
     stand.times.shift += timedelta(days=4)
     stand.sandbox.account.spend(old["used"], 1.0)
     stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="PATCH", count=None))

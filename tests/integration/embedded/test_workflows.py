@@ -105,6 +105,13 @@ def test_uninstall_does_not_suggest_removing_the_store(embedded, monkeypatch):
     assert "  rm -rf /opt/rotator\n" in embedded.call("uninstall", "--yes").output
 
 
+def test_uninstall_says_that_the_database_still_contains_keys(embedded):
+    run(embedded, "run", "--once")
+    output = run(embedded, "uninstall", "--yes")
+    assert f"{embedded.store}/rotator.db still contains API keys" in output
+    assert "you can delete it" in output
+
+
 @pytest.mark.parametrize(
     ("options", "subject"), [((), "a policy"), (("--sign-up", "customers"), "a sign-up token")]
 )
