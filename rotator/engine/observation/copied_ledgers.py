@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger, encode_ledger
+from rotator.core.ledger.unknown_fields import merge_preserving_unknown_fields
 from rotator.engine.context import ledger_document_name
 from rotator.ports import LedgerRecord, LedgerStore, WrittenVersion
 
@@ -30,18 +31,38 @@ class CopiedLedgerStore:
     def read(self, name: str, version: int | None = None) -> LedgerRecord:
         """Read a document. A ledger that the copy has not written yet is returned as a fork.
 
-        A ledger that cannot be decoded, including one in a newer format, is returned unchanged.
+        A ledger that cannot be decoded even leniently is returned unchanged, because no command
+        acts on it.
         """
         record = self.inner.read(name, version)
         if record.document is None or not name.startswith(ledger_document_name("")):
             return record
         # The caller decodes the ledger again, and reports the error.
         with suppress(LedgerDecodeError):
-            ledger = decode_ledger(record.document)
-            if ledger.installation != self.installation:
-                document = encode_ledger(ledger.fork_for_copy(self.installation))
-                return replace(record, document=document)
+            return replace(record, document=self._fork_document(record.document))
         return record
+
+    def _fork_document(self, document: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return the fork of a ledger document, or the document itself if the copy wrote it.
+
+        Raises:
+            LedgerDecodeError: the document cannot be decoded, even leniently.
+        """
+        try:
+            ledger, is_newer_format = decode_ledger(document), False
+        except LedgerDecodeError as error:
+            if not error.is_newer_format:
+                raise
+            # An emergency acts on a ledger in a newer format, so that ledger must be forked too.
+            ledger, is_newer_format = decode_ledger(document, lenient=True), True
+        if ledger.installation == self.installation:
+            return document
+        fork: Mapping[str, Any] = encode_ledger(ledger.fork_for_copy(self.installation))
+        if is_newer_format:
+            # Keep the schema and the unknown fields, so that routine commands still recognize the
+            # newer format and leave the target alone.
+            fork = merge_preserving_unknown_fields(document, encode_ledger(ledger), fork)
+        return fork
 
     def write(self, name: str, document: Mapping[str, Any], cas: int) -> WrittenVersion:
         return self.inner.write(name, document, cas)

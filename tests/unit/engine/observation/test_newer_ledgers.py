@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -12,6 +13,7 @@ from rotator.core.ledger.codec import encode_ledger
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
+from rotator.engine.observation.copied_ledgers import CopiedLedgerStore
 from rotator.engine.operations.rotate import rotate_key
 from tests.support.fakes.vault import FakeLedgers
 from tests.unit.core.builders import claim as a_claim
@@ -134,3 +136,19 @@ def test_a_target_that_is_deactivated_for_an_unknown_reason_gets_no_new_key(
     assert harness.account.keys.keys() == keys
     assert not any(harness.account.accepts(each) for each in keys)
     assert document(harness)["paused"]["why"] == "on_trial"
+
+
+@pytest.mark.parametrize("schema", [2, 3])
+def test_an_emergency_in_a_copy_leaves_the_old_keys_of_the_original_alone(
+    harness: EngineHarness, schema: int
+) -> None:
+    old_key = write(harness, schema=schema)["retiring"][0]["hash"]
+    context = replace(harness.context, ledgers=CopiedLedgerStore(harness.context.ledgers, "c" * 16))
+    routine = rotate_key(operation(context, harness.targets[0]), OperatorRequest())
+    assert routine.reason is Reason.LEDGER_NEWER
+    outcome = rotate_key(operation(context, harness.targets[0]), LEAKED, allow_newer_ledgers=True)
+    assert outcome.verdict is ResultCode.ROTATED, outcome
+    assert harness.account.accepts(old_key)
+    stored = document(harness)
+    assert old_key not in [key["hash"] for key in stored["retiring"]]
+    assert (stored["schema"], stored["told"]) == (schema, ["leak"])
