@@ -250,16 +250,17 @@ def _check_vault_token(runtime: Runtime) -> CheckResult:
     )
     policies = ", ".join(sorted(token.policies)) or "none"
     detail = f"by {runtime.config.require_vault().auth.method}: {lifetime}, policies: {policies}"
-    hint, auth = "", runtime.config.require_vault().auth
+    hints: list[str] = []
+    auth = runtime.config.require_vault().auth
     if getattr(auth, "wrapped", False):
-        hint = "this check used up the wrapped secret id: provide a new one before the next start"
+        hints.append("this check used up the wrapped secret id: provide a new one before the next start")
     if "root" in token.policies:
         detail += "; a daemon should not use a root token: see `rotator docs security`"
     if token.has_parent:
-        hint = "the token is revoked when its parent token expires: for a service, use `vault token create -orphan`"
+        hints.append("the token is revoked when its parent token expires: for a service, use `vault token create -orphan`")
     if token.uses is not None:
         detail += f"; the token has only {token.uses} uses left, and each request takes one"
-        hint = "issue tokens with unlimited uses: set `token_num_uses=0` on the role"
+        hints.append("issue tokens with unlimited uses: set `token_num_uses=0` on the role")
     secret_id_expiry = token.secret_id_ends
     if (
         secret_id_expiry is not None
@@ -269,9 +270,8 @@ def _check_vault_token(runtime: Runtime) -> CheckResult:
         command = (
             f"`vault write -f auth/{getattr(auth, 'mount', 'approle')}/role/{token.role}/secret-id`"
         )
-        hint = f"{hint}; create" if hint else "create"
-        hint += f" a new secret id before it expires: {command}"
-    return CheckResult("Vault token", True, detail, hint, warning=bool(hint))
+        hints.append(f"create a new secret id before it expires: {command}")
+    return CheckResult("Vault token", True, detail, "; ".join(hints), warning=bool(hints))
 
 
 def _check_vault_capabilities(runtime: Runtime) -> list[CheckResult]:
@@ -501,7 +501,8 @@ def _check_write_quota(runtime: Runtime) -> CheckResult:
     except ServiceError as error:
         hint = suggest_fix(error, _state_setting(runtime))
         return CheckResult(name, True, f"not checked: {error.summary}", hint, warning=True)
-    detail = f"{used:,} of {quota:,} that OpenRouter allows today"
+    # The stored count is a lower bound, because short commands do not record small counts.
+    detail = f"at least {used:,} of {quota:,} that OpenRouter allows today"
     if used < QUOTA_WARNING_FRACTION * quota:
         return CheckResult(name, True, detail)
     hint = (

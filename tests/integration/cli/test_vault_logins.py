@@ -144,10 +144,15 @@ def test_a_wrapped_secret_id_serves_one_process_and_check_says_so(
     again = role.stand.call("status")
     assert again.exit_code == 1
     assert "the wrapping token is used, expired or unknown" in again.output
+    # A second warning about the token must not replace the one about the secret id.
+    role.hands.auth.approle.create_or_update_approle(
+        "rotator", token_num_uses=500, mount_point=role.mount
+    )
     role.file.write_text(role.secret_id(wrap_ttl="5m"))
     result = role.stand.call("check")
     assert result.exit_code == 0, result.output
     assert "warn  Vault token: by approle" in result.output
+    assert "token_num_uses=0" in result.output
     assert "this check used up the wrapped secret id" in result.output
 
 
