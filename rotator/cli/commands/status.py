@@ -35,7 +35,6 @@ from rotator.services.status_query import StatusReport, StatusRequest, StatusRow
 _STAGE_MEANINGS = {
     RetirementStage.GRACE: "still works while applications switch",
     RetirementStage.DRAIN: "still works until it is unused",
-    RetirementStage.LOOK: "still works, and a usage check is due",
     RetirementStage.DISABLE: "still works, and is about to be disabled",
     RetirementStage.QUARANTINE: "disabled, and will be deleted",
     RetirementStage.DELETE: "about to be deleted",
@@ -142,7 +141,8 @@ def _print_status_table(rows: list[StatusRow], now: datetime, *, show_all: bool)
         )
         key = served.hash[:12] if served is not None else "-"
         due = format_time_until(view.next_due, now) if view.hold is None else "on hold"
-        lines.append([str(row.state), row.target.name, key, age, due, view.old_key_summary or "-"])
+        old_keys = view.labeled_old_key_summary if is_terminal() else view.old_key_summary
+        lines.append([str(row.state), row.target.name, key, age, due, old_keys or "-"])
     print_table(("STATE", "TARGET", "KEY", "AGE", "NEXT", "OLD"), lines, styles=STATE_STYLES)
     print_notes(rows, now, show_all=show_all)
     _explain_stages(shown_rows)
@@ -154,8 +154,8 @@ def _print_status_table(rows: list[StatusRow], now: datetime, *, show_all: bool)
 
 def _explain_stages(rows: list[StatusRow]) -> None:
     """On a terminal, explain the stages in the OLD column whose names do not speak for themselves."""
-    stages = {key.progress.stage for row in rows for key in row.view.retiring}
-    meanings = [f"{stage} = {text}" for stage, text in _STAGE_MEANINGS.items() if stage in stages]
+    labels = {key.progress.stage.label for row in rows for key in row.view.retiring}
+    meanings = [f"{stage.label} = {text}" for stage, text in _STAGE_MEANINGS.items() if stage.label in labels]
     if meanings and is_terminal():
         echo()
         echo(f"Old keys: {'; '.join(meanings)}.")

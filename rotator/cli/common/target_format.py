@@ -10,7 +10,7 @@ from typing import Any
 
 from rotator.cli.common.history_format import format_entry
 from rotator.cli.common.json_output import attributes_to_json
-from rotator.cli.output import echo
+from rotator.cli.output import echo, is_terminal
 from rotator.core.customers.scheduled_settings import format_upcoming_changes
 from rotator.core.customers.settings import Customer
 from rotator.core.formatting import (
@@ -166,7 +166,8 @@ def _format_retiring_key(status: TargetStatus, retiring: RetiringKeyStatus, now:
         last_use += (
             f"{in_use_note if key.last_used_at > key.since and key.disabled_at is None else ''}."
         )
-    return f"{key.hash}, {progress.stage}{until}. {progress.why.meaning}{last_use}"
+    stage = progress.stage.label if is_terminal() else progress.stage
+    return f"{key.hash}, {stage}{until}. {progress.why.meaning}{last_use}"
 
 
 def _format_claim(claim: Claim, expires_at: datetime, now: datetime) -> str:

@@ -136,6 +136,13 @@ class TargetStatus:
         return ", ".join(f"{counts[stage]} {stage}" for stage in RetirementStage if counts[stage])
 
     @property
+    def labeled_old_key_summary(self) -> str:
+        """Like `old_key_summary`, but by the stages' labels, such as ``2 drain, 1 deleting``."""
+        counts = Counter(key.progress.stage.label for key in self.retiring)
+        labels = dict.fromkeys(stage.label for stage in RetirementStage)
+        return ", ".join(f"{counts[label]} {label}" for label in labels if counts[label])
+
+    @property
     def severity(self) -> Severity:
         """The severity of the target's state."""
         return SEVERITY_BY_STATE[self.state]

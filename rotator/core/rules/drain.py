@@ -44,6 +44,20 @@ class RetirementStage(StrEnum):
     ENABLED_BY_HAND = "enabled_by_hand"
     LEFT_BEHIND = "left_behind"
 
+    @property
+    def label(self) -> str:
+        """The stage's name on a terminal and on the status page. Scripts get the value."""
+        return _STAGE_LABELS.get(self, self.value)
+
+
+_STAGE_LABELS = {
+    RetirementStage.LOOK: "drain",  # The usage check is a step of the drain.
+    RetirementStage.DISABLE: "disabling",
+    RetirementStage.DELETE: "deleting",
+    RetirementStage.ENABLED_BY_HAND: "re-enabled",
+    RetirementStage.LEFT_BEHIND: "left behind",
+}
+
 
 class KeyState(StrEnum):
     """The state that a key should have at OpenRouter. `UNCHANGED` leaves the key as it is."""

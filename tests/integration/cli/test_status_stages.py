@@ -1,0 +1,27 @@
+"""`rotator status` labels the stages of old keys for people, but not for scripts."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from rotator.adapters.clock import SystemClock
+from rotator.cli.commands import status
+from tests.support.stand import CALM, Stand
+
+
+def test_only_a_terminal_shows_the_label_of_a_stage(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
+    stand.write(policy=CALM)
+    stand.call("run", "--once")
+    stand.call("rotate", "--all")
+    stand.times.shift += timedelta(days=4)
+    assert "1 look" in stand.call("status").stdout
+    monkeypatch.setattr(status, "is_terminal", lambda: True)
+    output = stand.call("status").stdout
+    assert "1 drain" in output
+    assert "Old keys: drain = still works until it is unused." in output
+    assert "look" not in output
