@@ -130,9 +130,13 @@ class AuditHistory:
         """
         ranges: list[tuple[Path, int]] = []
         for path in reversed(self.files):
-            size = path.stat().st_size if max_bytes < inf else 0
             if max_bytes <= 0 or (max_bytes < inf and path.suffix == ".gz"):
                 break
+            try:
+                size = path.stat().st_size if max_bytes < inf else 0
+            except OSError as error:  # for example, log rotation has just removed the file
+                self.unreadable_files[str(path)] = _describe_read_error(error)
+                continue
             ranges.append((path, int(max(0, size - max_bytes)) if size else 0))
             max_bytes -= size
         return ranges[::-1]

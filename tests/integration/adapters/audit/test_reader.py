@@ -124,3 +124,14 @@ def test_a_damaged_line_is_named_but_a_torn_last_line_is_not(path: Path, damage:
     found = open_audit_history(path, START)
     assert list(found.read_outcomes({"another-target"})) == []
     assert "not audit events" in found.unreadable_files[str(path)]
+
+
+def test_a_file_that_log_rotation_removes_is_reported_and_the_rest_is_read(path: Path) -> None:
+    lines = encode_trail(events(2), minutes=1).splitlines(keepends=True)
+    rotated = path.with_name("audit.jsonl.1")
+    rotated.write_bytes(lines[0])
+    path.write_bytes(lines[1])
+    history = open_audit_history(path, START)
+    rotated.unlink()
+    assert ops(history, max_bytes=10_000) == ["c1/disable"]
+    assert history.unreadable_files == {str(rotated): "No such file or directory"}
