@@ -13,6 +13,7 @@ from rotator.engine.context import ledger_document_name
 from rotator.engine.customers.store import roster_document_name
 from rotator.engine.storage.usage_reports import CURRENT_REPORT_NAME, spend_document_name
 from rotator.engine.storage.write_quota import WRITE_COUNT_DOCUMENT
+from rotator.wiring.credentials import on_demand_secret_sources
 
 READ_CAPABILITIES = ("read",)
 WRITE_CAPABILITIES = ("create", "read", "update")
@@ -210,6 +211,10 @@ def _iter_rules(config: Config, locate: Callable[[str], MountedPath]) -> Iterato
         yield VaultPolicyRule(
             locate(management_key.path).data, READ_CAPABILITIES, ("management key",)
         )
+    for setting, source in on_demand_secret_sources(config):
+        if source.vault is not None:
+            path = locate(source.vault.path).data
+            yield VaultPolicyRule(path, READ_CAPABILITIES, (setting,), needed_for_read_only=False)
     for path, capabilities in OWN_TOKEN_CAPABILITIES:
         yield VaultPolicyRule(path, capabilities, OWN_TOKEN_PURPOSE, needed_for_read_only=False)
     auth = config.require_vault().auth

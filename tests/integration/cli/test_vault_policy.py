@@ -327,3 +327,26 @@ def test_a_quotation_mark_in_a_path_is_escaped(stand: Stand) -> None:
     text = stand.write(["a"]).read_text()
     stand.path.write_text(text.replace('"secret/apps/a"', "'secret/apps/a\" {'"))
     assert 'path "secret/data/apps/a\\" {" {' in stand.call("vault-policy").stdout
+
+
+def test_the_policy_allows_reading_every_secret_that_is_referenced_in_vault(stand: Stand) -> None:
+    references = """
+[[hook]]
+on = "published"
+call = "http://127.0.0.1:9/hook"
+secret = { vault = "secret/ops/hook#value" }
+
+[notify]
+to = [{ vault = "secret/ops/notify#value" }]
+
+[http]
+listen = "127.0.0.1:9464"
+allowances = { vault = "secret/ops/allowances#value" }
+"""
+    stand.write(more=references)
+    result = stand.call("vault-policy")
+    assert result.exit_code == 0, result.output
+    rules = dict(LINE.findall(result.stdout))
+    for name in ("hook", "notify", "allowances"):
+        assert rules.get(f"secret/data/ops/{name}") == '"read"'
+    assert "secret/data/ops/" not in stand.call("vault-policy", "--read-only").stdout
