@@ -203,6 +203,8 @@ def _describe_timeline(
             f" until {format_time_until(progress.until, now)}" if progress.until is not None else ""
         )
         parts.append(
-            f"old key {retiring.key.hash[:8]} {progress.stage.label}{until}".replace("until in", "for")
+            f"old key {retiring.key.hash[:8]} {progress.stage.label}{until}".replace(
+                "until in", "for"
+            )
         )
     return ", ".join(parts)

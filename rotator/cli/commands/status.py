@@ -155,7 +155,11 @@ def _print_status_table(rows: list[StatusRow], now: datetime, *, show_all: bool)
 def _explain_stages(rows: list[StatusRow]) -> None:
     """On a terminal, explain the stages in the OLD column whose names do not speak for themselves."""
     labels = {key.progress.stage.label for row in rows for key in row.view.retiring}
-    meanings = [f"{stage.label} = {text}" for stage, text in _STAGE_MEANINGS.items() if stage.label in labels]
+    meanings = [
+        f"{stage.label} = {text}"
+        for stage, text in _STAGE_MEANINGS.items()
+        if stage.label in labels
+    ]
     if meanings and is_terminal():
         echo()
         echo(f"Old keys: {'; '.join(meanings)}.")

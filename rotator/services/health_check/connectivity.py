@@ -253,11 +253,15 @@ def _check_vault_token(runtime: Runtime) -> CheckResult:
     hints: list[str] = []
     auth = runtime.config.require_vault().auth
     if getattr(auth, "wrapped", False):
-        hints.append("this check used up the wrapped secret id: provide a new one before the next start")
+        hints.append(
+            "this check used up the wrapped secret id: provide a new one before the next start"
+        )
     if "root" in token.policies:
         detail += "; a daemon should not use a root token: see `rotator docs security`"
     if token.has_parent:
-        hints.append("the token is revoked when its parent token expires: for a service, use `vault token create -orphan`")
+        hints.append(
+            "the token is revoked when its parent token expires: for a service, use `vault token create -orphan`"
+        )
     if token.uses is not None:
         detail += f"; the token has only {token.uses} uses left, and each request takes one"
         hints.append("issue tokens with unlimited uses: set `token_num_uses=0` on the role")
