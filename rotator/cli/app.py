@@ -285,11 +285,25 @@ def _import_without_gc(name: str) -> ModuleType:
     if name not in sys.modules:
         gc.disable()
         try:
-            importlib.import_module(name)
+            # structlog imports these modules if it can. They cost 3 MiB, and only `rotator demo`
+            # needs them, and imports them later.
+            with _hide_module("rich.console"), _hide_module("rich.pretty"):
+                importlib.import_module(name)
             gc.freeze()
         finally:
             gc.enable()
     return sys.modules[name]
+
+
+@contextmanager
+def _hide_module(name: str) -> Iterator[None]:
+    """Make imports of a module fail during the block, unless the module is already imported."""
+    sys.modules.setdefault(name, None)  # type: ignore[arg-type]
+    try:
+        yield
+    finally:
+        if sys.modules.get(name) is None:
+            sys.modules.pop(name, None)
 
 
 class _CommandLineError(click.ClickException):
