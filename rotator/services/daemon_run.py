@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import cache, partial
 
+from rotator.adapters.allocator import limit_retained_memory
 from rotator.config import Config
 from rotator.daemon.loop import Daemon
 from rotator.daemon.notifications import NotificationLoop
@@ -45,6 +46,7 @@ def run_daemon(loader: ConfigLoader, caller: Caller) -> None:
     stop = threading.Event()
     # Catch signals before anything else, because an uncaught SIGHUP or SIGUSR1 ends the process.
     with SignalQueue() as signals:
+        limit_retained_memory()
         config = loader.load_at_start()
         for warning in config.warnings:
             _log.warning("%s", warning)
