@@ -35,6 +35,9 @@ _APPLICATION_ID = int.from_bytes(b"rota")
 
 _WAL_ATTEMPTS = 10
 
+_PAGE_CACHE_KIB = 256
+"""For each connection, instead of SQLite's 2 MiB. The operating system caches the file as well."""
+
 _SCHEMA = (
     """
     CREATE TABLE versions (
@@ -252,6 +255,7 @@ class Database:
             connection.execute("PRAGMA secure_delete = ON")
             # A commit must survive a power failure: rotator disables keys because of it.
             connection.execute("PRAGMA synchronous = FULL")
+            connection.execute(f"PRAGMA cache_size = -{_PAGE_CACHE_KIB}")
             has_schema = self._has_schema(connection, operation)
             # Also for an existing database, because a backup from `VACUUM INTO` has no log.
             _enable_write_ahead_log(connection)
