@@ -18,6 +18,7 @@ from rotator.core.customers.settings import (
     LimitIncrease,
 )
 from rotator.core.formatting import format_configured_limit
+from rotator.core.keys.interning import intern_value
 from rotator.core.target import (
     NEVER_RESETS,
     AccessState,
@@ -250,7 +251,10 @@ class Group:
     def build_target(self, name: str, customer: Customer) -> Target:
         """Build the target of the customer with the id `name`."""
         secret = SecretRef(self.secret.replace(CUSTOMER_PLACEHOLDER, name), self.field)
-        policy, key = self.resolve_policy(customer), self.resolve_key_settings(customer)
+        policy, key = (
+            self.resolve_policy(customer),
+            intern_value(self.resolve_key_settings(customer)),
+        )
         return Target(str(CustomerRef(self.name, name)), secret, policy, key, customer.access)
 
     def build_targets(self, roster: Roster) -> Iterator[Target]:

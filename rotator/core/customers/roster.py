@@ -21,6 +21,7 @@ from rotator.core.customers.settings import (
     LimitIncrease,
     encode_setting,
 )
+from rotator.core.keys.interning import EMPTY_MAPPING
 from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.secret_size import MAX_SECRET_BYTES, MAX_SECRET_ENTRIES, measure_json_bytes
 from rotator.core.target import NEVER_RESETS, AccessState
@@ -312,7 +313,7 @@ def _decode_customer(value: Any) -> Customer:
         stopped_at=stopped_at,
         limit_increase=increase,
         capped=value.get("bound") is True,
-        schedules=schedules,
+        schedules=schedules or EMPTY_MAPPING,
     )
 
 

@@ -42,6 +42,7 @@ from rotator.core.customers.settings import (
     validate_customer_id,
 )
 from rotator.core.formatting import format_exact_money
+from rotator.core.keys.interning import EMPTY_MAPPING
 from rotator.core.keys.model import MAX_LIMIT_USD
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.target import NEVER_RESETS, AccessState
@@ -335,7 +336,7 @@ def _apply_settings(
         **specified,
         **{setting: evaluate_schedule(setting, value, now) for setting, value in schedules.items()},
     }
-    customer = replace(customer, schedules=schedules)
+    customer = replace(customer, schedules=schedules or EMPTY_MAPPING)
     state = settings.get("state")
     if state is not None and state != customer.access:
         customer = replace(customer, access=parse_access(state), since=now)

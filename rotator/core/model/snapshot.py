@@ -302,7 +302,7 @@ class Snapshot:
     listing: TargetListing | None = None
     served_key_accepted: bool | None = None
     served_by_peers: Mapping[str, frozenset[str]] = field(default_factory=dict)
-    last_spending: Mapping[str, SpendingReading] = field(default_factory=dict)
+    last_spending: Mapping[str, SpendingReading] = field(default_factory=lambda: EMPTY_MAPPING)
     known_refs: Mapping[str, frozenset[SecretRef]] = field(default_factory=dict)
     unmanaged_refs: Mapping[str, tuple[UnmanagedRef, ...]] = field(default_factory=dict)
     source_files: Mapping[str, tuple[str, ...]] = field(default_factory=lambda: EMPTY_MAPPING)

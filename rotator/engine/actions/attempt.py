@@ -22,6 +22,7 @@ from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
 from rotator.core.keys.attachments import Attachment
+from rotator.core.keys.interning import EMPTY_MAPPING, intern_value
 from rotator.core.ledger.codec import encode_ledger
 from rotator.core.ledger.edits import (
     AcquireClaim,
@@ -453,8 +454,8 @@ class ActionAttempt:
             vault_now=max(snapshot.vault_now, observed_ledger.created_time or snapshot.vault_now),
             observed_ledger=observed_ledger,
             secret=secret,
-            lookups={},
-            version_digests={},
+            lookups=EMPTY_MAPPING,
+            version_digests=EMPTY_MAPPING,
             listing=listing,
             served_key_accepted=None,
         )
@@ -507,7 +508,9 @@ class ActionAttempt:
         if target.is_configured:
             # Stored so that old keys keep their waiting periods if the target is removed from the
             # configuration.
-            ledger = replace(ledger, policy=RetirementPolicy.from_policy(target.policy))
+            ledger = replace(
+                ledger, policy=intern_value(RetirementPolicy.from_policy(target.policy))
+            )
         if HookEvent.PUBLISHED not in self.snapshot.hook_events and ledger.served is not None:
             # Mark the key as announced, or adding a hook later would fire it for every existing
             # key.

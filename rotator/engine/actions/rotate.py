@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from rotator.core.keys.attachments import merge_attachments
+from rotator.core.keys.interning import intern_value
 from rotator.core.keys.model import (
     IssuedKey,
     NewKeySpec,
@@ -102,7 +103,7 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
     # Publish before recording. The promotion starts the old key's grace period, which must not run
     # while applications can still read only the old key.
     snapshot, candidate = _publish_key(attempt), attempt.candidate_key
-    claimed_at, digest = attempt.held_claim.started_at, candidate.secret.sha256()
+    claimed_at, digest = attempt.held_claim.started_at, intern_value(candidate.secret.sha256())
     served = build_served_key(snapshot, candidate.key, value_sha256=digest, claimed_at=claimed_at)
     served = replace(served, attached=attempt.attachments, unguarded=unguarded)
     served = replace(served, guardrail=resolve_configured_guardrail(attempt.snapshot))
@@ -513,7 +514,7 @@ def _confirm_publish(attempt: ActionAttempt, secret: SecretRef, written: Observe
         detail = f"{secret} version {current.version} does not read back as it was written"
         raise ActionFailedError(Reason.PUBLISH_UNKNOWN, detail)
     attempt.written_secret = replace(
-        written, value=ObservedValue(attempt.candidate_key.secret.sha256())
+        written, value=ObservedValue(intern_value(attempt.candidate_key.secret.sha256()))
     )
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from rotator.core.keys.installation import derive_copy_id
-from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.marker import KeyMarker, parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.core.model.snapshot import Snapshot, TargetListing
 from rotator.engine.context import Context
@@ -49,20 +49,26 @@ class AccountListing:
 
         Only keys with the id `installation` are grouped. Keys of its copies set `copy_created_at`.
         """
-        markers = {key.hash: marker for key in keys.values() if (marker := parse_marker(key.name))}
+        keys_by_target: dict[str, tuple[str, ...]] = {}
+        # Only the markers of other installations are kept, because 10,000 markers take 4 MiB.
+        markers: dict[str, KeyMarker] = {}
+        for key in keys.values():
+            if (marker := parse_marker(key.name)) is None:
+                continue
+            if marker.installation == installation:
+                keys_by_target[marker.target] = (*keys_by_target.get(marker.target, ()), key.hash)
+            else:
+                markers[key.hash] = marker
         installations = {(marker.installation, marker.instance) for marker in markers.values()}
         copy_ids = {
             installation_id
             for installation_id, instance in installations
             if installation_id == derive_copy_id(installation, instance)
         }
-        keys_by_target: dict[str, tuple[str, ...]] = {}
         copy_created_at: dict[str, datetime] = {}
         for key_hash, marker in markers.items():
             created_at = keys[key_hash].created_at
-            if marker.installation == installation:
-                keys_by_target[marker.target] = (*keys_by_target.get(marker.target, ()), key_hash)
-            elif marker.installation in copy_ids and created_at is not None:
+            if marker.installation in copy_ids and created_at is not None:
                 copy_created_at[marker.target] = max(
                     created_at, copy_created_at.get(marker.target, created_at)
                 )

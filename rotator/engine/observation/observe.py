@@ -331,7 +331,7 @@ def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
 def _get_last_spending(context: Context, ledger: Ledger | None) -> Mapping[str, SpendingReading]:
     """Return each key's latest known spending by hash, from the ledger or the cached usage."""
     if ledger is None:
-        return {}
+        return EMPTY_MAPPING
     readings = [(entry.hash, entry.spending) for entry in ledger.deleted]
     if (usage := context.fleet.usage.latest) is not None:
         key_usages = (
@@ -343,7 +343,7 @@ def _get_last_spending(context: Context, ledger: Ledger | None) -> Mapping[str, 
             if key_usage is not None
         ]
     known = [(key_hash, spent) for key_hash, spent in readings if spent is not None]
-    return dict(sorted(known, key=lambda item: item[1].seen_at))
+    return dict(sorted(known, key=lambda item: item[1].seen_at)) or EMPTY_MAPPING
 
 
 def _index_served_key(context: Context, snapshot: Snapshot) -> None:
@@ -595,7 +595,7 @@ def build_observed_secret(version: SecretVersion, secret: SecretRef) -> Observed
     text, value = version.fields.get_secret(secret.field), ObservedValue(None)
     if text is not None:
         key = text.extract_key()
-        digest = key.sha256()
+        digest = intern_value(key.sha256())  # The ledger that was just read has the same digest.
         value = ObservedValue(
             digest, len(key.extract_keys()) > 1, has_surrounding_text=digest != text.sha256()
         )
