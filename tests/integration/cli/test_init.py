@@ -347,8 +347,8 @@ def test_an_interrupted_search_keeps_its_results_and_can_be_resumed(
     _, said = process.communicate(timeout=240)
     assert process.returncode == 1, said
     assert [each.name for each in load(newcomer.file).targets] == ["000"]
-    assert "goes on there" in " ".join(newcomer.file.read_text().split())
-    (more,) = re.findall("`rotator --config (.+) init (--from .+)` goes on", said)
+    assert "not searched yet" in " ".join(newcomer.file.read_text().split())
+    (more,) = re.findall("To resume, run `rotator --config (.+) init (--from .+?)`", said)
     vault.sealed = False
     newcomer.file = Path(more[0])
     result = newcomer.call(*more[1].split())
