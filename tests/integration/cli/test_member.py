@@ -323,8 +323,8 @@ def test_the_horizon_shows_days_that_exceed_the_write_quota(stand: Stand) -> Non
     assert "days over the quota" in shown
 
 
-def test_a_customer_id_without_its_group_suggests_the_full_name(stand: Stand) -> None:
-    assert "customers/acme" in stand.call("status", "acme").output
+def test_an_unknown_name_points_to_the_customer_list(stand: Stand) -> None:
+    assert "`rotator customer list`" in stand.call("status", "acme").output
     assert "it is a group" in stand.call("rotate", "customers").output
     added = stand.call("member", "add", "acme", "--limit", "60/month").stdout
     assert "state active, limit $60, limit reset monthly" in " ".join(added.split())

@@ -311,7 +311,7 @@ def test_closed_standard_input_is_read_as_empty(stand: Stand) -> None:
 
 def test_the_main_help_lists_each_command_once_without_truncating_its_summary() -> None:
     shown = CliRunner().invoke(cli, ["--help"], terminal_width=80).stdout
-    listed = shown.partition("Set up and run:")[2]
+    listed = shown.partition("Learn:")[2]
     names = re.findall(r"^  (\S+) +\S.*\.$", listed, re.MULTILINE)
     assert names == list(COMMANDS)
     assert "..." not in listed

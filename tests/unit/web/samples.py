@@ -84,7 +84,12 @@ class Sample:
         sha256, targets = digest("configuration"), tuple(self.made.values())
         backend = SimpleNamespace(title="Vault")
         config = SimpleNamespace(
-            instance=instance, sha256=sha256, targets=targets, daemon=daemon, backend=backend
+            instance=instance,
+            sha256=sha256,
+            targets=targets,
+            daemon=daemon,
+            backend=backend,
+            store=None,
         )
         registry, watchdog, rate_limiter = (
             TargetRegistry(targets),

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from rotator.core.keys.model import IssuedKey
@@ -213,12 +213,21 @@ def test_after_any_events_the_planner_converges_and_the_ledger_matches_the_secre
 
 @calm
 @given(events)
-def test_after_any_events_the_ledger_tracks_every_key_that_rotator_created(
+@example(
+    [
+        Event("die rotating", HOUR, 2, listing=False),
+        Event("restore ledger", timedelta(seconds=1), 1, listing=False),
+    ]
+)
+def test_after_any_events_the_ledger_tracks_or_reports_every_key_that_rotator_created(
     story: list[Event],
 ) -> None:
     world = lived(story)
     assert world.ledger is not None
-    forgotten = [each for each in own_keys(world) if not world.ledger.tracks_key(each.hash)]
+    untracked = {key.hash for key in own_keys(world) if not world.ledger.tracks_key(key.hash)}
+    # A key that is newer than a restored ledger may be a copy's, so it is reported instead.
+    was_restored = any(event.what == "restore ledger" for event in story)
+    forgotten = untracked - set(world.ledger.unexplained if was_restored else ())
     assert not forgotten
 
 
