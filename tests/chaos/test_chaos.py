@@ -56,6 +56,7 @@ def test_no_call_fails_and_no_key_is_orphaned_when_two_daemons_share_the_embedde
 
 
 @pytest.mark.parametrize("number", side_by_side())
+@pytest.mark.full
 def test_no_call_fails_and_no_target_stalls_while_an_earlier_release_runs_too(
     vault_binary: Path, tmp_path: Path, released: Callable[[int], Path], number: int
 ) -> None:

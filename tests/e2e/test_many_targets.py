@@ -22,6 +22,7 @@ MIN_ROTATIONS = 6 if FULL else 1
 
 
 @pytest.mark.timeout(2 * SECONDS + 3 * WAIT + 60)
+@pytest.mark.full
 def test_targets_rotate_under_load_without_failed_calls_orphaned_keys_or_excess_requests(
     make_installation: Callable[..., Installation], sandbox: SandboxProcess, real_vault: VaultServer
 ) -> None:

@@ -336,6 +336,7 @@ def test_a_corrupted_path_returns_500_as_in_the_real_vault(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_standby_redirects_as_in_the_real_vault(
     sandbox: Sandbox, vault_binary: Path, tmp_path: Path
 ) -> None:

@@ -23,5 +23,6 @@ def test_each_customers_access_matches_the_latest_instruction() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_each_customers_access_matches_the_latest_instruction_for_many_more_seeds() -> None:
     _live(range(10, 1040 if FULL else 160))

@@ -99,6 +99,7 @@ def compare(sim: Simulation) -> str:
     return "red" if refused else "well"
 
 
+@pytest.mark.full
 def test_the_check_fails_exactly_if_an_application_is_rejected() -> None:
     found: Counter[str] = Counter()
     for seed in range(1, LIVES + 1):

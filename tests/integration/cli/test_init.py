@@ -413,6 +413,7 @@ path "TWO/data/*" { capabilities = ["read", "update"] }
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
     tmp_path: Path, real_vault: VaultServer
 ) -> None:

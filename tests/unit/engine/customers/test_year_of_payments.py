@@ -161,6 +161,7 @@ class Till(Shop):
 
 @pytest.mark.slow
 @pytest.mark.timeout(7200 if CUSTOMERS < 100 else 0)
+@pytest.mark.full
 def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
     shop = Till(seed=int(os.environ.get("ROTATOR_SEED", "1")))
     year = shop.year
