@@ -66,7 +66,7 @@ test-slow: tools  ## run the end-to-end tests and a seeded sample of the exhaust
 test-deployment: tools  ## test the image, Kubernetes, systemd and the status page (needs root on Debian)
 	@$(BIN)/python -m tests.support.programs kubernetes actionlint
 	@tests/deployment/install
-	$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder tests/deployment tests/e2e/browser $(ARGS)
+	$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder -m "not full" tests/deployment tests/e2e/browser $(ARGS)
 
 test-full: tools  ## run everything but the deployment tests, with whole tables, chaos and all releases
 	ROTATOR_TEST_FULL=1 $(PYTEST) $(ARGS)

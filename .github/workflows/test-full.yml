@@ -27,3 +27,24 @@ jobs:
       - run: xargs make <<< "$TARGET"
         env:
           TARGET: ${{ matrix.target }}
+
+  deployment:
+    name: the longest deployment tests
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    permissions:
+      contents: read
+    # The tests of systemd, containers and Kubernetes need root on Debian, and namespaces of their own.
+    container:
+      image: docker.io/library/debian:12
+      options: --privileged
+    steps:
+      - name: Tools
+        run: |
+          apt-get update
+          apt-get install --yes --no-install-recommends ca-certificates curl git jq make procps python3-venv
+      - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6.0.1
+        with:
+          fetch-depth: 0 # tests run the programs of earlier releases
+          persist-credentials: false
+      - run: make test-deployment ARGS="-m full"

@@ -45,6 +45,7 @@ def test_an_upgrade_finishes_every_stage_without_a_failed_application_call(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", side_by_side(set(COMMITS) - {1}))
+@pytest.mark.full
 def test_a_downgrade_finishes_every_stage_without_a_failed_application_call(
     stand: Stand, released: Released, release: int
 ) -> None:

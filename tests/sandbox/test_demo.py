@@ -69,6 +69,7 @@ def processes() -> Iterator[list[subprocess.Popen[Any]]]:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_on_a_terminal_of_80_columns_every_frame_fits(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:

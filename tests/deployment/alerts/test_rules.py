@@ -232,6 +232,7 @@ def test_an_alert_fires_when_it_should_and_not_earlier(case: Case, tmp_path: Pat
 
 
 @pytest.mark.parametrize("name", list(QUIET))
+@pytest.mark.full
 def test_no_alert_fires_when_nothing_is_wrong(name: str, tmp_path: Path) -> None:
     checks = [check(alert, 5000, []) for alert in rules()]
     assert (

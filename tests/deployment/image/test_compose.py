@@ -76,6 +76,7 @@ def test_the_compose_file_pins_vault_drops_capabilities_and_publishes_only_on_lo
     assert all(port.startswith("127.0.0.1:") for port in published)
 
 
+@pytest.mark.full
 def test_the_guide_s_commands_start_the_compose_demo_and_rotate_its_keys(shell: GuideShell) -> None:
     up, look, end = (block for block in blocks("install-container.md") if "docker compose" in block)
     shell.run_block(up)

@@ -114,6 +114,7 @@ def test_the_bill_of_materials_is_valid_and_names_what_the_lock_pins(image: str)
     assert [each["name"] for each in document["components"] if not each.get("licenses")] == []
 
 
+@pytest.mark.full
 def test_a_second_build_from_the_same_source_is_the_same_image(
     inspected: dict[str, Any], context: Path, tmp_path: Path
 ) -> None:

@@ -135,11 +135,13 @@ def moved(
         yield Moved(it, before, after, application.report())
 
 
+@pytest.mark.full
 def test_no_call_of_the_application_fails(moved: Moved) -> None:
     assert moved.seen.failures == ()
     assert moved.seen.counts_for(APPLICATION.name)[0] > 0
 
 
+@pytest.mark.full
 def test_the_new_pod_continues_with_the_keys_of_the_old_pod(moved: Moved) -> None:
     assert moved.before["retiring"], "the first release has rotated, and the old key still works"
     assert moved.after["served"]["hash"] == moved.before["served"]["hash"]
@@ -147,12 +149,14 @@ def test_the_new_pod_continues_with_the_keys_of_the_old_pod(moved: Moved) -> Non
     assert hashes[0] == hashes[1]
 
 
+@pytest.mark.full
 def test_the_new_pod_can_rotate_with_the_vault_role_of_the_first_release(moved: Moved) -> None:
     before = moved.now.served()
     moved.now.node.exec_in_pod(0, "rotator", "rotate", "billing-api")
     assert moved.now.served() != before
 
 
+@pytest.mark.full
 def test_helm_manages_all_of_rotator_s_objects_and_unrelated_objects_remain(moved: Moved) -> None:
     cluster = moved.now.cluster
     kinds = cluster.kubectl("api-resources", "--namespaced", "--verbs=list", "--output=name")

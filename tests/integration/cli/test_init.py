@@ -320,6 +320,7 @@ def elsewhere(newcomer: Newcomer) -> dict[str, str]:
 
 @pytest.mark.parametrize("how", ["vault is gone", "Ctrl-C"])
 @pytest.mark.slow
+@pytest.mark.full
 def test_an_interrupted_search_keeps_its_results_and_can_be_resumed(
     newcomer: Newcomer, how: str
 ) -> None:
