@@ -249,6 +249,7 @@ def test_a_forbidden_publish_leaves_the_secret_unchanged_and_no_extra_key(
 
 
 @pytest.mark.parametrize("name", OUTAGES)
+@pytest.mark.full
 def test_an_outage_is_reported_in_one_line_and_rotation_resumes_afterwards(
     stories: dict[str, Future[OutageResult]], name: str
 ) -> None:

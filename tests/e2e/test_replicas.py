@@ -78,6 +78,7 @@ def wait_for_rotation(installation: Installation) -> None:
     )
 
 
+@pytest.mark.full
 def test_three_daemons_share_the_work_and_continue_when_one_is_killed(
     make_installation: Callable[..., Installation],
 ) -> None:

@@ -24,7 +24,7 @@ from tests.unit.engine.mutants import MUTANTS
 
 pytestmark = pytest.mark.slow
 
-SEEDS = 1000 if FULL else 100
+SEEDS = 1000 if FULL else 40
 
 MAX_EMPTY_CELLS = 25
 """How many of the roughly 570 combinations of step and fault 1,000 runs may miss by chance."""

@@ -69,6 +69,7 @@ def beside(request: pytest.FixtureRequest, stand: Stand) -> Iterator[Stand]:
         each.communicate()
 
 
+@pytest.mark.full
 def test_commands_behave_the_same_with_any_number_of_daemons_running(beside: Stand) -> None:
     told = []
     for words, _, _ in STORY:

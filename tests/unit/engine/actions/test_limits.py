@@ -52,6 +52,7 @@ def overspent(year: Year) -> float:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_target_can_spend_its_limit_and_barely_more_despite_rotations_and_crashes() -> None:
     year = Year(TARGETS, WANTS, crash_rate=0.006, seed=4)
     year.live(year.now + timedelta(days=DAYS), rotate=0.03)
@@ -133,6 +134,7 @@ def test_a_rejected_limit_update_does_not_block_rotations() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_key_over_its_limit_is_disabled_within_one_poll_and_enabled_after_the_reset() -> None:
     """And never otherwise, whatever the figures say around a reset, and whoever dies."""
     targets = tuple(

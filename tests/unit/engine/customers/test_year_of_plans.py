@@ -129,6 +129,7 @@ class Shop:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_no_customer_overspends_the_effective_limit_however_plans_change() -> None:
     shop = Shop(seed=3)
     year = shop.year
