@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import json
+from datetime import timedelta
 
 import pytest
 
-from tests.support.stand import eventually
+# The periods are long and the clock is simulated. With periods of milliseconds, a slow run would
+# take two readings by itself, and would rightly find that nothing was spent between them.
+POLICY = 'every = "30d"\ngrace = "1h"\ndrain = { quiet_for = "10m", deadline = "1d" }'
+CRON_INTERVAL = timedelta(minutes=30)
 
-POLICY = 'every = "30d"\ngrace = "10ms"\ndrain = { quiet_for = "10ms", deadline = "1d" }'
 
-
-@pytest.mark.slow
+@pytest.mark.usefixtures("instant_sleep")
 def test_run_once_keeps_an_old_key_until_its_spending_stops(stand):
     account = stand.sandbox.account
     stand.write(["app"], POLICY)
@@ -19,20 +20,19 @@ def test_run_once_keeps_an_old_key_until_its_spending_stops(stand):
     old = stand.served("app")
     account.spend(old, 0.01)
     account.deviations.last_used_at_frozen = True
-    stand.call("rotate", "app")
-    readings = set()
+    stand.times.shift += timedelta(minutes=1)
+    assert stand.call("rotate", "app").exit_code == 0
 
-    def spend_and_run():
+    def run_from_cron():
+        stand.times.shift += CRON_INTERVAL
+        result = stand.call("run", "--once")
+        assert result.exit_code == 0, result.output
+
+    for _ in range(8):  # four hours, which is well past the grace period
         account.spend(old, 0.01)
-        stand.call("run", "--once")
+        run_from_cron()
         assert account.works(old)
-        (target,) = json.loads(stand.call("status", "app", "--json").stdout)["targets"]
-        readings.add(target["retiring"][0]["until"])
-        return len(readings) > 2
 
-    def run():
-        stand.call("run", "--once")
-        return not account.works(old)
-
-    eventually(spend_and_run, "several readings after the grace period")
-    eventually(run, "the old key is disabled")
+    for _ in range(4):  # late spending requires the grace period plus `quiet_for` again
+        run_from_cron()
+    assert not account.works(old)
