@@ -119,9 +119,9 @@ def run_chaos(
         log(f"{store}, {options.targets} targets; evidence in {folder}")
         _run_actors(testbed, options, outcome, log)
         log("no more faults: waiting until all targets are idle")
-        began = time.monotonic()
+        started = time.monotonic()
         outcome.problems += invariants.run_until_idle(testbed, IDLE_WITHIN)
-        outcome.stats["seconds until idle"] = round(time.monotonic() - began)
+        outcome.stats["seconds until idle"] = round(time.monotonic() - started)
         testbed.consumers.stop()
         testbed.watcher.stop.set()
         _check_invariants(testbed, outcome)
@@ -137,7 +137,7 @@ def _run_actors(
     stop = threading.Event()
     daemons, operator, *injectors = _actors(testbed, options, stop)
     actors = (daemons, *injectors, operator)
-    began = time.monotonic()
+    started = time.monotonic()
     daemons.thread.start()
     try:
         served = lambda: testbed.all_targets_served() or daemons.problems  # noqa: E731
@@ -150,7 +150,7 @@ def _run_actors(
         deadline = time.monotonic() + options.seconds * MAX_EXTENSION
         while not any(actor.error for actor in actors):
             stats = sum((actor.count for actor in actors), testbed.stats())
-            elapsed = time.monotonic() - began
+            elapsed = time.monotonic() - started
             log(_format_progress(testbed, stats, elapsed))
             if elapsed >= options.seconds and (
                 not options.shortfalls(stats) or time.monotonic() > deadline

@@ -115,8 +115,8 @@ class Program:
 
     def do(self, *commands: str) -> None:
         """Run commands concurrently, and assert that each succeeds."""
-        for done in wait_for_all([self.start(*command.split()) for command in commands]):
-            assert done.returncode == 0, f"{done.args}: {done.stdout}{done.stderr}"
+        for result in wait_for_all([self.start(*command.split()) for command in commands]):
+            assert result.returncode == 0, f"{result.args}: {result.stdout}{result.stderr}"
 
     def stages(self) -> dict[str, str]:
         """Return what `status` reports, in the format of `STAGES`."""

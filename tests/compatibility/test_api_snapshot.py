@@ -35,11 +35,11 @@ From release 2 on, nothing is renamed or removed: keep the old name next to the 
 
 def printed(stand: Stand) -> dict[str, set[str]]:
     """Return the fields that the documents of each command really have."""
-    found: dict[str, set[str]] = {}
+    fields_by_command: dict[str, set[str]] = {}
 
     def ask(command: str, *words: str) -> None:
-        told = stand.call(*command.split(), *words, "--json").stdout.splitlines()
-        found.setdefault(command, set()).update(fields(json.loads(told[-1])))
+        stdout_lines = stand.call(*command.split(), *words, "--json").stdout.splitlines()
+        fields_by_command.setdefault(command, set()).update(fields(json.loads(stdout_lines[-1])))
 
     restore(stand, "2", "newer")
     stand.sandbox.vault.write("rotator/targets/newer", {"schema": 99})
@@ -57,29 +57,29 @@ def printed(stand: Stand) -> dict[str, set[str]]:
     for command in ("member list", "spend", "keys", "check", "vault-policy", "history"):
         ask(command)
     leaked = stand.run("leaked", "--yes", "--json", given=stand.value())
-    found["leaked"] = set(fields(json.loads(leaked.stdout)))
+    fields_by_command["leaked"] = set(fields(json.loads(leaked.stdout)))
     # The demo takes too long to run here. test_installed_package.py checks its real output.
     demo = DemoResult([TargetCounts("app", 0, 0, 0, 0, 0)], 0, True, 0, None, [])
-    found["demo"] = set(fields(demo.to_json()))
+    fields_by_command["demo"] = set(fields(demo.to_json()))
     lines = stand.audit.read_text().splitlines(keepends=True)
-    begun = max(number for number, line in enumerate(lines) if '"phase":"intent"' in line)
-    del lines[begun + 2 :], lines[3]  # one is gone, one intent is open
+    last_intent = max(number for number, line in enumerate(lines) if '"phase":"intent"' in line)
+    del lines[last_intent + 2 :], lines[3]  # one is gone, one intent is open
     stand.audit.write_text("".join(lines)[:-20])  # the last line is torn
     ask("audit verify", str(stand.audit))
     stand.sandbox.faults.add(Fault(kind=FaultKind.CUT, method="POST"))  # so that a key may remain
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ProbeCallRunner, "sleep", lambda *_: None)
         ask("selftest", "--yes")
-    return found
+    return fields_by_command
 
 
 def missing(before: Any, now: Any, place: str) -> Iterator[str]:
     """Yield the entries of an earlier snapshot that a later one lacks."""
-    for each in before:
-        if each not in now:
-            yield f"{place}: {each}"
+    for entry in before:
+        if entry not in now:
+            yield f"{place}: {entry}"
         elif isinstance(before, dict):
-            yield from missing(before[each], now[each], f"{place}: {each}")
+            yield from missing(before[entry], now[entry], f"{place}: {entry}")
 
 
 def test_the_public_interface_of_every_release_still_exists(stand: Stand) -> None:
@@ -89,8 +89,10 @@ def test_the_public_interface_of_every_release_still_exists(stand: Stand) -> Non
         **RECORDS,
         "docs/json-samples.json": {"json": shown["json"]},
     }  # the next release's record
-    gone = [each for name in records for each in missing(records[name], today, name)]
-    broken = [each for each in gone if not each.startswith(tuple(GONE_ON_PURPOSE))]
+    gone = [entry for name in records for entry in missing(records[name], today, name)]
+    broken = [entry for entry in gone if not entry.startswith(tuple(GONE_ON_PURPOSE))]
     assert not broken, "\n".join(["these have what is missing in today's program:", *broken])
-    back = [each for each in GONE_ON_PURPOSE if not any(it.startswith(each) for it in gone)]
+    back = [
+        prefix for prefix in GONE_ON_PURPOSE if not any(entry.startswith(prefix) for entry in gone)
+    ]
     assert not back, f"nothing of this is missing, so take it off the list: {back}"

@@ -30,8 +30,8 @@ def test_after_an_upgrade_an_application_with_an_expiring_key_always_has_a_worki
     life: timedelta,
 ) -> None:
     give(stand, life)
-    done = Program(stand, released(release)).run("run", "--once")
-    assert done.returncode == 0, done.stderr
+    result = Program(stand, released(release)).run("run", "--once")
+    assert result.returncode == 0, result.stderr
     promised = release == 3 and life == 20 * DAY
     assert (PROMISED in asked(stand, code=0, state="ok")) is promised
     for _ in range(2 * life // STEP):

@@ -22,9 +22,9 @@ def test_release_4_replaces_a_leaked_key_and_this_version_restores_its_policy(
     output(stand, "rotate", "app")
     leaked = newest(stand)["hash"]
 
-    done = Program(stand, released(4)).run("rotate", "app", "--compromised", "--yes")
+    result = Program(stand, released(4)).run("rotate", "app", "--compromised", "--yes")
 
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr
     assert not account.works(leaked)
     replacement = newest(stand)["hash"]
     assert account.works(replacement)

@@ -26,7 +26,7 @@ def test_an_earlier_release_keeps_scheduled_settings_and_gives_new_customers_wit
     today.do("run --once")
     vault.write("customers", {"acme": TRIAL, "beta": TRIAL, "gamma": {"state": "active"}})
     earlier.run("run", "--once")
-    assert {each["name"].split("/")[-2] for each in stand.issued().values()} == {"acme", "gamma"}
+    assert {key["name"].split("/")[-2] for key in stand.issued().values()} == {"acme", "gamma"}
     today.do("run --once")
     members = stand.document("member", "list")["members"]
-    assert [each["name"] for each in members if each["next"]] == ["acme", "beta"]
+    assert [customer["name"] for customer in members if customer["next"]] == ["acme", "beta"]

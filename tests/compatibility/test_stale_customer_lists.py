@@ -21,7 +21,7 @@ CHANGES = ("member suspend acme", "member end beta")
 
 def off(stand: Stand) -> set[str]:
     """Return the customers whose keys are disabled."""
-    return {each["name"].split("/")[-2] for each in stand.issued().values() if each["disabled"]}
+    return {key["name"].split("/")[-2] for key in stand.issued().values() if key["disabled"]}
 
 
 @pytest.mark.parametrize("release", [2, 3])

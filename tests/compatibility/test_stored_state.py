@@ -62,7 +62,7 @@ def objects(value: Any, place: str = "") -> Iterator[tuple[str, ...]]:
 
 
 KNOWN_TO_RELEASE_2 = {
-    each for ledger in documents("2", "targets/").values() for each in objects(ledger)
+    node for ledger in documents("2", "targets/").values() for node in objects(ledger)
 }
 """Release 2 refuses a ledger if an object has one field more or less."""
 
@@ -111,8 +111,8 @@ def test_documents_from_release_2_on_are_unchanged_by_a_round_trip(file: str) ->
 def test_an_audit_trail_can_be_continued_and_verified(stand: Stand, name: str) -> None:
     shutil.copy(FIXTURES / name, stand.audit)
     before = stand.audit.stat().st_size
-    done = stand.call("run", "--once")
-    assert done.exit_code == 0, done.output
+    result = stand.call("run", "--once")
+    assert result.exit_code == 0, result.output
     assert stand.audit.stat().st_size > before
     verified = stand.call("audit", "verify", str(stand.audit))
     assert verified.exit_code == 0, verified.output
@@ -129,10 +129,10 @@ def test_this_version_continues_with_the_state_of_each_release(stand: Stand, rel
     result = stand.call("run", "--once", "--json")
     # The secrets were not recorded, so some targets fail (1) or need attention (3).
     assert result.exit_code in (1, 3), result.output
-    found = {target["name"]: target["state"] for target in json.loads(result.stdout)["targets"]}
-    assert found.keys() >= {*targets, "new"}
-    assert found["new"] == "ok"
-    assert TargetState.UNREADABLE not in found.values()
+    states = {target["name"]: target["state"] for target in json.loads(result.stdout)["targets"]}
+    assert states.keys() >= {*targets, "new"}
+    assert states["new"] == "ok"
+    assert TargetState.UNREADABLE not in states.values()
     installation = documents(release)["installation"]["id"]
     assert f"/{installation}/new/" in stand.issued()[stand.served("new")]["name"]
 
@@ -141,8 +141,8 @@ def test_customers_of_release_2_keep_their_settings_and_can_be_changed(stand: St
     restore(stand, "2")
 
     def members() -> dict[str, tuple[str, float]]:
-        found = stand.document("member", "list")["members"]
-        return {each["name"]: (each["state"], each["limit"]) for each in found}
+        customers = stand.document("member", "list")["members"]
+        return {customer["name"]: (customer["state"], customer["limit"]) for customer in customers}
 
     assert members().items() >= {"acme": ("active", 50.0), "globex": ("suspended", None)}.items()
     assert stand.document("member", "set", "acme", "--limit", "60")["result"] == "done"
@@ -161,9 +161,14 @@ def test_an_existing_customer_keeps_a_limit_above_the_current_max_limit(file: st
     for settings in had:
         kept = {"limit": None, "limit_reset": None} | settings
         members = {
-            name: replace(each, plan=None, **kept) for name, each in roster.customers.items()
+            name: replace(customer, plan=None, **kept)
+            for name, customer in roster.customers.items()
         }
-        fields = {name: {"state": str(each.access), **settings} for name, each in members.items()}
+        fields = {
+            name: {"state": str(customer.access), **settings} for name, customer in members.items()
+        }
         now = sync_roster(group, replace(roster, customers=members), fields, NOW)
-        sent = [(each.key.limit, each.key.limit_reset) for each in group.build_targets(now.roster)]
+        sent = [
+            (target.key.limit, target.key.limit_reset) for target in group.build_targets(now.roster)
+        ]
         assert sent == [(kept["limit"], kept["limit_reset"])] * len(members)

@@ -95,8 +95,8 @@ def test_release_2_reports_and_skips_a_ledger_with_an_unknown_field_and_rotates_
     newer = ledgers()["newer"] | {"something": "new"}
     stand.sandbox.vault.write("rotator/targets/newer", newer)
     before = stand.served("newer"), stand.served("other")
-    done = Program(stand, released(2)).run("rotate", "--all", "--json")
-    results = {each["name"]: each["result"] for each in json.loads(done.stdout)["targets"]}
+    result = Program(stand, released(2)).run("rotate", "--all", "--json")
+    results = {target["name"]: target["result"] for target in json.loads(result.stdout)["targets"]}
     assert results == {"newer": "attention", "other": "rotated"}
     assert ledgers()["newer"] == newer
     assert stand.served("newer") == before[0]
@@ -116,7 +116,7 @@ def test_after_the_upgrade_a_key_with_text_around_it_is_rotated_and_the_text_sta
     today = Program(stand)
     today.do("run --once")
     states = json.loads(today.run("status", "--json").stdout)["targets"]
-    assert {each["name"]: each["state"] for each in states} == dict.fromkeys(names, "ok")
+    assert {target["name"]: target["state"] for target in states} == dict.fromkeys(names, "ok")
     assert (stand.value("alone"), inside in stand.value("wrapped")) == (alone, True)
     today.do("rotate alone", "rotate wrapped")
     new = json.loads(stand.value("wrapped"))["key"]

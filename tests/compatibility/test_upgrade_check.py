@@ -13,8 +13,8 @@ from tests.support.stand import CALM, Stand
 
 
 def told(stand: Stand) -> list[str]:
-    found = stand.document("check")["checks"]
-    return [each["detail"] for each in found if each["name"] == "upgrade"]
+    checks = stand.document("check")["checks"]
+    return [check["detail"] for check in checks if check["name"] == "upgrade"]
 
 
 @pytest.mark.parametrize(

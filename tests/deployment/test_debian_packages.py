@@ -9,8 +9,8 @@ HERE = Path(__file__).parent
 
 
 def test_every_listed_package_is_installed_and_a_second_run_installs_nothing() -> None:
-    ran = subprocess.run([HERE / "install"], capture_output=True, text=True, check=True)
-    assert ran.stdout == "==> every Debian package is installed\n"
+    result = subprocess.run([HERE / "install"], capture_output=True, text=True, check=True)
+    assert result.stdout == "==> every Debian package is installed\n"
     listed = [
         line
         for line in (HERE / "packages").read_text(encoding="utf-8").splitlines()

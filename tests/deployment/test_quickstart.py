@@ -57,9 +57,9 @@ def test_the_quickstart_leads_from_an_empty_directory_to_a_first_key(
         configure=configure.replace("rotator init ", here, 1),
         rotate=rotate,
     )
-    told = _run_in_namespace(script, home, {**environment, "HOME": str(home)})
-    assert "sk-or-v1-" in told  # what the service reads
-    assert "1 target: 1 ok" in told
+    output = _run_in_namespace(script, home, {**environment, "HOME": str(home)})
+    assert "sk-or-v1-" in output  # what the service reads
+    assert "1 target: 1 ok" in output
 
 
 def test_rotator_can_be_tried_without_an_account(tmp_path: Path) -> None:
@@ -68,18 +68,18 @@ def test_rotator_can_be_tried_without_an_account(tmp_path: Path) -> None:
     # In a subshell, so that the daemon is job 1, as it is in the reader's second terminal.
     serve = f'export PATH="{EXECUTABLE.parent}:$PATH"\n({first.strip()} &)'
     ready = "until [ -f try-out/config.toml ]; do sleep 0.1; done"
-    told = _run_in_namespace(
+    output = _run_in_namespace(
         f"set -euo pipefail\nip link set lo up\n{serve}\n{ready}\n{second}", tmp_path
     )
-    assert "billing-api" in told
-    assert "rolled back by " in told  # `rotator history`
+    assert "billing-api" in output
+    assert "rolled back by " in output  # `rotator history`
 
 
 def _run_in_namespace(
     script: str, where: Path, environment: Mapping[str, str] | None = None
 ) -> str:
     """Run a script in its own network namespace, where ports are free; return its output."""
-    done = subprocess.run(
+    result = subprocess.run(
         ["unshare", "--net", "--pid", "--fork", "--kill-child", "bash", "-c", script],
         cwd=where,
         env=environment,
@@ -89,5 +89,5 @@ def _run_in_namespace(
         check=False,
         timeout=240,
     )
-    assert done.returncode == 0, done.stdout
-    return done.stdout
+    assert result.returncode == 0, result.stdout
+    return result.stdout

@@ -22,8 +22,8 @@ COPY = 'git ls-files -coz --exclude-standard | tar -c --null -T - | tar -x -C "$
 
 def test_actionlint_finds_nothing_in_the_workflows() -> None:
     workflows = sorted((ROOT / ".github/workflows").glob("*.yml"))
-    done = run_program([find_program("actionlint"), *map(str, workflows)], cwd=Path("/"))
-    assert (len(workflows), done.stdout) == (4, "")
+    result = run_program([find_program("actionlint"), *map(str, workflows)], cwd=Path("/"))
+    assert (len(workflows), result.stdout) == (4, "")
 
 
 def test_each_action_is_pinned_to_a_commit() -> None:
@@ -79,13 +79,13 @@ def test_make_release_tags_a_version_and_records_its_api_snapshot(checkout: Path
 
 def test_make_dist_builds_the_wheel_chart_and_notes_of_a_tagged_version(checkout: Path) -> None:
     programs = find_program("helm").parent
-    found = {"PATH": f"{programs}:{os.environ['PATH']}", "GITHUB_REF_NAME": "v9.8.7"}
-    wrong = make(checkout, "dist", f"IMAGE={IMAGE}", **found)
+    variables = {"PATH": f"{programs}:{os.environ['PATH']}", "GITHUB_REF_NAME": "v9.8.7"}
+    wrong = make(checkout, "dist", f"IMAGE={IMAGE}", **variables)
     assert "but rotator/__init__.py says" in wrong.stderr
     released = make(checkout, "release", "VERSION=9.8.7")
     assert released.returncode == 0, released.stderr
 
-    built = make(checkout, "dist", f"IMAGE={IMAGE}", **found)
+    built = make(checkout, "dist", f"IMAGE={IMAGE}", **variables)
     assert built.returncode == 0, built.stderr
     dist = checkout / "dist"
     assert {path.name for path in dist.iterdir()} == {"python", "rotator-9.8.7.tgz", "notes.md"}

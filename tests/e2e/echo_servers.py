@@ -177,8 +177,8 @@ class EchoInterceptor:
     def _with_real_key(self, request: Request) -> Request:
         """Replace a disguised bearer token with the key that the sandbox knows."""
         bearer = request.bearer
-        ours, theirs = self.management_key
-        real = theirs if bearer == ours else self._real_keys.get(bearer or "")
+        valid_key, theirs = self.management_key
+        real = theirs if bearer == valid_key else self._real_keys.get(bearer or "")
         if real is None:
             return request
         return replace(request, headers=request.headers | {"authorization": f"Bearer {real}"})

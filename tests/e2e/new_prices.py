@@ -246,12 +246,12 @@ class PlanLimitScenario:
         self.plans = shop.sign_up()
         self.current.configure(self.limits)
         self.release_2.configure({})
-        began = time.monotonic()
+        started = time.monotonic()
         self.daemon = self.current.start("run")
         eventually(
             lambda: shop.served() >= options.customers, "first keys", options.timeout, pause=1
         )
-        self.log_duration("first keys", len(self.plans), time.monotonic() - began)
+        self.log_duration("first keys", len(self.plans), time.monotonic() - started)
         self.spend()
         self.start_release_2()
         self.raise_limit()
@@ -294,7 +294,7 @@ class PlanLimitScenario:
 
         A customer who signs up meanwhile gets a key, although release 2 does not know the plan.
         """
-        began = time.monotonic()
+        started = time.monotonic()
         self.release_2_daemon = self.release_2.start("run")
         self.release_2.wait_for_listing()
         written = self.release_2.rosters_written()
@@ -313,7 +313,7 @@ class PlanLimitScenario:
             pause=0.5,
         )
         self.log(
-            f"release 2 is running after {time.monotonic() - began:.0f} s, "
+            f"release 2 is running after {time.monotonic() - started:.0f} s, "
             f"and wrote the roster {self.release_2.rosters_written() - written} times"
         )
 
@@ -321,9 +321,9 @@ class PlanLimitScenario:
         """Set a plan's limit in the current daemon's configuration, and return when it reloaded."""
         self.limits[plan] = limit
         self.current.configure(self.limits)
-        began = time.monotonic()
+        started = time.monotonic()
         self.daemon.reload(self.shop.options.timeout)
-        return began
+        return started
 
     def customers_with_wrong_limit(self, plan: str) -> list[str]:
         """Return the customers on a plan whose key does not have the plan's limit."""
@@ -354,7 +354,7 @@ class PlanLimitScenario:
 
     def lower_limit_for_many(self) -> None:
         """Check that a limit that would block many customers waits for an operator's release."""
-        began = self.change_limit("team", HALVED_LIMIT)
+        started = self.change_limit("team", HALVED_LIMIT)
         waits = lambda: "rotator release customers" in self.daemon.err  # noqa: E731
         try:
             eventually(waits, "the request for a release", 60, pause=0.2)
@@ -366,13 +366,13 @@ class PlanLimitScenario:
         if lowered := set(self.many) - set(self.customers_with_wrong_limit("team")):
             self.problems.append(f"{len(lowered)} were blocked without a release: {min(lowered)}")
         self.log(
-            f"{'too many blocked':24} {len(self.many):6} wait, after {time.monotonic() - began:.0f} s"
+            f"{'too many blocked':24} {len(self.many):6} wait, after {time.monotonic() - started:.0f} s"
         )
-        began = time.monotonic()
+        started = time.monotonic()
         result = self.current.run("release", "customers")
         if result.code != 0:
             self.problems.append(f"release customers: {result.out}{result.err}")
-        self.wait_for_limit("team", began, "released by an operator")
+        self.wait_for_limit("team", started, "released by an operator")
         self.check_status_shows_block(self.many[0])
 
     def check_status_shows_block(self, name: str) -> None:

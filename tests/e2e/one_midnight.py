@@ -46,9 +46,9 @@ class MidnightScenario:
     def run(self) -> None:
         shop, timeout = self.shop, self.shop.options.timeout
         self.daemon = self.program.start("run")
-        plans, began = shop.sign_up(), time.monotonic()
+        plans, started = shop.sign_up(), time.monotonic()
         eventually(lambda: shop.served() >= len(plans), "first keys", timeout, pause=1)
-        self.log(f"{len(plans)} first keys in {time.monotonic() - began:.0f} s")
+        self.log(f"{len(plans)} first keys in {time.monotonic() - started:.0f} s")
         shop.options = replace(shop.options, writes_per_minute=shop.options.writes_per_minute // 4)
         shop.sandbox.account.total_credits = 1e9
         for name, key in shop.keys().items():
@@ -104,7 +104,7 @@ class MidnightScenario:
     def write(self, settings: dict[str, dict[str, str]]) -> None:
         """Write scheduled settings. Wait until the daemon accepts them or asks for a release."""
         self.shop.sandbox.calls.reset()
-        before, began = self.program.rosters_written(), time.monotonic()
+        before, started = self.program.rosters_written(), time.monotonic()
         self.shop.change(settings)
         eventually(
             lambda: self.program.rosters_written() > before or self.asks_for_release(),
@@ -113,12 +113,12 @@ class MidnightScenario:
         )
         outcome = "asked" if self.asks_for_release() else "accepted"
         self.log(
-            f"{len(settings)} scheduled settings: {outcome} after {time.monotonic() - began:.0f} s"
+            f"{len(settings)} scheduled settings: {outcome} after {time.monotonic() - started:.0f} s"
         )
 
     def time_urgent_changes(self) -> None:
         """Log how long a first key and a suspension take while the scheduled changes run."""
-        began, suspended, new = time.monotonic(), self.others.pop(), f"new-{len(self.others)}"
+        started, suspended, new = time.monotonic(), self.others.pop(), f"new-{len(self.others)}"
         self.shop.change({new: {"plan": "pro"}, suspended: {"state": "suspended"}})
         waits: dict[str, Callable[[dict[str, dict[str, Any]]], bool]] = {
             "a suspension": lambda keys: keys[suspended]["disabled"],
@@ -129,7 +129,7 @@ class MidnightScenario:
             keys = self.shop.keys()
             for task in [name for name, is_done in waits.items() if is_done(keys)]:
                 del waits[task]
-                self.log(f"{task} meanwhile took {time.monotonic() - began:.0f} s")
+                self.log(f"{task} meanwhile took {time.monotonic() - started:.0f} s")
             return not waits
 
         eventually(all_done, "a suspension and a first key", self.shop.options.timeout, pause=1)
@@ -152,7 +152,7 @@ class MidnightScenario:
         if early := self.writes_sent():
             self.problems.append(f"changed before midnight: {dict(early)}")
         calls.reset()
-        began = time.monotonic()
+        started = time.monotonic()
 
         def waiting() -> list[str]:
             keys = self.shop.keys()
@@ -167,7 +167,7 @@ class MidnightScenario:
             eventually(is_over, step, options.timeout, pause=0.5)
         except AssertionError:
             self.problems.append(f"{step}: {len(waiting())} keys were never changed")
-        took = time.monotonic() - began
+        took = time.monotonic() - started
         reads = len(calls.last()) - self.writes_sent().total()
         self.program.wait_for_listing()
         sent, number = self.writes_sent(), len(self.chosen)

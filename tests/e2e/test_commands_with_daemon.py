@@ -57,11 +57,14 @@ def test_a_manual_rotation_while_the_daemon_runs_serves_the_key_that_it_prints(
     watcher = OrphanWatcher(installation)
     with consumers_of(installation) as fleet:
         for target in ("billing", "search"):
-            done = installation.run("rotate", target, "--json")
-            (told,) = done.json["targets"]
-            assert done.code == 0, done
-            assert (told["result"], told["new"]) == ("rotated", installation.served(target).hash)
-            assert told["old"] != told["new"]
+            result = installation.run("rotate", target, "--json")
+            (outcome,) = result.json["targets"]
+            assert result.code == 0, result
+            assert (outcome["result"], outcome["new"]) == (
+                "rotated",
+                installation.served(target).hash,
+            )
+            assert outcome["old"] != outcome["new"]
             watcher.sample()
         eventually(lambda: all(map(installation.is_idle, TARGETS)), "the end of the old keys")
         watcher.sample()
@@ -80,19 +83,23 @@ def test_concurrent_rotations_report_every_key_that_they_create_and_leave_no_orp
 ) -> None:
     watcher = OrphanWatcher(installation)
     with consumers_of(installation) as fleet:
-        at_once = [installation.start("rotate", "billing", "--json") for _ in range(3)]
-        while any(each.alive() for each in at_once):
+        processes = [installation.start("rotate", "billing", "--json") for _ in range(3)]
+        while any(process.alive() for process in processes):
             watcher.sample()
-        ended = [each.wait() for each in at_once]
-        told = [done.json["targets"][0] for done in ended]
+        ended = [process.wait() for process in processes]
+        outcomes = [result.json["targets"][0] for result in ended]
         served = installation.served("billing").hash
         eventually(lambda: all(map(installation.is_idle, TARGETS)), "the end of the old keys")
         watcher.sample()
-    assert [done.code for done in ended] == [0, 0, 0], ended
-    assert served in {each["new"] for each in told}
-    made = {key.hash for key in installation.minted("billing")}
-    first = next(key for key in made if key not in {each["new"] for each in told})
-    assert made == {first, *(each["new"] for each in told)}, "a key that nobody told of"
+    assert [result.code for result in ended] == [0, 0, 0], ended
+    assert served in {outcome["new"] for outcome in outcomes}
+    minted_hashes = {key.hash for key in installation.minted("billing")}
+    first = next(
+        key for key in minted_hashes if key not in {outcome["new"] for outcome in outcomes}
+    )
+    assert minted_hashes == {first, *(outcome["new"] for outcome in outcomes)}, (
+        "a key that nobody told of"
+    )
     assert watcher.orphans == []
     assert fleet.report().failures == ()
     assert_clean_end(installation)
@@ -105,15 +112,15 @@ def test_a_hold_excludes_a_target_from_rotate_all_until_it_is_released(
     assert held.code == 0, held
     shown = installation.run("status", "--json")
     assert shown.code == 0, shown
-    (billing,) = [each for each in shown.json["targets"] if each["name"] == "billing"]
+    (billing,) = [target for target in shown.json["targets"] if target["name"] == "billing"]
     assert billing["state"] == "held"
     assert billing["hold"]["why"] == "incident 4711"
     assert billing["served"]["hash"] == installation.served("billing").hash
 
     before = {target: installation.served(target).hash for target in TARGETS}
-    done = installation.run("rotate", "--all", "--json")
-    assert done.code == 0, done
-    results = {each["name"]: each["result"] for each in done.json["targets"]}
+    result = installation.run("rotate", "--all", "--json")
+    assert result.code == 0, result
+    results = {target["name"]: target["result"] for target in result.json["targets"]}
     assert results == {"billing": "held", "search": "rotated", "support": "rotated"}
     changed = {target for target in TARGETS if installation.served(target).hash != before[target]}
     assert changed == {"search", "support"}
@@ -125,7 +132,7 @@ def test_a_hold_excludes_a_target_from_rotate_all_until_it_is_released(
         named.json["targets"][0]["new"] == installation.served("billing").hash != before["billing"]
     )
     shown = installation.run("status", "--json")
-    assert {each["hold"] for each in shown.json["targets"]} == {None}
+    assert {target["hold"] for target in shown.json["targets"]} == {None}
 
 
 def test_manual_rotations_that_race_with_scheduled_ones_succeed_and_leave_no_orphan(
@@ -138,20 +145,20 @@ def test_manual_rotations_that_race_with_scheduled_ones_succeed_and_leave_no_orp
     eventually(lambda: installation.is_idle("billing"), "a first key")
     watcher = OrphanWatcher(installation)
     with consumers_of(installation) as fleet:
-        done = []
+        results = []
         for _ in range(4):
-            done.append(installation.run("rotate", "billing", "--json"))
+            results.append(installation.run("rotate", "billing", "--json"))
             watcher.sample()
         stopped = daemon.stop()
         installation.configure(every='"1h"')
         daemon = installation.start("run")
         eventually(lambda: installation.is_idle("billing"), "the end of the old keys")
         watcher.sample()
-    assert {each.code for each in done} == {0}, done
+    assert {result.code for result in results} == {0}, results
     assert stopped.code == 0, stopped
     assert watcher.orphans == []
     assert fleet.report().failures == ()
-    told = {each.json["targets"][0]["new"] for each in done}
-    assert told <= {key.hash for key in installation.minted("billing")}
+    new_hashes = {result.json["targets"][0]["new"] for result in results}
+    assert new_hashes <= {key.hash for key in installation.minted("billing")}
     assert daemon.stop().code == 0
     assert installation.leftovers("billing") == []

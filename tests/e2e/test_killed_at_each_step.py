@@ -93,15 +93,15 @@ def _assert_recovered(found: RecoveryResult) -> None:
 def test_an_undisturbed_rotation_takes_exactly_the_steps_at_which_other_tests_kill(
     aftermath: dict[Case, Future[RecoveryResult]],
 ) -> None:
-    found = aftermath[UNDISTURBED].result()
-    assert found.steps == STEPS, found.logs
-    _assert_recovered(found)
+    recovery = aftermath[UNDISTURBED].result()
+    assert recovery.steps == STEPS, recovery.logs
+    _assert_recovered(recovery)
 
 
 @pytest.mark.parametrize(("step", "after"), KILLS)
 def test_a_restarted_daemon_recovers_from_a_kill_at_any_step(
     aftermath: dict[Case, Future[RecoveryResult]], step: str, after: bool
 ) -> None:
-    found = aftermath[step, after].result()
-    assert found.steps == STEPS[: STEPS.index(step) + 1], found.logs
-    _assert_recovered(found)
+    recovery = aftermath[step, after].result()
+    assert recovery.steps == STEPS[: STEPS.index(step) + 1], recovery.logs
+    _assert_recovered(recovery)

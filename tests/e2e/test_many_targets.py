@@ -36,25 +36,29 @@ def test_targets_rotate_under_load_without_failed_calls_orphaned_keys_or_excess_
             timeout="10s",
             daemon={"claim_timeout": '"40s"'},
         )
-        seen = run_under_load(installation, openrouter, vault, SECONDS, MIN_ROTATIONS)
+        load_report = run_under_load(installation, openrouter, vault, SECONDS, MIN_ROTATIONS)
 
-    assert seen.consumers.failures == ()
-    assert seen.consumers.failed_reads == 0
-    assert all(seen.consumers.counts_for(each)[0] > SECONDS for each in targets), (
+    assert load_report.consumers.failures == ()
+    assert load_report.consumers.failed_reads == 0
+    assert all(load_report.consumers.counts_for(target)[0] > SECONDS for target in targets), (
         "one was hardly running"
     )
-    assert seen.orphans == []
-    assert seen.samples > SECONDS / 5, "the watcher was hardly running"
-    assert seen.unattributed == []
-    lives = Counter(life.target for life in seen.rotations)
+    assert load_report.orphans == []
+    assert load_report.samples > SECONDS / 5, "the watcher was hardly running"
+    assert load_report.unattributed == []
+    lives = Counter(rotation.target for rotation in load_report.rotations)
     assert all(lives[target] >= MIN_ROTATIONS for target in targets), lives
-    assert [life.describe() for life in seen.rotations if life.over_budget] == []
-    assert any(life.busy <= 1 for life in seen.rotations), "no old key was quiet at the second look"
+    assert [rotation.describe() for rotation in load_report.rotations if rotation.over_budget] == []
+    assert any(rotation.busy <= 1 for rotation in load_report.rotations), (
+        "no old key was quiet at the second look"
+    )
     verdict = verify_audit_files([installation.audit])
     assert verdict.code == 0, verdict.out
     assert verdict.json["notes"] == []
-    costs = Counter((len(life.provider), len(life.vault)) for life in seen.rotations)
+    costs = Counter(
+        (len(rotation.provider), len(rotation.vault)) for rotation in load_report.rotations
+    )
     print(
-        f"{seen.consumers.calls} calls of consumers, {seen.minted} keys, {seen.samples} samples; "
-        f"(provider, Vault) calls of {len(seen.rotations)} rotations: {dict(costs)}"
+        f"{load_report.consumers.calls} calls of consumers, {load_report.minted} keys, {load_report.samples} samples; "
+        f"(provider, Vault) calls of {len(load_report.rotations)} rotations: {dict(costs)}"
     )

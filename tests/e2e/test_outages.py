@@ -160,8 +160,10 @@ def _run_through_outage(
             )
         )
         proxies[outage.service].meddle = outage.meddle
-        told = re.compile(outage.cause)
-        eventually(lambda: told.search(daemon.err), f"the cause in the log: {outage.cause}")
+        cause_pattern = re.compile(outage.cause)
+        eventually(
+            lambda: cause_pattern.search(daemon.err), f"the cause in the log: {outage.cause}"
+        )
         command = installation.run("rotate", "billing", "--timeout", "10s")
         untouched = installation.served("billing") == before
         proxies[outage.service].meddle = lambda request, forward: forward()
@@ -206,14 +208,14 @@ def test_a_manual_rotation_whose_key_cannot_be_verified_creates_one_key_and_dele
         assert installation.run("run", "--once").code == 0
         before = installation.served("billing")
         openrouter.meddle = nobody_is_known
-        done = installation.run("rotate", "billing", "--timeout", "1s", "--json")
-    assert (done.code, done.json["targets"][0]["reason"]) == (1, "outage")
+        result = installation.run("rotate", "billing", "--timeout", "1s", "--json")
+    assert (result.code, result.json["targets"][0]["reason"]) == (1, "outage")
     assert installation.served("billing") == before
-    made = [key for key in installation.minted() if key.hash != before.hash]
-    assert [key.deleted for key in made] == [True]
-    book = installation.ledger("billing")
-    assert book is not None
-    assert book["retiring"] == []
+    new_keys = [key for key in installation.minted() if key.hash != before.hash]
+    assert [key.deleted for key in new_keys] == [True]
+    stored_ledger = installation.ledger("billing")
+    assert stored_ledger is not None
+    assert stored_ledger["retiring"] == []
 
 
 @pytest.mark.usefixtures("stories")
@@ -234,7 +236,7 @@ def test_a_forbidden_publish_leaves_the_secret_unchanged_and_no_extra_key(
         eventually(lambda: installation.is_idle("billing"), "a first key")
         before = installation.served("billing")
         vault.meddle = read_only
-        done = installation.run("rotate", "billing", "--json")
+        result = installation.run("rotate", "billing", "--json")
         assert installation.served("billing") == before
         vault.meddle = lambda request, forward: forward()
         eventually(lambda: installation.is_idle("billing"), "the end of its claim")
@@ -244,8 +246,8 @@ def test_a_forbidden_publish_leaves_the_secret_unchanged_and_no_extra_key(
         )
         assert installation.served("billing").hash == before.hash
         assert daemon.stop().code == 0
-    assert (done.code, done.json["targets"][0]["reason"]) == (1, "refused")
-    assert "permission denied" in done.json["targets"][0]["detail"]
+    assert (result.code, result.json["targets"][0]["reason"]) == (1, "refused")
+    assert "permission denied" in result.json["targets"][0]["detail"]
 
 
 @pytest.mark.parametrize("name", OUTAGES)
@@ -253,11 +255,11 @@ def test_a_forbidden_publish_leaves_the_secret_unchanged_and_no_extra_key(
 def test_an_outage_is_reported_in_one_line_and_rotation_resumes_afterwards(
     stories: dict[str, Future[OutageResult]], name: str
 ) -> None:
-    story, told = stories[name].result(), OUTAGES[name].cause
+    story, cause = stories[name].result(), OUTAGES[name].cause
     assert story.untouched
     assert story.command.code == 1, story.command
     lines = story.command.err.splitlines()
-    assert any(re.match(f"rotator: .*{told}", line) for line in lines), lines
+    assert any(re.match(f"rotator: .*{cause}", line) for line in lines), lines
     assert "Traceback" not in story.command.err + story.log
     assert story.stopped.code == 0, story.log
     assert story.orphans == []
@@ -274,7 +276,7 @@ def test_a_sealed_vault_is_reported_as_sealed_and_nothing_changes(
     unseal_key = re.findall(r"Unseal Key: (\S+)", real_vault.log)[-1]
     installation.client.call("PUT", "/v1/sys/seal")
     try:
-        told = [
+        results = [
             installation.run(*command)
             for command in (("status",), ("rotate", "billing"), ("check",))
         ]
@@ -284,8 +286,8 @@ def test_a_sealed_vault_is_reported_as_sealed_and_nothing_changes(
     eventually(
         lambda: installation.client.call("GET", "/v1/sys/health")[0] == 200, "an unsealed Vault"
     )
-    assert [done.code for done in told] == [1, 1, 1]
-    assert all("sealed" in done.err + done.out for done in told), told
-    assert not any("Traceback" in done.err for done in told)
+    assert [result.code for result in results] == [1, 1, 1]
+    assert all("sealed" in result.err + result.out for result in results), results
+    assert not any("Traceback" in result.err for result in results)
     assert installation.served("billing") == before
     assert installation.leftovers("billing") == []

@@ -50,18 +50,20 @@ def assert_clean_end(
     If processes were `killed`, a rotation that one of them started is recorded as a failure until
     its retry, which may come after this check.
     """
-    for each in processes:
-        assert each.stop().code == 0, installation.logs()
+    for process in processes:
+        assert process.stop().code == 0, installation.logs()
     installation.configure(every='"1h"')
     last = installation.start("run")
     eventually(
         lambda: all(map(installation.is_idle, installation.targets)), "the end of the old keys"
     )
     assert last.stop().code == 0, installation.logs()
-    left = [each for target in installation.targets for each in installation.leftovers(target)]
+    left = [
+        leftover for target in installation.targets for leftover in installation.leftovers(target)
+    ]
     if killed:
         waits = re.compile(r"ledger: failure = .*'reason': 'claim_expired'")
-        left = [each for each in left if not waits.match(each)]
+        left = [leftover for leftover in left if not waits.match(leftover)]
     assert left == [], installation.logs()
     verdict = verify_audit_files([installation.audit])
     assert verdict.code == 0, verdict.out
@@ -72,7 +74,7 @@ def wait_for_rotation(installation: Installation) -> None:
     before = {target: installation.served(target).hash for target in installation.targets}
     eventually(
         lambda: all(
-            installation.served(each).hash != before[each] for each in installation.targets
+            installation.served(target).hash != before[target] for target in installation.targets
         ),
         "a rotation of each",
     )
@@ -84,7 +86,7 @@ def test_three_daemons_share_the_work_and_continue_when_one_is_killed(
 ) -> None:
     installation = make_installation(policy=POLICY, daemon=DAEMON, targets=TARGETS, timeout=TIMEOUT)
     running = [installation.start("run") for _ in range(3)]
-    eventually(lambda: all(installation.served(each).hash for each in TARGETS), "first keys")
+    eventually(lambda: all(installation.served(target).hash for target in TARGETS), "first keys")
     watcher = OrphanWatcher(installation)
     with consumers_of(installation) as fleet:
         for _ in range(TRIES):
@@ -104,7 +106,7 @@ def test_a_daemon_that_was_paused_until_its_claims_expired_does_no_harm_when_res
 ) -> None:
     installation = make_installation(policy=POLICY, daemon=DAEMON, targets=TARGETS, timeout=TIMEOUT)
     running = [installation.start("run"), installation.start("run")]
-    eventually(lambda: all(installation.served(each).hash for each in TARGETS), "first keys")
+    eventually(lambda: all(installation.served(target).hash for target in TARGETS), "first keys")
     watcher = OrphanWatcher(installation)
     with consumers_of(installation) as fleet:
         pause(running[0].process, installation.audit)

@@ -183,11 +183,13 @@ def found(
 def test_no_secret_is_leaked_when_a_server_echoes_it(
     found: dict[tuple[str, bool], Future[CaseResult]], route: str, mask: bool
 ) -> None:
-    what = found[route, mask].result()
-    assert find_leaks(what.secrets, what.texts) == []
-    assert len(unapplied_corruptions(what.echo, route)) <= (MAX_UNTESTED if route in ONCE else 0)
-    assert len(what.secrets) > len(TARGETS)
-    assert sum(map(len, what.texts.values())) > 10_000
+    captured = found[route, mask].result()
+    assert find_leaks(captured.secrets, captured.texts) == []
+    assert len(unapplied_corruptions(captured.echo, route)) <= (
+        MAX_UNTESTED if route in ONCE else 0
+    )
+    assert len(captured.secrets) > len(TARGETS)
+    assert sum(map(len, captured.texts.values())) > 10_000
 
 
 def test_the_leak_search_finds_fragments_and_base64_but_not_hashes() -> None:

@@ -71,13 +71,13 @@ def test_the_import_page_works_on_the_embedded_store(embedded: Stand) -> None:
 def test_a_key_that_was_mailed_to_a_student_works_until_the_course_is_over(stand: Stand) -> None:
     (policy,) = (block for block in blocks("toml") if "[policy.course]" in block)
     stand.write([], more=f'{GROUP}policy = "course"\n{policy}')
-    students = [f"student{each}@example.com" for each in range(30)]
+    students = [f"student{index}@example.com" for index in range(30)]
     file = stand.folder / "students.csv"
     file.write_text("\n".join(["member", *students]), encoding="utf-8")
     assert stand.call("member", "import", str(file)).exit_code == 0
     stand.call("run", "--once")
     shown = stand.document("status", "--all")["targets"]
-    due = [datetime.fromisoformat(each["next_due"]) for each in shown]
+    due = [datetime.fromisoformat(target["next_due"]) for target in shown]
     assert len(due) == 30
     assert min(due) > datetime.now(UTC) + timedelta(days=59)
 
@@ -99,13 +99,13 @@ def test_the_bulk_scripts_increase_every_limit_temporarily_and_suspend_one_plan(
         assert stand.call("member", "add", name, "--plan", plan).exit_code == 0
     later = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%d}"
     assert stand.call("member", "set", "cat", "--limit", "100", "--until", later).exit_code == 0
-    script = "".join(each for each in blocks("sh", "customer-plans") if "xargs" in each)
+    script = "".join(block for block in blocks("sh", "customer-plans") if "xargs" in block)
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     environment = {"PATH": path, "ROTATOR_CONFIG": str(stand.path), **stand.environment}
     subprocess.run(
         ["bash", "-euo", "pipefail", "-c", script], env=environment, cwd=stand.folder, check=True
     )
     listed = stand.document("member", "list")["members"]
-    assert [each["limit"] for each in listed] == [12, 60, 110]
+    assert [customer["limit"] for customer in listed] == [12, 60, 110]
     assert listed[2]["raised_until"].startswith(later)
-    assert [each["state"] for each in listed] == ["suspended", "active", "active"]
+    assert [customer["state"] for customer in listed] == ["suspended", "active", "active"]

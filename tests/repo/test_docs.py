@@ -46,7 +46,7 @@ def prose(page: Path) -> str:
 def anchors(page: Path) -> set[str]:
     """What can be linked to in a page, as GitHub names it."""
     headings = re.findall(r"^#+ +(.+)$", prose(page), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", each.lower()).replace(" ", "-") for each in headings}
+    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 # --- links ---------------------------------------------------------------------------------------
@@ -118,9 +118,9 @@ def shown_commands() -> Iterator[Shown]:
                 yield from command_lines(name_of(page), sample)
         for span in SPAN.findall(prose(page)):
             yield from command_lines(name_of(page), " ".join(span.split()).replace("\\|", " "))
-    for place, command in every_command(cli, "rotator"):
+    for command_path, command in every_command(cli, "rotator"):
         examples = re.findall(r"^ +(rotator .+?)(?: {3,}.*)?$", command.help or "", re.MULTILINE)
-        yield from command_lines(f"{place} --help", "\n".join(examples))
+        yield from command_lines(f"{command_path} --help", "\n".join(examples))
 
 
 def every_command(command: click.Command, name: str) -> Iterator[tuple[str, click.Command]]:
@@ -128,10 +128,10 @@ def every_command(command: click.Command, name: str) -> Iterator[tuple[str, clic
     yield name, command
     if isinstance(command, click.Group):
         context = click.Context(command)
-        for each in command.list_commands(context):
-            found = command.get_command(context, each)
-            assert found is not None
-            yield from every_command(found, f"{name} {each}")
+        for child_name in command.list_commands(context):
+            subcommand = command.get_command(context, child_name)
+            assert subcommand is not None
+            yield from every_command(subcommand, f"{name} {child_name}")
 
 
 def complaint(words: tuple[str, ...]) -> str | None:
@@ -146,10 +146,10 @@ def complaint(words: tuple[str, ...]) -> str | None:
             _, rest, _ = command.make_parser(context).parse_args(rest)
             if not isinstance(command, click.Group) or not rest:
                 return None
-            found = command.get_command(context, rest[0])
-            if found is None:
+            subcommand = command.get_command(context, rest[0])
+            if subcommand is None:
                 return f"there is no command {rest[0]!r}"
-            command, rest = found, rest[1:]
+            command, rest = subcommand, rest[1:]
     except click.UsageError as error:
         return error.format_message()
 
@@ -157,9 +157,9 @@ def complaint(words: tuple[str, ...]) -> str | None:
 def test_each_documented_command_line_parses() -> None:
     shown = list(shown_commands())
     assert {"README.md", "docs/operations.md", "rotator rotate --help"} <= {
-        each.where for each in shown
+        example.where for example in shown
     }
-    wrong = {each: told for each in shown if (told := complaint(each.words)) is not None}
+    wrong = {example: error for example in shown if (error := complaint(example.words)) is not None}
     assert wrong == {}
 
 
@@ -180,9 +180,12 @@ def test_every_command_shows_examples_of_itself() -> None:
 
 
 def test_every_click_command_is_reachable_from_the_command_line() -> None:
-    modules = [import_module(each.name) for each in walk_packages(cli_path, "rotator.cli.")]
+    modules = [import_module(module.name) for module in walk_packages(cli_path, "rotator.cli.")]
     written = {
-        each for it in modules for each in vars(it).values() if isinstance(each, click.Command)
+        value
+        for module in modules
+        for value in vars(module).values()
+        if isinstance(value, click.Command)
     }
     assert written == {command for _, command in every_command(cli, "rotator")}
 
@@ -203,8 +206,8 @@ def samples(language: str) -> list[tuple[str, str]]:
     return [
         (name_of(page), sample)
         for page in PAGES
-        for found, sample in FENCE.findall(page.read_text(encoding="utf-8"))
-        if found == language
+        for fence_language, sample in FENCE.findall(page.read_text(encoding="utf-8"))
+        if fence_language == language
     ]
 
 
@@ -231,8 +234,8 @@ def test_each_complete_configuration_in_the_docs_loads(tmp_path: Path) -> None:
     ],
 )
 def test_each_path_in_the_developer_docs_exists(page: str) -> None:
-    place = re.compile(r"(?:rotator|tests|docs|requirements|\.ci|deploy)/[\w./-]*")
-    named = [span for span in SPAN.findall(prose(ROOT / page)) if place.fullmatch(span)]
+    path_pattern = re.compile(r"(?:rotator|tests|docs|requirements|\.ci|deploy)/[\w./-]*")
+    named = [span for span in SPAN.findall(prose(ROOT / page)) if path_pattern.fullmatch(span)]
     assert [name for name in named if not (ROOT / name).exists()] == []
 
 
@@ -244,7 +247,7 @@ def test_the_policy_on_the_security_page_is_what_vault_policy_prints(
 ) -> None:
     ((_, policy),) = samples("hcl")
     config = tmp_path / "config.toml"
-    ((_, small),) = [each for each in samples("toml") if each[0] == "docs/configuration.md"]
+    ((_, small),) = [sample for sample in samples("toml") if sample[0] == "docs/configuration.md"]
     config.write_text(small, encoding="utf-8")
     result = CliRunner().invoke(cli, ["--config", str(config), "vault-policy"])
     first, _, printed = result.stdout.partition("\n")
@@ -259,13 +262,13 @@ def test_the_policy_on_the_security_page_is_enough_for_every_command(
     prefix = uuid.uuid4().hex
     policy = policy.replace("/apps/billing", f"/{prefix}/apps/billing-api")
     policy = policy.replace("rotator/data/prod", f"secret/data/{prefix}/state")
-    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
-    hands.sys.create_or_update_policy(prefix, policy)
-    made = hands.auth.token.create(policies=[prefix], no_default_policy=True, ttl="1h")
+    admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    admin.sys.create_or_update_policy(prefix, policy)
+    response = admin.auth.token.create(policies=[prefix], no_default_policy=True, ttl="1h")
     times = ShiftedClock()
     with Sandbox(now=times, seed=7) as sandbox:
         stand = Stand(tmp_path, sandbox, times)
-        stand.environment["STAND_VAULT_TOKEN"] = made["auth"]["client_token"]
+        stand.environment["STAND_VAULT_TOKEN"] = response["auth"]["client_token"]
         for name, value in stand.environment.items():
             monkeypatch.setenv(name, value)
         text = stand.write(policy=QUICK, vault=real_vault.address).read_text()
@@ -291,4 +294,4 @@ def test_the_policy_on_the_security_page_is_enough_for_every_command(
 
         assert eventually(finished, "every old key is deleted")
         stand.close()
-    hands.adapter.close()
+    admin.adapter.close()

@@ -67,6 +67,9 @@ def test_every_documented_limit_equals_its_constant() -> None:
     page = PAGE.read_text(encoding="utf-8")
     rows = re.findall(r"^\| (.+?) \| \$?([\d,.]+) ?(\w*) \|", page, re.MULTILINE)
     documented = {
-        what: float(number.replace(",", "")) * UNITS.get(unit, 1) for what, number, unit in rows
+        description: float(number.replace(",", "")) * UNITS.get(unit, 1)
+        for description, number, unit in rows
     }
-    assert documented == {what: limit_in_code(constant) for what, constant in CONSTANTS.items()}
+    assert documented == {
+        description: limit_in_code(constant) for description, constant in CONSTANTS.items()
+    }

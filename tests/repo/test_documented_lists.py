@@ -46,8 +46,8 @@ def first_column(table: str) -> set[str]:
 def literals(module: Path) -> set[str]:
     """Return a module's upper-case string literals, except for placeholders in help texts."""
     tree = ast.parse(re.sub(r'metavar="\w+"', "metavar=None", module.read_text(encoding="utf-8")))
-    texts = {each.value for each in ast.walk(tree) if isinstance(each, ast.Constant)}
-    return {each for each in texts if isinstance(each, str) and re.fullmatch("[A-Z][A-Z_]+", each)}
+    texts = {node.value for node in ast.walk(tree) if isinstance(node, ast.Constant)}
+    return {text for text in texts if isinstance(text, str) and re.fullmatch("[A-Z][A-Z_]+", text)}
 
 
 def test_the_generated_tables_are_up_to_date_and_a_manual_edit_is_detected(tmp_path: Path) -> None:
@@ -72,30 +72,36 @@ def test_fields_that_no_page_documents_are_detected(tmp_path: Path) -> None:
 
 
 def test_every_environment_variable_is_listed() -> None:
-    told = first_column(part("docs/configuration.md", "## Environment variables\n", "\n## "))
-    modules = (each for each in product_files() if each.name != "hooks.py")
-    reading = [each for each in modules if "environ" in each.read_text(encoding="utf-8")]
+    documented = first_column(part("docs/configuration.md", "## Environment variables\n", "\n## "))
+    modules = (path for path in product_files() if path.name != "hooks.py")
+    reading = [path for path in modules if "environ" in path.read_text(encoding="utf-8")]
     placeholders = {"MANAGEMENT_KEY", "URL"}
     used = set().union(*map(literals, reading)) - placeholders - set(HTTPMethod)
-    assert told == used | {"SSL_CERT_DIR", "SSL_CERT_FILE"}  # OpenSSL reads these by itself
+    assert documented == used | {"SSL_CERT_DIR", "SSL_CERT_FILE"}  # OpenSSL reads these by itself
 
 
 def test_the_variables_of_a_hook_are_listed() -> None:
-    told = first_column(part("docs/configuration.md", "gets these environment variables:\n\n"))
+    documented = first_column(
+        part("docs/configuration.md", "gets these environment variables:\n\n")
+    )
     facts = re.findall(r'^ {8}"(\w+)":', inspect.getsource(run_hooks), re.MULTILINE)
     facts += re.findall(r'\*\*facts, "(\w+)":', inspect.getsource(hooks))  # added by the adapter
-    assert told == {f"ROTATOR_{each.upper()}" for each in facts} | set(_INHERITED_ENV_VARS)
+    assert documented == {f"ROTATOR_{name.upper()}" for name in facts} | set(_INHERITED_ENV_VARS)
 
 
 def test_every_reference_to_a_secret_is_listed() -> None:
-    told = first_column(part("docs/configuration.md", "one of these references:\n\n"))
-    assert {each.split()[1] for each in told} == set(SecretSource.model_fields)
+    documented = first_column(part("docs/configuration.md", "one of these references:\n\n"))
+    assert {setting.split()[1] for setting in documented} == set(SecretSource.model_fields)
 
 
 @pytest.mark.parametrize(
     "option",
     sorted(
-        {each for each in api_snapshot.configuration() if " = " in each and "group." not in each}
+        {
+            setting
+            for setting in api_snapshot.configuration()
+            if " = " in setting and "group." not in setting
+        }
     ),
 )
 def test_every_value_that_a_setting_accepts_is_documented(option: str) -> None:
@@ -107,25 +113,31 @@ def test_every_value_that_a_setting_accepts_is_documented(option: str) -> None:
 
 
 def test_every_table_that_a_reload_can_change_is_listed() -> None:
-    told = SPAN.findall(part("docs/operations.md", "\nA reload can change ", " Other settings"))
+    documented = SPAN.findall(
+        part("docs/operations.md", "\nA reload can change ", " Other settings")
+    )
     changing = {*TABLE_MODELS} - {*_NON_RELOADABLE_TABLES, "hook", "notify"}
-    assert {re.findall(r"\w+", each)[0] for each in told} == changing | {"workers"}
+    assert {re.findall(r"\w+", setting)[0] for setting in documented} == changing | {"workers"}
 
 
 def test_every_signal_is_listed() -> None:
     table = part("docs/operations.md", "## Signals\n\n")
     signals = {*STOP_SIGNALS, RELOAD_SIGNAL, ROTATE_SIGNAL}
-    assert set(re.findall(r"SIG\w+", table)) == {each.name for each in signals}
+    assert set(re.findall(r"SIG\w+", table)) == {signum.name for signum in signals}
 
 
 def test_every_stage_of_an_old_key_is_listed() -> None:
-    told = first_column(part("docs/operations.md", "An old key is in one of these stages:\n\n"))
-    assert sorted(told) == sorted(RetirementStage)
+    documented = first_column(
+        part("docs/operations.md", "An old key is in one of these stages:\n\n")
+    )
+    assert sorted(documented) == sorted(RetirementStage)
 
 
 def test_every_state_that_needs_no_operator_is_listed() -> None:
-    told = SPAN.findall(part("docs/operations.md", "These states need no action: "))
-    assert set(told) == set(TargetState) - ATTENTION_STATES - FAILURE_STATES - {TargetState.UNSEEN}
+    documented = SPAN.findall(part("docs/operations.md", "These states need no action: "))
+    assert set(documented) == set(TargetState) - ATTENTION_STATES - FAILURE_STATES - {
+        TargetState.UNSEEN
+    }
 
 
 def test_every_finding_of_audit_verify_is_listed() -> None:
@@ -149,8 +161,8 @@ def test_the_readme_lists_the_pages_in_the_order_of_the_site() -> None:
 )
 def test_every_folder_is_listed(page: str, folder: str) -> None:
     text = (ROOT / page).read_text(encoding="utf-8")
-    there = {each.parent.name for each in (ROOT / folder).glob("*/*") if each.is_file()}
-    listed = {each for each in there if f"{each}/" in text}
+    there = {path.parent.name for path in (ROOT / folder).glob("*/*") if path.is_file()}
+    listed = {name for name in there if f"{name}/" in text}
     assert there - listed <= {"__pycache__"}
 
 
@@ -162,8 +174,8 @@ def test_the_daily_quota_of_first_keys_matches_the_performance_page() -> None:
 
 
 def test_every_http_route_is_listed() -> None:
-    told = SPAN.findall(
+    documented = SPAN.findall(
         part("docs/configuration.md", "With this table, `rotator run` serves ", ".")
     )
-    source = "".join(each.read_text() for each in (ROOT / "rotator/web").glob("*.py"))
-    assert set(told) == set(re.findall(r'"(/[a-z]+)"', source))
+    source = "".join(path.read_text() for path in (ROOT / "rotator/web").glob("*.py"))
+    assert set(documented) == set(re.findall(r'"(/[a-z]+)"', source))

@@ -87,8 +87,8 @@ def test_a_service_that_reads_vault_itself_never_fails(stand: Stand) -> None:
             sdk = OpenRouter(api_key="", client=client, server_url=stand.sandbox.openrouter_url)
             while not over.is_set():
                 try:
-                    answer = sdk.chat.send(model="sandbox/echo", messages=[question])
-                    calls.append(answer.id)
+                    response = sdk.chat.send(model="sandbox/echo", messages=[question])
+                    calls.append(response.id)
                 except errors.OpenRouterError as error:
                     refused.append(error)
 
@@ -108,15 +108,15 @@ def test_a_service_that_reads_vault_itself_never_fails(stand: Stand) -> None:
 
 def let_in(vault: VaultServer, folder: Path) -> None:
     """Write the login of a service that can read its key and nothing else."""
-    hands = hvac.Client(url=vault.address, token=vault.root_token)
-    if "approle/" not in hands.sys.list_auth_methods()["data"]:
-        hands.sys.enable_auth_method("approle")
-    rights = 'path "secret/data/apps/billing-api" { capabilities = ["read"] }'
-    hands.sys.create_or_update_policy("billing", rights)
-    hands.auth.approle.create_or_update_approle("billing", token_policies=["billing"])
-    role = hands.auth.approle.read_role_id("billing")["data"]["role_id"]
-    secret = hands.auth.approle.generate_secret_id("billing")["data"]["secret_id"]
-    hands.adapter.close()
+    admin = hvac.Client(url=vault.address, token=vault.root_token)
+    if "approle/" not in admin.sys.list_auth_methods()["data"]:
+        admin.sys.enable_auth_method("approle")
+    policy = 'path "secret/data/apps/billing-api" { capabilities = ["read"] }'
+    admin.sys.create_or_update_policy("billing", policy)
+    admin.auth.approle.create_or_update_approle("billing", token_policies=["billing"])
+    role = admin.auth.approle.read_role_id("billing")["data"]["role_id"]
+    secret = admin.auth.approle.generate_secret_id("billing")["data"]["secret_id"]
+    admin.adapter.close()
     (folder / "role-id").write_text(role)
     (folder / "secret-id").write_text(secret)
 
@@ -124,9 +124,9 @@ def let_in(vault: VaultServer, folder: Path) -> None:
 def with_ours(example: str, changes: Mapping[str, str]) -> str:
     """Return an example with what its reader changes."""
     text = (EXAMPLES / example).read_text(encoding="utf-8")
-    for given, ours in changes.items():
+    for given, replacement in changes.items():
         assert given in text
-        text = text.replace(given, ours)
+        text = text.replace(given, replacement)
     return text
 
 
@@ -194,8 +194,8 @@ def test_the_hash_of_a_service_s_key_shows_whether_it_has_the_served_key(stand: 
     (command,) = re.findall(r"^printf .*sha256sum$", page, re.MULTILINE)
     stand.call("run", "--once")
     environment = {"PATH": os.environ["PATH"], "OPENROUTER_API_KEY": stand.value()}
-    said = subprocess.check_output(["sh", "-c", command], env=environment, text=True)
-    assert f"serves    {said.split()[0]}" in stand.call("status", "billing-api").stdout
+    output = subprocess.check_output(["sh", "-c", command], env=environment, text=True)
+    assert f"serves    {output.split()[0]}" in stand.call("status", "billing-api").stdout
 
 
 def test_a_hook_copies_each_new_key_to_a_hosting_platform(
@@ -222,11 +222,11 @@ def test_a_hook_copies_each_new_key_to_a_hosting_platform(
     ):
         threading.Thread(target=platform.serve_forever, daemon=True).start()
         let_in(real_vault, tmp_path)
-        place = f"http://127.0.0.1:{platform.server_port}/apps/billing/variables/OPENROUTER_API_KEY"
-        role, secret = ((tmp_path / each).read_text() for each in ("role-id", "secret-id"))
+        url = f"http://127.0.0.1:{platform.server_port}/apps/billing/variables/OPENROUTER_API_KEY"
+        role, secret = ((tmp_path / name).read_text() for name in ("role-id", "secret-id"))
         (tmp_path / "copy_key.conf").write_text(
             f"VAULT_ADDR={real_vault.address}\nROLE_ID={role}\nSECRET_ID={secret}\n"
-            f"PLATFORM={place}\nPLATFORM_TOKEN='of the platform'\n"
+            f"PLATFORM={url}\nPLATFORM_TOKEN='of the platform'\n"
         )
         (hook,) = re.findall(
             r"^#   (\[\[hook\]\]\n(?:#   .*\n)+)", with_ours("copy_key.sh", {}), re.MULTILINE
@@ -243,8 +243,8 @@ def test_a_hook_copies_each_new_key_to_a_hosting_platform(
         (target,) = stand.document("status")["targets"]
         assert Platform.held == target["served"]["hash"]
         Platform.status = 401
-        told = "hosting platform: The requested URL returned error: 401"
-        assert told in stand.call("rotate", "billing-api").output
+        expected = "hosting platform: The requested URL returned error: 401"
+        assert expected in stand.call("rotate", "billing-api").output
         for command in ("status", "history"):
-            assert told in " ".join(stand.call(command, "billing-api").output.split())
+            assert expected in " ".join(stand.call(command, "billing-api").output.split())
         platform.shutdown()

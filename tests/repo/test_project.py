@@ -29,15 +29,15 @@ def pyproject() -> dict[str, Any]:
 def pins(lock: str) -> dict[str, str]:
     """The version that a lock pins for each distribution."""
     text = (ROOT / lock).read_text(encoding="utf-8")
-    found = re.findall(r"^([A-Za-z0-9._-]+)(?:\[[^]]+\])?==([^\s;]+)", text, flags=re.MULTILINE)
-    return {canonicalize_name(name): version for name, version in found}
+    matches = re.findall(r"^([A-Za-z0-9._-]+)(?:\[[^]]+\])?==([^\s;]+)", text, flags=re.MULTILINE)
+    return {canonicalize_name(name): version for name, version in matches}
 
 
 @pytest.mark.parametrize("lock", LOCKS)
 def test_a_lock_satisfies_the_project_s_requirements(lock: str) -> None:
     config = pyproject()
     groups = config["dependency-groups"]
-    dev = [each for each in groups["dev"] if isinstance(each, str)]
+    dev = [requirement for requirement in groups["dev"] if isinstance(requirement, str)]
     wanted = {
         "requirements/run.txt": config["project"]["dependencies"],
         "requirements/dev.txt": config["project"]["dependencies"] + dev,
@@ -92,9 +92,12 @@ def test_help_describes_every_make_target() -> None:
 
 def test_each_dependency_has_an_owner_in_the_import_contract() -> None:
     config = pyproject()
-    contracts = {each["id"]: each for each in config["tool"]["importlinter"]["contracts"]}
+    contracts = {
+        contract["id"]: contract for contract in config["tool"]["importlinter"]["contracts"]
+    }
     declared = {
-        Requirement(each).name.replace("-", "_") for each in config["project"]["dependencies"]
+        Requirement(requirement).name.replace("-", "_")
+        for requirement in config["project"]["dependencies"]
     }
     no_import = {"tzdata"}  # zoneinfo finds it by itself
     modules = {name.removeprefix("python_") for name in declared - no_import}

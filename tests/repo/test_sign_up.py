@@ -79,23 +79,23 @@ def shop(**environment: str) -> Iterator[tuple[ModuleType, str]]:
 
 
 def by_fastapi(shop: ModuleType, visitor: httpx.Client, name: str) -> str:
-    asked = {"company": name, "plan": "pro", "limit": "400"}  # the form has only a company
-    assert visitor.post("/sign-up", data=asked).status_code == 202
+    form = {"company": name, "plan": "pro", "limit": "400"}  # the form has only a company
+    assert visitor.post("/sign-up", data=form).status_code == 202
     eventually(lambda: visitor.get("/").status_code == 200, "the key is there")
     customer: str = shop.customers[visitor.cookies["session"]].id
     return customer
 
 
 def by_curl(name: str) -> str:
-    done = subprocess.run([EXAMPLES / "sign_up.sh", name], check=True, capture_output=True)
-    assert done.stdout.decode() == f"the key of {name} is in secret/customer-keys/{name}\n"
+    result = subprocess.run([EXAMPLES / "sign_up.sh", name], check=True, capture_output=True)
+    assert result.stdout.decode() == f"the key of {name} is in secret/customer-keys/{name}\n"
     return name
 
 
 def sample(part: str) -> str:
     """Return the only shell block of the sign-up and import pages that contains `part`."""
-    (found,) = re.findall(rf"^```sh\n([^`]*{part}[^`]*)^```$", page(), re.MULTILINE)
-    return str(found)
+    (block,) = re.findall(rf"^```sh\n([^`]*{part}[^`]*)^```$", page(), re.MULTILINE)
+    return str(block)
 
 
 def page() -> str:
@@ -105,8 +105,8 @@ def page() -> str:
 
 def by_the_page(hands: hvac.Client, name: str) -> str:
     command = sample("curl").replace("acme", name).replace("$TOKEN", "$VAULT_TOKEN")
-    done = subprocess.run(["sh", "-euc", command], check=True, capture_output=True)
-    assert '"version":' in done.stdout.decode()
+    result = subprocess.run(["sh", "-euc", command], check=True, capture_output=True)
+    assert '"version":' in result.stdout.decode()
     eventually(partial(exists, hands, f"customer-keys/{name}"), "the key is there")
     return name
 
@@ -114,7 +114,7 @@ def by_the_page(hands: hvac.Client, name: str) -> str:
 def test_a_customer_signs_up_and_has_a_key(
     stand: Stand, real_vault: VaultServer, vault_binary: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
     stand.environment["STAND_VAULT_TOKEN"] = real_vault.root_token
     monkeypatch.setitem(os.environ, "STAND_VAULT_TOKEN", real_vault.root_token)
     stand.write([], policy=CALM, more=GROUP + PLANS, vault=real_vault.address)
@@ -124,41 +124,43 @@ def test_a_customer_signs_up_and_has_a_key(
     monkeypatch.setenv(
         "PATH", f"{vault_binary.parent}:{Path(sys.executable).parent}:{os.environ['PATH']}"
     )
-    done = subprocess.check_output(["bash", "-euo", "pipefail", "-c", sample("vault token create")])
-    monkeypatch.setenv("VAULT_TOKEN", done.decode().splitlines()[-1])
+    output = subprocess.check_output(
+        ["bash", "-euo", "pipefail", "-c", sample("vault token create")]
+    )
+    monkeypatch.setenv("VAULT_TOKEN", output.decode().splitlines()[-1])
     (right,) = re.findall(r'`(path "secret/data/customer-keys/.*)`', page())
-    hands.sys.create_or_update_policy("use-keys", right)
-    both = hands.auth.token.create(policies=["sign-up", "use-keys"])["auth"]["client_token"]
+    admin.sys.create_or_update_policy("use-keys", right)
+    both = admin.auth.token.create(policies=["sign-up", "use-keys"])["auth"]["client_token"]
     with (
         running(stand),
         shop(VAULT_TOKEN=both) as (module, address),
         httpx.Client(base_url=address, timeout=60) as visitor,
     ):
-        eventually(lambda: exists(hands), "members can be added")
+        eventually(lambda: exists(admin), "members can be added")
         ways: list[Callable[[str], str]] = [
             partial(by_fastapi, module, visitor),
             by_curl,
-            partial(by_the_page, hands),
+            partial(by_the_page, admin),
         ]
         for number, sign_up in enumerate(ways):
             name = sign_up(f"customer-{number}")
-            key = served(hands, name)
+            key = served(admin, name)
             assert stand.issued()[key]["limit"] == 7
             change(real_vault, "customers", {name: {"state": "suspended"}})
             eventually(partial(is_off, stand, key), f"{name} is suspended")
             sign_up(f"customer-{number}")
             change(real_vault, "customers", {f"after-{name}": {}})
-            eventually(partial(exists, hands, f"customer-keys/after-{name}"), "it was read")
+            eventually(partial(exists, admin, f"customer-keys/after-{name}"), "it was read")
             assert is_off(stand, key), f"{name} is still suspended"
-        hands.secrets.kv.v2.update_metadata("customers", cas_required=True)
+        admin.secrets.kv.v2.update_metadata("customers", cas_required=True)
         visitor.cookies.clear()
         for sign_up in ways[:2]:
             sign_up("later")
     monkeypatch.setenv("VAULT_TOKEN", real_vault.root_token)
     subprocess.run(["bash", "-euc", sample("keys.csv")], cwd=stand.folder, check=True)
     exported = dict(row.split(",") for row in (stand.folder / "keys.csv").read_text().split())
-    assert hashlib.sha256(exported["later"].encode()).hexdigest() == served(hands, "later")
-    hands.adapter.close()
+    assert hashlib.sha256(exported["later"].encode()).hexdigest() == served(admin, "later")
+    admin.adapter.close()
 
 
 @pytest.mark.slow
@@ -184,25 +186,25 @@ def test_the_shop_serves_other_pages_while_vault_and_rotator_are_unresponsive(st
 
         # Vault says nothing from here on, and rotator never did.
         silence = Fault(kind=FaultKind.LATENCY, api="vault", path="*", count=None, seconds=600)
-        asked = stand.sandbox.faults.add(silence)
-        answer = acme.post("/ask", data={"question": "<i>Why?</i>"})
-        assert "This is the sandbox." in answer.text, "the key from before still works"
-        assert "&lt;i&gt;Why?" in answer.text
-        assert "&lt;b&gt;Acme" in answer.text
-        told = acme.post("/upgrade")
-        assert (told.status_code, "try again" in told.text) == (503, True)
+        fault = stand.sandbox.faults.add(silence)
+        ask_response = acme.post("/ask", data={"question": "<i>Why?</i>"})
+        assert "This is the sandbox." in ask_response.text, "the key from before still works"
+        assert "&lt;i&gt;Why?" in ask_response.text
+        assert "&lt;b&gt;Acme" in ask_response.text
+        response = acme.post("/upgrade")
+        assert (response.status_code, "try again" in response.text) == (503, True)
 
         module.vault.timeout = None  # so that these wait for as long as Vault is silent
-        before = stand.sandbox.faults.hits(asked)
+        before = stand.sandbox.faults.hits(fault)
         sign_ups = [
             visitors.submit(others.post, "/sign-up", data={"company": "x"}) for _ in range(45)
         ]
-        eventually(lambda: stand.sandbox.faults.hits(asked) == before + 45, "all of them wait")
+        eventually(lambda: stand.sandbox.faults.hits(fault) == before + 45, "all of them wait")
         assert "Sign up" in httpx.get(address, timeout=60).text
         assert "Acme" in acme.get("/").text
-        assert not any(each.done() for each in sign_ups)
+        assert not any(future.done() for future in sign_ups)
         stand.sandbox.faults.clear()
-        assert {each.result().status_code for each in sign_ups} == {202}
+        assert {future.result().status_code for future in sign_ups} == {202}
 
 
 def test_a_request_before_the_key_exists_raises_being_prepared(stand: Stand) -> None:
@@ -245,9 +247,9 @@ def change(vault: VaultServer, members: str, settings: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("name", ["", ".hidden", "a b", 'x": {"state": "ended"}, "acme'])
 def test_the_script_rejects_an_invalid_customer_id(name: str) -> None:
-    done = subprocess.run([EXAMPLES / "sign_up.sh", name], capture_output=True, check=False)
-    assert done.returncode == 2
-    assert b"begins with a letter or a digit" in done.stderr
+    result = subprocess.run([EXAMPLES / "sign_up.sh", name], capture_output=True, check=False)
+    assert result.returncode == 2
+    assert b"begins with a letter or a digit" in result.stderr
 
 
 def exists(hands: hvac.Client, path: str = "customers") -> bool:
@@ -263,8 +265,8 @@ def test_no_customer_loses_a_key_when_the_list_is_overwritten_deleted_or_corrupt
     stand: Stand, real_vault: VaultServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Ten writers at once; then it is overwritten, deleted, brought back, and filled with nonsense."""
-    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
-    kv, path = hands.secrets.kv.v2, uuid.uuid4().hex
+    admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    kv, path = admin.secrets.kv.v2, uuid.uuid4().hex
     stand.environment["STAND_VAULT_TOKEN"] = real_vault.root_token
     monkeypatch.setitem(os.environ, "STAND_VAULT_TOKEN", real_vault.root_token)
     group = GROUP.replace("secret/customer", f"secret/{path}/customer")
@@ -276,10 +278,10 @@ def test_no_customer_loses_a_key_when_the_list_is_overwritten_deleted_or_corrupt
             change(real_vault, members, {f"c{writer}-{number}": {"limit": 7}})
 
     def working() -> int:
-        return sum(not each["disabled"] and each["limit"] == 7 for each in stand.issued().values())
+        return sum(not key["disabled"] and key["limit"] == 7 for key in stand.issued().values())
 
     with running(stand) as daemon:
-        eventually(lambda: exists(hands, members), "members can be added")
+        eventually(lambda: exists(admin, members), "members can be added")
         with ThreadPoolExecutor(10) as writers:
             list(writers.map(patch, range(10)))
         eventually(lambda: working() == 50, "all fifty have a key", 60)
@@ -298,14 +300,17 @@ def test_no_customer_loses_a_key_when_the_list_is_overwritten_deleted_or_corrupt
                     kv.create_or_update_secret(members, first)
             version = kv.read_secret_metadata(members)["data"]["current_version"]
             eventually(partial(daemon_saw, daemon, version), f"the daemon saw it {step}")
-            told = stand.call("status")
-            assert told.exit_code in (1, 3), step  # 1 if a busy machine had to repeat a first key
-            assert path in told.stdout, step
+            result = stand.call("status")
+            assert result.exit_code in (1, 3), step  # 1 if a busy machine had to repeat a first key
+            assert path in result.stdout, step
             assert len(daemon.state.registry.targets()) == 51, step
     assert working() == 51
-    hands.adapter.close()
+    admin.adapter.close()
 
 
 def daemon_saw(daemon: Daemon, version: int) -> bool:
     """Tell whether the daemon followed a version of the members' secret."""
-    return all(each.version == version for each in daemon._runtime.customers.customer_lists())
+    return all(
+        customer_list.version == version
+        for customer_list in daemon._runtime.customers.customer_lists()
+    )

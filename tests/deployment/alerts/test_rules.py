@@ -172,7 +172,7 @@ def filled_in(rule: dict[str, Any], case: Case) -> dict[str, str]:
 
     def filled(text: str) -> str:
         text = re.sub(
-            r"\{\{ \$labels\.(\w+) \}\}", lambda found: case.labels.get(found[1], ""), text
+            r"\{\{ \$labels\.(\w+) \}\}", lambda match: case.labels.get(match[1], ""), text
         )
         return text.replace("{{ $value }}", case.value)
 
@@ -184,10 +184,10 @@ def run_promtool(promtool: str, folder: Path, tests: list[dict[str, Any]]) -> st
     path = folder / "tests.yaml"
     document = {"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": tests}
     path.write_text(yaml.safe_dump(document), encoding="utf-8")
-    done = subprocess.run(
+    result = subprocess.run(
         [promtool, "test", "rules", str(path)], capture_output=True, text=True, check=False
     )
-    return "" if done.returncode == 0 else done.stdout + done.stderr
+    return "" if result.returncode == 0 else result.stdout + result.stderr
 
 
 def test_of(series: dict[str, str], checks: list[dict[str, Any]]) -> dict[str, Any]:
@@ -203,14 +203,14 @@ def check(alert: str, minute: int, expected: list[dict[str, Any]]) -> dict[str, 
 
 
 def test_the_rules_are_valid() -> None:
-    done = subprocess.run(
+    result = subprocess.run(
         [find_program("promtool"), "check", "rules", str(RULES)],
         capture_output=True,
         text=True,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
-    assert f"{len(rules())} rules found" in done.stdout
+    assert result.returncode == 0, result.stderr
+    assert f"{len(rules())} rules found" in result.stdout
 
 
 def test_every_rule_has_a_case() -> None:

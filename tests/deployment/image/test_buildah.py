@@ -35,7 +35,7 @@ def test_a_build_is_retried_only_after_a_seal_error(
     program = tmp_path / "buildah"
     program.write_text(STAND_IN.format(fails=fails, why=why, end=end), encoding="utf-8")
     program.chmod(0o755)
-    done = subprocess.run(
+    result = subprocess.run(
         [*BUILDAH, "--tag", "some:name", "."],
         check=False,
         cwd=tmp_path,
@@ -45,5 +45,5 @@ def test_a_build_is_retried_only_after_a_seal_error(
     )
     calls = (tmp_path / "tries").read_text(encoding="utf-8").splitlines()
     assert calls == ["bud --isolation chroot --pull-never --tag some:name ."] * tries
-    assert done.returncode == code
-    assert done.stdout.count(why) == (0 if fails == 0 else min(fails, tries))
+    assert result.returncode == code
+    assert result.stdout.count(why) == (0 if fails == 0 else min(fails, tries))

@@ -72,22 +72,24 @@ def test_the_compose_file_pins_vault_drops_capabilities_and_publishes_only_on_lo
     assert services["vault"]["image"] == SERVED
     for name in ("openrouter", "rotator"):
         assert (services[name]["read_only"], services[name]["cap_drop"]) == (True, ["ALL"])
-    published = [port for each in services.values() for port in each.get("ports", [])]
+    published = [port for service in services.values() for port in service.get("ports", [])]
     assert all(port.startswith("127.0.0.1:") for port in published)
 
 
 @pytest.mark.full
 def test_the_guide_s_commands_start_the_compose_demo_and_rotate_its_keys(shell: GuideShell) -> None:
-    up, look, end = (block for block in blocks("install-container.md") if "docker compose" in block)
+    up, inspect_block, end = (
+        block for block in blocks("install-container.md") if "docker compose" in block
+    )
     shell.run_block(up)
 
     def served() -> bool:
-        answer = shell.run_block(f"{COMMAND} exec rotator rotator status --json || true")
-        lines = [line for line in answer.splitlines() if line.startswith("{")]
-        return bool(lines) and all(each["served"] for each in json.loads(lines[-1])["targets"])
+        output = shell.run_block(f"{COMMAND} exec rotator rotator status --json || true")
+        lines = [line for line in output.splitlines() if line.startswith("{")]
+        return bool(lines) and all(target["served"] for target in json.loads(lines[-1])["targets"])
 
     assert eventually(served, "both targets are served", seconds=90)
-    written = shell.run_block(look)
+    written = shell.run_block(inspect_block)
     assert "billing-api" in written
     assert "support-bot" in written
     shell.run_block(end)

@@ -56,9 +56,9 @@ def shell(image: str, context: Path, tmp_path: Path, own_vault: VaultServer) -> 
 def served(vault: VaultServer) -> str:
     client = hvac.Client(url=vault.address, token=vault.root_token)
     kv = client.secrets.kv.v2
-    found = kv.read_secret_version("apps/billing", raise_on_deleted_version=True)
+    secret = kv.read_secret_version("apps/billing", raise_on_deleted_version=True)
     client.adapter.close()
-    return str(found["data"]["data"]["OPENROUTER_API_KEY"])
+    return str(secret["data"]["data"]["OPENROUTER_API_KEY"])
 
 
 @pytest.fixture
@@ -84,16 +84,16 @@ def test_following_the_guide_leads_to_a_daemon_that_rotates(
         config.write_text(text.replace(":9464", f":{port}"), encoding="utf-8")
 
         shell.run_until(given, until="docker run --detach")
-        answers = shell.run_until(given, until="docker logs")
-        (block,) = answers
-        assert "billing-api" in answers[block]
-        assert '"event":"key.create"' in answers[block].replace(" ", "")
+        outputs = shell.run_until(given, until="docker logs")
+        (block,) = outputs
+        assert "billing-api" in outputs[block]
+        assert '"event":"key.create"' in outputs[block].replace(" ", "")
         assert served(own_vault) != first
         known = shell.run_block("docker exec rotator rotator status --json")
         assert sha256(first.encode()).hexdigest() in known, "the first hour's key is not forgotten"
         for path in ("/healthz", "/readyz", "/metrics"):
-            with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=60) as answer:
-                assert answer.status == 200
+            with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=60) as response:
+                assert response.status == 200
         shell.run_until(given, until="docker kill --signal HUP")
         assert eventually(
             lambda: "nothing has changed in" in shell.run_block("docker logs rotator"),
@@ -101,11 +101,11 @@ def test_following_the_guide_leads_to_a_daemon_that_rotates(
         )
         stop = next(given)
         assert list(given) == []
-        (look,) = blocks("uninstall.md", "Preview the removal")
-        allow = suggested_command(shell.run_block(f"{stop}{look.strip()} || true"))
-        (again,) = (each for each in stop.splitlines() if each.startswith("rotator()"))
-        told = shell.run_block(f"{again}\n{allow}\n{look}rotator uninstall --yes")
-        assert "billing-api" in told
-        shell.run_block(told.rpartition("To remove the rest, run:\n")[2])
+        (preview,) = blocks("uninstall.md", "Preview the removal")
+        allow = suggested_command(shell.run_block(f"{stop}{preview.strip()} || true"))
+        (again,) = (line for line in stop.splitlines() if line.startswith("rotator()"))
+        output = shell.run_block(f"{again}\n{allow}\n{preview}rotator uninstall --yes")
+        assert "billing-api" in output
+        shell.run_block(output.rpartition("To remove the rest, run:\n")[2])
         assert "rotator" not in shell.run_block("vault policy list; vault secrets list")
         assert served(own_vault), "the application's key stays"

@@ -30,9 +30,9 @@ LOCK = ROOT / "requirements/run.txt"
 
 @pytest.fixture(scope="module")
 def inspected(image: str) -> dict[str, Any]:
-    (found,) = json.loads(run_program(["podman", "image", "inspect", image]).stdout)
-    assert isinstance(found, dict)
-    return found
+    (image_info,) = json.loads(run_program(["podman", "image", "inspect", image]).stdout)
+    assert isinstance(image_info, dict)
+    return image_info
 
 
 def shell(image: str, script: str) -> str:
@@ -91,8 +91,8 @@ def test_the_runtime_user_owns_no_file_and_cannot_write_to_the_installation(imag
 
 def test_every_module_is_precompiled_because_the_file_system_is_read_only(image: str) -> None:
     listed = shell(image, "find /opt/rotator/lib -name '*.py' -o -name '*.pyc'").split()
-    sources = {Path(each) for each in listed if each.endswith(".py")}
-    compiled = {Path(each) for each in listed if each.endswith(".pyc")}
+    sources = {Path(path) for path in listed if path.endswith(".py")}
+    compiled = {Path(path) for path in listed if path.endswith(".pyc")}
     assert len(sources) > 500
     assert {path.parent.parent / f"{path.name.split('.')[0]}.py" for path in compiled} == sources
 
@@ -104,14 +104,19 @@ def test_the_bill_of_materials_is_valid_and_names_what_the_lock_pins(image: str)
     text = shell(image, "cat /opt/rotator/sbom.cdx.json")
     assert JsonStrictValidator(SchemaVersion.V1_6).validate_str(text) is None
     document = json.loads(text)
-    listed = {each["name"]: each["version"] for each in document["components"]}
+    listed = {component["name"]: component["version"] for component in document["components"]}
     pins = re.findall(r"^([a-z0-9-]+)==(\S+) (;?)", LOCK.read_text(encoding="utf-8"), re.MULTILINE)
     assert listed.items() <= {(name, version) for name, version, _ in pins}
     assert {name for name, _, marked in pins if not marked} <= set(listed)
-    ours = document["metadata"]["component"]
-    assert (ours["name"], ours["version"]) == ("openrouter-rotator", rotator.__version__)
-    assert all(each["externalReferences"][0]["hashes"] for each in document["components"])
-    assert [each["name"] for each in document["components"] if not each.get("licenses")] == []
+    root_component = document["metadata"]["component"]
+    assert (root_component["name"], root_component["version"]) == (
+        "openrouter-rotator",
+        rotator.__version__,
+    )
+    assert all(component["externalReferences"][0]["hashes"] for component in document["components"])
+    assert [
+        component["name"] for component in document["components"] if not component.get("licenses")
+    ] == []
 
 
 @pytest.mark.full
@@ -131,24 +136,24 @@ def test_the_locked_versions_are_not_known_to_be_vulnerable(
     record_property: Callable[[str, object], None],
 ) -> None:
     audit = Path(sys.executable).with_name("pip-audit")
-    done = run_program(
+    result = run_program(
         [
             str(audit), "--requirement", str(LOCK), "--require-hashes", "--disable-pip",
             "--progress-spinner", "off", "--format", "json",
         ],
         check=False,
     )  # fmt: skip
-    answered = done.stdout.startswith("{")
-    judged = json.loads(done.stdout)["dependencies"] if answered else []
-    known = [each for each in judged if "vulns" in each]
+    answered = result.stdout.startswith("{")
+    judged = json.loads(result.stdout)["dependencies"] if answered else []
+    known = [entry for entry in judged if "vulns" in entry]
     if len(known) < len(judged) or not judged:
         record_property(
             NOT_DONE,
             f"the lock was NOT audited, or not wholly ({len(known)} of {len(judged) or 'all'}): "
             "pip-audit could not reach its data",
         )
-    assert answered or "Error" in done.stderr, done.stderr
-    assert [each["name"] for each in known if each["vulns"]] == []
+    assert answered or "Error" in result.stderr, result.stderr
+    assert [entry["name"] for entry in known if entry["vulns"]] == []
 
 
 # --- it works ------------------------------------------------------------------------------------
@@ -196,10 +201,10 @@ def mounted(tmp_path: Path, real_vault: VaultServer) -> Iterator[tuple[list[str]
             "/run/secrets/vault-token": real_vault.root_token,
         }
         options = []
-        for number, (place, text) in enumerate(files.items()):
+        for number, (path, text) in enumerate(files.items()):
             file = tmp_path / str(number)
             file.write_text(text, encoding="utf-8")
-            options.append(f"--volume={file}:{place}:ro")
+            options.append(f"--volume={file}:{path}:ro")
         yield options, f"{prefix}/billing"
 
 
@@ -226,7 +231,7 @@ def test_a_key_is_rotated_from_the_image_and_the_audit_trail_is_on_standard_outp
     run_program(run_command("rotate", "billing-api", options=options, network="host"))
     second = client.secrets.kv.v2.read_secret_version(path, raise_on_deleted_version=True)
     client.adapter.close()
-    values = [found["data"]["data"]["OPENROUTER_API_KEY"] for found in (first, second)]
+    values = [secret["data"]["data"]["OPENROUTER_API_KEY"] for secret in (first, second)]
     assert values[0] != values[1]
     assert not any(value in once.stdout + once.stderr for value in values)
 
@@ -243,10 +248,10 @@ def test_the_daemon_s_output_has_a_command_s_events_and_sigterm_stops_it_cleanly
         assert run.stdout
         first = json.loads(run.stdout.readline())
         assert first["instance"] == "image"
-        told = run_program(containers.podman("exec", name, "rotator", "rotate", "billing-api"))
+        result = run_program(containers.podman("exec", name, "rotator", "rotate", "billing-api"))
         run_program(containers.podman("stop", "--time=60", name))
         out, logs = run.communicate(timeout=240)
     assert run.returncode == 0, logs
     events = [json.loads(line) for line in out.splitlines()]
     assert "rotate" in {event.get("command") for event in events}
-    assert told.stdout.startswith("billing-api: ")
+    assert result.stdout.startswith("billing-api: ")

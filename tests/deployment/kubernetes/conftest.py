@@ -135,10 +135,10 @@ def installed(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[ClusterInstallation]:
     """Follow the guide up to its last day-to-day command, with two pods running."""
-    home = tmp_path_factory.mktemp("kubernetes")
-    checkout = containers.copy_of_context(home / "checkout", context)
+    workdir = tmp_path_factory.mktemp("kubernetes")
+    checkout = containers.copy_of_context(workdir / "checkout", context)
     with prepare_installation(
-        cluster, home, checkout, blocks("install-kubernetes.md"), REPLICAS
+        cluster, workdir, checkout, blocks("install-kubernetes.md"), REPLICAS
     ) as installation:
         run_quickstart(installation.shell.folder, installation.vault, installation.sandbox)
         installation.follow_guide(until="> cluster.toml")

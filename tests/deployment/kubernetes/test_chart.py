@@ -43,7 +43,9 @@ def config(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder, vault = tmp_path_factory.mktemp("guide"), find_program("vault")
     with VaultServer(vault) as server, Sandbox(with_vault=False) as sandbox:
         run_quickstart(folder, server, sandbox)
-    (block,) = (each for each in blocks("install-kubernetes.md") if "> cluster.toml" in each)
+    (block,) = (
+        candidate for candidate in blocks("install-kubernetes.md") if "> cluster.toml" in candidate
+    )
     environment = prepend_to_path(os.environ, EXECUTABLE.parent)
     subprocess.run(["bash", "-c", block], check=True, cwd=folder, env=environment)
     return folder / "cluster.toml"
@@ -56,7 +58,9 @@ def helm(kubectl: Path, config: Path, tmp_path: Path) -> Helm:
     def call(
         verb: str, *settings: str, check: bool = True, file: Path = config
     ) -> subprocess.CompletedProcess[str]:
-        given = [f"--set={each}" for each in ("image=registry.example.com/rotator:1", *settings)]
+        given = [
+            f"--set={setting}" for setting in ("image=registry.example.com/rotator:1", *settings)
+        ]
         name = ["rotator"] if verb == "template" else []
         words = [str(kubectl.with_name("helm")), verb, *name, str(CHART), *given]
         how = "--values=" if file.suffix == ".yaml" else "--set-file=config="
@@ -68,12 +72,14 @@ def helm(kubectl: Path, config: Path, tmp_path: Path) -> Helm:
 
 
 def rendered(helm: Helm, *settings: str) -> list[dict[str, Any]]:
-    return [each for each in yaml.safe_load_all(helm("template", *settings).stdout) if each]
+    return [
+        document for document in yaml.safe_load_all(helm("template", *settings).stdout) if document
+    ]
 
 
 def one(documents: list[dict[str, Any]], kind: str) -> dict[str, Any]:
-    (found,) = (document for document in documents if document["kind"] == kind)
-    return found
+    (manifest,) = (document for document in documents if document["kind"] == kind)
+    return manifest
 
 
 def pod_of(documents: list[dict[str, Any]]) -> dict[str, Any]:
@@ -82,24 +88,24 @@ def pod_of(documents: list[dict[str, Any]]) -> dict[str, Any]:
         if document["kind"] == "CronJob":
             document = document["spec"]["jobTemplate"]  # noqa: PLW2901 - the same, one level down
         if "template" in document.get("spec", {}):
-            found = document["spec"]["template"]
-            assert isinstance(found, dict)
-            return found
+            template = document["spec"]["template"]
+            assert isinstance(template, dict)
+            return template
     raise AssertionError("nothing here makes pods")
 
 
 @pytest.mark.parametrize("switches", SWITCHES)
 def test_helm_finds_nothing_wrong_with_the_chart(helm: Helm, switches: str) -> None:
-    found = helm("lint", *SWITCHES[switches])
-    assert "0 chart(s) failed" in found.stdout
-    assert "[WARNING]" not in found.stdout
+    result = helm("lint", *SWITCHES[switches])
+    assert "0 chart(s) failed" in result.stdout
+    assert "[WARNING]" not in result.stdout
 
 
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("switches", SWITCHES)
 def test_what_helm_renders_is_valid(helm: Helm, switches: str, version: str) -> None:
     documents = rendered(helm, *SWITCHES[switches])
-    judged = [each for each in documents if each["kind"] not in OF_THE_OPERATOR]
+    judged = [manifest for manifest in documents if manifest["kind"] not in OF_THE_OPERATOR]
     assert len(judged) >= 3
     for document in judged:
         kubernetes_validate.validate(document, version, strict=True)
@@ -112,7 +118,7 @@ def test_the_guide_s_configuration_loads_and_fits_the_pod(helm: Helm, config: Pa
     assert one(documents, "ConfigMap")["data"] == {"config.toml": text}
     spec = pod_of(documents)["spec"]
     (container,) = spec["containers"]
-    mounts = {each["name"]: each["mountPath"] for each in container["volumeMounts"]}
+    mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
     (token,) = spec["volumes"][1]["projected"]["sources"]
     path = f"{mounts['vault-token']}/{token['serviceAccountToken']['path']}"
     assert f'jwt = {{ file = "{path}" }}' in text
@@ -129,9 +135,9 @@ def test_the_guide_s_configuration_loads_and_fits_the_pod(helm: Helm, config: Pa
     ],
 )
 def test_an_error_in_the_values_is_named(helm: Helm, settings: tuple[str, ...], told: str) -> None:
-    done = helm("template", *settings, check=False)
-    assert done.returncode != 0
-    assert told in done.stderr
+    result = helm("template", *settings, check=False)
+    assert result.returncode != 0
+    assert told in result.stderr
 
 
 def test_a_configuration_that_is_missing_or_has_no_web_server_is_rejected(
@@ -157,14 +163,14 @@ def test_argo_cd_renders_the_same_from_a_file_of_values_that_has_the_configurati
     values.write_text(f"{first_line}\n{indented}", encoding="utf-8")
     assert helm("template", file=values).stdout == helm("template").stdout
     values.write_text("config: cluster.toml\n", encoding="utf-8")
-    told = helm("template", check=False, file=values).stderr
-    assert "config is the text of the file, not its name" in told
+    stderr = helm("template", check=False, file=values).stderr
+    assert "config is the text of the file, not its name" in stderr
 
 
 def test_the_job_is_as_hardened_as_the_daemon(helm: Helm) -> None:
     daemon, documents = pod_of(rendered(helm))["spec"], rendered(helm, *SWITCHES["job"])
     job = pod_of(documents)["spec"]
-    assert "Deployment" not in {each["kind"] for each in documents}
+    assert "Deployment" not in {document["kind"] for document in documents}
     assert job.pop("restartPolicy") == "Never"
     assert job["containers"][0].pop("args") == ["run", "--once"]
     for name in ("args", "ports", "livenessProbe", "readinessProbe"):
@@ -186,12 +192,12 @@ def test_every_selector_matches_exactly_the_labels_of_the_pods(helm: Helm, switc
 
 def test_only_the_named_namespaces_reach_the_metrics(helm: Helm) -> None:
     def admitted(*settings: str) -> list[str]:
-        found = set()
+        names = set()
         for rule in one(rendered(helm, *settings), "NetworkPolicy")["spec"].get("ingress", []):
             for peer in rule["from"]:
                 (named,) = peer["namespaceSelector"]["matchExpressions"]
-                found.update(named["values"])
-        return sorted(found)
+                names.update(named["values"])
+        return sorted(names)
 
     assert admitted() == ["monitoring"]
     assert admitted("networkPolicy.namespaces={ops,prometheus}") == ["ops", "prometheus"]
@@ -208,13 +214,13 @@ def test_an_existing_secret_is_mounted_as_files(helm: Helm) -> None:
 def test_openshift_can_choose_the_user(helm: Helm) -> None:
     pod = json.dumps(pod_of(rendered(helm, "user=auto")))
     assert "runAsNonRoot" in pod
-    assert not any(each in pod for each in ("runAsUser", "runAsGroup", "fsGroup"))
+    assert not any(field in pod for field in ("runAsUser", "runAsGroup", "fsGroup"))
 
 
 def test_the_values_of_an_older_release_keep_the_user(helm: Helm) -> None:
     """`helm upgrade --reuse-values` gives the template nothing that is new."""
     security = pod_of(rendered(helm, "user=null"))["spec"]["securityContext"]
-    assert {security[each] for each in ("runAsUser", "runAsGroup", "fsGroup")} == {10001}
+    assert {security[field] for field in ("runAsUser", "runAsGroup", "fsGroup")} == {10001}
 
 
 def test_values_can_add_to_the_pod_spec(helm: Helm) -> None:

@@ -37,11 +37,13 @@ def test_the_api_server_accepts_each_object_and_the_pods_use_the_operator_s_secr
     words = ("--namespace", example.stem, "--validate=strict", "--output=json", "-f", str(example))
     applied = operators.kubectl("apply", *words)
     assert applied.stderr == ""
-    objects: dict[str, Any] = {each["kind"]: each for each in json.loads(applied.stdout)["items"]}
+    objects: dict[str, Any] = {
+        document["kind"]: document for document in json.loads(applied.stdout)["items"]
+    }
 
     deployment = objects["Deployment"]
     (container,) = deployment["spec"]["template"]["spec"]["containers"]
-    (used,) = (each["secretRef"]["name"] for each in container["envFrom"])
+    (used,) = (source["secretRef"]["name"] for source in container["envFrom"])
     if external := objects.get("ExternalSecret"):
         assert external["metadata"]["name"] == used
         assert (

@@ -22,9 +22,9 @@ from tests.support.stand import eventually
 def test_the_chart_installs_into_the_guide_s_namespace_without_a_warning(
     installed: ClusterInstallation,
 ) -> None:
-    said = installed.output_of("helm install")
-    assert "STATUS: deployed" in said
-    assert "Warning" not in said  # Pod Security warns of a template that it would refuse
+    output = installed.output_of("helm install")
+    assert "STATUS: deployed" in output
+    assert "Warning" not in output  # Pod Security warns of a template that it would refuse
 
 
 def pod(installed: ClusterInstallation, name: str) -> dict[str, Any]:
@@ -37,8 +37,8 @@ def pod(installed: ClusterInstallation, name: str) -> dict[str, Any]:
 
 
 def create(installed: ClusterInstallation, document: dict[str, Any]) -> tuple[int, str]:
-    done = installed.cluster.kubectl("create", "-f", "-", stdin=json.dumps(document), check=False)
-    return done.returncode, done.stdout + done.stderr
+    result = installed.cluster.kubectl("create", "-f", "-", stdin=json.dumps(document), check=False)
+    return result.returncode, result.stdout + result.stderr
 
 
 def test_a_pod_of_the_template_is_admitted_under_pod_security_restricted(
@@ -64,10 +64,10 @@ def test_a_pod_with_more_privileges_is_rejected(
 ) -> None:
     wanting = pod(installed, f"wants-{what}")
     wanting["spec"]["containers"][0]["securityContext"] |= change
-    code, told = create(installed, wanting)
+    code, output = create(installed, wanting)
     assert code != 0
-    assert "forbidden" in told
-    assert "violates PodSecurity" in told
+    assert "forbidden" in output
+    assert "violates PodSecurity" in output
 
 
 def test_the_service_account_may_do_nothing_in_the_cluster(installed: ClusterInstallation) -> None:
@@ -132,9 +132,9 @@ def test_each_pod_passes_its_probes(installed: ClusterInstallation, number: int)
 
 def test_a_pod_runs_as_the_template_says(installed: ClusterInstallation) -> None:
     name = installed.node.container(0)
-    (found,) = json.loads(containers.run_program(["podman", "inspect", name]).stdout)
-    assert found["HostConfig"]["ReadonlyRootfs"] is True
-    assert found["EffectiveCaps"] in (None, [])
+    (container,) = json.loads(containers.run_program(["podman", "inspect", name]).stdout)
+    assert container["HostConfig"]["ReadonlyRootfs"] is True
+    assert container["EffectiveCaps"] in (None, [])
     status = installed.node.exec_in_pod(
         0, "sh", "-c", "id -u; grep -E 'NoNewPrivs|CapBnd' /proc/1/status"
     )
@@ -160,15 +160,15 @@ def test_an_upgrade_in_the_middle_of_a_rotation_loses_nothing(
         containers.podman("kill", "--signal=USR1", node.container(1))
     )  # rotate all
     assert eventually(lambda: installed.sandbox.faults.hits(number), "a key is being made")
-    (upgrade,) = (each for each in blocks("install-kubernetes.md") if "helm upgrade" in each)
+    (upgrade,) = (block for block in blocks("install-kubernetes.md") if "helm upgrade" in block)
     installed.shell.run_block(upgrade)
-    for each in range(2):
-        node.replace(each)
+    for replica in range(2):
+        node.replace(replica)
     assert eventually(lambda: installed.served() != before, "the new key is served", 60)
 
     def known() -> set[str]:
         (target,) = json.loads(node.exec_in_pod(0, "rotator", "status", "--json"))["targets"]
-        return {each["hash"] for each in (target["served"], *target["retiring"])}
+        return {key["hash"] for key in (target["served"], *target["retiring"])}
 
     keys = installed.sandbox.account.all_keys()
     working = {key["hash"] for key in keys if not key["management"] and not key.get("deleted")}
@@ -183,7 +183,7 @@ def test_the_rest_of_the_guide_changes_the_configuration_and_uninstalls(
     file.write_text(file.read_text(encoding="utf-8").replace('"1s"', '"2s"'), encoding="utf-8")
     installed.follow_guide(until="helm upgrade")
     after = installed.node.template()["spec"]
-    names = [each["volumes"][0]["configMap"]["name"] for each in (before, after)]
+    names = [spec["volumes"][0]["configMap"]["name"] for spec in (before, after)]
     assert names[0] != names[1]  # so the pods are replaced
     assert after["containers"][0]["image"] == before["containers"][0]["image"]
     installed.follow_guide(until="helm uninstall")
@@ -191,8 +191,10 @@ def test_the_rest_of_the_guide_changes_the_configuration_and_uninstalls(
     first_hour = (
         f"ROTATOR_CONFIG=config.toml OPENROUTER_MANAGEMENT_KEY={installed.sandbox.management_key}"
     )
-    (look,) = blocks("uninstall.md", "Preview the removal")
-    assert "documents at rotator/main" in installed.shell.run_block(f"export {first_hour}\n{look}")
+    (preview,) = blocks("uninstall.md", "Preview the removal")
+    assert "documents at rotator/main" in installed.shell.run_block(
+        f"export {first_hour}\n{preview}"
+    )
     words = ("get", "deployment,configmap,serviceaccount,networkpolicy", "--namespace", NAMESPACE)
     left = installed.cluster.kubectl(*words, "--selector=app.kubernetes.io/name=rotator")
     assert "No resources found" in left.stderr

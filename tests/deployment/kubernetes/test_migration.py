@@ -83,19 +83,19 @@ def moved(
     kubectl: Path, engine: None, context: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Moved]:
     """Follow the first release's own guide, then today's section."""
-    home = tmp_path_factory.mktemp("move")
-    checkout = unpack(1, home)
+    workdir = tmp_path_factory.mktemp("move")
+    checkout = unpack(1, workdir)
     given = blocks("install-kubernetes.md", root=checkout)
     with (
         KubernetesServer(kubectl.parent) as cluster,
-        prepare_installation(cluster, home, checkout, given, ["127.0.0.4"]) as it,
+        prepare_installation(cluster, workdir, checkout, given, ["127.0.0.4"]) as installation,
     ):
         know_the_operator(cluster)
-        it.follow_guide(until="cp -r deploy/kubernetes/overlays/example")
-        it.insert_addresses(f"{OVERLAY}/config.toml", OF_RELEASE_1)
-        it.edit(f"{OVERLAY}/config.toml", ("# ca_cert", "ca_cert"))
+        installation.follow_guide(until="cp -r deploy/kubernetes/overlays/example")
+        installation.insert_addresses(f"{OVERLAY}/config.toml", OF_RELEASE_1)
+        installation.edit(f"{OVERLAY}/config.toml", ("# ca_cert", "ca_cert"))
         (checkout / OVERLAY / "ca.pem").write_text(cluster.ca_cert, encoding="utf-8")
-        it.edit(
+        installation.edit(
             f"{OVERLAY}/kustomization.yaml",
             ("# components:", "components:"),
             ("#   - ../../components/servicemonitor", "  - ../../components/servicemonitor"),
@@ -104,35 +104,35 @@ def moved(
         )
         # The first release's own guide does not work with a strict umask.
         containers.run_program(["chmod", "-R", "a+rX", str(checkout / OVERLAY)])
-        it.follow_guide(until="kubectl apply")
-        it.node.run_pods()
-        it.follow_guide(until="rotator rotate billing-api")
+        installation.follow_guide(until="kubectl apply")
+        installation.node.run_pods()
+        installation.follow_guide(until="rotator rotate billing-api")
         cluster.kubectl("create", "secret", "generic", "mine", "--namespace", NAMESPACE)
-        before = status(it)
+        before = status(installation)
 
         # What a pull does: all files are today's, but the overlay is the reader's own.
-        overlay = shutil.move(checkout / OVERLAY, home / "overlay")
+        overlay = shutil.move(checkout / OVERLAY, workdir / "overlay")
         shutil.rmtree(checkout)
         containers.copy_of_context(checkout, context)
         shutil.copytree(overlay, checkout / OVERLAY)
         today = [*blocks("install-kubernetes.md")[:1], *blocks(*MIGRATION_SECTION)]
-        it.remaining = iter(
-            each.replace("helm install", f"helm install {SETTINGS}") for each in today
+        installation.remaining = iter(
+            block.replace("helm install", f"helm install {SETTINGS}") for block in today
         )
         with ConsumerFleet(
             [APPLICATION],
-            openrouter_url=it.sandbox.openrouter_url,
-            vault_url=it.vault.address,
-            vault_token=it.vault.root_token,
+            openrouter_url=installation.sandbox.openrouter_url,
+            vault_url=installation.vault.address,
+            vault_token=installation.vault.root_token,
         ) as application:
-            it.follow_guide(until="check --offline")
-            it.edit("config.toml", ("/etc/rotator/ca.pem", "/run/secrets/rotator/ca.pem"))
-            it.follow_guide(until="helm install")
-            it.node.run_pods()
-            it.follow_guide(until="rotator check")
-            after = status(it)
-        assert list(it.remaining) == []
-        yield Moved(it, before, after, application.report())
+            installation.follow_guide(until="check --offline")
+            installation.edit("config.toml", ("/etc/rotator/ca.pem", "/run/secrets/rotator/ca.pem"))
+            installation.follow_guide(until="helm install")
+            installation.node.run_pods()
+            installation.follow_guide(until="rotator check")
+            after = status(installation)
+        assert list(installation.remaining) == []
+        yield Moved(installation, before, after, application.report())
 
 
 @pytest.mark.full
@@ -145,7 +145,10 @@ def test_no_call_of_the_application_fails(moved: Moved) -> None:
 def test_the_new_pod_continues_with_the_keys_of_the_old_pod(moved: Moved) -> None:
     assert moved.before["retiring"], "the first release has rotated, and the old key still works"
     assert moved.after["served"]["hash"] == moved.before["served"]["hash"]
-    hashes = [[each["hash"] for each in seen["retiring"]] for seen in (moved.before, moved.after)]
+    hashes = [
+        [key["hash"] for key in target_status["retiring"]]
+        for target_status in (moved.before, moved.after)
+    ]
     assert hashes[0] == hashes[1]
 
 
@@ -161,9 +164,13 @@ def test_helm_manages_all_of_rotator_s_objects_and_unrelated_objects_remain(move
     cluster = moved.now.cluster
     kinds = cluster.kubectl("api-resources", "--namespaced", "--verbs=list", "--output=name")
     words = ("get", ",".join(kinds.stdout.split()), "--namespace", NAMESPACE, "--output=json")
-    found = json.loads(cluster.kubectl(*words, LABELLED).stdout)["items"]
-    assert {each["kind"] for each in found} >= {"Deployment", "ConfigMap", *OF_THE_OPERATOR}
-    for each in found:
-        owner = each["metadata"]["labels"].get("app.kubernetes.io/managed-by")
-        assert owner == "Helm", f"{each['kind']} {each['metadata']['name']}"
+    resources = json.loads(cluster.kubectl(*words, LABELLED).stdout)["items"]
+    assert {manifest["kind"] for manifest in resources} >= {
+        "Deployment",
+        "ConfigMap",
+        *OF_THE_OPERATOR,
+    }
+    for document in resources:
+        owner = document["metadata"]["labels"].get("app.kubernetes.io/managed-by")
+        assert owner == "Helm", f"{document['kind']} {document['metadata']['name']}"
     cluster.kubectl("get", "secret", "mine", "--namespace", NAMESPACE)

@@ -39,13 +39,13 @@ def test_a_service_that_a_timer_restarts_never_fails(
             let_in(real_vault, home)
             for name in ("role-id", "secret-id"):
                 machine.write(f"/etc/billing/{name}", (home / name).read_text())
-            for name, ours in {
+            for name, replacements in {
                 "billing.service": {},
                 "billing-key.service": {"https://vault.example.com:8200": real_vault.address},
                 "billing-key.timer": {"5min": "1s", "10s": "1ms"},
                 "billing-key.path": {},
             }.items():
-                text = with_ours(f"systemd/{name}", ours)
+                text = with_ours(f"systemd/{name}", replacements)
                 machine.write(f"/etc/systemd/system/{name}", text)
             machine.systemctl("daemon-reload")
             machine.systemctl("start", "billing-key.timer", "billing.service")
@@ -57,7 +57,7 @@ def test_a_service_that_a_timer_restarts_never_fails(
             machine.run("ln", "-s", "private/rotator", "/var/lib/rotator")
             machine.systemctl("start", "billing-key.path")
             page = (ROOT / "docs/consumers.md").read_text(encoding="utf-8")
-            ((hook,),) = (tomllib.loads(each)["hook"] for each in SAMPLE.findall(page))
+            ((hook,),) = (tomllib.loads(sample)["hook"] for sample in SAMPLE.findall(page))
             rotate_under(
                 stand,
                 lambda: machine.journal("billing.service", 10_000),

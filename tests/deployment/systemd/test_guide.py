@@ -88,13 +88,13 @@ def test_following_the_guide_installs_a_service_that_rotates_and_then_removes_it
     host.follow(host.remaining_blocks, until="pip install")
     assert machine.property("ActiveState") == "active"
     host.follow(host.remaining_blocks, until="systemctl disable")
-    (look,) = blocks("uninstall.md", "Preview the removal")
+    (preview,) = blocks("uninstall.md", "Preview the removal")
     machine.run_block("rotator vault-policy | vault policy write rotator -")
-    allow = suggested_command(machine.run("bash", "-c", look, check=False).stdout)
-    assert "billing-api" in machine.run_block(f"{allow}\n{look}")
+    allow = suggested_command(machine.run("bash", "-c", preview, check=False).stdout)
+    assert "billing-api" in machine.run_block(f"{allow}\n{preview}")
     rest = machine.run_block("rotator uninstall --yes").partition("To remove the rest, run:\n")[2]
     assert "vault delete auth/approle/role/rotator\n" in rest
-    machine.run_block("\n".join(each for each in rest.splitlines() if "vault " not in each))
+    machine.run_block("\n".join(line for line in rest.splitlines() if "vault " not in line))
     assert machine.run("ls", "-d", *INSTALLED, check=False).stdout.count("No such file") == 7
     assert machine.property("LoadState") == "not-found"
     assert host.value("billing") is not None

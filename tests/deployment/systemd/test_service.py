@@ -67,13 +67,13 @@ def forwarded(port: int, to: str) -> Iterator[None]:
     try:
         yield
     finally:
-        for each in (listener, *ends):
+        for sock in (listener, *ends):
             with suppress(OSError):
-                each.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
         for thread in threads:
             thread.join(30)
-        for each in (listener, *ends):
-            each.close()
+        for sock in (listener, *ends):
+            sock.close()
 
 
 def restarts(host: SystemdHost) -> int:
@@ -150,8 +150,8 @@ def test_the_rotate_unit_rotates_without_a_daemon_and_fails_for_an_unknown_name(
     before = host.wait_for_key(name)
     host.machine.systemctl("start", f"rotator-rotate@{name}.service")
     assert host.value(name) != before
-    done = host.machine.systemctl("start", "rotator-rotate@nobody.service", check=False)
-    assert done.returncode != 0
+    result = host.machine.systemctl("start", "rotator-rotate@nobody.service", check=False)
+    assert result.returncode != 0
     assert host.machine.property("ExecMainStatus", "rotator-rotate@nobody.service") == "2"
 
 
@@ -239,8 +239,8 @@ def test_a_stop_lets_the_current_rotation_finish(host: SystemdHost) -> None:
 
 def test_an_invalid_configuration_fails_the_service_without_a_restart(host: SystemdHost) -> None:
     host.machine.write("/etc/rotator/config.toml", "instance = 5\n")
-    done = host.machine.systemctl("start", "rotator.service", check=False)
-    assert done.returncode != 0
+    result = host.machine.systemctl("start", "rotator.service", check=False)
+    assert result.returncode != 0
     eventually(lambda: host.machine.property("ActiveState") == "failed", "it has failed")
     assert host.machine.property("ExecMainStatus") == "2"
     assert restarts(host) == 0
@@ -289,9 +289,9 @@ def test_the_service_has_no_capabilities_and_a_dynamic_user(host: SystemdHost) -
     status = host.machine.read(f"/proc/{host.main_pid()}/status")
 
     def field(name: str) -> str:
-        found = re.search(rf"^{name}:\s*(.*)$", status, re.MULTILINE)
-        assert found
-        return found.group(1)
+        match = re.search(rf"^{name}:\s*(.*)$", status, re.MULTILINE)
+        assert match
+        return match.group(1)
 
     assert int(field("CapEff"), 16) == 0
     assert int(field("CapBnd"), 16) == 0

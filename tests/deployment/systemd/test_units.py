@@ -30,29 +30,29 @@ def shared(path: Path) -> str:
 
 @pytest.mark.parametrize("unit", SERVICES, ids=named)
 def test_each_service_has_a_low_exposure_score(unit: Path) -> None:
-    done = subprocess.run(
+    result = subprocess.run(
         [find_program("systemd-analyze"), "security", "--offline=true", "--no-pager", unit],
         check=False,
         capture_output=True,
         text=True,
     )
-    found = re.search(r"Overall exposure level for .*: ([0-9.]+) ", done.stdout)
-    assert found, done.stdout + done.stderr
-    assert float(found.group(1)) <= MOST, done.stdout
+    match = re.search(r"Overall exposure level for .*: ([0-9.]+) ", result.stdout)
+    assert match, result.stdout + result.stderr
+    assert float(match.group(1)) <= MOST, result.stdout
 
 
 def test_systemd_analyze_finds_no_error_in_the_units(tmp_path: Path) -> None:
     for unit in sorted(UNITS.glob("*.service")) + sorted(UNITS.glob("*.timer")):
         text = unit.read_text(encoding="utf-8").replace("/opt/rotator/bin/rotator", "/bin/true")
         (tmp_path / unit.name.replace("@.", "@billing-api.")).write_text(text)
-    done = subprocess.run(
+    result = subprocess.run(
         [find_program("systemd-analyze"), "verify", "--man=no", *sorted(tmp_path.iterdir())],
         check=False,
         capture_output=True,
         text=True,
     )
-    ours = [line for line in done.stderr.splitlines() if "rotator" in line]
-    assert ours == []
+    unit_warnings = [line for line in result.stderr.splitlines() if "rotator" in line]
+    assert unit_warnings == []
 
 
 def test_every_service_is_hardened_in_the_same_way() -> None:
@@ -75,6 +75,6 @@ def test_manual_commands_get_the_service_s_user_directory_and_core_dump_settings
 
 @pytest.mark.parametrize("unit", SERVICES, ids=named)
 def test_the_stop_timeout_is_longer_than_the_daemon_s_shutdown_grace(unit: Path) -> None:
-    found = re.search(r"^TimeoutStopSec=(\S+)$", unit.read_text(encoding="utf-8"), re.MULTILINE)
-    assert found
-    assert parse_duration(found.group(1)) > DaemonConfig().shutdown_grace
+    match = re.search(r"^TimeoutStopSec=(\S+)$", unit.read_text(encoding="utf-8"), re.MULTILINE)
+    assert match
+    assert parse_duration(match.group(1)) > DaemonConfig().shutdown_grace

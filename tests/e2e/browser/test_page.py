@@ -134,10 +134,10 @@ def test_problems_are_visible_without_scrolling(browser: Browser) -> None:
     with serving(FLEETS["thirty-some-wrong"]()) as address:
         for width, (_, height) in WIDTHS.items():
             with visiting(browser, address, width=width) as visit:
-                for what in ("h1", ".shares", ".chip", "article h3"):
-                    box = visit.page.locator(what).first.bounding_box()
+                for selector in ("h1", ".shares", ".chip", "article h3"):
+                    box = visit.page.locator(selector).first.bounding_box()
                     assert box is not None
-                    assert box["y"] + box["height"] <= height, (what, width)
+                    assert box["y"] + box["height"] <= height, (selector, width)
 
 
 def test_filters_search_and_pagination_work_without_javascript(browser: Browser) -> None:
@@ -174,7 +174,7 @@ def test_the_content_security_policy_blocks_scripts_and_inline_styles(browser: B
         )
         assert visit.page.title() != "acted"
         assert visit.page.locator("h1").is_visible()
-        assert any("Content Security Policy" in said for said in visit.messages)
+        assert any("Content Security Policy" in message for message in visit.messages)
 
 
 def test_the_page_refreshes_itself(browser: Browser) -> None:

@@ -77,8 +77,10 @@ def port(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
     look_up = socket.getaddrinfo
 
     def two(host: str, *args: object, **kwargs: object) -> list[object]:
-        places = (SILENT, AWAKE) if host == "two.test" else (host,)
-        return [each for place in places for each in look_up(place, *args, **kwargs)]  # type: ignore[arg-type]
+        hosts = (SILENT, AWAKE) if host == "two.test" else (host,)
+        return [
+            address_info for address in hosts for address_info in look_up(address, *args, **kwargs)
+        ]  # type: ignore[arg-type]
 
     monkeypatch.setattr(socket, "getaddrinfo", two)
     server = HTTPServer((AWAKE, 0), Everything)
@@ -118,9 +120,9 @@ def test_an_unresponsive_address_delays_the_next_address_only_briefly(
     port: int, call: Callable[[int], None]
 ) -> None:
     call(port)  # imports, too
-    began = time.monotonic()
+    started = time.monotonic()
     call(port)
-    assert 0.25 < time.monotonic() - began < 2
+    assert 0.25 < time.monotonic() - started < 2
 
 
 @pytest.mark.parametrize(
@@ -137,13 +139,15 @@ def test_connecting_fails_within_the_timeout_if_no_address_accepts(
     with socket.socket() as taken:
         taken.bind((AWAKE, 0))  # and listens not, so that it refuses
         port = taken.getsockname()[1]
-        found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (at, port)) for at in (first, second)]
-        monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+        addresses = [
+            (socket.AF_INET, socket.SOCK_STREAM, 0, "", (at, port)) for at in (first, second)
+        ]
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: addresses)
         with silent(SILENT, port):
-            began = time.monotonic()
+            started = time.monotonic()
             with pytest.raises(kind):
                 connect(("two.test", port), 0.5)
-            assert time.monotonic() - began < 2
+            assert time.monotonic() - started < 2
 
 
 def create(url: str, proxy: str | None) -> None:
@@ -174,8 +178,8 @@ def test_a_change_was_not_sent_if_no_connection_was_made(
         mute = f"{AWAKE}:{listener.getsockname()[1]}"
         proxy = f"http://{mute}" if by_proxy else None
         url = "https://nowhere.test" if by_proxy else f"https://{mute}"
-        told = f"{url}{f' through {proxy}' if proxy else ''} did not respond within 0.5 s"
-        with pytest.raises(TransientError, match=told):
+        expected = f"{url}{f' through {proxy}' if proxy else ''} did not respond within 0.5 s"
+        with pytest.raises(TransientError, match=expected):
             change(url, proxy)
 
 

@@ -81,10 +81,10 @@ def test_the_lookup_of_a_mail_server_times_out_too() -> None:
     assert (
         list(notifier.probe_destinations()) == []
     )  # loads apprise's plugins, and connects nowhere
-    began = time.monotonic()
+    started = time.monotonic()
     with pytest.raises(TransientError, match="did not accept the notification"):
         notifier.send("title", "text", is_last_attempt=False)
-    assert time.monotonic() - began < 3
+    assert time.monotonic() - started < 3
 
 
 @pytest.mark.parametrize("call", CLIENTS)

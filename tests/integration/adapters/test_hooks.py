@@ -36,9 +36,9 @@ def test_a_command_receives_the_event_fields_but_not_rotators_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("MANAGEMENT_KEY", "sk-or-v1-secret")
-    seen = tmp_path / "$(seen)"
-    hook(sys.executable, "-c", PRINT, str(seen)).run(FACTS)
-    environment = json.loads(seen.read_text())
+    capture_file = tmp_path / "$(seen)"
+    hook(sys.executable, "-c", PRINT, str(capture_file)).run(FACTS)
+    environment = json.loads(capture_file.read_text())
     assert "MANAGEMENT_KEY" not in environment
     assert {environment[f"ROTATOR_{name.upper()}"] for name in FACTS} == set(FACTS.values())
 
@@ -70,13 +70,13 @@ def test_a_webhook_request_is_signed_and_an_error_status_fails_the_hook(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")  # as everywhere, it has no effect
-    seen: list[tuple[str | None, bytes]] = []
+    requests: list[tuple[str | None, bytes]] = []
 
     class Receiver(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             body = self.rfile.read(int(self.headers["Content-Length"]))
-            seen.append((self.headers[SIGNATURE_HEADER], body))
-            self.send_response(500 if len(seen) > 1 else 204)
+            requests.append((self.headers[SIGNATURE_HEADER], body))
+            self.send_response(500 if len(requests) > 1 else 204)
             self.end_headers()
 
         def log_message(self, *_: object) -> None:
@@ -91,7 +91,7 @@ def test_a_webhook_request_is_signed_and_an_error_status_fails_the_hook(
         with pytest.raises(TransientError, match="HTTP 500"):
             signed.run(FACTS)
         server.shutdown()
-    signature, body = seen[0]
+    signature, body = requests[0]
     assert json.loads(body) == FACTS
     assert signature == f"sha256={hmac.new(b'shared', body, hashlib.sha256).hexdigest()}"
 

@@ -16,21 +16,21 @@ def test_status_shows_attachments_and_check_reports_a_full_allowlist(stand: Stan
     served = account.list_keys(owner, {})["data"][0]["hash"]
     guardrail, provider_key = account.add_guardrail(served), account.add_list("/byok", served)
     assert stand.call("rotate", "app").exit_code == 0
-    told = stand.call("status", "app").output
-    assert guardrail in told
-    assert provider_key in told
+    output = stand.call("status", "app").output
+    assert guardrail in output
+    assert provider_key in output
 
     undone = {ALLOWLIST_FIELDS["/byok"]: [served]}
     account.change_list("/byok", owner, provider_key, undone)
-    told = " ".join(stand.call("check").output.split())
-    assert "may be missing its guardrail, a policy or an allowlist entry" in told
+    output = " ".join(stand.call("check").output.split())
+    assert "may be missing its guardrail, a policy or an allowlist entry" in output
 
     others = [account.create_key(owner, {"name": "x"})["data"]["hash"] for _ in range(100)]
     full = account.add_list("/byok", *others)
     account.log_selected_keys(account.add_workspace("Research", "research"))
-    told = " ".join(stand.call("check").output.split())
-    assert f"{full} is full" in told
-    assert "workspace Research logs input and output of selected keys only" in told
+    output = " ".join(stand.call("check").output.split())
+    assert f"{full} is full" in output
+    assert "workspace Research logs input and output of selected keys only" in output
     account.withheld.update(ALLOWLIST_FIELDS)
     for command in ("check", "status"):
         assert "lacks a permission" in " ".join(stand.call(command).output.split())
@@ -38,21 +38,21 @@ def test_status_shows_attachments_and_check_reports_a_full_allowlist(stand: Stan
 
 def test_plan_shows_the_next_keys_attachments_and_those_it_cannot_look_up(stand: Stand) -> None:
     account, owner = stand.sandbox.account, f"Bearer {stand.sandbox.management_key}"
-    made = account.create_key(owner, {"name": "by hand"})
-    stand.put(made["key"], "app")
-    guardrail = account.add_guardrail(made["data"]["hash"])
-    provider_key = account.add_list("/byok", made["data"]["hash"])
+    response = account.create_key(owner, {"name": "by hand"})
+    stand.put(response["key"], "app")
+    guardrail = account.add_guardrail(response["data"]["hash"])
+    provider_key = account.add_list("/byok", response["data"]["hash"])
     stand.write(["app", "without"])
-    told = f"app: the next key gets the guardrail {guardrail}, the provider key {provider_key}"
-    places = [
+    expected = f"app: the next key gets the guardrail {guardrail}, the provider key {provider_key}"
+    attachments = [
         {"kind": "guardrail", "id": guardrail},
         {"kind": "provider_key", "id": provider_key},
     ]
     for _ in ("new to rotator", "known"):
-        assert told in " ".join(stand.call("plan").output.split())
+        assert expected in " ".join(stand.call("plan").output.split())
         document = stand.document("plan")
-        assert {each["name"]: each["next_has"] for each in document["targets"]} == {
-            "app": places,
+        assert {target["name"]: target["next_has"] for target in document["targets"]} == {
+            "app": attachments,
             "without": [],
         }
         stand.call("rotate", "app")
@@ -60,7 +60,9 @@ def test_plan_shows_the_next_keys_attachments_and_those_it_cannot_look_up(stand:
     account.withheld.add("/byok")
     document = stand.document("plan")
     assert "lacks a permission" in document["attached_error"]
-    assert document["targets"][1]["next_has"] == places, "no key is made without the provider key"
+    assert document["targets"][1]["next_has"] == attachments, (
+        "no key is made without the provider key"
+    )
     stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, path="*/guardrails/*", count=None))
     document = stand.document("plan")
     assert "Failed to look up" in document["attached_error"]
@@ -81,9 +83,9 @@ def test_status_reports_attachments_missing_after_a_leak_until_they_are_restored
     assert "may be missing its guardrail" in " ".join(stand.call("check").output.split())
     stand.sandbox.faults.clear()
     stand.call("run", "--once")
-    told = stand.call("status", "app").output
-    assert f"  to the guardrail {guardrail}" in told
-    assert "keeps trying" not in told
+    output = stand.call("status", "app").output
+    assert f"  to the guardrail {guardrail}" in output
+    assert "keeps trying" not in output
 
 
 def test_check_reads_each_attachment_listing_once(stand: Stand) -> None:
@@ -91,7 +93,7 @@ def test_check_reads_each_attachment_listing_once(stand: Stand) -> None:
     assert stand.call("rotate", "app").exit_code == 0
     stand.sandbox.calls.reset()
     stand.call("check", "app")
-    read = Counter(each.path for each in stand.sandbox.calls.last() if each.api != "vault")
+    read = Counter(call.path for call in stand.sandbox.calls.last() if call.api != "vault")
     assert {read[f"/api/v1{path}"] for path in ALLOWLIST_FIELDS} == {1}
 
 

@@ -50,22 +50,22 @@ def test_an_emergency_proceeds_and_prints_its_audit_events_for_saving(
     stand.write(more=GROUP)
     stand.call("member", "add", "acme")
     stand.call("run", "--once")
-    found = stand.value()
+    leaked_key = stand.value()
     if "acme" in command:
-        found = stand.sandbox.vault.read("keys/acme")["data"][FIELD]
+        leaked_key = stand.sandbox.vault.read("keys/acme")["data"][FIELD]
     before = stand.audit.read_bytes()
-    ran = on_a_full_disk(stand, *command.split(), given=found)
-    assert ran.returncode == 3, ran.stderr
-    assert "Save the following lines" in ran.stderr
-    assert "File too large" in ran.stderr
-    assert not works(stand, found)
+    result = on_a_full_disk(stand, *command.split(), given=leaked_key)
+    assert result.returncode == 3, result.stderr
+    assert "Save the following lines" in result.stderr
+    assert "File too large" in result.stderr
+    assert not works(stand, leaked_key)
     assert stand.audit.read_bytes() == before
     saved = tmp_path / "saved.log"
-    saved.write_text(ran.stderr)
+    saved.write_text(result.stderr)
     for words in (("--recording", str(saved)), ("--ledgers", str(stand.audit))):
         verified = stand.call("audit", "verify", *words)
         assert verified.exit_code == 0, verified.output
-    assert '"event":"key.disable"' in ran.stderr
+    assert '"event":"key.disable"' in result.stderr
 
 
 def test_ordinary_commands_change_nothing_while_the_audit_file_is_unwritable(stand: Stand) -> None:
@@ -74,9 +74,9 @@ def test_ordinary_commands_change_nothing_while_the_audit_file_is_unwritable(sta
     stand.call("run", "--once")
     before = stand.state()
     for command in ("rotate billing-api", "member end acme"):
-        ran = on_a_full_disk(stand, *command.split())
-        assert ran.returncode == 1, ran.stderr
-        assert "nothing was changed" in ran.stderr
+        result = on_a_full_disk(stand, *command.split())
+        assert result.returncode == 1, result.stderr
+        assert "nothing was changed" in result.stderr
     assert stand.state() == before
 
 
@@ -84,15 +84,15 @@ def test_an_audit_file_owned_by_root_is_reported_and_does_not_block_an_emergency
     stand: Stand,
 ) -> None:
     stand.call("run", "--once")
-    found = stand.value()
+    leaked_key = stand.value()
     process = stand.start("rotate", "billing-api", python=OF_ROOT)
     _, err = process.communicate(timeout=240)
     assert process.returncode == 1
     assert "audit.jsonl: Permission denied" in err.splitlines()[0]
     process = stand.start("leaked", "--yes", python=OF_ROOT)
-    _, err = process.communicate(found, timeout=240)
+    _, err = process.communicate(leaked_key, timeout=240)
     assert process.returncode == 3, err
     assert "Save the following lines" in err
-    assert not works(stand, found)
+    assert not works(stand, leaked_key)
     assert works(stand, stand.value())
     assert stand.call("rotate", "billing-api").exit_code == 0

@@ -50,9 +50,9 @@ def test_a_deleted_served_key_takes_precedence_over_the_failure_to_replace_it(
     served.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, method="POST", path="*/keys", status=402, count=None)
     )
-    found = served.document("run", "--once", code=1)["targets"]
-    assert [each["state"] for each in found] == ["refused", "refused"]
-    assert [each["findings"][-1]["reason"] for each in found] == ["gone", "gone"]
+    targets = served.document("run", "--once", code=1)["targets"]
+    assert [target["state"] for target in targets] == ["refused", "refused"]
+    assert [target["findings"][-1]["reason"] for target in targets] == ["gone", "gone"]
 
 
 def test_a_deleted_secret_is_reported_immediately(served: Stand) -> None:
@@ -112,11 +112,11 @@ def test_clock_skew_is_reported(served: Stand, monkeypatch: pytest.MonkeyPatch) 
     assert "clocks: this machine, Vault and OpenRouter agree" in served.call("check").stdout
     later = datetime.now(UTC) + timedelta(hours=2)
     monkeypatch.setattr("rotator.adapters.clock.SystemClock.now", lambda _: later)
-    told = re.search(
+    match = re.search(
         r"clocks: Vault's clock is \S+ behind this machine's, OpenRouter's clock is \S+ behind",
         served.call("check").stdout,
     )
-    assert told is not None
+    assert match is not None
 
 
 def test_check_and_status_warn_when_the_daily_write_quota_is_nearly_used(served: Stand) -> None:
@@ -151,8 +151,8 @@ def test_a_management_key_in_an_applications_secret_is_urgent(stand: Stand) -> N
         shown = stand.call(*words)
         assert shown.exit_code == 3
         assert "is a management key: anyone who can read it" in " ".join(shown.output.split())
-    told = " ".join(stand.call("status", "billing-api").output.split())
-    assert "`rotator rotate billing-api --overwrite-foreign`. Then delete it at https://" in told
+    output = " ".join(stand.call("status", "billing-api").output.split())
+    assert "`rotator rotate billing-api --overwrite-foreign`. Then delete it at https://" in output
     assert stand.call("rotate", "billing-api", "--overwrite-foreign").exit_code == 0
     assert stand.value().startswith("KEY=sk-or-v1-")
     assert stand.call("status").exit_code == 0

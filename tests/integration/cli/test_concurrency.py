@@ -63,19 +63,19 @@ def beside(request: pytest.FixtureRequest, stand: Stand) -> Iterator[Stand]:
     if request.param == "beside one that hangs":
         pause(daemons[0], stand.audit)
     yield stand
-    for each in daemons:
-        each.send_signal(signal.SIGCONT)
-        each.terminate()
-        each.communicate()
+    for process in daemons:
+        process.send_signal(signal.SIGCONT)
+        process.terminate()
+        process.communicate()
 
 
 @pytest.mark.full
 def test_commands_behave_the_same_with_any_number_of_daemons_running(beside: Stand) -> None:
-    told = []
+    outputs = []
     for words, _, _ in STORY:
         result = beside.run(*words)
-        told.append((words, result.returncode, anonymous(result.stdout)))
-    assert told == list(STORY)
+        outputs.append((words, result.returncode, anonymous(result.stdout)))
+    assert outputs == list(STORY)
 
 
 def test_a_leaked_key_is_disabled_although_a_hung_daemon_holds_the_claim(

@@ -18,8 +18,8 @@ def test_the_documented_cron_command_prints_nothing_to_stderr_while_all_is_well(
     patch(stand, acme={})
     (line,) = re.findall(r"config\.toml (.* run --once) > /dev/null", GUIDE.read_text("utf-8"))
     for _ in range(2):
-        done = stand.run(*line.split())
-        assert (done.returncode, done.stderr) == (0, "")
+        result = stand.run(*line.split())
+        assert (result.returncode, result.stderr) == (0, "")
 
 
 def test_status_check_and_the_daemon_report_a_configuration_warning(stand: Stand) -> None:

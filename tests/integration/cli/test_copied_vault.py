@@ -55,9 +55,9 @@ def places(stand: Stand, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ite
     folder = tmp_path / "staging"
     folder.mkdir()
     with Sandbox(now=stand.times) as copy:
-        places = Places(folder, stand, copy)
-        yield places
-        places.staging.close()
+        environments = Places(folder, stand, copy)
+        yield environments
+        environments.staging.close()
 
 
 @pytest.mark.slow
@@ -74,25 +74,25 @@ def test_original_and_copy_keep_their_keys_and_one_confirmation_on_the_copy_suff
         assert all(map(places.works, (*served[name], old[name]))), name
     for stand in (production, staging):
         for command in ("status", "plan", "check"):
-            told = stand.call(command)
-            assert told.exit_code == 3, told.output
-            assert "`rotator adopt --all`" in told.output
-            assert 'copy_of = "test"' in told.output
-            assert told.output.count("adopt --all") == 1, "one answer, not one for each target"
+            result = stand.call(command)
+            assert result.exit_code == 3, result.output
+            assert "`rotator adopt --all`" in result.output
+            assert 'copy_of = "test"' in result.output
+            assert result.output.count("adopt --all") == 1, "one answer, not one for each target"
 
     places.configure_staging("staging", copy_of="test")
     places.run(times=6)
     for name in NAMES:
-        ours, theirs = production.served(name), staging.served(name)
-        assert ours == served[name][0]
-        assert theirs not in (served[name][1], ours)
-        assert places.works(ours)
+        production_key, theirs = production.served(name), staging.served(name)
+        assert production_key == served[name][0]
+        assert theirs not in (served[name][1], production_key)
+        assert places.works(production_key)
         assert places.works(theirs)
         assert not places.works(old[name]), "old keys go again"
         assert not places.works(served[name][1]), "production clears up what the copy left"
     for stand in (production, staging):
-        told = stand.call("status")
-        assert told.exit_code == 0, told.output
+        result = stand.call("status")
+        assert result.exit_code == 0, result.output
         assert stand.call("check").exit_code == 0
 
 
@@ -103,9 +103,9 @@ def test_a_copy_with_its_own_instance_name_changes_nothing_until_an_operator_con
     places.configure_staging("staging")
     before = staging.state()
     for words in (("run", "--once"), ("rotate", "--all"), ("retire", "billing")):
-        told = staging.call(*words)
-        assert told.exit_code == 3, told.output
-        assert 'copy_of = "test"' in told.output
+        result = staging.call(*words)
+        assert result.exit_code == 3, result.output
+        assert 'copy_of = "test"' in result.output
     assert staging.state() == before
     assert staging.document("status", code=3)["question"]
     places.configure_staging("staging", copy_of="test")
@@ -156,14 +156,14 @@ def test_after_a_restore_one_command_takes_over_what_the_backup_does_not_know(
 def test_lost_state_is_not_treated_as_a_new_installation(places: Places) -> None:
     production = places.production
     secrets = production.sandbox.vault.secrets
-    for path in [each for each in secrets if each.startswith("rotator/")]:
+    for path in [file for file in secrets if file.startswith("rotator/")]:
         del secrets[path]
     before, keys = production.served("billing"), set(production.issued())
     for words in (("check",), ("plan",), ("run", "--once")):
-        told = production.call(*words)
-        assert told.exit_code == 3, told.output
-        assert "3 working keys" in told.output
-        assert "`rotator adopt --all`" in told.output
+        result = production.call(*words)
+        assert result.exit_code == 3, result.output
+        assert "3 working keys" in result.output
+        assert "`rotator adopt --all`" in result.output
     assert set(production.issued()) == keys
     assert production.call("adopt", "--all").exit_code == 0
     assert production.call("run", "--once").exit_code == 0

@@ -79,7 +79,7 @@ def test_a_column_of_booleans_can_decide_the_state(name, states):
     layout = CsvLayout({"Student ID": "member", "flag": name})
     listed = parse_customer_file(b"Student ID;flag\na;Yes\nb;0\nc;\nd;maybe\n", layout)
     assert [listed.rows[member].settings.get("state") for member in "abc"] == states
-    assert [mistake.line for mistake in listed.problems] == ([4, 5] if name == "active" else [5])
+    assert [problem.line for problem in listed.problems] == ([4, 5] if name == "active" else [5])
 
 
 def test_a_mapped_column_cannot_compete_with_the_setting_unless_that_is_ignored():
@@ -92,4 +92,4 @@ def test_a_mapped_column_cannot_compete_with_the_setting_unless_that_is_ignored(
 
 def test_an_empty_cell_in_a_column_of_ticks_does_not_make_a_customer_active():
     listed = parse_customer_file(b"member,Active\na,x\nb,\nc\n", CsvLayout({"Active": "active"}))
-    assert [mistake.line for mistake in listed.problems] == [3, 4]
+    assert [problem.line for problem in listed.problems] == [3, 4]

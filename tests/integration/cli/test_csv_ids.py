@@ -29,9 +29,9 @@ def resolve(rows, existing=(), *, match_ids=False, new=(), ignored=()):
 )
 def test_a_sum_row_is_rejected_unless_ignored(row, label):
     rows = f"math,1001,3\nmath,1002,5\n{row}\n"
-    (mistake,) = resolve(rows).problems
-    assert mistake.line == 4
-    assert mistake.message.startswith(f'"{label}" looks like a sum row')
+    (problem,) = resolve(rows).problems
+    assert problem.line == 4
+    assert problem.message.startswith(f'"{label}" looks like a sum row')
     listed = resolve(rows, ignored=[label])
     assert (list(listed.rows), listed.problems, listed.ignored_lines) == (
         ["1001", "1002"],
@@ -58,8 +58,8 @@ def test_ordinary_rows_are_not_taken_for_a_sum(rows):
 )
 def test_a_reformatted_id_is_rejected_matched_or_added(name, existing):
     rows = f",{name},5\n"
-    (mistake,) = resolve(rows, [existing]).problems
-    assert f"differs from {existing} " in mistake.message
+    (problem,) = resolve(rows, [existing]).problems
+    assert f"differs from {existing} " in problem.message
     matched, added = (
         resolve(rows, [existing], match_ids=True),
         resolve(rows, [existing], new=[name]),
@@ -73,8 +73,8 @@ def test_ids_that_exist_as_written_are_never_questioned():
 
 
 def test_matching_never_chooses_between_two_customers_or_two_rows():
-    (mistake,) = resolve(",42,5\n", ["042", "0042"], match_ids=True).problems
-    assert "differs from 042, 0042" in mistake.message
-    assert "--match-ids" not in mistake.message
-    (mistake,) = resolve(",42,5\n,0042,6\n", ["0042"], match_ids=True).problems
-    assert mistake.message == '"0042" is the same customer as in line 2'
+    (problem,) = resolve(",42,5\n", ["042", "0042"], match_ids=True).problems
+    assert "differs from 042, 0042" in problem.message
+    assert "--match-ids" not in problem.message
+    (problem,) = resolve(",42,5\n,0042,6\n", ["0042"], match_ids=True).problems
+    assert problem.message == '"0042" is the same customer as in line 2'

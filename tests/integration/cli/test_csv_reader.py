@@ -32,10 +32,10 @@ def settings(text: str | bytes) -> dict[str, dict[str, str | float]]:
 
 def mistakes(text: str | bytes) -> list[str]:
     try:
-        found = parse_customer_file(text.encode() if isinstance(text, str) else text).problems
+        problems = parse_customer_file(text.encode() if isinstance(text, str) else text).problems
     except InvalidCsvError as wrong:
-        found = wrong.problems
-    return [f"{each.line}: {each.message}" for each in found]
+        problems = wrong.problems
+    return [f"{problem.line}: {problem.message}" for problem in problems]
 
 
 @pytest.mark.parametrize("separator", [",", ";", "\t"])
@@ -104,8 +104,8 @@ def test_common_number_formats_are_parsed_as_amounts(cell: str, amount: float) -
     ],
 )  # fmt: skip
 def test_an_invalid_or_ambiguous_amount_is_rejected(cell: str, told: str) -> None:
-    (mistake,) = mistakes(f"member;limit\nacme;5\nbeta;{cell}\n")
-    assert mistake.startswith(f'3: "{cell}" in column limit: {told}')
+    (problem,) = mistakes(f"member;limit\nacme;5\nbeta;{cell}\n")
+    assert problem.startswith(f'3: "{cell}" in column limit: {told}')
 
 
 @pytest.mark.parametrize(
@@ -128,9 +128,11 @@ def test_an_invalid_or_ambiguous_amount_is_rejected(cell: str, told: str) -> Non
     ],
 )  # fmt: skip
 def test_each_error_is_reported_with_its_line_number(text: str, told: list[str]) -> None:
-    found = mistakes(text)
-    assert len(found) == len(told)
-    assert all(each.startswith(start) for each, start in zip(found, told, strict=True)), found
+    problems = mistakes(text)
+    assert len(problems) == len(told)
+    assert all(problem.startswith(start) for problem, start in zip(problems, told, strict=True)), (
+        problems
+    )
 
 
 @pytest.mark.parametrize(
@@ -153,8 +155,8 @@ def test_a_column_with_a_misspelled_name_is_not_ignored(
 ) -> None:
     text = f"member,{title}\nacme,{cell}\n"
     if meant is not None:
-        (told,) = mistakes(text)
-        assert told.startswith(f'1: column "{title}": did you mean {meant}?')
+        (problem,) = mistakes(text)
+        assert problem.startswith(f'1: column "{title}": did you mean {meant}?')
     else:
         assert parse_customer_file(text.encode()) == CustomerFile(
             parse_customer_file(b"member\nacme").rows, (title,) if cell else ()

@@ -35,7 +35,7 @@ def events(output: str) -> list[dict[str, Any]]:
 
 def started(output: str) -> list[str]:
     """The commands that wrote into this output that they started."""
-    return [each["mode"] for each in events(output) if each["event"] == "process.start"]
+    return [event["mode"] for event in events(output) if event["event"] == "process.start"]
 
 
 @pytest.fixture(autouse=True)
@@ -63,13 +63,13 @@ def test_a_commands_events_are_in_the_log_of_its_daemon(stand: Stand) -> None:
 
     daemon.terminate()
     log, _ = daemon.communicate(timeout=240)
-    assert [each.returncode for each in (beside, held, alone)] == [0, 0, 0]
-    assert [len(each.stdout.splitlines()) for each in (beside, held)] == [1, 1]
+    assert [result.returncode for result in (beside, held, alone)] == [0, 0, 0]
+    assert [len(result.stdout.splitlines()) for result in (beside, held)] == [1, 1]
     assert set(map(type, map(json.loads, alone.stdout.splitlines()))) == {dict}
     assert ALONE not in beside.stderr + held.stderr
     assert ALONE in alone.stderr
     assert started(log)[0] == "run"
-    assert {"rotate", "hold"} <= {each.get("command") for each in events(log)}
+    assert {"rotate", "hold"} <= {event.get("command") for event in events(log)}
     assert verify_contents(log.encode(), recording=True).problems == ()
 
 
@@ -120,8 +120,8 @@ def test_a_daemon_on_a_terminal_is_found_and_one_with_a_file_is_not(stand: Stand
         assert open_daemon_stdout(stand.path) is None
     terminal, end = pty.openpty()
     # A process has no command line yet at the very moment of its start.
-    found = partial(open_daemon_stdout, stand.path)
-    with daemon(end), eventually(found, "a daemon on a terminal") as stream:
+    open_stdout = partial(open_daemon_stdout, stand.path)
+    with daemon(end), eventually(open_stdout, "a daemon on a terminal") as stream:
         assert os.path.sameopenfile(stream.fileno(), end)
     os.close(terminal)
     os.close(end)

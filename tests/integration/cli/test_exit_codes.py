@@ -209,9 +209,9 @@ def test_a_listen_address_in_use_exits_with_code_1_so_that_systemd_retries(
         busy.bind(("127.0.0.1", 0))
         busy.listen()
         stand.write(more=f'[http]\nlisten = "127.0.0.1:{busy.getsockname()[1]}"\n')
-        done = stand.run("run")
-    assert done.returncode == 1, done.stderr
-    assert "cannot listen on 127.0.0.1:" in done.stderr
+        result = stand.run("run")
+    assert result.returncode == 1, result.stderr
+    assert "cannot listen on 127.0.0.1:" in result.stderr
 
 
 def test_check_says_how_to_enable_the_kv_engine_for_the_state(stand: Stand) -> None:

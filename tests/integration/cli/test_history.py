@@ -201,7 +201,7 @@ def test_status_works_without_an_audit_trail(rotated: Stand, trail: str) -> None
 
 def test_json_output_has_the_entries_their_keys_and_the_notes(rotated: Stand) -> None:
     document: dict[str, Any] = rotated.document("history", "billing-api")
-    assert [each["what"] for each in document["entries"]] == [
+    assert [entry["what"] for entry in document["entries"]] == [
         "served",
         "served",
         "command",

@@ -69,7 +69,7 @@ class Newcomer:
     def start(self, command: str) -> subprocess.Popen[str]:
         """Start a command line in the directory, through the real entry point."""
         programs = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-        environment = {name: each for name, each in self.environment.items() if each is not None}
+        environment = {name: value for name, value in self.environment.items() if value is not None}
         return subprocess.Popen(
             ["bash", "-c", command],
             cwd=self.folder,
@@ -82,15 +82,15 @@ class Newcomer:
     def shell(self, command: str) -> str:
         """Run a command line, and return what it printed."""
         process = self.start(command)
-        said, _ = process.communicate(timeout=240)
-        assert process.returncode == 0, said
-        return said
+        output, _ = process.communicate(timeout=240)
+        assert process.returncode == 0, output
+        return output
 
     def make_key(self, name: str = "by hand", **other: Any) -> str:
         """Make a key as a person would, and return its plaintext."""
         bearer = f"Bearer {self.sandbox.management_key}"
-        made: str = self.sandbox.account.create_key(bearer, {"name": name, **other})["key"]
-        return made
+        key: str = self.sandbox.account.create_key(bearer, {"name": name, **other})["key"]
+        return key
 
     def everything(self) -> str:
         """Return all that both services hold, as text to compare."""
@@ -119,21 +119,21 @@ def test_each_key_in_vault_becomes_a_target_and_nothing_is_changed(newcomer: New
     assert newcomer.everything() == before
     config = load(newcomer.file)
     assert config.warnings == ()
-    assert [(each.name, str(each.secret)) for each in config.targets] == [
+    assert [(target.name, str(target.secret)) for target in config.targets] == [
         ("billing", "secret/apps/billing#LLM_KEY"),
         ("chat", "secret/apps/chat#OPENROUTER_API_KEY"),
         ("chat-copy", "secret/apps/chat-copy#OPENROUTER_API_KEY"),
         ("header", "secret/apps/header#AUTH"),
     ]
-    told = " ".join(result.stdout.split())
-    assert "3 of the 6 keys of your account are in the secrets that were searched." in told
-    assert "2 of them have no spending limit;" in told
-    assert "billing, chat-copy have the same key: `rotator rotate chat-copy` gives" in told
-    assert "1 active key was not found by the search" in told
-    assert "secret/apps/both, field CONFIG has several keys, so no target was added." in told
+    output = " ".join(result.stdout.split())
+    assert "3 of the 6 keys of your account are in the secrets that were searched." in output
+    assert "2 of them have no spending limit;" in output
+    assert "billing, chat-copy have the same key: `rotator rotate chat-copy` gives" in output
+    assert "1 active key was not found by the search" in output
+    assert "secret/apps/both, field CONFIG has several keys, so no target was added." in output
     assert "sk-or-" not in result.output + newcomer.file.read_text()
     assert f'management_key = {{ env = "{MANAGEMENT_KEY_ENV_VAR}" }}' in newcomer.file.read_text()
-    assert [each.name for each in newcomer.folder.iterdir()] == ["config.toml"]
+    assert [path.name for path in newcomer.folder.iterdir()] == ["config.toml"]
 
 
 def test_the_generated_configuration_works_with_plan_and_run(newcomer: Newcomer) -> None:
@@ -150,9 +150,9 @@ def test_without_any_key_there_is_a_target_for_a_first_one(newcomer: Newcomer) -
     assert result.exit_code == 0, result.output
     (target,) = load(newcomer.file).targets
     assert (target.name, target.secret.path) == ("billing", "secret/apps/billing")
-    told = " ".join(result.stdout.split())
-    assert "own data will be in secret/rotator. If applications can write there" in told
-    assert "with systemd `rotator docs install-systemd`" in told
+    output = " ".join(result.stdout.split())
+    assert "own data will be in secret/rotator. If applications can write there" in output
+    assert "with systemd `rotator docs install-systemd`" in output
     refused = newcomer.rotator("run", "--once")
     assert refused.exit_code == 0, refused.output
     assert "OPENROUTER_API_KEY" in newcomer.sandbox.vault.read("apps/billing")["data"]
@@ -237,7 +237,7 @@ def test_keys_of_another_rotator_get_no_target(newcomer: Newcomer) -> None:
     newcomer.sandbox.vault.write("apps/search", {"KEY": other})
     newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key()})
     result = newcomer.call()
-    assert [each.name for each in load(newcomer.file).targets] == ["billing"]
+    assert [target.name for target in load(newcomer.file).targets] == ["billing"]
     assert (
         "secret/apps/search, field KEY has a key that another rotator installation manages"
         in result.stdout
@@ -260,7 +260,7 @@ def test_an_existing_installation_is_reused(newcomer: Newcomer) -> None:
     assert result.exit_code == 0, result.output
     config = load(newcomer.file)
     assert (config.instance, config.vault.state) == ("prod", "secret/rotator")
-    assert [each.name for each in config.targets] == ["billing"]
+    assert [target.name for target in config.targets] == ["billing"]
     assert newcomer.rotator("status").exit_code == 0
     assert "uses that state" in " ".join(result.stdout.split())
 
@@ -271,18 +271,18 @@ def test_inaccessible_engines_and_folders_are_reported_with_advice(
     vault = newcomer.sandbox.vault
     vault.write("apps/billing", {"KEY": newcomer.make_key()})
     vault.write("hr/payroll", {"KEY": "x"})
-    rights = {
+    capabilities = {
         "secret/metadata/": {"list"},
         "secret/metadata/apps/*": {"list"},
         "secret/data/apps/*": {"read"},
     }
-    vault.add_policy("few", rights)
+    vault.add_policy("few", capabilities)
     result = newcomer.call(VAULT_TOKEN=vault.add_token(("few",)))
-    told = " ".join(result.stdout.split())
+    output = " ".join(result.stdout.split())
     assert result.exit_code == 0, result.output
-    assert "run `rotator init secret/hr/NAME`" in told
-    assert "vault secrets enable -path=rotator kv-v2" in told
-    assert "Your token may not write secret/apps/billing" in told
+    assert "run `rotator init secret/hr/NAME`" in output
+    assert "vault secrets enable -path=rotator kv-v2" in output
+    assert "Your token may not write secret/apps/billing" in output
     refused = newcomer.call("database/creds", "--yes", **elsewhere(newcomer))
     assert refused.exit_code == 2
     assert "is not in an engine that your token may use; usable engines: secret/" in refused.output
@@ -331,7 +331,7 @@ def test_an_interrupted_search_keeps_its_results_and_can_be_resumed(
         vault.write(f"apps/{number:03}", {"KEY": newcomer.make_key()})
     program = str(EXECUTABLE)
     words = [program, "--config", str(newcomer.file), "init", "--base-url"]
-    environment = {name: each for name, each in newcomer.environment.items() if each is not None}
+    environment = {name: value for name, value in newcomer.environment.items() if value is not None}
     process = subprocess.Popen(
         [*words, newcomer.sandbox.openrouter_url],
         env={"PATH": os.environ["PATH"], **environment},
@@ -345,16 +345,16 @@ def test_an_interrupted_search_keeps_its_results_and_can_be_resumed(
         process.send_signal(signal.SIGINT)
     else:
         vault.sealed = True
-    _, said = process.communicate(timeout=240)
-    assert process.returncode == 1, said
-    assert [each.name for each in load(newcomer.file).targets] == ["000"]
+    _, output = process.communicate(timeout=240)
+    assert process.returncode == 1, output
+    assert [target.name for target in load(newcomer.file).targets] == ["000"]
     assert "not searched yet" in " ".join(newcomer.file.read_text().split())
-    (more,) = re.findall("To resume, run `rotator --config (.+) init (--from .+?)`", said)
+    (more,) = re.findall("To resume, run `rotator --config (.+) init (--from .+?)`", output)
     vault.sealed = False
     newcomer.file = Path(more[0])
     result = newcomer.call(*more[1].split())
     assert result.exit_code == 0, result.output
-    assert [each.name for each in load(newcomer.file).targets] == ["599"]
+    assert [target.name for target in load(newcomer.file).targets] == ["599"]
     assert 600 <= read() < 800  # and a few tries while Vault was away
 
 
@@ -396,7 +396,7 @@ def test_on_a_terminal_it_asks_for_what_is_missing(newcomer: Newcomer) -> None:
     assert newcomer.sandbox.vault_token not in shown
     assert newcomer.sandbox.management_key not in shown
     assert "export VAULT_TOKEN" in shown
-    assert [each.name for each in load(newcomer.file).targets] == ["openrouter"]
+    assert [target.name for target in load(newcomer.file).targets] == ["openrouter"]
     kept = newcomer.folder / ".config/rotator/management-key"
     assert kept.read_text().strip() == newcomer.sandbox.management_key
     assert stat.S_IMODE(kept.stat().st_mode) == 0o600
@@ -418,36 +418,44 @@ path "TWO/data/*" { capabilities = ["read", "update"] }
 def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
     tmp_path: Path, real_vault: VaultServer
 ) -> None:
-    one, two = (f"{word}-{uuid.uuid4().hex[:8]}" for word in ("apps", "teams"))
-    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    first_mount, two = (f"{word}-{uuid.uuid4().hex[:8]}" for word in ("apps", "teams"))
+    admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
     draw = random.Random(3)
     with Sandbox(seed=7, with_vault=False) as sandbox:
         newcomer = Newcomer(tmp_path, sandbox, vault=real_vault.address)
         paths = [
             f"{draw.choice(('hr', 'closed', 'a', 'b/c', 'd'))}/{number}" for number in range(1000)
         ]
-        hidden = {"hr": one, "closed": two}
-        places = [(two if number % 2 else one, path) for number, path in enumerate(paths)]
-        open_ = [each for each in places if hidden.get(each[1].split("/")[0]) != each[0]]
+        hidden = {"hr": first_mount, "closed": two}
+        locations = [
+            (two if number % 2 else first_mount, path) for number, path in enumerate(paths)
+        ]
+        open_ = [
+            location
+            for location in locations
+            if hidden.get(location[1].split("/")[0]) != location[0]
+        ]
         keys = {
-            place: (f'field {number}: "quoted"', newcomer.make_key(limit=5.0))
-            for number, place in enumerate(draw.sample(open_, 12))
+            location: (f'field {number}: "quoted"', newcomer.make_key(limit=5.0))
+            for number, location in enumerate(draw.sample(open_, 12))
         }
-        for mount in (one, two):
-            hands.sys.enable_secrets_engine("kv", mount, options={"version": "2"})
+        for mount in (first_mount, two):
+            admin.sys.enable_secrets_engine("kv", mount, options={"version": "2"})
 
         def write(place: tuple[str, str]) -> None:
             field, value = keys.get(place, ("PASSWORD", "x"))
-            hands.secrets.kv.v2.create_or_update_secret(
+            admin.secrets.kv.v2.create_or_update_secret(
                 place[1], {"USER": "app", field: value}, mount_point=place[0]
             )
 
-        eventually(lambda: _written(write, places[0]), "the engines are ready")
+        eventually(lambda: _written(write, locations[0]), "the engines are ready")
         with ThreadPoolExecutor(4) as pool:
-            list(pool.map(write, places))
-        hands.sys.create_or_update_policy(one, POLICY.replace("ONE", one).replace("TWO", two))
-        made = hands.auth.token.create(policies=[one], ttl="1h")
-        newcomer.environment["VAULT_TOKEN"] = made["auth"]["client_token"]
+            list(pool.map(write, locations))
+        admin.sys.create_or_update_policy(
+            first_mount, POLICY.replace("ONE", first_mount).replace("TWO", two)
+        )
+        response = admin.auth.token.create(policies=[first_mount], ttl="1h")
+        newcomer.environment["VAULT_TOKEN"] = response["auth"]["client_token"]
         before = sandbox.account.all_keys()
 
         first = newcomer.shell(f"rotator init --base-url {sandbox.openrouter_url}")
@@ -456,7 +464,7 @@ def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
         assert "12 targets: 12 ok" in plan
         assert sandbox.account.all_keys() == before
         config = load(newcomer.file)
-        assert {str(each.secret) for each in config.targets} == {
+        assert {str(target.secret) for target in config.targets} == {
             f"{mount}/{path}#{field}" for (mount, path), (field, _) in keys.items()
         }
         daemon = newcomer.start("exec rotator run")
@@ -468,9 +476,9 @@ def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
             daemon.terminate()
             daemon.communicate(timeout=240)
         assert len(sandbox.account.all_keys()) == len(before) + 1
-    for mount in (one, two):
-        hands.sys.disable_secrets_engine(mount)
-    hands.adapter.close()
+    for mount in (first_mount, two):
+        admin.sys.disable_secrets_engine(mount)
+    admin.adapter.close()
 
 
 def _written(write: Callable[[tuple[str, str]], None], place: tuple[str, str]) -> bool:

@@ -22,7 +22,7 @@ FIRST_RELEASE = json.loads((fixtures_of("1") / "api.json").read_text())
 OLD_FIELDS = {
     "leader", "targets[].request", "targets[].steps", "retired",
     "first_broken", "problems[].where", "tears", "open", "files",
-    *(f"chains[].{it}" for it in ("first_line", "first_seq", "last_seq", "first_ts", "last_ts", "prev", "start")),
+    *(f"chains[].{field}" for field in ("first_line", "first_seq", "last_seq", "first_ts", "last_ts", "prev", "start")),
 }  # fmt: skip
 """What only scripts for the first release need: no sample shows it."""
 OLD_WORDS = [
@@ -52,8 +52,10 @@ def assert_same_shape(real: Any, shown: Any, place: str = "") -> None:
 
 def test_the_samples_cover_exactly_the_commands_that_accept_json() -> None:
     """What several commands of a group print in the same shape is shown once, under its name."""
-    found = (name for name, options in api_snapshot.commands(cli, "rotator") if "--json" in options)
-    names = [name.removeprefix("rotator ").replace("run", "run --once") for name in found]
+    commands = (
+        name for name, options in api_snapshot.commands(cli, "rotator") if "--json" in options
+    )
+    names = [name.removeprefix("rotator ").replace("run", "run --once") for name in commands]
     # The samples keep the released name of the `customer` command.
     names = [re.sub(r"^customers? ", "member ", name) for name in names]
     shown = {name if name in SHOWN else name.rpartition(" ")[0] for name in names}
@@ -75,7 +77,7 @@ def test_json_output_has_the_shape_of_the_samples(stand: Stand) -> None:
     stand.call("hold", "billing-api", "--why", "lunch")
     status = stand.document("status", code=3)
     assert_same_shape(status, SHOWN["status"])
-    assert [each["name"] for each in status["targets"]] == ["foreign", "billing-api"]
+    assert [target["name"] for target in status["targets"]] == ["foreign", "billing-api"]
     assert status["targets"][1]["retiring"]
     assert status["targets"][1]["hold"]
     assert status["targets"][0]["findings"]
@@ -108,7 +110,7 @@ def test_a_target_that_is_unreachable_has_the_same_shape(stand: Stand) -> None:
     )
     status = stand.document("status", code=1)
     assert_same_shape(status, SHOWN["status"])
-    assert [each["state"] for each in status["targets"]] == ["unreachable", "ok"]
+    assert [target["state"] for target in status["targets"]] == ["unreachable", "ok"]
     assert "injected fault" in status["targets"][0]["failure"]["detail"]
     plan = stand.document("plan", code=1)
     assert_same_shape(plan, SHOWN["plan"])
@@ -128,8 +130,8 @@ def test_a_due_target_shows_what_would_be_done(stand: Stand) -> None:
     stand.write(policy=DUE)
 
     def change() -> str | None:
-        found: str | None = stand.document("plan")["targets"][0]["change"]
-        return found
+        planned: str | None = stand.document("plan")["targets"][0]["change"]
+        return planned
 
     assert eventually(change, "it is due") == SHOWN["plan"]["targets"][0]["change"]
 
@@ -150,7 +152,7 @@ def test_each_documented_replacement_for_an_enum_value_exists() -> None:
 
 def test_with_the_trail_on_standard_output_each_line_there_is_json(stand: Stand) -> None:
     stand.write(audit="-")
-    told = []
+    documents = []
     for words in (
         ("run", "--once"),
         ("hold", "billing-api", "--why", "look"),
@@ -164,10 +166,10 @@ def test_with_the_trail_on_standard_output_each_line_there_is_json(stand: Stand)
         assert result.returncode == 0, result.stderr
         lines = [json.loads(line) for line in result.stdout.splitlines()]
         assert {"process.start"} <= {line["event"] for line in lines}
-        told.append(result.stderr)
-    assert "billing-api: ok" in told[0]
-    assert "billing-api is on hold: look" in told[1]
-    assert " -> " in told[3]
+        documents.append(result.stderr)
+    assert "billing-api: ok" in documents[0]
+    assert "billing-api is on hold: look" in documents[1]
+    assert " -> " in documents[3]
     result = stand.run("status", "billing-api")
     assert result.stdout.startswith("billing-api: ok")
     assert result.stderr == ""

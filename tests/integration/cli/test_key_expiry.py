@@ -59,9 +59,9 @@ def test_a_target_keeps_an_application_supplied(
 def asked(stand: Stand, *, code: int, state: str) -> str:
     """Ask how the target is, and return what `check` says of keys, on one line."""
     assert stand.document("status", code=code)["targets"][0]["state"] == state
-    found = stand.call("check")
-    assert found.exit_code == code, found.output
-    return " ".join(found.stdout.partition("served keys: ")[2].split())
+    result = stand.call("check")
+    assert result.exit_code == code, result.output
+    return " ".join(result.stdout.partition("served keys: ")[2].split())
 
 
 def test_a_key_that_expired_before_adoption_is_reported_and_not_replaced(
@@ -70,9 +70,9 @@ def test_a_key_that_expired_before_adoption_is_reported_and_not_replaced(
     give(stand, DAY)
     later(2 * DAY)
     stand.call("run", "--once")
-    told = asked(stand, code=3, state="refused")
-    assert "billing-api: The served key expired before" in told
-    assert "To create a new key, run `rotator rotate billing-api`" in told
+    output = asked(stand, code=3, state="refused")
+    assert "billing-api: The served key expired before" in output
+    assert "To create a new key, run `rotator rotate billing-api`" in output
     assert len(stand.issued()) == 1
     assert stand.call("rotate", "billing-api").exit_code == 0
     assert works(stand)
@@ -86,10 +86,10 @@ def test_check_warns_of_an_expiring_key_that_has_not_been_replaced(
     stand.call("run", "--once")
     assert "expires on" not in stand.call("check").stdout
     later(3.75 * DAY)
-    told = " ".join(stand.call("check").stdout.split())
+    output = " ".join(stand.call("check").stdout.split())
     assert (
         f"billing-api: its key expires on {ends:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
-        in told
+        in output
     )
 
 
@@ -108,8 +108,8 @@ def test_access_ends_on_the_configured_day(stand: Stand, later: Later, again: st
     ending(stand, today + 3 * DAY)
     assert f"{today + 3 * DAY:%Y-%m-%d}" in stand.call("status", "billing-api").stdout
     assert stand.call("rotate", "billing-api").exit_code == 0
-    made = stand.served()
-    assert stand.issued()[made]["expires_at"] == f"{today + 3 * DAY:%Y-%m-%dT%H:%M:%SZ}"
+    new_hash = stand.served()
+    assert stand.issued()[new_hash]["expires_at"] == f"{today + 3 * DAY:%Y-%m-%dT%H:%M:%SZ}"
     later(today + 3 * DAY - stand.times() - timedelta(minutes=1))
     assert stand.call("run", "--once").exit_code == 0
     assert works(stand)
@@ -117,7 +117,7 @@ def test_access_ends_on_the_configured_day(stand: Stand, later: Later, again: st
     later(timedelta(minutes=2))
     for _ in range(6):
         assert stand.call("run", "--once").exit_code == 0
-        assert not any(map(stand.sandbox.account.works, (without_end, made)))
+        assert not any(map(stand.sandbox.account.works, (without_end, new_hash)))
         assert "1 ended" in asked(stand, code=0, state="ended")
         if again == "at once":
             break
@@ -142,9 +142,11 @@ def test_check_reports_access_that_release_3_would_have_let_expire(
     ledger = stand.sandbox.vault.read("rotator/targets/billing-api")["data"]
     ledger["served"] |= {"lifetime_kept": True, "temporary": True}
     stand.sandbox.vault.write("rotator/targets/billing-api", ledger)
-    told = asked(stand, code=0, state="ok")
-    assert f"billing-api: access continues after {ends:%Y-%m-%d}, because its expiring key" in told
-    assert f'`key = {{ ends = "{ends + DAY:%Y-%m-%d}" }}`' in told
+    output = asked(stand, code=0, state="ok")
+    assert (
+        f"billing-api: access continues after {ends:%Y-%m-%d}, because its expiring key" in output
+    )
+    assert f'`key = {{ ends = "{ends + DAY:%Y-%m-%d}" }}`' in output
     later(13 * DAY)
     assert stand.call("run", "--once").exit_code == 0
     assert asked(stand, code=0, state="ok") == "one target with a working key"

@@ -35,8 +35,8 @@ def call(sandbox: Sandbox, *words: str) -> Result:
 def make(sandbox: Sandbox, name: str, **other: Any) -> str:
     """Make a key in the console, and return its hash."""
     bearer = f"Bearer {sandbox.management_key}"
-    made = sandbox.account.create_key(bearer, {"name": name, **other})
-    return str(made["data"]["hash"])
+    response = sandbox.account.create_key(bearer, {"name": name, **other})
+    return str(response["data"]["hash"])
 
 
 def test_the_inventory_of_a_large_account_is_right_to_the_cent() -> None:
@@ -51,17 +51,19 @@ def test_the_inventory_of_a_large_account_is_right_to_the_cent() -> None:
             account.spend(key, draw.randrange(2500) / 100, byok=0.5)
         result = call(sandbox, "--json")
         calls = sandbox.calls.count("openrouter")
-        books = {key["hash"]: key for key in account.all_keys() if not key["management"]}
+        provider_keys = {key["hash"]: key for key in account.all_keys() if not key["management"]}
     assert result.exit_code == 0, result.output
-    found = {key["hash"]: key for key in json.loads(result.stdout)["keys"]}
-    assert found.keys() == books.keys()
+    keys = {key["hash"]: key for key in json.loads(result.stdout)["keys"]}
+    assert keys.keys() == provider_keys.keys()
     assert calls <= 2500 / 100 + 5
-    for key_hash, key in found.items():
-        book = books[key_hash]
-        assert key["spent_this_month"] == pytest.approx(book["usage_monthly"], abs=0.001)
-        left = book["limit_remaining"]
+    for key_hash, key in keys.items():
+        provider_key = provider_keys[key_hash]
+        assert key["spent_this_month"] == pytest.approx(provider_key["usage_monthly"], abs=0.001)
+        left = provider_key["limit_remaining"]
         assert key["can_spend"] == (None if left is None else pytest.approx(max(0, left)))
-        assert key["workspace"] == ("Research" if book["workspace_id"] == second else "Default")
+        assert key["workspace"] == (
+            "Research" if provider_key["workspace_id"] == second else "Default"
+        )
 
 
 def test_the_table_starts_with_the_biggest_spender_and_ends_with_a_summary() -> None:
@@ -145,16 +147,16 @@ def test_with_a_configuration_each_key_shows_its_target_and_role(stand: Stand) -
     old = stand.served()
     stand.call("rotate", "billing-api")
     unknown = make(stand.sandbox, "by hand")
-    found = {key["hash"]: key for key in stand.document("keys")["keys"]}
-    assert (found[stand.served()]["target"], found[stand.served()]["role"]) == (
+    keys = {key["hash"]: key for key in stand.document("keys")["keys"]}
+    assert (keys[stand.served()]["target"], keys[stand.served()]["role"]) == (
         "billing-api",
         "served",
     )
-    assert (found[old]["target"], found[old]["role"]) == ("billing-api", "old")
-    assert (found[unknown]["target"], found[unknown]["role"]) == (None, "unknown")
+    assert (keys[old]["target"], keys[old]["role"]) == ("billing-api", "old")
+    assert (keys[unknown]["target"], keys[unknown]["role"]) == (None, "unknown")
     stand.write(["other"])
-    found = {key["hash"]: key for key in stand.document("keys")["keys"]}
-    assert (found[old]["target"], found[old]["role"]) == ("billing-api", "left_behind")
+    keys = {key["hash"]: key for key in stand.document("keys")["keys"]}
+    assert (keys[old]["target"], keys[old]["role"]) == ("billing-api", "left_behind")
 
 
 def test_an_unmanaged_key_can_be_disabled_and_enabled(stand: Stand) -> None:
@@ -164,17 +166,17 @@ def test_an_unmanaged_key_can_be_disabled_and_enabled(stand: Stand) -> None:
     assert not stand.sandbox.account.works(unknown)
     assert stand.call("keys", "enable", unknown[:12]).exit_code == 0
     assert stand.sandbox.account.works(unknown)
-    told = [
-        (each["event"], each["phase"]) for each in stand.events() if each["key_hash"] == unknown
+    events = [
+        (event["event"], event["phase"]) for event in stand.events() if event["key_hash"] == unknown
     ]
-    changes = [each for each in told if each[0].startswith("key.")]
+    changes = [event for event in events if event[0].startswith("key.")]
     assert changes == [
         ("key.disable", "intent"),
         ("key.disable", "outcome"),
         ("key.enable", "intent"),
         ("key.enable", "outcome"),
     ]
-    assert told.count(("operator.command", "outcome")) == 2
+    assert events.count(("operator.command", "outcome")) == 2
 
 
 def test_a_key_of_another_installation_is_not_disabled(stand: Stand) -> None:
@@ -190,10 +192,10 @@ def test_a_key_that_a_target_uses_is_not_disabled(stand: Stand) -> None:
     stand.call("run", "--once")
     old = stand.served()
     stand.call("rotate", "billing-api")
-    for key, told in ((stand.served(), "serves it"), (old, "is an old key of billing-api")):
+    for key, expected in ((stand.served(), "serves it"), (old, "is an old key of billing-api")):
         result = stand.call("keys", "disable", key)
         assert result.exit_code == 1
-        assert told in result.stderr
+        assert expected in result.stderr
         assert stand.sandbox.account.works(key)
 
 

@@ -33,23 +33,23 @@ def test_a_hash_next_to_a_key_is_listed_and_stopped_only_with_include_hashes(sta
     key, healthy = two_served_keys(stand)
     checksum = hashed("a file")
     text = f"key: {base64.b64encode(key.encode()).decode()}\n{hashed(healthy)} {checksum}"
-    ran = leaked(stand, text, "--yes")
-    assert ran.returncode == 3, ran.stderr
-    assert " ".join(ran.stdout.split()).endswith(
+    result = leaked(stand, text, "--yes")
+    assert result.returncode == 3, result.stderr
+    assert " ".join(result.stdout.split()).endswith(
         f"3 candidates: {key[:12]}...{key[-4:]} rejected billing-api "
         f"{hashed(healthy)[:12]} not stopped search "
         f"{checksum[:12]} no match 64 hex digits that match no key that your management key can see"
     )
-    assert "--include-hashes" in ran.stderr
+    assert "--include-hashes" in result.stderr
     assert [works(stand, key), works(stand, healthy)] == [False, True]
 
-    ran = leaked(stand, text, "--yes", "--include-hashes", "--json")
-    assert ran.returncode == 0, ran.stderr
-    document = json.loads(ran.stdout)
+    result = leaked(stand, text, "--yes", "--include-hashes", "--json")
+    assert result.returncode == 0, result.stderr
+    document = json.loads(result.stdout)
     assert (document["key"], document["verdict"]) == (hashed(key), "rejected")
     others = [(other["key"], other["verdict"]) for other in document["other_candidates"]]
     assert others == [(hashed(healthy), "rejected"), (None, "no_match")]
-    assert checksum not in ran.stdout
+    assert checksum not in result.stdout
     assert not works(stand, healthy)
     assert works(stand, stand.value("search"))
 
@@ -57,10 +57,10 @@ def test_a_hash_next_to_a_key_is_listed_and_stopped_only_with_include_hashes(sta
 def test_a_key_without_its_prefix_is_stopped_and_not_printed(stand: Stand) -> None:
     first, second = two_served_keys(stand)
     for key, beside in ((first, ""), (second, first)):
-        ran = leaked(stand, f"{key[-64:]}\n{beside}", "--yes", "--json")
-        assert ran.returncode == 0, ran.stderr
+        result = leaked(stand, f"{key[-64:]}\n{beside}", "--yes", "--json")
+        assert result.returncode == 0, result.stderr
         assert not works(stand, key)
-        assert key[-64:-52] not in ran.stdout + ran.stderr
+        assert key[-64:-52] not in result.stdout + result.stderr
 
 
 def test_a_failed_lookup_does_not_hide_the_other_keys(stand: Stand) -> None:
@@ -70,24 +70,24 @@ def test_a_failed_lookup_does_not_hide_the_other_keys(stand: Stand) -> None:
     stand.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, api="openrouter", path=path, status=400, count=None)
     )
-    ran = leaked(stand, "\n".join(keys), "--yes", "--json")
-    assert ran.returncode == 1
-    assert "nothing was changed" not in ran.stderr
+    result = leaked(stand, "\n".join(keys), "--yes", "--json")
+    assert result.returncode == 1
+    assert "nothing was changed" not in result.stderr
     assert [works(stand, key) for key in keys] == [False, True, False]
-    (failed,) = json.loads(ran.stdout)["other_candidates"]
+    (failed,) = json.loads(result.stdout)["other_candidates"]
     assert failed["verdict"] == "not_checked"
 
 
 def test_the_hash_of_the_management_key_is_not_called_rejected(stand: Stand) -> None:
-    ran = leaked(stand, hashed(stand.sandbox.management_key), "--yes", "--json")
-    assert (ran.returncode, json.loads(ran.stdout)["refused"]) == (3, False)
+    result = leaked(stand, hashed(stand.sandbox.management_key), "--yes", "--json")
+    assert (result.returncode, json.loads(result.stdout)["refused"]) == (3, False)
 
 
 def test_oversized_input_is_rejected_before_any_change(stand: Stand) -> None:
     key = stand.make_key()
-    ran = leaked(stand, f"{key}\n".ljust(MAX_INPUT_BYTES + 1), "--yes")
-    assert ran.returncode == 2
-    assert "larger than 16 MiB" in ran.stderr
+    result = leaked(stand, f"{key}\n".ljust(MAX_INPUT_BYTES + 1), "--yes")
+    assert result.returncode == 2
+    assert "larger than 16 MiB" in result.stderr
     assert works(stand, key)
 
 
@@ -108,8 +108,8 @@ def test_the_command_that_a_failed_emergency_rotation_names_stops_the_key(stand:
 
 def test_a_hash_next_to_a_key_without_its_prefix_is_not_stopped_by_yes_alone(stand):
     key, healthy = two_served_keys(stand)
-    ran = leaked(stand, f"token={key[-64:]}\nrequest by {hashed(healthy)} ok\n", "--yes")
-    assert (ran.returncode, "--include-hashes" in ran.stderr) == (3, True)
+    result = leaked(stand, f"token={key[-64:]}\nrequest by {hashed(healthy)} ok\n", "--yes")
+    assert (result.returncode, "--include-hashes" in result.stderr) == (3, True)
     assert [works(stand, key), works(stand, healthy)] == [False, True]
 
 
@@ -117,9 +117,13 @@ def test_a_key_next_to_another_in_the_field_still_counts_as_served(stand):
     stand.call("run", "--once")
     key = stand.value()
     stand.put(f"{key},{stand.make_key()}")
-    ran = leaked(stand, key, "--yes", "--json")
-    report = json.loads(ran.stdout)
-    assert (ran.returncode, report["role"], report["without_key"]) == (3, "served", ["billing-api"])
+    result = leaked(stand, key, "--yes", "--json")
+    report = json.loads(result.stdout)
+    assert (result.returncode, report["role"], report["without_key"]) == (
+        3,
+        "served",
+        ["billing-api"],
+    )
 
 
 def test_a_key_pasted_at_the_confirmation_prompt_is_reported_as_not_searched(stand):

@@ -34,31 +34,31 @@ def line(stand: Stand, sign: LastRun) -> tuple[str, dict[str, Any]]:
     """Return what `status` and `check` say of a sign of life. Both must exit with 0."""
     stand.sandbox.vault.write(SIGN, sign.to_json())
     status = stand.call("status")
-    found = [each for each in stand.document("check")["checks"] if each["name"] == "last run"]
+    checks = [check for check in stand.document("check")["checks"] if check["name"] == "last run"]
     assert status.exit_code == 0
-    return status.stdout.splitlines()[-1].partition(": ")[2], found[0]
+    return status.stdout.splitlines()[-1].partition(": ")[2], checks[0]
 
 
 def test_status_and_check_warn_if_rotator_has_not_run_recently(stand: Stand) -> None:
     assert "last ran" not in stand.call("status").stdout
     stand.call("run", "--once")
-    told = stand.call("status").stdout.splitlines()[-1]
-    assert re.fullmatch(r"test at http://[\w.:]+: rotator last ran \d+s ago on [\w.-]+", told)
+    last_line = stand.call("status").stdout.splitlines()[-1]
+    assert re.fullmatch(r"test at http://[\w.:]+: rotator last ran \d+s ago on [\w.-]+", last_line)
     now = stand.sandbox.vault.now()
     dead = LastRun(
         now - timedelta(days=3), "web-1", next_at=now - timedelta(days=3) + LIVENESS_INTERVAL
     )
-    told, checked = line(stand, dead)
-    assert told.startswith(
+    last_line, checked = line(stand, dead)
+    assert last_line.startswith(
         "rotator last ran 3d ago on web-1, and its next run is overdue: start the daemon"
     )
     assert checked["warning"]
     assert "start the daemon" in checked["hint"]
     assert not line(stand, LastRun(now - timedelta(hours=26), "web-1"))[1]["warning"]  # each night
-    told, checked = line(
+    last_line, checked = line(
         stand, LastRun(now, "web-1", can_write_audit=False, next_at=now + LIVENESS_INTERVAL)
     )
-    assert "cannot write its audit trail" in told
+    assert "cannot write its audit trail" in last_line
     assert checked["warning"]
 
 
@@ -72,8 +72,10 @@ def test_status_warns_that_old_keys_stay_enabled_if_only_manual_rotations_have_r
         in stand.call("status").stdout
     )
     assert stand.document("status")["last_run"] is None
-    (found,) = (each for each in stand.document("check")["checks"] if each["name"] == "last run")
-    assert found["warning"]
+    (last_run_check,) = (
+        check for check in stand.document("check")["checks"] if check["name"] == "last run"
+    )
+    assert last_run_check["warning"]
     stand.call("run", "--once")
     assert "no record" not in stand.call("status").stdout
 
@@ -127,7 +129,9 @@ def test_several_processes_write_no_more_often_than_one() -> None:
 def test_an_unwritable_audit_trail_is_recorded_in_the_liveness_record_immediately() -> None:
     harness = harness_without_intents()
     write_liveness(harness.context, rules_digest="", is_daemon=True)
-    harness.faults.choose = lambda service, _name, _acts: Kind.ERROR if service == "audit" else None
+    harness.faults.choose = lambda service, _name, _is_write: (
+        Kind.ERROR if service == "audit" else None
+    )
     write_liveness(harness.context, rules_digest="", is_daemon=True)
     document = harness.context.ledgers.read(LIVENESS_DOCUMENT).document
     assert document is not None

@@ -58,10 +58,10 @@ def test_a_new_configuration_continues_with_all_customers_as_they_are(newcomer: 
     (group,) = load(newcomer.file).groups
     assert group.members == ("secret/clients", "secret/more")
     assert group.secret == "secret/keys/{member}/llm"
-    told = newcomer.rotator("run", "--once").output
+    output = newcomer.rotator("run", "--once").output
     assert (
         "the plan pro is no longer configured, so its last settings still apply to beta: add the plan"
-        in told
+        in output
     )
     assert newcomer.sandbox.account.all_keys() == before
     newcomer.sandbox.vault.write("clients", {"acme": {}, "beta": {"plan": "pro"}, "new": {}})
@@ -78,9 +78,9 @@ def test_customers_whose_group_is_missing_from_the_configuration_are_reported(
         assert "no [[group]] for" not in newcomer.rotator(word).output
     newcomer.file.write_text(newcomer.file.read_text().replace(CUSTOMERS, ""))
     for word in ("status", "plan", "check"):
-        told = newcomer.rotator(word)
-        assert told.exit_code == 0
-        assert "The configuration has no [[group]] for clients/acme, clients/beta" in told.output
+        result = newcomer.rotator(word)
+        assert result.exit_code == 0
+        assert "The configuration has no [[group]] for clients/acme, clients/beta" in result.output
     # The new group "acme" is named like a lost customer, and its customer "clients" like the lost
     # group. Only "gamma" and "llm" have really moved to it.
     newcomer.sandbox.vault.write("partners", {"clients": {}, "gamma": {}})

@@ -91,8 +91,8 @@ class TestCommand:
         assert message in result.stderr
 
     def test_a_search_accepts_a_question_and_ranks_headings_first(self) -> None:
-        found = re.findall("rotator docs (.+)", docs("--search", "How do I restore?").stdout)
-        assert found == ["backup restore-a-backup", "backup", "backup schedule"]
+        suggestions = re.findall("rotator docs (.+)", docs("--search", "How do I restore?").stdout)
+        assert suggestions == ["backup restore-a-backup", "backup", "backup schedule"]
 
     def test_a_search_needs_every_word_in_one_section(self) -> None:
         assert "backup verify" in docs("-s", "check", "age").stdout

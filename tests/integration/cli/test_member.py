@@ -18,10 +18,10 @@ def _group(stand: Stand) -> None:
 
 
 def test_a_customer_can_be_added_changed_suspended_resumed_and_ended(stand: Stand) -> None:
-    made = stand.document("member", "add", "acme", "--limit", "50/day")
+    added = stand.document("member", "add", "acme", "--limit", "50/day")
     key = key_of(stand, "acme")
     assert key is not None
-    assert (made["key"], made["secret"]) == (key["hash"], "secret/keys/acme")
+    assert (added["key"], added["secret"]) == (key["hash"], "secret/keys/acme")
     assert (key["limit"], key["limit_reset"]) == (50, "daily")
     assert stand.call("member", "set", "acme", "--limit", "20/month").exit_code == 0
     same = key_of(stand, "acme")
@@ -32,7 +32,7 @@ def test_a_customer_can_be_added_changed_suspended_resumed_and_ended(stand: Stan
         assert result.exit_code == 0, result.output
         assert stand.issued()[key["hash"]]["disabled"] == off
     listed = stand.document("member", "list")["members"]
-    assert [(each["name"], each["state"], each["limit"]) for each in listed] == [
+    assert [(customer["name"], customer["state"], customer["limit"]) for customer in listed] == [
         ("acme", "active", 20)
     ]
     assert "customers/acme" in stand.call("status", "customers/acme").stdout
@@ -47,8 +47,8 @@ def test_every_setting_of_a_customer_has_an_option(stand: Stand) -> None:
 
 
 def test_the_import_help_names_every_column(stand: Stand) -> None:
-    told = stand.call("member", "import", "--help").stdout
-    assert {"member", "state", *SETTING_PARSERS} <= set(re.findall(r"\w+", told))
+    output = stand.call("member", "import", "--help").stdout
+    assert {"member", "state", *SETTING_PARSERS} <= set(re.findall(r"\w+", output))
 
 
 @pytest.mark.parametrize(
@@ -107,10 +107,10 @@ def test_invalid_settings_in_the_customer_list_are_reported_before_any_change(st
     assert stand.call("member", "suspend", "acme").exit_code == 0, "that needs no correct limit"
     before = stand.sandbox.vault.read("customers")["data"]
     result = stand.call("member", "resume", "acme")
-    told = " ".join(result.output.split())
+    output = " ".join(result.output.split())
     assert result.exit_code == 2
-    assert "nothing was changed: acme: limit must be a number of US dollars" in told
-    assert "(in secret/customers)" in told
+    assert "nothing was changed: acme: limit must be a number of US dollars" in output
+    assert "(in secret/customers)" in output
     assert stand.sandbox.vault.read("customers")["data"] == before
     assert stand.call("member", "set", "acme", "--limit", "30").exit_code == 0
     assert stand.call("member", "resume", "acme").exit_code == 0
@@ -164,14 +164,14 @@ def test_list_shows_remaining_budgets_and_works_without_them_if_openrouter_is_un
         stand.call("rotate", f"customers/{name}")
     stand.call("member", "end", "gone")
     listed = stand.document("member", "list")["members"]
-    assert {each["name"]: each["can_spend"] for each in listed} == {
+    assert {customer["name"]: customer["can_spend"] for customer in listed} == {
         "acme": 2.0,
         "monthly": 2.0,
         "free": "unlimited",
         "gone": 0.0,
     }
     near = stand.document("member", "list", "--over", "80")["members"]
-    assert [each["name"] for each in near] == ["acme", "monthly"]
+    assert [customer["name"] for customer in near] == ["acme", "monthly"]
     shown = stand.call("spend", "--over", "80").stdout
     assert re.search(r"customers/acme .* 90%\n", shown), shown
     assert "customers/free" not in shown
@@ -193,7 +193,7 @@ def test_list_shows_remaining_budgets_and_works_without_them_if_openrouter_is_un
 
 
 def test_listing_hundreds_of_customers_makes_no_openrouter_calls(stand: Stand) -> None:
-    patch(stand, **{f"c{each}": {} for each in range(201)})
+    patch(stand, **{f"c{index}": {} for index in range(201)})
     stand.sandbox.calls.reset()
     listed = stand.call("member", "list").stdout
     assert "`rotator spend customers`" in listed
@@ -212,10 +212,10 @@ def test_an_ended_customer_resumes_with_the_remaining_limit(stand: Stand) -> Non
 
 
 def test_an_import_names_the_customers_whose_stop_awaits_release(stand: Stand) -> None:
-    patch(stand, **{f"c{each}": {} for each in range(8)})
+    patch(stand, **{f"c{index}": {} for index in range(8)})
     assert stand.call("run", "--once").exit_code == 0
     file = stand.folder / "customers.csv"
-    file.write_text("member,state\n" + "".join(f"c{each},ended\n" for each in range(5)))
+    file.write_text("member,state\n" + "".join(f"c{index},ended\n" for index in range(5)))
     result = stand.call("member", "import", str(file))
     assert result.exit_code == 3
     assert "c0, c1, c2, c3, c4 would be stopped" in result.output
@@ -273,16 +273,16 @@ def test_an_import_applies_all_rows_or_none(stand: Stand) -> None:
 @pytest.mark.slow
 def test_an_import_too_large_for_vault_is_rejected_before_anything_is_written(stand: Stand) -> None:
     file = stand.folder / "customers.csv"
-    file.write_text("member\n" + "".join(f"c{each}\n" for each in range(20_000)))
+    file.write_text("member\n" + "".join(f"c{index}\n" for index in range(20_000)))
     result = stand.call("member", "import", str(file))
     assert result.exit_code == 2
-    told = " ".join(result.output.split())
-    assert "customers.csv: secret/customers: the customer list is full" in told
+    output = " ".join(result.output.split())
+    assert "customers.csv: secret/customers: the customer list is full" in output
     assert "customers/c1" not in stand.audit.read_text()
 
 
 def test_status_summarizes_customers_and_reports_problems_in_their_list(stand: Stand) -> None:
-    patch(stand, **{f"c{each}": {} for each in range(10)})
+    patch(stand, **{f"c{index}": {} for index in range(10)})
     assert stand.call("run", "--once").exit_code == 0
     shown = stand.call("status")
     assert "customers: 10 active, 0 suspended, 0 ended" in shown.stdout
@@ -295,22 +295,22 @@ def test_status_summarizes_customers_and_reports_problems_in_their_list(stand: S
 
 
 def test_a_mass_ending_waits_until_an_operator_releases_it(stand: Stand) -> None:
-    names = [f"c{each}" for each in range(10)]
-    patch(stand, **{each: {} for each in names})
+    names = [f"c{index}" for index in range(10)]
+    patch(stand, **{name: {} for name in names})
     stand.call("run", "--once")
-    patch(stand, **{each: {"state": "ended"} for each in names})
+    patch(stand, **{name: {"state": "ended"} for name in names})
     stand.call("run", "--once")
-    assert not any(each["disabled"] for each in stand.issued().values())
+    assert not any(key["disabled"] for key in stand.issued().values())
     assert "`rotator release customers`" in stand.call("status").stdout
     released = stand.call("release", "customers")
     assert "10 customers released" in released.stdout
     stand.call("run", "--once")
-    assert all(each["disabled"] for each in stand.issued().values())
+    assert all(key["disabled"] for key in stand.issued().values())
 
 
 def test_the_horizon_shows_days_that_exceed_the_write_quota(stand: Stand) -> None:
     stand.write(["a"], policy='every = "1d"', more=GROUP)
-    patch(stand, **{f"c{each}": {} for each in range(60)})
+    patch(stand, **{f"c{index}": {} for index in range(60)})
     stand.call("run", "--once")
     shown = stand.call("plan", "--horizon", "10d").stdout
     assert "rotations; the quota is 10000 writes a day" in shown
@@ -333,9 +333,9 @@ def test_an_unknown_name_points_to_the_customer_list(stand: Stand) -> None:
 def test_a_named_customer_is_stopped_immediately_while_other_stops_await_release(
     stand: Stand,
 ) -> None:
-    patch(stand, **{f"c{each}": {} for each in range(8)})
+    patch(stand, **{f"c{index}": {} for index in range(8)})
     assert stand.call("run", "--once").exit_code == 0
-    patch(stand, **{f"c{each}": {"state": "ended"} for each in range(5)})
+    patch(stand, **{f"c{index}": {"state": "ended"} for index in range(5)})
     shown = stand.call("status")
     assert "c0, c1, c2, c3, c4 would be stopped" in shown.stdout
     result = stand.call("member", "suspend", "c7")
@@ -348,20 +348,22 @@ def test_a_named_customer_is_stopped_immediately_while_other_stops_await_release
 
 
 def test_release_reports_which_customers_it_affected(stand: Stand) -> None:
-    patch(stand, **{f"c{each}": {} for each in range(8)})
+    patch(stand, **{f"c{index}": {} for index in range(8)})
     assert stand.call("run", "--once").exit_code == 0
-    patch(stand, **{f"c{each}": {"state": "suspended"} for each in range(5)}, c5={"limit": 0})
-    one = stand.call("release", "customers/c0")
-    assert one.exit_code == 0
-    assert "customers/c0 is suspended, so all its keys are disabled" in " ".join(one.stdout.split())
-    assert [(key_of(stand, f"c{each}") or {})["disabled"] for each in (0, 1)] == [True, False]
+    patch(stand, **{f"c{index}": {"state": "suspended"} for index in range(5)}, c5={"limit": 0})
+    single = stand.call("release", "customers/c0")
+    assert single.exit_code == 0
+    assert "customers/c0 is suspended, so all its keys are disabled" in " ".join(
+        single.stdout.split()
+    )
+    assert [(key_of(stand, f"c{index}") or {})["disabled"] for index in (0, 1)] == [True, False]
     again = stand.call("release", "customers/c0")
-    assert (again.exit_code, again.stdout) == (one.exit_code, one.stdout)
+    assert (again.exit_code, again.stdout) == (single.exit_code, single.stdout)
     assert "customers/c5 is released" in stand.call("release", "customers/c5").stdout
     assert (key_of(stand, "c5") or {})["limit"] == 0
     assert "customers/c7 is released" in stand.call("release", "customers/c7").stdout
-    told = stand.call("release", "customers").stdout
-    assert "4 customers released: c1, c2, c3, c4" in told
+    output = stand.call("release", "customers").stdout
+    assert "4 customers released: c1, c2, c3, c4" in output
     assert "no customer of customers was waiting" in stand.call("release", "customers").stdout
 
 
@@ -419,7 +421,7 @@ def test_a_sign_up_without_a_limit_gets_max_limit(stand: Stand) -> None:
     patch(stand, new={}, daily={"limit": 50, "limit_reset": "daily"})
     assert stand.call("run", "--once").exit_code == 3, "one of them gets less than was asked for"
     keys = {name: key_of(stand, name) or {} for name in ("old", "new", "daily")}
-    assert {name: (each["limit"], each["limit_reset"]) for name, each in keys.items()} == {
+    assert {name: (key["limit"], key["limit_reset"]) for name, key in keys.items()} == {
         "old": (None, None),
         "new": (500, "monthly"),
         "daily": (16.12, "daily"),
@@ -429,9 +431,9 @@ def test_a_sign_up_without_a_limit_gets_max_limit(stand: Stand) -> None:
     )
     more = stand.call("member", "set", "daily", "--limit", "+1").output
     assert "the limit is $16.12/day now: write 17.12 for 1 more" in " ".join(more.split())
-    told = " ".join(stand.call("check").stdout.split())
-    assert "customers/old kept a limit above `max_limit`" in told
-    assert "`rotator customer set old --limit 500.00`" in told
+    output = " ".join(stand.call("check").stdout.split())
+    assert "customers/old kept a limit above `max_limit`" in output
+    assert "`rotator customer set old --limit 500.00`" in output
     assert stand.call("member", "set", "old", "--limit", "500.00").exit_code == 0
     assert "customers/old" not in stand.call("check").stdout
 

@@ -19,8 +19,8 @@ def _group(stand: Stand) -> None:
 
 def have(stand: Stand, number: int) -> list[str]:
     """Have so many customers, and return their names."""
-    names = [f"c{each}" for each in range(number)]
-    patch(stand, **{each: {} for each in names})
+    names = [f"c{index}" for index in range(number)]
+    patch(stand, **{name: {} for name in names})
     assert stand.call("run", "--once").exit_code == 0
     return names
 
@@ -28,19 +28,19 @@ def have(stand: Stand, number: int) -> list[str]:
 def off(stand: Stand) -> set[str]:
     """Return the customers whose keys are off."""
     names = stand.sandbox.vault.read("customers")["data"]
-    return {each for each in names if (key_of(stand, each) or {"disabled": True})["disabled"]}
+    return {name for name in names if (key_of(stand, name) or {"disabled": True})["disabled"]}
 
 
 def written(stand: Stand) -> list[int]:
     """Return how often the customers and their roster were written."""
     paths = ("customers", "rotator/groups/customers/secret/customers")
-    return [stand.sandbox.vault.metadata(each)["current_version"] for each in paths]
+    return [stand.sandbox.vault.metadata(path)["current_version"] for path in paths]
 
 
 def test_several_customers_are_changed_in_one_write_and_each_has_a_line(stand: Stand) -> None:
     assert stand.call("member", "add", "a", "b", "customers/c", "b").exit_code == 0
     assert off(stand) == set()
-    for verb, told in (
+    for verb, expected in (
         (["suspend"], "is suspended: all its keys are disabled"),
         (["resume"], ": state active; "),
         (["set", "--limit", "30"], ": limit $30; "),
@@ -49,18 +49,18 @@ def test_several_customers_are_changed_in_one_write_and_each_has_a_line(stand: S
         before = written(stand)
         result = stand.call("member", *verb, "a", "b", "c")
         assert result.exit_code == 0, result.output
-        assert written(stand) == [each + 1 for each in before]
+        assert written(stand) == [version + 1 for version in before]
         lines = sorted(result.stdout.splitlines())
         assert [line[:11] for line in lines] == ["customers/a", "customers/b", "customers/c"]
-        assert all(told in line for line in lines)
-        assert off(stand) == ({"a", "b", "c"} if "disabled" in told else set())
+        assert all(expected in line for line in lines)
+        assert off(stand) == ({"a", "b", "c"} if "disabled" in expected else set())
 
 
 def test_one_error_changes_nothing_and_the_message_lists_all_affected_names(stand: Stand) -> None:
     stand.call("member", "add", "here", "gone", "left")
     stand.call("member", "end", "gone", "left")
     before, trail = written(stand), stand.audit.read_text().count('"command":"member"')
-    for words, told in (
+    for words, expected in (
         (
             ["suspend", "here", "x", "y"],
             ["no customers/x, customers/y: `rotator customer add x y`"],
@@ -79,7 +79,7 @@ def test_one_error_changes_nothing_and_the_message_lists_all_affected_names(stan
         result = stand.call("member", *words)
         assert result.exit_code == 2
         shown = " ".join(result.output.split())
-        assert all(each in shown for each in ["nothing was changed", *told]), shown
+        assert all(fragment in shown for fragment in ["nothing was changed", *expected]), shown
     assert written(stand) == before
     assert stand.audit.read_text().count('"command":"member"') == trail
 
@@ -102,9 +102,9 @@ def test_a_customers_full_name_selects_the_group(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + team)
     assert "choose one with --group" in stand.call("member", "add", "ann").stderr
     assert stand.call("member", "add", "team/ann", "--limit", "0").exit_code == 0
-    told = " ".join(stand.call("check", "team/ann").stdout.split())
-    assert "team/ann may spend nothing: its limit is $0" in told
-    assert "`rotator customer set team/ann --limit" in told
+    output = " ".join(stand.call("check", "team/ann").stdout.split())
+    assert "team/ann may spend nothing: its limit is $0" in output
+    assert "`rotator customer set team/ann --limit" in output
     assert stand.call("member", "suspend", "team/ann").exit_code == 0
     assert stand.call("member", "resume", "team/ann").exit_code == 0
 
@@ -153,7 +153,7 @@ def test_the_advice_for_invalid_settings_works_and_keeps_custom_fields(
         command = f"rotator customer add {name} {option}".strip()
         assert f"Correct them there, or run `{command}`" in shown
         real = {"NAME": "pro" if group == plans else "standard", "USD": "5", "USD/month": "5/month"}
-        result = stand.call(*(real.get(each, each) for each in command.split()[1:]))
+        result = stand.call(*(real.get(word, word) for word in command.split()[1:]))
         assert result.exit_code == 0, result.output
         assert stand.sandbox.vault.read("customers")["data"][name].items() >= facts.items()
 
@@ -178,12 +178,12 @@ def test_stopping_more_than_max_ended_customers_requires_confirmation(
     before = written(stand)
     refused = stand.call("member", *words, *names[:4])
     assert refused.exit_code == 2
-    told = " ".join(refused.output.split())
-    assert "nothing was changed. This stops 4 of 5 customers: c0, c1, c2 and 1 more." in told
-    assert "add --yes" in told
+    output = " ".join(refused.output.split())
+    assert "nothing was changed. This stops 4 of 5 customers: c0, c1, c2 and 1 more." in output
+    assert "add --yes" in output
     assert written(stand) == before
     assert stand.call("member", *words, *names[:4], "--yes").exit_code == 0
-    assert written(stand) == [each + 1 for each in before]
+    assert written(stand) == [version + 1 for version in before]
     assert stand.call("member", *words, *names).exit_code == 0, "only one of them still works"
 
 
@@ -195,8 +195,8 @@ def test_on_a_terminal_a_mass_stop_prompts_for_confirmation(stand: Stand) -> Non
     assert off(stand) == set()
     code, out, _ = on_a_terminal(stand, "y\n", "member", "suspend", *names, "--json")
     assert code == 0
-    assert [each["name"] for each in json.loads(out)["targets"]] == [
-        f"customers/{each}" for each in names
+    assert [target["name"] for target in json.loads(out)["targets"]] == [
+        f"customers/{name}" for name in names
     ]
     assert off(stand) == set(names)
 
@@ -205,7 +205,7 @@ def test_earlier_stops_by_other_writers_do_not_count_toward_the_confirmation_thr
     stand: Stand,
 ) -> None:
     names = have(stand, 8)
-    patch(stand, **{each: {"state": "ended"} for each in names[:3]})
+    patch(stand, **{name: {"state": "ended"} for name in names[:3]})
     assert stand.call("run", "--once").exit_code == 0
     assert stand.call("member", "suspend", *names[3:6]).exit_code == 0
     assert off(stand) == set(names[:6])
@@ -217,10 +217,10 @@ def test_the_exit_code_is_the_worst_result_and_json_has_each_customers_result(st
     stand.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, api="openrouter", status=400, count=None, path=f"*{key}")
     )
-    found = stand.document("member", "suspend", "c0", "c1", "--timeout", "5s", code=1)["targets"]
-    assert [(each["name"], each["result"]) for each in found] == [
+    targets = stand.document("member", "suspend", "c0", "c1", "--timeout", "5s", code=1)["targets"]
+    assert [(target["name"], target["result"]) for target in targets] == [
         ("customers/c0", "done"),
         ("customers/c1", "failed"),
     ]
-    one = stand.document("member", "suspend", "c0")
-    assert one == found[0], "the same object as for one name"
+    single = stand.document("member", "suspend", "c0")
+    assert single == targets[0], "the same object as for one name"

@@ -27,14 +27,14 @@ def save(stand: Stand, text: str) -> str:
 
 def test_a_setting_that_the_group_forbids_is_rejected_with_its_line_number(stand: Stand) -> None:
     patch(stand, delta={"limit": "much"})
-    for text, told in (
+    for text, expected in (
         ("member,limit\nacme,20\nbeta,2001\n", "3: limit 2001.0: limit must not be more"),
         ("member,policy\ngamma,gold\n", "2: policy gold: policy must be the name"),
         ("member,policy\ndelta,standard\n", "2: policy standard: limit must be a number"),
     ):
         result = stand.call("member", "import", save(stand, text))
         assert result.exit_code == 2
-        assert f"customers.csv:{told}" in result.output
+        assert f"customers.csv:{expected}" in result.output
         assert ("(in secret/customers)" in result.output) is ("delta" in text)
     assert stand.sandbox.vault.read("customers")["data"] == {"delta": {"limit": "much"}}
 
@@ -55,13 +55,13 @@ def test_a_stripe_export_reports_all_required_changes_in_one_run(stand: Stand) -
     titles = "id,Email,Name,Created (UTC),Delinquent,Plan,Status,Total Spend,Payment Count\n"
     states = (*["active"] * 60, *["past_due"] * 15, *["canceled"] * 5)
     text = titles + "".join(
-        f"cus_{each},c{each}@example.com,Jane Doe,2026-03-02 10:11,false,price_{each % 2},{state},240.00,12\n"
-        for each, state in enumerate(states)
+        f"cus_{index},c{index}@example.com,Jane Doe,2026-03-02 10:11,false,price_{index % 2},{state},240.00,12\n"
+        for index, state in enumerate(states)
     )
     refused = stand.call("member", "import", save(stand, text), "--dry-run")
     assert refused.exit_code == 2
-    told = [each.partition("customers.csv:")[2] for each in refused.output.splitlines()]
-    assert [each for each in told if each] == [
+    lines = [line.partition("customers.csv:")[2] for line in refused.output.splitlines()]
+    assert [line for line in lines if line] == [
         (
             '1: column "Status": did you mean state? Without it, new customers are all active. Add '
             "`--map-column Status=state` to read the column, or `--ignore-column Status`"
@@ -87,7 +87,7 @@ def test_a_stripe_export_reports_all_required_changes_in_one_run(stand: Stand) -
 
 
 def test_only_the_first_20_errors_are_shown(stand: Stand) -> None:
-    text = "member,limit\n" + "".join(f"c{each},much{each}\n" for each in range(25))
+    text = "member,limit\n" + "".join(f"c{index},much{index}\n" for index in range(25))
     shown = stand.call("member", "import", save(stand, text), "--dry-run").output
     assert shown.count("customers.csv:") == 20
     assert "and 5 more errors" in shown
@@ -96,7 +96,7 @@ def test_only_the_first_20_errors_are_shown(stand: Stand) -> None:
 def test_the_preview_names_customers_who_would_be_stopped_or_are_missing_from_the_file(
     stand: Stand,
 ) -> None:
-    patch(stand, **{f"c{each}": {} for each in range(12)})
+    patch(stand, **{f"c{index}": {} for index in range(12)})
     assert stand.call("run", "--once").exit_code == 0
     stand.sandbox.account.spend((key_of(stand, "c1") or {})["hash"], 15.0)
     stand.call("member", "end", "c11")
@@ -129,10 +129,10 @@ def test_the_preview_names_customers_who_would_be_stopped_or_are_missing_from_th
 
 
 def test_the_preview_names_customers_whose_stop_will_await_release(stand: Stand) -> None:
-    patch(stand, **{f"c{each}": {} for each in range(8)})
+    patch(stand, **{f"c{index}": {} for index in range(8)})
     assert stand.call("run", "--once").exit_code == 0
     patch(stand, c0={"state": "ended"})
-    file = save(stand, "member,state\n" + "".join(f"c{each},ended\n" for each in range(1, 4)))
+    file = save(stand, "member,state\n" + "".join(f"c{index},ended\n" for index in range(1, 4)))
     for words, code in ((["--dry-run"], 0), ([], 3)):
         result = stand.call("member", "import", file, *words)
         assert result.exit_code == code
@@ -142,7 +142,7 @@ def test_the_preview_names_customers_whose_stop_will_await_release(stand: Stand)
 
 
 def test_an_import_shows_the_first_changes_and_the_preview_all(stand: Stand) -> None:
-    file = save(stand, "member\n" + "".join(f"c{each}\n" for each in range(25)))
+    file = save(stand, "member\n" + "".join(f"c{index}\n" for index in range(25)))
     assert stand.call("member", "import", file, "--dry-run").stdout.count(": new, ") == 25
     shown = stand.call("member", "import", file).stdout
     assert shown.count(": new, ") == 20
@@ -150,13 +150,13 @@ def test_an_import_shows_the_first_changes_and_the_preview_all(stand: Stand) -> 
 
 
 def test_unchanged_rows_are_not_audited_again(stand: Stand) -> None:
-    for row, asked in (("beta,20", 2), ("beta,20", 0), ("beta,10", 1)):
+    for row, event_count in (("beta,20", 2), ("beta,20", 0), ("beta,10", 1)):
         before = len(stand.events())
         result = stand.call("member", "import", save(stand, f"member,limit\nacme,5\n{row}\n"))
         assert result.exit_code == 0
-        events = [each for each in stand.events()[before:] if "limit=" in str(each)]
-        assert len(events) == asked
-        assert ("`rotator run`" in result.stdout) is (asked > 0)
+        events = [event for event in stand.events()[before:] if "limit=" in str(event)]
+        assert len(events) == event_count
+        assert ("`rotator run`" in result.stdout) is (event_count > 0)
 
 
 def stored(stand: Stand) -> dict[str, object]:
@@ -288,11 +288,11 @@ def test_importing_an_export_changes_nothing_and_reverts_a_later_import(
 def test_importing_an_export_keeps_pending_stops_and_scheduled_credit(stand: Stand) -> None:
     later = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%d}"
     stand.write([], policy=CALM, more=f"{GROUP}{PLANS}[group.plan.credit]\nprepaid = true\n")
-    debtors = [f"c{each}" for each in range(5)]
+    debtors = [f"c{index}" for index in range(5)]
     patch(stand, a={"plan": f"pro until {later} then credit", "limit": 40})
-    patch(stand, **{each: {"plan": "pro"} for each in debtors})
+    patch(stand, **{name: {"plan": "pro"} for name in debtors})
     stand.call("run", "--once")
-    patch(stand, **{each: {"plan": "pro", "state": "suspended"} for each in debtors})
+    patch(stand, **{name: {"plan": "pro", "state": "suspended"} for name in debtors})
     before = stand.sandbox.vault.read("customers")["data"]
     saved = stand.call("member", "list", "--csv")
     assert "importing them would change these customers: a, c0, c1 and 3 more" in saved.stderr

@@ -19,7 +19,7 @@ key = { limit = 3.0 }
 
 
 def limits(stand: Stand) -> dict[str, float]:
-    return {each["name"].split("/")[-2]: each["limit"] for each in stand.issued().values()}
+    return {key["name"].split("/")[-2]: key["limit"] for key in stand.issued().values()}
 
 
 def test_a_customers_plan_can_be_set_and_changed(stand: Stand) -> None:
@@ -41,8 +41,8 @@ def test_list_names_customers_whose_key_does_not_have_the_plans_new_limit_yet(st
     stand.call("member", "add", "acme", "--plan", "pro")
     assert "Limit not applied yet" not in stand.call("member", "list").stdout
     stand.write([], policy=CALM, more=GROUP + PLANS.replace("limit = 50.0", "limit = 60.0"))
-    told = " ".join(stand.call("member", "list").stdout.split())
-    assert "Limit not applied yet: acme. `rotator run` applies it" in told
+    output = " ".join(stand.call("member", "list").stdout.split())
+    assert "Limit not applied yet: acme. `rotator run` applies it" in output
     assert stand.call("run", "--once").exit_code == 0
     assert limits(stand) == {"acme": 60}
     assert "Limit not applied yet" not in stand.call("member", "list").stdout
@@ -64,14 +64,14 @@ def test_a_temporary_limit_increase_reports_the_limit_that_follows_it(stand: Sta
     stand.call("member", "add", "acme", "--plan", "pro")
     result = stand.call("member", "set", "acme", "--limit", "100", "--until", "friday")
     assert result.exit_code == 0, result.output
-    told = " ".join(result.stdout.split())
-    assert "customers/acme: limit $100/month until Friday, 20" in told
-    assert "from then on $50/month, so requests will be rejected if more than that is" in told
+    output = " ".join(result.stdout.split())
+    assert "customers/acme: limit $100/month until Friday, 20" in output
+    assert "from then on $50/month, so requests will be rejected if more than that is" in output
     assert limits(stand) == {"acme": 100}
     result = stand.call("member", "set", "acme", "--plan", "free")
-    told = " ".join(result.stdout.split())
-    assert "customers/acme: plan free; limit $100/month until Friday, 20" in told
-    assert "from then on $5/month" in told
+    output = " ".join(result.stdout.split())
+    assert "customers/acme: plan free; limit $100/month until Friday, 20" in output
+    assert "from then on $5/month" in output
     stand.call("member", "set", "acme", "--plan", "pro")
     shown = " ".join(stand.call("status", "customers/acme").stdout.split())
     assert "plan pro increase $100 until Friday, 20" in shown
@@ -112,8 +112,8 @@ def test_a_downgrade_that_stops_more_than_max_ended_customers_requires_confirmat
     stand: Stand,
 ) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
-    names = [f"c{each}" for each in range(6)]
-    patch(stand, **{each: {"plan": "pro"} for each in names})
+    names = [f"c{index}" for index in range(6)]
+    patch(stand, **{customer: {"plan": "pro"} for customer in names})
     assert stand.call("run", "--once").exit_code == 0
     for name in names:
         key = key_of(stand, name)
@@ -131,10 +131,10 @@ def test_a_downgrade_that_stops_more_than_max_ended_customers_requires_confirmat
 def test_one_customer_of_two_groups_has_two_keys_and_one_state(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS + BACKGROUND)
     both = ["customers/acme", "background/acme"]
-    found = stand.document("member", "add", "acme", "--plan", "pro")["targets"]
-    assert [each["name"] for each in found] == both
-    keys = {each["name"].split("/")[-3]: each for each in stand.issued().values()}
-    assert {name: each["limit"] for name, each in keys.items()} == {
+    targets = stand.document("member", "add", "acme", "--plan", "pro")["targets"]
+    assert [target["name"] for target in targets] == both
+    keys = {key["name"].split("/")[-3]: key for key in stand.issued().values()}
+    assert {name: key["limit"] for name, key in keys.items()} == {
         "customers": 50,
         "background": 3,
     }
@@ -147,16 +147,16 @@ def test_one_customer_of_two_groups_has_two_keys_and_one_state(stand: Stand) -> 
     for verb, off in (("suspend", True), ("resume", False), ("end", True)):
         result = stand.call("member", verb, "acme")
         assert result.exit_code == 0, result.output
-        assert {each["disabled"] for each in stand.issued().values()} == {off}
-    told = stand.call("member", "set", "acme", "--plan", "free")
-    second, first = sorted(told.stdout.splitlines())
+        assert {key["disabled"] for key in stand.issued().values()} == {off}
+    completed = stand.call("member", "set", "acme", "--plan", "free")
+    second, first = sorted(completed.stdout.splitlines())
     assert second == "background/acme is ended: all its keys are disabled"
     assert (
         "customers/acme is ended: all its keys are disabled; once it is active: plan free" in first
     )
-    told = stand.call("member", "resume", "acme", "--group", "background")
-    assert told.exit_code == 2
-    assert "omit --group" in " ".join(told.output.split())
+    completed = stand.call("member", "resume", "acme", "--group", "background")
+    assert completed.exit_code == 2
+    assert "omit --group" in " ".join(completed.output.split())
     assert stand.call("member", "list", "--group", "background").exit_code == 0
 
 
@@ -179,7 +179,7 @@ def test_a_plan_can_begin_or_end_on_a_day(stand: Stand) -> None:
     assert (acme["plan"], acme["next"][0]["value"]) == ("free", "pro")
     assert stand.call("member", "end", "acme", "--from", "2030-02-01").exit_code == 0
     (acme,) = stand.document("member", "list")["members"]
-    assert [each["value"] for each in acme["next"]] == ["pro", "free", "ended"]
+    assert [change["value"] for change in acme["next"]] == ["pro", "free", "ended"]
     assert stand.call("member", "add", "beta", "--until", "2030-02-01").exit_code == 0
     assert stand.sandbox.vault.read("customers")["data"]["beta"] == {
         "state": "active until 2030-02-01 then ended"
@@ -206,8 +206,10 @@ def test_a_suspension_keeps_the_scheduled_end_and_each_command_prints_it(stand: 
 def test_resume_cancels_a_scheduled_suspension(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("member", "add", "acme", "--until", "2099-03-01")
-    told = stand.call("member", "suspend", "acme", "--from", "2099-01-07", "--why", "card expired")
-    assert "until 2099-01-07 then suspended until 2099-03-01 then ended" in told.stdout
+    result = stand.call(
+        "member", "suspend", "acme", "--from", "2099-01-07", "--why", "card expired"
+    )
+    assert "until 2099-01-07 then suspended until 2099-03-01 then ended" in result.stdout
     assert stand.call("member", "resume", "acme").exit_code == 0
     (acme,) = stand.document("member", "list")["members"]
     assert len(acme["next"]) == 1
@@ -221,7 +223,7 @@ def test_a_temporary_plan_keeps_later_scheduled_changes(stand: Stand) -> None:
     stand.call("member", "set", "acme", "--plan", "free", "--from", "2099-03-01")
     stand.call("member", "set", "acme", "--plan", "free", "--until", "2099-02-01")
     (acme,) = stand.document("member", "list")["members"]
-    assert [acme["plan"], *(each["value"] for each in acme["next"])] == ["free", "pro", "free"]
+    assert [acme["plan"], *(change["value"] for change in acme["next"])] == ["free", "pro", "free"]
     result = stand.call("member", "set", "acme", "--plan", "free", "--until", "2099-03-01")
     assert result.exit_code == 2
     assert "--from DAY" in result.stderr
@@ -329,7 +331,7 @@ def test_a_customer_can_move_to_a_new_id_without_losing_access(stand: Stand) -> 
 
     def working() -> set[str]:
         keys = stand.issued().values()
-        return {each["name"].split("/")[-2] for each in keys if not each["disabled"]}
+        return {key["name"].split("/")[-2] for key in keys if not key["disabled"]}
 
     assert working() == {"acme", "apex"}
     assert stand.call("member", "end", "acme").exit_code == 0

@@ -21,9 +21,9 @@ def off(stand: Stand, *names: str) -> list[bool]:
 
 def suspensions(stand: Stand) -> list[str]:
     return [
-        each["target"]
-        for each in stand.events()
-        if each["event"] == "operator.command" and "suspended" in each["detail"]
+        event["target"]
+        for event in stand.events()
+        if event["event"] == "operator.command" and "suspended" in event["detail"]
     ]
 
 
@@ -59,7 +59,10 @@ def test_an_unwritable_customer_list_does_not_block_any_suspension(stand: Stand)
     assert off(stand, "acme", "beta", "gamma") == [True, True, False]
     assert "suspended it manually" in stand.call("status", "customers/beta").stdout
     assert "customers/beta is suspended" in stand.call("check", "customers/beta").output
-    listed = {each["name"]: each["state"] for each in stand.document("member", "list")["members"]}
+    listed = {
+        customer["name"]: customer["state"]
+        for customer in stand.document("member", "list")["members"]
+    }
     assert listed == {"acme": "suspended", "beta": "suspended", "gamma": "active"}
     assert sorted(suspensions(stand)) == ["customers/acme", "customers/beta"]
     assert stand.call("member", "resume", "beta").exit_code == 0
@@ -149,7 +152,7 @@ def test_a_failed_change_is_not_audited_as_an_operator_command(customers: Stand)
     result = customers.call("member", "end", "acme", "--timeout", "1s")
     assert result.exit_code == 1, result.output
     assert off(customers, "acme") == [False]
-    assert not [each for each in customers.events() if each["event"] == "operator.command"]
+    assert not [event for event in customers.events() if event["event"] == "operator.command"]
 
 
 def test_a_customer_reactivated_before_the_next_reconcile_gets_access_back(
@@ -169,8 +172,8 @@ def test_a_locked_suspension_overrides_the_customer_list(
     patch(customers, acme={"state": "active"})
     customers.call("run", "--once")
     assert off(customers, "acme", "beta") == [True, False]
-    told = customers.call("status", "customers/acme").output
-    assert "suspended it with a lock" in " ".join(told.split())
+    output = customers.call("status", "customers/acme").output
+    assert "suspended it with a lock" in " ".join(output.split())
     assert "1 active, 1 suspended" in customers.call("status").stdout
     monkeypatch.setattr("rotator.services.status_query.MAX_CUSTOMER_LOOKUPS", 1)
     assert "1 active, 1 suspended" in customers.call("status").stdout, "also of many"

@@ -29,8 +29,8 @@ def lists(stand: Stand, **groups: dict[str, Any]) -> None:
     """Write customers' lists, and let rotator follow them."""
     for group, members in groups.items():
         stand.sandbox.vault.write(group, members)
-    done = stand.call("run", "--once")
-    assert done.exit_code == 0 or "eu lacks acme" in done.output, done.output
+    result = stand.call("run", "--once")
+    assert result.exit_code == 0 or "eu lacks acme" in result.output, result.output
 
 
 def now(stand: Stand) -> tuple[bool, float]:
@@ -40,7 +40,9 @@ def now(stand: Stand) -> tuple[bool, float]:
     return not key["disabled"], key["limit"]
 
 
-ACTIVE, SUSPENDED, ENDED = ({"acme": {"state": each}} for each in ("active", "suspended", "ended"))
+ACTIVE, SUSPENDED, ENDED = (
+    {"acme": {"state": state}} for state in ("active", "suspended", "ended")
+)
 
 
 @pytest.mark.parametrize("left", [ENDED, SUSPENDED, {}])
@@ -98,8 +100,8 @@ def test_a_customer_in_two_groups_is_suspended_and_resumed_in_both(
     assert stopped.exit_code == 0, stopped.output
     lists(stand)
     assert not now(stand)[0]
-    for each in ("eu", "us"):
-        assert stand.sandbox.vault.read(each)["data"] == SUSPENDED
+    for region in ("eu", "us"):
+        assert stand.sandbox.vault.read(region)["data"] == SUSPENDED
     assert stand.call("member", "resume", "acme", "--group", group).exit_code == 0
     assert now(stand) == (True, 20 if group == "eu" else 50)
     assert stand.call("member", "suspend", "acme", "--lock", "--group", "us").exit_code == 0

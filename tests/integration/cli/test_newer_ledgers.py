@@ -17,8 +17,8 @@ TOLD = "A newer version of rotator wrote the target's ledger: upgrade rotator on
 
 
 def ledger(stand: Stand) -> dict[str, Any]:
-    found: dict[str, Any] = stand.sandbox.vault.read(LEDGER)["data"]
-    return found
+    document: dict[str, Any] = stand.sandbox.vault.read(LEDGER)["data"]
+    return document
 
 
 @pytest.fixture
@@ -36,14 +36,14 @@ def on_a_terminal(stand: Stand, answer: str, *words: str) -> tuple[int, str, str
     """Run a command that may ask, and return its exit code and what it printed."""
     master, slave = pty.openpty()
     os.write(master, answer.encode())
-    done = subprocess.run(
+    result = subprocess.run(
         [EXECUTABLE, "--config", stand.path, *words],
         env={"PATH": os.environ["PATH"], **stand.environment},
         stdin=slave, capture_output=True, text=True, timeout=240, check=False,
     )  # fmt: skip
     os.close(master)
     os.close(slave)
-    return done.returncode, done.stdout, done.stderr
+    return result.returncode, result.stdout, result.stderr
 
 
 @pytest.mark.parametrize("command", [("status",), ("status", "billing-api"), ("plan",)])
@@ -88,7 +88,7 @@ def test_on_a_terminal_the_confirmation_comes_after_all_other_targets(upgraded: 
     assert [line.split(":")[0] for line in out.splitlines()] == ["search", "billing-api"]
     assert TOLD in err
     assert "billing-api anyway" in err
-    assert all(upgraded.issued()[each]["disabled"] for each in leaked)
+    assert all(upgraded.issued()[key]["disabled"] for key in leaked)
 
 
 def test_declining_the_confirmation_leaves_the_key_enabled_and_exits_with_code_3(

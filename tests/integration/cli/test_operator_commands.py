@@ -48,8 +48,8 @@ def test_retire_disables_old_keys_now_and_never_the_served_one(stand: Stand) -> 
     old = stand.served()
     stand.call("rotate", "billing-api")
     served = stand.served()
-    told = stand.document("retire", "billing-api", old[:12])
-    assert (told["result"], told["disabled"]) == ("done", [old])
+    outcome = stand.document("retire", "billing-api", old[:12])
+    assert (outcome["result"], outcome["disabled"]) == ("done", [old])
     assert stand.issued()[old]["disabled"]
     assert not stand.issued()[served]["disabled"]
     refused = stand.call("retire", "billing-api", served[:12])
@@ -104,20 +104,20 @@ def test_a_forged_trail_lacks_the_heads_that_the_ledgers_record(stand: Stand) ->
     stand.call("rotate", "billing-api")
     files = ("audit", "verify", str(stand.audit))
     assert stand.call(*files, "--ledgers").exit_code == 0
-    place, forged = new_chain(), b""
+    position, forged = new_chain(), b""
     for record in stand.events():
         if record["event"] != "key.create":
             line = dump_canonical_json(
-                {**record, "chain": place.chain, "seq": place.seq + 1, "prev": place.head}
+                {**record, "chain": position.chain, "seq": position.seq + 1, "prev": position.head}
             )
-            place = ChainPosition(place.chain, place.seq + 1, hash_line(line))
+            position = ChainPosition(position.chain, position.seq + 1, hash_line(line))
             forged += line + b"\n"
     stand.audit.write_bytes(forged)  # nobody is there who remembers the lines
     stand.call("run", "--once")
     assert stand.call(*files).exit_code == 0
-    found = stand.call(*files, "--ledgers")
-    assert found.exit_code == 1
-    assert "cut" in found.output
+    result = stand.call(*files, "--ledgers")
+    assert result.exit_code == 1
+    assert "cut" in result.output
 
 
 def test_commands_that_change_nothing_need_no_audit_file_and_write_nothing(stand: Stand) -> None:
@@ -175,13 +175,13 @@ def test_plan_looks_up_only_the_keys_that_are_due(stand: Stand) -> None:
     stand.write(["calm", "due"], policy=DUE)
 
     def states() -> list[str]:
-        return [each["state"] for each in stand.document("status")["targets"]]
+        return [target["state"] for target in stand.document("status")["targets"]]
 
     eventually(lambda: states() == ["due", "due"], "both are due")
     stand.sandbox.calls.reset()
-    told = stand.document("plan")["targets"]
-    assert {each["reason"] for each in told} == {"every"}
-    assert all(each["change"] == "Rotate" for each in told)
+    targets = stand.document("plan")["targets"]
+    assert {target["reason"] for target in targets} == {"every"}
+    assert all(target["change"] == "Rotate" for target in targets)
     assert stand.sandbox.calls.count("openrouter", "GET", "*/keys/*") == 2
     assert stand.sandbox.calls.count("openrouter", "GET", "*/v1/keys") == 1, "one listing"
     stand.write(["calm", "due"], policy=CALM)
@@ -221,7 +221,7 @@ def test_environment_variables_cannot_change_the_audited_operator(stand: Stand) 
     stand.call("run", "--once")
     names = dict.fromkeys(("LOGNAME", "USER", "LNAME", "USERNAME"), "somebody-else")
     assert stand.call("hold", "billing-api", "--why", "incident", **names).exit_code == 0
-    (hold,) = [each for each in stand.events() if each.get("command") == "hold"]
+    (hold,) = [event for event in stand.events() if event.get("command") == "hold"]
     assert hold["by"].partition("@")[0] not in {"somebody-else", ""}
 
 

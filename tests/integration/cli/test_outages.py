@@ -107,7 +107,7 @@ def test_without_vault_an_emergency_names_the_command_that_needs_none(stand: Sta
     assert not stand.sandbox.account.works(key["hash"])
 
 
-@pytest.mark.parametrize("arrange", OPENROUTER_AWAY, ids=lambda each: each.__name__)
+@pytest.mark.parametrize("arrange", OPENROUTER_AWAY, ids=lambda outage: outage.__name__)
 @pytest.mark.usefixtures("instant_sleep")
 def test_an_unavailable_openrouter_leaves_the_served_key_unchanged(
     stand: Stand, arrange: Arrange

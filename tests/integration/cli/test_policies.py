@@ -16,10 +16,10 @@ TAGS = [{"key": "team", "value": "search"}, {"key": "production", "value": None}
 def adopt(stand: Stand, **fields: object) -> str:
     """Serve a key that was created in the console as the target "app", and return its hash."""
     owner = f"Bearer {stand.sandbox.management_key}"
-    made = stand.sandbox.account.create_key(owner, {"name": "console", **fields})
-    stand.put(made["key"], "app")
+    response = stand.sandbox.account.create_key(owner, {"name": "console", **fields})
+    stand.put(response["key"], "app")
     stand.write(["app"])
-    return made["data"]["hash"]
+    return response["data"]["hash"]
 
 
 def newest(stand: Stand) -> dict:
@@ -74,9 +74,9 @@ def test_a_rotation_without_policies_takes_7_calls_to_vault_and_3_to_openrouter(
         output(stand, "rotate", "--all")
         return Counter(call.api for call in stand.sandbox.calls.last())
 
-    one, two = calls(["a"]), calls(["a", "b"])
-    assert two - one == {"vault": 7, "openrouter": 3}
-    assert one["openrouter"] == 3 + 3 + (4 if available else 1), "the shared listings"
+    first, two = calls(["a"]), calls(["a", "b"])
+    assert two - first == {"vault": 7, "openrouter": 3}
+    assert first["openrouter"] == 3 + 3 + (4 if available else 1), "the shared listings"
 
 
 @pytest.mark.slow
@@ -114,10 +114,10 @@ def test_an_unknown_setting_that_the_new_key_lacks_is_reported_once(stand: Stand
     account, owner = stand.sandbox.account, f"Bearer {stand.sandbox.management_key}"
     account.unknown_key_fields = {"allowed_ips": [], "requests": 0}
     for name in ("a", "b"):
-        made = account.create_key(owner, {"name": name})
-        stand.put(made["key"], name)
-        account.set_unknown_setting(made["data"]["hash"], "allowed_ips", ["192.0.2.1"])
-        account.set_unknown_setting(made["data"]["hash"], "requests", 17)
+        response = account.create_key(owner, {"name": name})
+        stand.put(response["key"], name)
+        account.set_unknown_setting(response["data"]["hash"], "allowed_ips", ["192.0.2.1"])
+        account.set_unknown_setting(response["data"]["hash"], "requests", 17)
     stand.write(["a", "b"])
     output(stand, "run", "--once")
     log = stand.run("--log-level", "warning", "rotate", "--all").stderr

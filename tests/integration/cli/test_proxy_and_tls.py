@@ -42,10 +42,10 @@ class Tls(Loopback):
         with near, socket.create_connection(("127.0.0.1", self._port)) as far:
             while True:
                 ready = [near] if near.pending() else select.select([near, far], [], [])[0]
-                for one in ready:
-                    if not (data := one.recv(65536)):
+                for sock in ready:
+                    if not (data := sock.recv(65536)):
                         return
-                    (far if one is near else near).sendall(data)
+                    (far if sock is near else near).sendall(data)
 
 
 def add(stand: Stand, lines: str) -> None:
@@ -90,8 +90,8 @@ def test_a_leaked_key_is_stopped_if_the_first_address_of_both_services_is_unresp
     )
     add(stand, "insecure = true\n")
     with silent("127.0.0.2", ports[0]), silent("127.0.0.2", ports[1]):
-        ran = stop(stand, found, TWO_ADDRESSES)
-    assert ran.returncode == 0, ran.stderr
+        result = stop(stand, found, TWO_ADDRESSES)
+    assert result.returncode == 0, result.stderr
     assert not works(stand, found)
     assert works(stand, stand.value())
 
@@ -104,25 +104,25 @@ def test_a_leaked_key_is_stopped_once_the_private_ca_is_configured(
     assert "certificate verification failed" in refused.stderr
     assert works(stand, found)
     add(stand, f'ca_cert = "{CERTIFICATE}"\n')
-    ran = stop(stand, found)
-    assert ran.returncode == 0, ran.stderr
+    result = stop(stand, found)
+    assert result.returncode == 0, result.stderr
     assert not works(stand, found)
 
 
 def test_a_leaked_key_is_stopped_once_the_proxy_password_is_correct(
     stand: Stand, found: str, behind_tls: tuple[Tls, Tls]
 ) -> None:
-    openrouter, vault = (each.host_and_port.rpartition(":") for each in behind_tls)
+    openrouter, vault = (proxy.host_and_port.rpartition(":") for proxy in behind_tls)
     with (
-        Proxy(("127.0.0.1", int(openrouter[2]))) as one,
+        Proxy(("127.0.0.1", int(openrouter[2]))) as openrouter_proxy,
         Proxy(("127.0.0.1", int(vault[2]))) as two,
     ):
         add(stand, f'ca_cert = "{CERTIFICATE}"\nproxy = {{ env = "PROXY" }}\n')
         text = stand.path.read_text()
         stand.path.write_text('"VAULT_WAY"'.join(text.rsplit('"PROXY"', 1)))
         for login, stopped in (("me:wrong", False), ("me:p%40ss", True)):
-            stand.environment["PROXY"] = f"http://{login}@{one.host_and_port}"
+            stand.environment["PROXY"] = f"http://{login}@{openrouter_proxy.host_and_port}"
             stand.environment["VAULT_WAY"] = f"http://{login}@{two.host_and_port}"
-            ran = stop(stand, found)
-            assert ("the proxy returned HTTP 407" in ran.stderr) is not stopped, ran.stderr
+            result = stop(stand, found)
+            assert ("the proxy returned HTTP 407" in result.stderr) is not stopped, result.stderr
             assert works(stand, found) is not stopped

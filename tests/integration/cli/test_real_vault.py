@@ -16,15 +16,15 @@ NOTHING = 'path "secret/data/elsewhere" { capabilities = ["read"] }'
 
 def prepared(stand: Stand, server: VaultServer, policy: str = NOTHING) -> tuple[hvac.Client, str]:
     """Point the stand at a real Vault, with a token of a policy; return hands and the prefix."""
-    hands = hvac.Client(url=server.address, token=server.root_token)
+    admin = hvac.Client(url=server.address, token=server.root_token)
     prefix = uuid.uuid4().hex
-    hands.sys.create_or_update_policy(prefix, policy.replace("PREFIX", prefix))
-    token = hands.auth.token.create(policies=[prefix], ttl="1h")["auth"]["client_token"]
+    admin.sys.create_or_update_policy(prefix, policy.replace("PREFIX", prefix))
+    token = admin.auth.token.create(policies=[prefix], ttl="1h")["auth"]["client_token"]
     stand.environment["STAND_VAULT_TOKEN"] = token
     text = stand.write(policy=QUICK, vault=server.address).read_text()
     text = text.replace('"secret/rotator"', f'"secret/{prefix}/state"')
     stand.path.write_text(text.replace('"secret/apps/', f'"secret/{prefix}/apps/'))
-    return hands, prefix
+    return admin, prefix
 
 
 ENOUGH = """
@@ -40,7 +40,7 @@ path "secret/data/PREFIX/state/spend/+" { capabilities = ["create", "read", "upd
 def test_check_prints_each_missing_capability_as_a_policy_line(
     stand: Stand, real_vault: VaultServer
 ) -> None:
-    hands, prefix = prepared(stand, real_vault)
+    admin, prefix = prepared(stand, real_vault)
     result = stand.call("check")
     assert result.exit_code == 1
     hints = [
@@ -49,27 +49,27 @@ def test_check_prints_each_missing_capability_as_a_policy_line(
         if "add to" in line
     ]
     assert len(hints) == 6
-    hands.sys.create_or_update_policy(prefix, "\n".join(hints))
+    admin.sys.create_or_update_policy(prefix, "\n".join(hints))
     result = stand.call("check")
     assert result.exit_code == 0, result.output
     assert "all required capabilities on 6 paths" in result.output
-    hands.adapter.close()
+    admin.adapter.close()
 
 
 def test_the_capabilities_that_check_requires_suffice_for_a_full_key_lifecycle(
     stand: Stand, real_vault: VaultServer
 ) -> None:
-    hands, prefix = prepared(stand, real_vault, ENOUGH)
+    admin, prefix = prepared(stand, real_vault, ENOUGH)
     assert stand.call("check").exit_code == 0
     assert stand.call("run", "--once").exit_code == 0
     old = stand.document("status")["targets"][0]["served"]["hash"]
-    told = stand.document("rotate", "billing-api")["targets"][0]
-    assert told["old"] == old
-    read = hands.secrets.kv.v2.read_secret_version(
+    outcome = stand.document("rotate", "billing-api")["targets"][0]
+    assert outcome["old"] == old
+    read = admin.secrets.kv.v2.read_secret_version(
         f"{prefix}/apps/billing-api", raise_on_deleted_version=True
     )
-    assert read["data"]["metadata"]["version"] == told["secret_version"] == 2
-    assert stand.sandbox.account.works(told["new"])
+    assert read["data"]["metadata"]["version"] == outcome["secret_version"] == 2
+    assert stand.sandbox.account.works(outcome["new"])
     assert FIELD in read["data"]["data"]
 
     def gone() -> bool:
@@ -79,13 +79,13 @@ def test_the_capabilities_that_check_requires_suffice_for_a_full_key_lifecycle(
     assert eventually(gone, "the old key is deleted")
     assert stand.call("plan").exit_code == 0
     assert stand.call("audit", "verify", str(stand.audit)).exit_code == 0
-    hands.adapter.close()
+    admin.adapter.close()
 
 
 def test_a_rollback_takes_the_value_from_an_older_version_and_rejects_a_destroyed_one(
     stand: Stand, real_vault: VaultServer
 ) -> None:
-    hands, prefix = prepared(stand, real_vault, ENOUGH)
+    admin, prefix = prepared(stand, real_vault, ENOUGH)
     text = stand.path.read_text()
     stand.path.write_text(text.replace(QUICK, CALM))
     assert stand.call("run", "--once").exit_code == 0
@@ -93,17 +93,17 @@ def test_a_rollback_takes_the_value_from_an_older_version_and_rejects_a_destroye
     first, second = rotated["old"], rotated["new"]
     assert stand.call("retire", "billing-api").exit_code == 0
     assert not stand.sandbox.account.works(first)
-    told = stand.document("rollback", "billing-api")
-    assert (told["result"], told["old"], told["new"]) == ("rolled_back", second, first)
-    assert told["secret_version"] == 3
+    outcome = stand.document("rollback", "billing-api")
+    assert (outcome["result"], outcome["old"], outcome["new"]) == ("rolled_back", second, first)
+    assert outcome["secret_version"] == 3
     assert stand.sandbox.account.works(first)
     path = f"{prefix}/apps/billing-api"
-    hands.secrets.kv.v2.destroy_secret_versions(path, [2])
+    admin.secrets.kv.v2.destroy_secret_versions(path, [2])
     refused = stand.document("rollback", "billing-api", code=1)
     assert refused["reason"] == "value_gone"
-    read = hands.secrets.kv.v2.read_secret_version(path, raise_on_deleted_version=True)
+    read = admin.secrets.kv.v2.read_secret_version(path, raise_on_deleted_version=True)
     assert read["data"]["metadata"]["version"] == 3
-    hands.adapter.close()
+    admin.adapter.close()
 
 
 def test_an_existing_secret_needs_no_create_capability(
@@ -112,25 +112,25 @@ def test_an_existing_secret_needs_no_create_capability(
     less = ENOUGH.replace(
         'apps/billing-api" { capabilities = ["create", ', 'apps/billing-api" { capabilities = ['
     )
-    hands, prefix = prepared(stand, real_vault, less)
+    admin, prefix = prepared(stand, real_vault, less)
     result = stand.call("check")
     assert result.exit_code == 0, result.output
     assert f"secret/data/{prefix}/apps/billing-api lacks create" in result.output
-    hands.adapter.close()
+    admin.adapter.close()
 
 
 def test_only_the_key_is_replaced_in_a_field_that_contains_other_text(
     stand: Stand, real_vault: VaultServer
 ) -> None:
-    hands, prefix = prepared(stand, real_vault, ENOUGH)
-    secrets, path = hands.secrets.kv.v2, f"{prefix}/apps/billing-api"
+    admin, prefix = prepared(stand, real_vault, ENOUGH)
+    secrets, path = admin.secrets.kv.v2, f"{prefix}/apps/billing-api"
     form = '{{"llm": {{"openrouter_key": "{}"}}, "greeting": "<é&>"}}\r\n'
     secrets.create_or_update_secret(path, {FIELD: form.format(stand.make_key()), "OTHER": "stays"})
     assert stand.call("adopt", "billing-api").exit_code == 0
-    told = stand.document("rotate", "billing-api")["targets"][0]
-    found = secrets.read_secret_version(path, raise_on_deleted_version=True)["data"]["data"]
-    new = json.loads(found[FIELD])["llm"]["openrouter_key"]
-    assert found == {FIELD: form.format(new), "OTHER": "stays"}
-    assert hashlib.sha256(new.encode()).hexdigest() == told["new"]
-    assert stand.sandbox.account.works(told["new"])
-    hands.adapter.close()
+    outcome = stand.document("rotate", "billing-api")["targets"][0]
+    fields = secrets.read_secret_version(path, raise_on_deleted_version=True)["data"]["data"]
+    new = json.loads(fields[FIELD])["llm"]["openrouter_key"]
+    assert fields == {FIELD: form.format(new), "OTHER": "stays"}
+    assert hashlib.sha256(new.encode()).hexdigest() == outcome["new"]
+    assert stand.sandbox.account.works(outcome["new"])
+    admin.adapter.close()

@@ -18,7 +18,7 @@ def test_status_and_run_keep_the_obsolete_leader_and_request_fields(
     status = stand.document("status", code=1)
     assert status["leader"] is None
     for document in (status, stand.document("run", "--once", code=1)):
-        assert [each["request"] for each in document["targets"]] == [None, None]
+        assert [target["request"] for target in document["targets"]] == [None, None]
 
 
 def test_plan_has_the_change_as_steps(stand: Stand) -> None:
@@ -45,28 +45,28 @@ def test_audit_verify_keeps_the_json_fields_of_release_1(
     intent = next(number for number, line in enumerate(lines, 1) if '"phase":"intent"' in line)
     stand.audit.write_text("".join(lines) + last[:50])
     name = str(stand.audit)
-    found = stand.document("audit", "verify", name)
-    assert (found["first_broken"], found["files"], found["open"]) == (None, [name], [])
-    assert found["tears"] == [
+    report = stand.document("audit", "verify", name)
+    assert (report["first_broken"], report["files"], report["open"]) == (None, [name], [])
+    assert report["tears"] == [
         {"where": {"file": name, "line": len(lines) + 1}, "length": 50, "sealed": False}
     ]
-    (chain,) = found["chains"]
+    (chain,) = report["chains"]
     assert (chain["first_line"], chain["first_seq"], chain["last_seq"]) == (1, 1, len(lines))
     assert (chain["first_ts"], chain["last_ts"]) == (first["ts"], end["ts"])
     assert (chain["prev"], chain["start"]) == (first["prev"], "new")
 
-    begun = json.loads(lines[intent - 1])
+    intent_event = json.loads(lines[intent - 1])
     stand.audit.write_text("".join(lines[:intent]))
     (op,) = stand.document("audit", "verify", name)["open"]
     assert op.pop("where") == {"file": name, "line": intent}
-    assert op.pop("at") == begun["ts"]
-    assert op == {field: begun[field] for field in ("event", "op", "target", "key_hash")}
+    assert op.pop("at") == intent_event["ts"]
+    assert op == {field: intent_event[field] for field in ("event", "op", "target", "key_hash")}
 
     stand.audit.write_text("".join(lines[1:]))
-    found = stand.document("audit", "verify", name, code=1)
-    assert found["first_broken"] == f"{name}:1"
-    assert found["problems"][0]["where"] == {"file": name, "line": 1}
-    assert found["chains"][0]["start"] == "broken"
+    report = stand.document("audit", "verify", name, code=1)
+    assert report["first_broken"] == f"{name}:1"
+    assert report["problems"][0]["where"] == {"file": name, "line": 1}
+    assert report["chains"][0]["start"] == "broken"
 
 
 def test_an_empty_head_option_is_ignored_with_a_warning(

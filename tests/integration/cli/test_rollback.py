@@ -33,8 +33,8 @@ def quarantined(stand: Stand) -> tuple[str, str]:
 
 def retiring(stand: Stand) -> dict[str, dict[str, Any]]:
     """The retiring keys as `status` shows them."""
-    found = stand.document("status")["targets"][0]["retiring"]
-    return {each["hash"]: each for each in found}
+    retiring_keys = stand.document("status")["targets"][0]["retiring"]
+    return {key["hash"]: key for key in retiring_keys}
 
 
 def test_rollback_prints_both_hashes_and_serves_the_older_key_again(stand: Stand) -> None:
@@ -49,8 +49,8 @@ def test_rollback_prints_both_hashes_and_serves_the_older_key_again(stand: Stand
 
 def test_in_quarantine_the_older_key_is_enabled_again(stand: Stand) -> None:
     old, new = quarantined(stand)
-    told = stand.document("rollback", "billing-api")
-    assert told == {
+    outcome = stand.document("rollback", "billing-api")
+    assert outcome == {
         "name": "billing-api",
         "result": "rolled_back",
         "old": new,
@@ -68,18 +68,20 @@ def test_in_quarantine_the_older_key_is_enabled_again(stand: Stand) -> None:
 
 def test_the_trail_says_who_asked_and_what_was_done(stand: Stand) -> None:
     old, _ = quarantined(stand)
-    begun = len(stand.events())
+    event_count = len(stand.events())
     assert stand.call("rollback", "billing-api").exit_code == 0
-    events = stand.events()[begun:]
-    asked = [each for each in events if each["event"] == "operator.command"]
-    assert [(each["command"], each["key_hash"]) for each in asked] == [("rollback", old)]
-    assert "@" in asked[0]["by"]
-    done = [
-        each["event"]
-        for each in events
-        if each["phase"] == "outcome" and each["reason"] == "rolled_back"
+    events = stand.events()[event_count:]
+    command_events = [event for event in events if event["event"] == "operator.command"]
+    assert [(event["command"], event["key_hash"]) for event in command_events] == [
+        ("rollback", old)
     ]
-    assert done == [
+    assert "@" in command_events[0]["by"]
+    completed_events = [
+        event["event"]
+        for event in events
+        if event["phase"] == "outcome" and event["reason"] == "rolled_back"
+    ]
+    assert completed_events == [
         "ledger.change",
         "key.enable",
         "key.verify",
@@ -115,8 +117,8 @@ def test_a_hash_prefix_selects_the_older_key(stand: Stand) -> None:
 def test_rolling_back_to_the_served_key_changes_nothing_and_says_so(stand: Stand) -> None:
     stand.call("run", "--once")
     before = stand.state()
-    told = stand.document("rollback", "billing-api", stand.served()[:12])
-    assert (told["result"], told["new"]) == ("unchanged", stand.served())
+    outcome = stand.document("rollback", "billing-api", stand.served()[:12])
+    assert (outcome["result"], outcome["new"]) == ("unchanged", stand.served())
     assert "is already served" in stand.call("rollback", "billing-api", stand.served()).stdout
     assert stand.state() == before
 
@@ -142,9 +144,9 @@ def test_a_value_that_vault_no_longer_has_is_rejected_before_any_change(stand: S
     _, new = quarantined(stand)
     stand.sandbox.vault.secrets["apps/billing-api"].pop(1)
     before = stand.state()
-    told = stand.document("rollback", "billing-api", code=1)
-    assert (told["result"], told["reason"]) == ("failed", "value_gone")
-    assert "rotator rotate" in told["detail"]
+    outcome = stand.document("rollback", "billing-api", code=1)
+    assert (outcome["result"], outcome["reason"]) == ("failed", "value_gone")
+    assert "rotator rotate" in outcome["detail"]
     assert stand.state() == before
     assert stand.served() == new
 
@@ -152,8 +154,8 @@ def test_a_value_that_vault_no_longer_has_is_rejected_before_any_change(stand: S
 def test_a_key_that_was_deleted_in_the_console_is_rejected(stand: Stand) -> None:
     old, new = rotated(stand)
     stand.sandbox.account.delete_key(f"Bearer {stand.sandbox.management_key}", old)
-    told = stand.document("rollback", "billing-api", code=1)
-    assert (told["result"], told["reason"]) == ("failed", "old_key_gone")
+    outcome = stand.document("rollback", "billing-api", code=1)
+    assert (outcome["result"], outcome["reason"]) == ("failed", "old_key_gone")
     assert stand.served() == new
 
 
@@ -171,15 +173,15 @@ def test_a_key_whose_delete_failed_once_is_rejected(stand: Stand) -> None:
         return '"delete_claimed": true' in stand.state()
 
     eventually(claimed, "the delete was tried")
-    told = stand.document("rollback", "billing-api", old[:12], code=1)
-    assert told["reason"] == "delete_claimed"
+    outcome = stand.document("rollback", "billing-api", old[:12], code=1)
+    assert outcome["reason"] == "delete_claimed"
 
 
 def test_a_foreign_value_is_not_overwritten(stand: Stand) -> None:
     rotated(stand)
     stand.put("somebody else's value")
-    told = stand.document("rollback", "billing-api", code=3)
-    assert (told["result"], told["reason"]) == ("attention", "foreign_value")
+    outcome = stand.document("rollback", "billing-api", code=3)
+    assert (outcome["result"], outcome["reason"]) == ("attention", "foreign_value")
     assert stand.value() == "somebody else's value"
 
 
@@ -191,8 +193,8 @@ def test_a_key_that_another_target_serves_is_not_served_twice(stand: Stand) -> N
     new = stand.served()
     stand.put(value, "search")
     stand.call("run", "--once")
-    told = stand.document("rollback", "billing-api", code=3)
-    assert (told["result"], told["reason"]) == ("attention", "served_twice")
+    outcome = stand.document("rollback", "billing-api", code=3)
+    assert (outcome["result"], outcome["reason"]) == ("attention", "served_twice")
     assert stand.served() == new
 
 
@@ -201,9 +203,9 @@ def test_a_value_pasted_back_just_before_is_not_rolled_forward_again(stand: Stan
     value, old = stand.value(), stand.served()
     stand.call("rotate", "billing-api")
     stand.put(value)
-    told = stand.document("rollback", "billing-api", code=3)
-    assert told["result"] == "attention"
-    assert "has changed since the command began" in told["detail"]
+    outcome = stand.document("rollback", "billing-api", code=3)
+    assert outcome["result"] == "attention"
+    assert "has changed since the command began" in outcome["detail"]
     assert stand.served() == old
 
 

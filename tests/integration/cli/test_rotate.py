@@ -31,21 +31,21 @@ def test_rotate_prints_both_hashes_and_serves_the_new_key(stand: Stand) -> None:
     old = stand.served()
     result = stand.run("rotate", "billing-api")
     assert result.returncode == 0, result.stderr
-    found = re.fullmatch(
+    match = re.fullmatch(
         r"billing-api: ([0-9a-f]{12}) -> ([0-9a-f]{12}) \(version 2\)\n", result.stdout
     )
-    assert found is not None, result.stdout
-    assert found.group(1) == old[:12]
-    assert found.group(2) == stand.served()[:12] != old[:12]
+    assert match is not None, result.stdout
+    assert match.group(1) == old[:12]
+    assert match.group(2) == stand.served()[:12] != old[:12]
 
 
 def test_rotate_makes_exactly_the_expected_vault_calls(stand: Stand) -> None:
     stand.call("rotate", "billing-api")
     stand.sandbox.calls.reset()
     stand.call("rotate", "billing-api")
-    calls = [each for each in stand.sandbox.calls.last() if each.api == "vault"]
+    calls = [call for call in stand.sandbox.calls.last() if call.api == "vault"]
     secret, ledger = "apps/billing-api", "rotator/targets/billing-api"
-    assert [f"{each.method} {each.path.removeprefix('/v1/secret/')}" for each in calls] == [
+    assert [f"{call.method} {call.path.removeprefix('/v1/secret/')}" for call in calls] == [
         "GET /v1/sys/internal/ui/mounts/secret/rotator/installation",  # once for each process
         "GET data/rotator/installation",  # this, too
         f"GET data/{ledger}",
@@ -63,14 +63,14 @@ def test_rotate_all_reports_each_target_separately(stand: Stand) -> None:
     stand.call("run", "--once")
     before = {name: stand.served(name) for name in "abc"}
     stand.call("hold", "b", "--why", "lunch")
-    told = stand.document("rotate", "--all")["targets"]
-    assert [each["name"] for each in told] == ["a", "b", "c"]
-    assert [each["result"] for each in told] == ["rotated", "held", "rotated"]
-    assert told[1]["reason"] == "held"
+    outcomes = stand.document("rotate", "--all")["targets"]
+    assert [row["name"] for row in outcomes] == ["a", "b", "c"]
+    assert [row["result"] for row in outcomes] == ["rotated", "held", "rotated"]
+    assert outcomes[1]["reason"] == "held"
     assert stand.served("b") == before["b"]
-    for each in (told[0], told[2]):
-        assert each["old"] == before[each["name"]]
-        assert each["new"] == stand.served(each["name"]) != before[each["name"]]
+    for target in (outcomes[0], outcomes[2]):
+        assert target["old"] == before[target["name"]]
+        assert target["new"] == stand.served(target["name"]) != before[target["name"]]
 
 
 def test_other_fields_of_the_secret_stay(stand: Stand) -> None:
@@ -257,11 +257,11 @@ def test_a_foreign_value_is_overwritten_only_when_asked_to(stand: Stand) -> None
 def test_before_a_whole_text_is_replaced_the_version_that_keeps_it_is_named(stand: Stand) -> None:
     text = '{"model": "a/b"}'
     stand.put(text)
-    done = stand.call("rotate", "billing-api", "--overwrite-foreign")
-    assert done.exit_code == 0
-    told = " ".join(done.stderr.split())
-    assert "will overwrite all the text in secret/apps/billing-api#OPENROUTER_API_KEY" in told
-    assert "`vault kv get -version=1 -field=OPENROUTER_API_KEY secret/apps/billing-api`" in told
+    result = stand.call("rotate", "billing-api", "--overwrite-foreign")
+    assert result.exit_code == 0
+    stderr = " ".join(result.stderr.split())
+    assert "will overwrite all the text in secret/apps/billing-api#OPENROUTER_API_KEY" in stderr
+    assert "`vault kv get -version=1 -field=OPENROUTER_API_KEY secret/apps/billing-api`" in stderr
     assert stand.sandbox.vault.read("apps/billing-api", 1)["data"][FIELD] == text
 
 
@@ -270,8 +270,8 @@ def test_only_the_key_is_replaced_in_a_text_that_contains_another_accounts_key(
 ) -> None:
     stand.put(f'{{"key": "sk-or-v1-{"a" * 64}"}}')
     assert stand.call("rotate", "billing-api").exit_code == 3
-    done = stand.call("rotate", "billing-api", "--overwrite-foreign")
-    assert (done.exit_code, done.stderr) == (0, "")
+    result = stand.call("rotate", "billing-api", "--overwrite-foreign")
+    assert (result.exit_code, result.stderr) == (0, "")
     assert stand.sandbox.account.works(
         hashlib.sha256(json.loads(stand.value())["key"].encode()).hexdigest()
     )
@@ -293,10 +293,12 @@ def test_a_manual_rotation_is_audited_with_its_operator(stand: Stand) -> None:
     stand.write()
     assert stand.run("rotate", "billing-api").returncode == 0
     lines = [json.loads(line) for line in stand.audit.read_text().splitlines()]
-    asked = [line for line in lines if line["event"] == "operator.command"]
-    assert [(line["command"], line["target"]) for line in asked] == [("rotate", "billing-api")]
-    assert "@" in asked[0]["by"]
-    assert lines.index(asked[0]) < min(
+    command_events = [line for line in lines if line["event"] == "operator.command"]
+    assert [(line["command"], line["target"]) for line in command_events] == [
+        ("rotate", "billing-api")
+    ]
+    assert "@" in command_events[0]["by"]
+    assert lines.index(command_events[0]) < min(
         lines.index(line) for line in lines if line["event"] == "key.create"
     )
 
@@ -312,11 +314,11 @@ def test_rotate_all_next_to_a_daemon_continues_after_a_target_with_an_unreadable
             Fault(kind=FaultKind.ERROR, api="vault", path="*/rotator/targets/bad", count=None)
         )
         result = stand.call("rotate", "--all", "--json")
-        told = {each["name"]: each for each in json.loads(result.stdout)["targets"]}
+        outcomes = {target["name"]: target for target in json.loads(result.stdout)["targets"]}
     assert result.exit_code == 1, result.output
-    assert told["bad"]["result"] == "failed"
+    assert outcomes["bad"]["result"] == "failed"
     assert all(stand.served(name) != key for name, key in before.items())
-    assert {name: told[name]["new"] for name in before} == {
+    assert {name: outcomes[name]["new"] for name in before} == {
         name: stand.served(name) for name in before
     }
 
@@ -326,10 +328,10 @@ def test_rotate_all_asks_for_confirmation_on_a_terminal(stand: Stand) -> None:
     stand.write(["billing", "search"])
     assert stand.call("run", "--once").exit_code == 0
     before = stand.state()
-    code, _, asked = on_a_terminal(stand, "n\n", "rotate", "--all")
+    code, _, output = on_a_terminal(stand, "n\n", "rotate", "--all")
     assert code != 0
-    assert "acting on instance test" in asked
-    assert "Replace the keys of all 2 targets? [y/N]" in asked
+    assert "acting on instance test" in output
+    assert "Replace the keys of all 2 targets? [y/N]" in output
     assert stand.state() == before
     assert on_a_terminal(stand, "y\n", "rotate", "--all")[0] == 0
     assert stand.state() != before
@@ -344,5 +346,7 @@ def test_the_daemon_logs_a_key_that_a_command_published(
     with running(stand) as daemon:
         wait_until_reconciled(daemon, "billing-api")
         assert stand.call("rotate", "billing-api").exit_code == 0
-        told = f"target billing-api: now serves key {stand.served()[:12]}, published by a command"
-        eventually(lambda: told in caplog.text, "the log says so")
+        expected = (
+            f"target billing-api: now serves key {stand.served()[:12]}, published by a command"
+        )
+        eventually(lambda: expected in caplog.text, "the log says so")

@@ -14,9 +14,9 @@ def elsewhere(stand: Stand) -> str:
     account = stand.sandbox.account
     second = account.add_workspace("Research", "research")
     bearer = f"Bearer {stand.sandbox.management_key}"
-    found: str = account.create_key(bearer, {"name": "x", "workspace_id": second})["key"]
+    key: str = account.create_key(bearer, {"name": "x", "workspace_id": second})["key"]
     account.only_workspace = account.default_workspace
-    return found
+    return key
 
 
 def test_leaked_stops_visible_keys_and_says_how_to_stop_the_others(
@@ -24,14 +24,14 @@ def test_leaked_stops_visible_keys_and_says_how_to_stop_the_others(
 ) -> None:
     assert stand.call("run", "--once").exit_code == 0
     own = stand.value()
-    ran = leaked(stand, f"{elsewhere}\n{own}", "--yes")
-    assert ran.returncode == 3
+    completed = leaked(stand, f"{elsewhere}\n{own}", "--yes")
+    assert completed.returncode == 3
     assert not works(stand, own)
     assert works(stand, stand.value())
-    assert "a workspace or an account that your management key cannot access" in ran.stdout
-    assert "with a management key that has access to it" in ran.stderr
-    told = leaked(stand, hashed(elsewhere), "--yes")
-    assert "belongs to another workspace or account" in told.stderr
+    assert "a workspace or an account that your management key cannot access" in completed.stdout
+    assert "with a management key that has access to it" in completed.stderr
+    result = leaked(stand, hashed(elsewhere), "--yes")
+    assert "belongs to another workspace or account" in result.stderr
     stand.sandbox.account.only_workspace = None
     assert leaked(stand, elsewhere, "--yes").returncode == 0
     assert not works(stand, elsewhere)
@@ -45,8 +45,8 @@ def test_a_target_in_an_invisible_workspace_does_not_block_other_targets(
     key = f'key = {{ workspace_id = "{there}" }}'
     stand.write(["billing-api", "research"])
     stand.path.write_text(f"{stand.path.read_text()}{key}\n")
-    ran = stand.call("run", "--once")
-    assert ran.exit_code != 0
+    result = stand.call("run", "--once")
+    assert result.exit_code != 0
     assert works(stand, stand.value())
     assert "The management key cannot see the target's workspace" in stand.call("status").output
     account.only_workspace = None

@@ -22,15 +22,17 @@ def test_every_target_that_shares_a_key_reports_it_from_the_first_plan_on(stand:
     for words in (("plan",), ("status",)):
         if words == ("status",):
             assert stand.call("run", "--once").exit_code == 3
-        told = stand.document(*words, code=3)["targets"]
-        assert {each["name"]: each["state"] for each in told} == dict.fromkeys(names, "attention")
-    assert {each["next_due"] for each in told} == {None}
+        targets = stand.document(*words, code=3)["targets"]
+        assert {target["name"]: target["state"] for target in targets} == dict.fromkeys(
+            names, "attention"
+        )
+    assert {target["next_due"] for target in targets} == {None}
     typed = "rotate billing search support"
     assert f"To give each target its own key, run `rotator {typed}`." in " ".join(
         stand.call("status").stdout.split()
     )
-    found = [each for each in stand.document("check")["checks"] if each["warning"]]
-    assert [(each["detail"], each["hint"]) for each in found] == [
+    checks = [check for check in stand.document("check")["checks"] if check["warning"]]
+    assert [(check["detail"], check["hint"]) for check in checks] == [
         (
             "billing, search, support: Several targets share this key, so it is not rotated on schedule.",
             f"To give each target its own key, run `rotator {typed}`.",
@@ -107,15 +109,15 @@ def test_an_emergency_names_the_command_to_run_for_a_target_of_another_configura
 ) -> None:
     old = in_two_files(stand, CALM)
     token = stand.least_token(sees_others=sees_others)
-    done = stand.call("rotate", "chat", "--compromised", STAND_VAULT_TOKEN=token)
-    assert (done.exit_code, stand.issued()[old]["disabled"]) == (0, True)
+    result = stand.call("rotate", "chat", "--compromised", STAND_VAULT_TOKEN=token)
+    assert (result.exit_code, stand.issued()[old]["disabled"]) == (0, True)
     typed = "rotate reports --compromised"
-    told = (
+    expected = (
         f"`rotator {typed}`, with its configuration,"
         if sees_others
         else "run `rotator check` there"
     )
-    assert told in " ".join(done.stderr.split())
+    assert expected in " ".join(result.stderr.split())
     stand.write(["reports"])
     assert stand.call(*typed.split()).exit_code == 0
     assert stand.sandbox.account.works(stand.served("reports"))

@@ -97,9 +97,9 @@ def test_csv_output_reports_omissions_only_on_a_terminal(november: Stand) -> Non
     assert (result.stdout.splitlines(), result.stderr) == (table, "")
     lines = on_a_terminal(november, *month)
     assert lines[: len(table)] == table
-    told = " ".join(line.strip() for line in lines[len(table) :])
-    assert "Not in the table: other keys of the account spent $4.70." in told
-    assert "billing-api may have spent more: a key was deleted before" in told
+    footer = " ".join(line.strip() for line in lines[len(table) :])
+    assert "Not in the table: other keys of the account spent $4.70." in footer
+    assert "billing-api may have spent more: a key was deleted before" in footer
 
 
 def test_customers_are_summed_by_group(november: Stand) -> None:
@@ -133,14 +133,14 @@ def test_a_customer_with_two_keys_has_one_sum(november: Stand) -> None:
     november.write(more=GROUP + BACKGROUND + team)
     month = ("--month", "2025-11", "--by", "customer")
     sums = {name: (row["spent"], row["byok"]) for name, row in rows(november, *month).items()}
-    ours = {
+    expected_spending = {
         "customers/acme": ("4.0", "0.75"),
         "customers/bolt": ("4.0", "0.0"),
         "customers/cora": ("2.0", "0.0"),
     }
-    assert sums == ours | {"team/acme": ("9.0", "0.0")}
+    assert sums == expected_spending | {"team/acme": ("9.0", "0.0")}
     for named in ("customers", "background"):
-        assert rows(november, named, *month).keys() == ours.keys()
+        assert rows(november, named, *month).keys() == expected_spending.keys()
     (acme,) = november.document("spend", "customers/acme", *month)["spending"]
     assert (acme["name"], acme["spent"]) == ("customers/acme", 4.0)
     assert "3 customers spent $10." in november.call("spend", "customers", *month).stdout
@@ -161,9 +161,10 @@ def test_the_over_option_lists_customers_with_their_limit_and_share(stand: Stand
         assert [*acme][:6] == ["period", "name", "spent", "byok", "today", "this_week"]
     nobody = stand.call("spend", "customers", "--over", "90")
     assert (nobody.exit_code, nobody.stderr) == (0, "")
-    found = rows(stand)
+    table_rows = rows(stand)
     assert [
-        (found[name]["limit"], found[name]["share"]) for name in ("customers/none", "billing-api")
+        (table_rows[name]["limit"], table_rows[name]["share"])
+        for name in ("customers/none", "billing-api")
     ] == [
         ("0.0", ""),
         ("", ""),
@@ -224,25 +225,25 @@ def test_the_stored_allowances_document_keeps_its_shape() -> None:
 def test_the_example_for_web_applications_reads_the_document_with_the_line_that_vault_policy_prints(
     stand: Stand, real_vault: VaultServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place = f"secret/{uuid.uuid4().hex}"
+    location = f"secret/{uuid.uuid4().hex}"
     path = stand.write(more=GROUP)
-    path.write_text(path.read_text().replace('"secret/rotator"', f'"{place}"'))
+    path.write_text(path.read_text().replace('"secret/rotator"', f'"{location}"'))
     policy = stand.call("vault-policy", "--sign-up", "customers").stdout
     *_, line = policy.splitlines()
     first, second = ({**SO_FAR_SHOWN, "allowances": {name: {"spent": 1.0}}} for name in "ab")
-    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
     for name, document in (("so-far", {**first, "parts": [1]}), ("so-far.2", second)):
-        kv, below = hands.secrets.kv.v2, place.removeprefix("secret/")
+        kv, below = admin.secrets.kv.v2, location.removeprefix("secret/")
         kv.create_or_update_secret(f"{below}/spend/{name}", document)
     example = (EXAMPLES / "allowances.py").read_text()
-    example = example.replace("rotator/data/prod", place.replace("secret/", "secret/data/"))
+    example = example.replace("rotator/data/prod", location.replace("secret/", "secret/data/"))
     script = stand.folder / "page.py"
     script.write_text(example)
     monkeypatch.setenv("VAULT_ADDR", real_vault.address)
 
     def allowances(policy: str) -> Any:
-        hands.sys.create_or_update_policy("pages", policy)
-        token = hands.auth.token.create(policies=["pages"], no_default_policy=True)
+        admin.sys.create_or_update_policy("pages", policy)
+        token = admin.auth.token.create(policies=["pages"], no_default_policy=True)
         monkeypatch.setenv("VAULT_TOKEN", token["auth"]["client_token"])
         names = runpy.run_path(str(script))
         with names["vault"]:
@@ -251,7 +252,7 @@ def test_the_example_for_web_applications_reads_the_document_with_the_line_that_
     assert allowances(line.removeprefix("# ")) == {"a": {"spent": 1.0}, "b": {"spent": 1.0}}
     with pytest.raises(httpx.HTTPStatusError, match="403"):
         allowances(policy)
-    hands.adapter.close()
+    admin.adapter.close()
 
 
 @pytest.fixture
@@ -276,9 +277,9 @@ def test_an_incomplete_total_names_the_missing_targets_and_fails(three: Stand) -
     newer, refused = result.stderr.splitlines()
     assert "the total omits newer: A newer version of rotator wrote the target's ledger" in newer
     assert "the total omits refused: " in refused
-    told = three.document("spend", code=1)
-    assert [each["name"] for each in told["spending"]] == ["billing-api"]
-    assert [(each["name"], each["reason"]) for each in told["missing"]] == [
+    report = three.document("spend", code=1)
+    assert [entry["name"] for entry in report["spending"]] == ["billing-api"]
+    assert [(entry["name"], entry["reason"]) for entry in report["missing"]] == [
         ("newer", "ledger_newer"),
         ("refused", "refused"),
     ]
@@ -330,10 +331,10 @@ def test_the_documented_spending_commands_run(november: Stand, tmp_path: Path) -
     assert script.count("rotator ") >= 6
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     environment = {**november.environment, "PATH": path, "ROTATOR_CONFIG": str(november.path)}
-    done = subprocess.run(
+    result = subprocess.run(
         ["bash", "-euo", "pipefail", "-c", script],
         env=environment, cwd=tmp_path, capture_output=True, text=True, timeout=240, check=False,
     )  # fmt: skip
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr
     assert "customers" in (tmp_path / "november.csv").read_text()
     assert november.sandbox.account.works(unknown), "it was switched off and on again"

@@ -44,8 +44,8 @@ def test_a_deleted_keys_spending_counts_against_the_limit_and_in_the_report(
     (acme,) = stand.document("spend", "customers/acme")["spending"]
     assert (acme["spent"], acme["allowance"]["spent"]) == (18.0, 18.0)
     assert acme["at_least"] is True
-    told = stand.call("spend", "customers/acme").stdout
-    assert "1 target spent at least $18 so far." in told
+    output = stand.call("spend", "customers/acme").stdout
+    assert "1 target spent at least $18 so far." in output
     new = key_of(stand, "acme")
     assert new is not None
     stand.sandbox.account.spend(new["hash"], 2.5)
@@ -71,8 +71,11 @@ def test_spending_that_only_the_daemon_observed_stays_in_the_report_after_a_key_
         stand.sandbox.account.spend(key, 7.0)
 
         def seen() -> bool:
-            books = daemon.state.context and daemon.state.context.fleet.usage.latest
-            return bool(books and books.get_target_spending("billing-api").credits.total == 7.0)
+            latest_usage = daemon.state.context and daemon.state.context.fleet.usage.latest
+            return bool(
+                latest_usage
+                and latest_usage.get_target_spending("billing-api").credits.total == 7.0
+            )
 
         eventually(seen, "the daemon has seen what was spent")
         if deleted == "while the daemon runs":
@@ -127,9 +130,9 @@ def shared(stand: Stand) -> str:
 def test_a_shared_key_counts_once_even_after_some_targets_have_left_it(
     stand: Stand, shared: str
 ) -> None:
-    told = stand.call("spend").stdout
-    assert "3 targets spent $71 so far." in told
-    assert "payroll and search use the key of billing-api" in told
+    output = stand.call("spend").stdout
+    assert "3 targets spent $71 so far." in output
+    assert "payroll and search use the key of billing-api" in output
     rotated = " ".join(stand.call("rotate", "payroll", "search").output.split())
     for name in ("payroll", "search"):  # whichever is first still sees the other one
         assert (
@@ -139,7 +142,7 @@ def test_a_shared_key_counts_once_even_after_some_targets_have_left_it(
     stand.sandbox.account.spend(shared, 9.0)
     stand.sandbox.account.spend(stand.served("search"), 2.0)
     stand.call("run", "--once")
-    rows = {each["name"]: each["spent"] for each in stand.document("spend")["spending"]}
+    rows = {entry["name"]: entry["spent"] for entry in stand.document("spend")["spending"]}
     assert rows == {"billing-api": 80.0, "payroll": 0.0, "search": 2.0}
 
 
@@ -174,9 +177,11 @@ def test_spending_from_before_a_key_was_adopted_counts_under_other_keys(stand: S
     stand.put(value)
     stand.call("run", "--once")
     stand.sandbox.account.spend(old, 1.5)
-    found = stand.document("spend")
-    assert [(each["name"], each["spent"]) for each in found["spending"]] == [("billing-api", 1.5)]
-    assert found["other_keys"] == {"spent": 300.0, "byok": 0.0}
+    report = stand.document("spend")
+    assert [(entry["name"], entry["spent"]) for entry in report["spending"]] == [
+        ("billing-api", 1.5)
+    ]
+    assert report["other_keys"] == {"spent": 300.0, "byok": 0.0}
     assert "Other keys of the account spent $300." in stand.call("spend").stdout
 
 

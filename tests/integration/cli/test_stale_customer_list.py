@@ -20,17 +20,17 @@ FIRST = ("acme", "beta", "gamma", "other")
 
 def off(stand: Stand) -> set[str]:
     """Return the customers whose keys are disabled."""
-    return {each["name"].split("/")[-2] for each in stand.issued().values() if each["disabled"]}
+    return {key["name"].split("/")[-2] for key in stand.issued().values() if key["disabled"]}
 
 
 def limit(stand: Stand, name: str) -> float:
-    (found,) = (each for each in stand.issued().values() if f"/{name}/" in each["name"])
-    return float(found["limit"])
+    (issued_key,) = (key for key in stand.issued().values() if f"/{name}/" in key["name"])
+    return float(issued_key["limit"])
 
 
 def customers(stand: Stand) -> dict[str, Any]:
-    found: dict[str, Any] = stand.sandbox.vault.read("customers")["data"]
-    return found
+    document: dict[str, Any] = stand.sandbox.vault.read("customers")["data"]
+    return document
 
 
 @pytest.fixture
@@ -59,11 +59,11 @@ def test_a_stale_form_changes_only_the_customer_that_it_edits(
     assert (off(stand), limit(stand, "gamma")) == ({"acme", "beta"}, 5)
     assert limit(stand, "other") == 5
     assert customers(stand) == {**before, "other": {"state": "active", "plan": "free"}}
-    told = " ".join(result.output.split())
-    assert "an outdated copy" in told
-    assert "for acme, beta, gamma, delta, epsilon:" in told
+    output = " ".join(result.output.split())
+    assert "an outdated copy" in output
+    assert "for acme, beta, gamma, delta, epsilon:" in output
     assert "an outdated copy" in " ".join(stand.call("status").output.split())
-    (note,) = (each for each in stand.document("check")["checks"] if each["warning"])
+    (note,) = (check for check in stand.document("check")["checks"] if check["warning"])
     assert note["detail"].partition(" of ")[2].startswith("secret/customers is an outdated copy")
     assert "`" not in note["detail"]
     assert note["hint"].startswith("`vault kv rollback ")
@@ -96,10 +96,13 @@ def test_the_same_stale_list_is_accepted_the_second_time(
 def test_the_suggested_command_restores_the_stale_list(
     stand: Stand, real_vault: VaultServer, tmp_path: Path
 ) -> None:
-    place, group = f"secret/{tmp_path.name}", GROUP.replace("secret/", f"secret/{tmp_path.name}/")
+    location, group = (
+        f"secret/{tmp_path.name}",
+        GROUP.replace("secret/", f"secret/{tmp_path.name}/"),
+    )
     stand.environment["STAND_VAULT_TOKEN"] = real_vault.root_token
     text = stand.write([], policy=CALM, more=group, vault=real_vault.address).read_text()
-    stand.path.write_text(text.replace("secret/rotator", f"{place}/rotator"))
+    stand.path.write_text(text.replace("secret/rotator", f"{location}/rotator"))
 
     def vault(command: str) -> str:
         program, *words = command.split()
@@ -112,13 +115,13 @@ def test_the_suggested_command_restores_the_stale_list(
 
     assert stand.call("member", "add", *FIRST).exit_code == 0
     form = tmp_path / "form.json"
-    form.write_text(vault(f"vault kv get -format=json -field=data {place}/customers"))
+    form.write_text(vault(f"vault kv get -format=json -field=data {location}/customers"))
     for words in (["suspend", "acme"], ["end", "beta"]):
         stand.call("member", *words)
-    vault(f"vault kv put {place}/customers @{form}")
-    told = stand.call("run", "--once").output
+    vault(f"vault kv put {location}/customers @{form}")
+    output = stand.call("run", "--once").output
     assert off(stand) == {"acme", "beta"}
-    (command,) = re.findall("`(vault kv rollback .*)`", told)
+    (command,) = re.findall("`(vault kv rollback .*)`", output)
     vault(command)
     stand.call("run", "--once")
     assert not off(stand)

@@ -55,11 +55,11 @@ def test_a_failure_shows_its_cause_start_time_and_next_retry(stand: Stand) -> No
     refusal = Fault(kind=FaultKind.ERROR, api="openrouter", method="POST", status=403, count=None)
     stand.sandbox.faults.add(refusal)
     assert stand.run("rotate", "billing-api").returncode == 1
-    told = stand.run("status", "billing-api")
-    assert told.returncode == 1
-    assert "failing" in told.stdout
-    assert "since 20" in told.stdout
-    assert "The served key keeps working. Next retry in" in told.stdout
+    result = stand.run("status", "billing-api")
+    assert result.returncode == 1
+    assert "failing" in result.stdout
+    assert "since 20" in result.stdout
+    assert "The served key keeps working. Next retry in" in result.stdout
     assert stand.served("billing-api") == served
 
 
@@ -72,22 +72,23 @@ def test_an_unknown_target_name_is_a_usage_error(stand: Stand) -> None:
 
 def test_a_management_key_that_cannot_be_read_is_not_blamed_on_openrouter(stand: Stand) -> None:
     stand.write(management_key='{ env = "NOT_THERE" }')
-    told = stand.call("status").stdout.splitlines()[0]
-    assert told.startswith("Failed to check with OpenRouter which keys work: ")
-    assert "env NOT_THERE: is not set" in told
+    first_line = stand.call("status").stdout.splitlines()[0]
+    assert first_line.startswith("Failed to check with OpenRouter which keys work: ")
+    assert "env NOT_THERE: is not set" in first_line
 
 
 def test_a_key_from_release_1_is_shown_as_keeping_its_limit() -> None:
     for kept in (True, False):
-        seen = snapshot(ledger(served=served(limit_kept=kept)))
+        observed = snapshot(ledger(served=served(limit_kept=kept)))
         assert (
-            "limit" in dict(_detail_lines(build_target_status(seen, plan_target(seen)), NOW))
+            "limit"
+            in dict(_detail_lines(build_target_status(observed, plan_target(observed)), NOW))
         ) is kept
 
 
 def shown(key: KeySettings, **changes: Any) -> dict[str, str]:
-    seen = snapshot(ledger(served=served(**changes)), target=target(key=key))
-    return dict(_detail_lines(build_target_status(seen, plan_target(seen)), NOW))
+    observed = snapshot(ledger(served=served(**changes)), target=target(key=key))
+    return dict(_detail_lines(build_target_status(observed, plan_target(observed)), NOW))
 
 
 def test_the_next_rotation_is_shown_in_the_zone_of_its_schedule(stand: Stand) -> None:
@@ -134,9 +135,9 @@ def test_an_old_key_that_waits_for_a_target_that_cannot_be_read_says_so(stand: S
     )
     assert "rotator is waiting for search." in stand.call("status", "billing-api").stdout
     assert "rotator is waiting for search." in stand.call("plan").stdout
-    told = stand.call("status", "search")
-    assert told.exit_code == 1
-    assert "apps/search" in told.stderr
+    result = stand.call("status", "search")
+    assert result.exit_code == 1
+    assert "apps/search" in result.stderr
 
     def is_off() -> bool:
         stand.call("run", "--once")
@@ -153,8 +154,8 @@ def test_a_run_names_the_old_key_that_it_could_not_disable(stand: Stand) -> None
     refusal = Fault(kind=FaultKind.ERROR, api="openrouter", method="PATCH", status=400, count=None)
     stand.sandbox.faults.add(refusal)
     stand.call("rotate", "billing-api")
-    told = f"billing-api: the old key {old[:12]} still works"
-    eventually(lambda: told in stand.call("run", "--once").stdout, "it is named")
+    expected = f"billing-api: the old key {old[:12]} still works"
+    eventually(lambda: expected in stand.call("run", "--once").stdout, "it is named")
 
 
 def test_old_keys_are_counted_by_stage(stand):
@@ -170,8 +171,8 @@ def test_a_rotation_that_is_early_for_spreading_is_not_explained_by_the_age_of_t
     policy = replace(target().policy, every=30 * DAY, spread=True)
 
     def explanation(due_from):
-        seen = snapshot(ledger(served=served(due_from=due_from)), target=target(policy=policy))
-        shown = build_target_status(seen, plan_target(seen))
+        observed = snapshot(ledger(served=served(due_from=due_from)), target=target(policy=policy))
+        shown = build_target_status(observed, plan_target(observed))
         return shown.next_due, dict(_detail_lines(shown, NOW))["next"]
 
     slot, _ = explanation(NOW)

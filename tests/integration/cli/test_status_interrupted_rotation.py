@@ -62,20 +62,20 @@ def test_a_failed_step_is_shown_with_its_cause_time_impact_and_next_retry(name: 
     call, kind, reason = FAILING[name]
     harness = due(EngineHarness())
     harness.faults.choose = nth(call, 1, kind)
-    begun = harness.clock.now()
+    started = harness.clock.now()
     harness.run()
     assert harness.faults.hit
-    seen = shown(harness)
-    assert seen.failure is not None
-    assert seen.failure.reason is reason
-    assert (seen.failure.since, seen.failure.count) == (begun, 1)
-    assert seen.failure.next_try > harness.clock.now()
-    assert seen.consumer_impact == "The served key keeps working."
+    status = shown(harness)
+    assert status.failure is not None
+    assert status.failure.reason is reason
+    assert (status.failure.since, status.failure.count) == (started, 1)
+    assert status.failure.next_try > harness.clock.now()
+    assert status.consumer_impact == "The served key keeps working."
     assert harness.account.accepts(harness.served_hash() or "")
     line = told(harness)["failing"]
-    assert str(format_timestamp(begun)) in line
+    assert str(format_timestamp(started)) in line
     assert "The served key keeps working. Next retry in" in line
-    assert seen.state in (TargetState.FAILING, TargetState.CHANGING)
+    assert status.state in (TargetState.FAILING, TargetState.CHANGING)
 
 
 @pytest.mark.parametrize("number", range(1, 26))
@@ -86,15 +86,15 @@ def test_wherever_a_rotation_stops_status_says_so(kind: Kind, number: int) -> No
     old = harness.served_hash()
     harness.faults.plan = {len(harness.faults.calls) + number: kind}
     report = harness.run()
-    seen = shown(harness)
-    rotated = harness.served_hash() != old and seen.claim is None
-    not_begun = harness.served_hash() == old and seen.state is TargetState.DUE
+    status = shown(harness)
+    rotated = harness.served_hash() != old and status.claim is None
+    not_begun = harness.served_hash() == old and status.state is TargetState.DUE
     if not rotated and not not_begun:
-        assert seen.claim is not None or seen.failure is not None, report
-    if seen.claim_expires_at is not None:
-        assert seen.claim_expires_at <= harness.clock.now() + CLAIM_TIMEOUT + timedelta(seconds=1)
+        assert status.claim is not None or status.failure is not None, report
+    if status.claim_expires_at is not None:
+        assert status.claim_expires_at <= harness.clock.now() + CLAIM_TIMEOUT + timedelta(seconds=1)
         assert "another one takes over in" in told(harness)["changing"]
-    assert seen.served is not None
+    assert status.served is not None
     assert harness.account.accepts(harness.served_hash() or "")
 
 
@@ -103,9 +103,9 @@ def test_an_expired_claim_is_shown_as_interrupted() -> None:
     harness.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
     harness.run()
     assert told(harness)["changing"].startswith("rotate by process-1 since ")
-    seen = shown(harness)
-    assert seen.claim is not None
-    assert (seen.claim.kind, seen.state) == (ClaimKind.ROTATE, TargetState.CHANGING)
+    status = shown(harness)
+    assert status.claim is not None
+    assert (status.claim.kind, status.state) == (ClaimKind.ROTATE, TargetState.CHANGING)
     harness.clock.advance(CLAIM_TIMEOUT + timedelta(seconds=1))
     assert "interrupted. The next reconcile recovers it." in told(harness)["changing"]
     harness.run()
@@ -114,11 +114,13 @@ def test_an_expired_claim_is_shown_as_interrupted() -> None:
 
 def test_a_first_key_that_fails_is_not_called_safe() -> None:
     harness = EngineHarness()
-    harness.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "create" else None
+    harness.faults.choose = lambda _service, name, _is_write: (
+        Kind.REFUSED if name == "create" else None
+    )
     harness.run()
-    seen = shown(harness)
-    assert seen.failure is not None
-    assert seen.consumer_impact == "Applications have no key yet."
+    status = shown(harness)
+    assert status.failure is not None
+    assert status.consumer_impact == "Applications have no key yet."
     assert "keeps working" not in told(harness)["failing"]
 
 
@@ -134,7 +136,9 @@ def test_an_expired_served_key_is_not_called_safe() -> None:
         "when it expires."
     )
     harness.excused.add(served)
-    harness.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "create" else None
+    harness.faults.choose = lambda _service, name, _is_write: (
+        Kind.REFUSED if name == "create" else None
+    )
     harness.live(timedelta(hours=21))
     assert "expired at" in shown(harness).consumer_impact
     assert "requests are rejected" in told(harness)["failing"]
@@ -144,20 +148,20 @@ def test_an_outage_says_that_the_served_key_was_rejected_too() -> None:
     harness = due(EngineHarness())
     for_a_while(all_keys_rejected)(harness, len(harness.faults.calls) + 1)
     harness.run()
-    seen = shown(harness)
-    assert seen.failure is not None
-    assert seen.failure.reason is Reason.OUTAGE
-    assert "did not accept it either" in seen.consumer_impact
+    status = shown(harness)
+    assert status.failure is not None
+    assert status.failure.reason is Reason.OUTAGE
+    assert "did not accept it either" in status.consumer_impact
 
 
 def test_a_new_key_that_is_rejected_leaves_the_old_one_working() -> None:
     harness = due(EngineHarness())
     for_a_while(new_keys_rejected(timedelta(hours=1)))(harness, len(harness.faults.calls) + 1)
     harness.run()
-    seen = shown(harness)
-    assert seen.failure is not None
-    assert seen.failure.reason is Reason.NEW_KEY_REFUSED
-    assert seen.consumer_impact == "The served key keeps working."
+    status = shown(harness)
+    assert status.failure is not None
+    assert status.failure.reason is Reason.NEW_KEY_REFUSED
+    assert status.consumer_impact == "The served key keeps working."
 
 
 @pytest.mark.parametrize("alter", [forbidden, sealed])
@@ -181,9 +185,9 @@ def test_a_foreign_value_is_reported_as_staying_unchanged() -> None:
 
 
 def test_before_the_first_reconcile_status_makes_no_statement_about_a_served_key() -> None:
-    seen = shown(EngineHarness())
-    assert (seen.state, seen.claim) == (TargetState.NEW, None)
-    assert seen.consumer_impact == "The value in the secret is unchanged."
+    status = shown(EngineHarness())
+    assert (status.state, status.claim) == (TargetState.NEW, None)
+    assert status.consumer_impact == "The value in the secret is unchanged."
 
 
 def test_a_rate_limit_pause_is_shown_on_the_first_line(

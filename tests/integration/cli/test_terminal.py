@@ -138,10 +138,10 @@ def test_a_long_line_breaks_between_words_and_never_within_a_command() -> None:
 def test_advice_for_a_target_fits_80_columns(stand: Stand) -> None:
     stand.write(["zz-foreign", "new"])
     stand.put("not of this account", "zz-foreign")
-    told = on_a_terminal(stand, "plan")
-    assert all(len(line) <= 80 for line in told)
-    assert any("`rotator rotate zz-foreign --overwrite-foreign`" in line for line in told)
-    assert any("new" in line and "create a key, NO spending limit" in line for line in told)
+    lines = on_a_terminal(stand, "plan")
+    assert all(len(line) <= 80 for line in lines)
+    assert any("`rotator rotate zz-foreign --overwrite-foreign`" in line for line in lines)
+    assert any("new" in line and "create a key, NO spending limit" in line for line in lines)
     assert any("`rotator plan`" in line for line in on_a_terminal(stand, "status"))
 
 
@@ -191,15 +191,15 @@ def test_a_missing_time_is_shown_as_a_dash(stand: Stand) -> None:
 
 
 def leaves(group: click.Group, prefix: tuple[str, ...] = ()) -> list[tuple[str, ...]]:
-    found: list[tuple[str, ...]] = []
+    paths: list[tuple[str, ...]] = []
     context = click.Context(group)
     for name in group.list_commands(context):
         command = group.get_command(context, name)
         if isinstance(command, click.Group):
-            found += leaves(command, (*prefix, name))
+            paths += leaves(command, (*prefix, name))
         else:
-            found.append((*prefix, name))
-    return found
+            paths.append((*prefix, name))
+    return paths
 
 
 def test_every_command_has_help_with_an_example_that_fits_80_columns() -> None:
@@ -226,10 +226,10 @@ def test_completion_offers_commands_and_configured_targets(stand: Stand) -> None
             "ROTATOR_CONFIG": str(stand.path),
         }
         program = EXECUTABLE
-        done = subprocess.run(
+        result = subprocess.run(
             [program], env=environment, capture_output=True, text=True, check=False
         )
-        return done.stdout
+        return result.stdout
 
     assert "plain,rotate" in offered("rotator rot")
     assert offered("rotator rotate bil").split() == ["plain,billing-api", "plain,billing-web"]
@@ -249,15 +249,15 @@ def test_completion_prints_a_script_for_each_shell(shell: str) -> None:
 )
 def test_help_and_completion_load_no_client_and_no_model(words: str, completed: str | None) -> None:
     completion = {"_ROTATOR_COMPLETE": "bash_complete", "COMP_CWORD": "1"}
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-X", "importtime", "-m", "rotator", *words.split()],
         env={**completion, "COMP_WORDS": completed} if completed else {},
         capture_output=True,
         text=True,
         check=True,
     )
-    assert done.stdout
-    loaded = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
+    assert result.stdout
+    loaded = {line.rpartition("|")[2].strip() for line in result.stderr.splitlines()}
     assert "click" in loaded
     assert not loaded & {"apscheduler", "httpx", "hvac", "pydantic", "structlog"}
 

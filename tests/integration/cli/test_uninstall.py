@@ -30,11 +30,11 @@ def test_uninstall_lists_confirms_and_removes_state_but_keeps_keys_in_use(stand:
     stand.call("rotate", "search")
     stand.sandbox.vault.write(f"{STATE}staging/installation", {"id": "f" * 16, "schema": 1})
     keys, before = stand.issued(), left(stand)
-    told = stand.call("uninstall", "--dry-run")
-    assert told.exit_code == 0
-    assert f"{len(before) - 1} documents at secret/rotator" in told.stdout
-    assert "contain them: billing, search" in told.stdout
-    assert re.search("search  [0-9a-f]{64}  enabled", told.stdout)
+    result = stand.call("uninstall", "--dry-run")
+    assert result.exit_code == 0
+    assert f"{len(before) - 1} documents at secret/rotator" in result.stdout
+    assert "contain them: billing, search" in result.stdout
+    assert re.search("search  [0-9a-f]{64}  enabled", result.stdout)
     assert stand.call("uninstall").exit_code == 1  # nobody is there to say yes
     assert left(stand) == before
     assert stand.call("uninstall", "--yes").exit_code == 0
@@ -84,8 +84,8 @@ def test_a_daemon_must_be_stopped_first(stand: Stand) -> None:
 
 def test_a_daemon_of_an_earlier_release_may_run_unseen(stand: Stand) -> None:
     stand.call("rotate", "--all")
-    told = stand.call("uninstall", "--dry-run").stderr
-    assert "daemons of 0.3.0 or earlier leave no record, so one may be running: stop it" in told
+    stderr = stand.call("uninstall", "--dry-run").stderr
+    assert "daemons of 0.3.0 or earlier leave no record, so one may be running: stop it" in stderr
     stand.call("run", "--once")
     assert "0.3.0" not in stand.call("uninstall", "--dry-run").stderr
 
@@ -129,10 +129,10 @@ def test_old_keys_are_retired_by_the_usual_rules(
     assert f"{STATE}installation" in left(stand)
     stand.sandbox.faults.clear()
     stand.times.shift += timedelta(hours=1)
-    told = stand.call("uninstall", "--yes")
-    assert told.exit_code == 0, told.output
-    assert "unused: disabled an old key" in told.stdout
-    remaining = told.stdout.partition("remain at OpenRouter")[2]
+    result = stand.call("uninstall", "--yes")
+    assert result.exit_code == 0, result.output
+    assert "unused: disabled an old key" in result.stdout
+    remaining = result.stdout.partition("remain at OpenRouter")[2]
     assert f"{old['used']}  enabled" in remaining, "it was due, but is still in use"
     assert f"{old['unused']}  disabled" in remaining
     assert {name: stand.sandbox.account.works(key) for name, key in old.items()} == {
@@ -154,10 +154,10 @@ key = { limit = 20.0, limit_reset = "monthly" }
     stand.sandbox.vault.write("customers", {"acme": {}, "beta": {}})
     stand.call("run", "--once")
     stand.call("member", "suspend", "beta", "--why", "x")
-    told = stand.call("uninstall", "--yes")
-    assert told.exit_code == 0, told.output
-    assert "not enable them again: customers/beta" in told.stdout
-    assert "will no longer be applied: secret/customers" in told.stdout
+    result = stand.call("uninstall", "--yes")
+    assert result.exit_code == 0, result.output
+    assert "not enable them again: customers/beta" in result.stdout
+    assert "will no longer be applied: secret/customers" in result.stdout
     assert left(stand) == []
     assert stand.sandbox.vault.read("customers")["data"] == {
         "acme": {},
@@ -168,21 +168,21 @@ key = { limit = 20.0, limit_reset = "monthly" }
 def test_the_uninstall_policy_suffices_to_remove_all_state_from_a_real_vault(
     stand: Stand, real_vault: VaultServer
 ) -> None:
-    hands, prefix = prepared(stand, real_vault)
-    hands.sys.create_or_update_policy(prefix, stand.call("vault-policy").stdout)
+    admin, prefix = prepared(stand, real_vault)
+    admin.sys.create_or_update_policy(prefix, stand.call("vault-policy").stdout)
     assert stand.call("run", "--once").exit_code == 0
     enough = stand.call("vault-policy", "--uninstall").stdout
     for policy in (stand.call("vault-policy").stdout, enough.replace('"delete", ', "")):
-        hands.sys.create_or_update_policy(prefix, policy)
+        admin.sys.create_or_update_policy(prefix, policy)
         refused = stand.call("uninstall", "--yes")
         assert refused.exit_code == 3
         assert "vault-policy --uninstall | vault policy write rotator -" in refused.stderr
-    hands.sys.create_or_update_policy(prefix, enough)
-    told = stand.call("uninstall", "--yes")
-    assert told.exit_code == 0, told.output
+    admin.sys.create_or_update_policy(prefix, enough)
+    result = stand.call("uninstall", "--yes")
+    assert result.exit_code == 0, result.output
     with pytest.raises(hvac.exceptions.InvalidPath):
-        hands.secrets.kv.v2.list_secrets(f"{prefix}/state")
-    hands.secrets.kv.v2.read_secret_version(
+        admin.secrets.kv.v2.list_secrets(f"{prefix}/state")
+    admin.secrets.kv.v2.read_secret_version(
         f"{prefix}/apps/billing-api", raise_on_deleted_version=True
     )
-    hands.adapter.close()
+    admin.adapter.close()

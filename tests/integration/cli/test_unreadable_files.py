@@ -30,10 +30,10 @@ def test_an_unreadable_file_is_reported_with_its_owner_and_a_chown_command(
     monkeypatch.setattr(os, "geteuid", lambda: 10001)
     for words in (("check",), ("run", "--once")):
         result = stand.call(*words)
-        told = " ".join(result.output.split())
-        assert result.exit_code, told
-        assert f"{closed}: cannot be read: Permission denied for user 10001" in told
-        assert f"it belongs to user {closed.stat().st_uid}" in told
-        assert f"`chown 10001 {closed}`" in told
-        assert "Invalid value" not in told
-        assert "put the secret there" not in told
+        output = " ".join(result.output.split())
+        assert result.exit_code, output
+        assert f"{closed}: cannot be read: Permission denied for user 10001" in output
+        assert f"it belongs to user {closed.stat().st_uid}" in output
+        assert f"`chown 10001 {closed}`" in output
+        assert "Invalid value" not in output
+        assert "put the secret there" not in output

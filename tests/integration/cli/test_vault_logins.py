@@ -44,10 +44,10 @@ class Role:
         names: Sequence[str] = ("billing-api",),
     ) -> None:
         """Write the configuration, and the policy that it asks for."""
-        answer = self.hands.auth.approle.read_role_id("rotator", mount_point=self.mount)
+        response = self.hands.auth.approle.read_role_id("rotator", mount_point=self.mount)
         auth = (
             f'auth = {{ method = "approle", mount = "{self.mount}", '
-            f'role_id = "{answer["data"]["role_id"]}", secret_id = {{ file = "{self.file}" }}, '
+            f'role_id = "{response["data"]["role_id"]}", secret_id = {{ file = "{self.file}" }}, '
             f"wrapped = {str(wrapped).lower()} }}"
         )
         text = self.stand.write(names, vault=server.address).read_text()
@@ -58,11 +58,13 @@ class Role:
 
     def secret_id(self, wrap_ttl: str | None = None) -> str:
         """Make a secret id, or a token that holds one."""
-        answer = self.hands.auth.approle.generate_secret_id(
+        response = self.hands.auth.approle.generate_secret_id(
             "rotator", mount_point=self.mount, wrap_ttl=wrap_ttl
         )
-        made: str = answer["wrap_info"]["token"] if wrap_ttl else answer["data"]["secret_id"]
-        return made
+        secret_id: str = (
+            response["wrap_info"]["token"] if wrap_ttl else response["data"]["secret_id"]
+        )
+        return secret_id
 
 
 @pytest.fixture
@@ -72,10 +74,10 @@ def prefix() -> str:
 
 @pytest.fixture
 def role(stand: Stand, real_vault: VaultServer, prefix: str) -> Iterator[Role]:
-    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
     mount = f"team/{prefix}"
-    hands.sys.enable_auth_method("approle", path=mount)
-    hands.auth.approle.create_or_update_approle(
+    admin.sys.enable_auth_method("approle", path=mount)
+    admin.auth.approle.create_or_update_approle(
         "rotator",
         token_policies=[prefix],
         token_no_default_policy=True,
@@ -84,9 +86,9 @@ def role(stand: Stand, real_vault: VaultServer, prefix: str) -> Iterator[Role]:
     )
     file = stand.folder / "secret-id"
     file.touch(mode=0o600)
-    yield Role(stand, hands, mount, file)
-    hands.sys.disable_auth_method(mount)
-    hands.adapter.close()
+    yield Role(stand, admin, mount, file)
+    admin.sys.disable_auth_method(mount)
+    admin.adapter.close()
 
 
 def test_check_names_the_login_method_and_gives_advice_if_the_login_is_rejected(
@@ -130,9 +132,9 @@ def test_a_cidr_restriction_error_names_the_role_setting_to_change(
     role.hands.auth.approle.create_or_update_approle(
         "rotator", secret_id_bound_cidrs=["10.9.8.7/32"], mount_point=role.mount
     )
-    told = " ".join(role.stand.call("check").output.split())
-    assert 'source address "127.0.0.1" unauthorized by CIDR restrictions on the role ->' in told
-    assert "-> allow this address in the role's `secret_id_bound_cidrs`" in told
+    output = " ".join(role.stand.call("check").output.split())
+    assert 'source address "127.0.0.1" unauthorized by CIDR restrictions on the role ->' in output
+    assert "-> allow this address in the role's `secret_id_bound_cidrs`" in output
 
 
 def test_a_wrapped_secret_id_serves_one_process_and_check_says_so(
@@ -185,8 +187,8 @@ def test_an_agent_in_front_of_vault_does_the_login(
     stand, folder, agent = role.stand, role.stand.folder, f"127.0.0.1:{free_port()}"
     role.configure(real_vault, prefix)
     role.file.write_text(role.secret_id())
-    answer = role.hands.auth.approle.read_role_id("rotator", mount_point=role.mount)
-    (folder / "role-id").write_text(answer["data"]["role_id"])
+    response = role.hands.auth.approle.read_role_id("rotator", mount_point=role.mount)
+    (folder / "role-id").write_text(response["data"]["role_id"])
     token = folder / ("sink" if mode == "true" else "any-text")
     (folder / "any-text").write_text("any-text")
     text = stand.path.read_text().replace(real_vault.address, f"http://{agent}")
@@ -218,10 +220,10 @@ def test_check_warns_of_a_token_and_a_secret_id_that_will_not_last(
     role.file.write_text(role.secret_id())
     result = role.stand.call("check")
     assert result.exit_code == 0, result.output
-    told = " ".join(result.output.split())
-    assert re.search(r"warn Vault token: by approle: .*; the token has only 19\d uses left", told)
-    assert re.search(r"the secret id expires in (10|9)m", told)
-    assert f"`vault write -f auth/{role.mount}/role/rotator/secret-id`" in told
+    output = " ".join(result.output.split())
+    assert re.search(r"warn Vault token: by approle: .*; the token has only 19\d uses left", output)
+    assert re.search(r"the secret id expires in (10|9)m", output)
+    assert f"`vault write -f auth/{role.mount}/role/rotator/secret-id`" in output
 
 
 def test_commands_complete_with_tokens_that_are_limited_to_ten_uses(
@@ -233,15 +235,15 @@ def test_commands_complete_with_tokens_that_are_limited_to_ten_uses(
     )
     role.configure(real_vault, prefix, names=names)
     role.file.write_text(role.secret_id())
-    ran = role.stand.call("run", "--once")
-    assert ran.exit_code == 0, ran.output
+    result = role.stand.call("run", "--once")
+    assert result.exit_code == 0, result.output
     read = role.hands.secrets.kv.v2.read_secret_version
-    place = {"path": f"{prefix}/apps/t3", "mount_point": "secret"}
-    found = read(**place, raise_on_deleted_version=True)["data"]["data"][FIELD]
-    stopped = leaked(role.stand, found, "--yes")
+    location = {"path": f"{prefix}/apps/t3", "mount_point": "secret"}
+    leaked_key = read(**location, raise_on_deleted_version=True)["data"]["data"][FIELD]
+    stopped = leaked(role.stand, leaked_key, "--yes")
     assert stopped.returncode == 0, stopped.stderr
     assert "t3: " in stopped.stdout
-    assert not works(role.stand, found)
+    assert not works(role.stand, leaked_key)
 
 
 def test_a_role_that_vault_has_locked_is_named(
@@ -266,9 +268,9 @@ def test_a_non_orphan_token_is_reported_before_and_after_its_parent_is_revoked(
 ) -> None:
     text = stand.write(vault=real_vault.address).read_text()
     stand.path.write_text(text.replace('"secret/', f'"secret/{prefix}/'))
-    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
-    hands.token = hands.auth.token.create()["auth"]["client_token"]
-    token = hands.auth.token.create(no_parent=orphan)["auth"]["client_token"]
+    admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    admin.token = admin.auth.token.create()["auth"]["client_token"]
+    token = admin.auth.token.create(no_parent=orphan)["auth"]["client_token"]
     assert ("-orphan" in stand.call("check", STAND_VAULT_TOKEN=token).stdout) is not orphan
-    hands.auth.token.revoke_self()
+    admin.auth.token.revoke_self()
     assert ("-orphan" in stand.call("status", STAND_VAULT_TOKEN=token).output) is not orphan

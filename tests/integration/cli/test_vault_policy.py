@@ -48,17 +48,17 @@ class Home:
 
     def begin(self, part: str, policy: str = CALM) -> str:
         """Point the configuration to a place where nothing is yet, and return that place."""
-        place = f"{self.mount}/{self.prefix}/{part}"
-        key = f'{{ vault = "{place}/root#key" }}'
+        location = f"{self.mount}/{self.prefix}/{part}"
+        key = f'{{ vault = "{location}/root#key" }}'
         text = self.stand.write(policy=policy, vault=self.address, management_key=key).read_text()
-        text = text.replace('"secret/rotator"', f'"{place}/state"')
-        self.stand.path.write_text(text.replace('"secret/apps/', f'"{place}/apps/'))
+        text = text.replace('"secret/rotator"', f'"{location}/state"')
+        self.stand.path.write_text(text.replace('"secret/apps/', f'"{location}/apps/'))
         self.hands.secrets.kv.v2.create_or_update_secret(
             f"{self.prefix}/{part}/root",
             {"key": self.stand.sandbox.management_key},
             mount_point=self.mount,
         )
-        return place
+        return location
 
     def printed(self, *words: str) -> str:
         """Return what the command prints."""
@@ -69,19 +69,19 @@ class Home:
     def allow(self, policy: str) -> str:
         """Give the stand a token that has only this policy, and return it."""
         self.hands.sys.create_or_update_policy(self.prefix, policy)
-        made = self.hands.auth.token.create(
+        response = self.hands.auth.token.create(
             policies=[self.prefix], no_default_policy=True, ttl="1h", renewable=True
         )
-        token: str = made["auth"]["client_token"]
+        token: str = response["auth"]["client_token"]
         self.stand.environment["STAND_VAULT_TOKEN"] = token
         return token
 
 
 @pytest.fixture
 def home(stand: Stand, real_vault: VaultServer) -> Iterator[Home]:
-    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
-    yield Home(stand, real_vault.address, hands, uuid.uuid4().hex, "secret")
-    hands.adapter.close()
+    admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    yield Home(stand, real_vault.address, admin, uuid.uuid4().hex, "secret")
+    admin.adapter.close()
 
 
 def rights(policy: str) -> Policy:
@@ -156,15 +156,15 @@ def works(home: Home, place: str, token: str) -> bool:
 
 
 def test_each_capability_in_the_printed_policy_is_needed(home: Home) -> None:
-    place = home.begin("whole")
+    location = home.begin("whole")
     whole = rights(home.printed())
-    assert works(home, place, home.allow(as_text(whole)))
+    assert works(home, location, home.allow(as_text(whole)))
     unneeded = []
     for number, _ in enumerate(without_one(whole)):
-        place = home.begin(f"less-{number}")
-        what, policy = list(without_one(rights(home.printed())))[number]
-        if works(home, place, home.allow(as_text(policy))):
-            unneeded.append(what)
+        location = home.begin(f"less-{number}")
+        permission, policy = list(without_one(rights(home.printed())))[number]
+        if works(home, location, home.allow(as_text(policy))):
+            unneeded.append(permission)
     assert unneeded == []
 
 
@@ -205,26 +205,26 @@ FOREIGN: dict[str, Callable[[hvac.Client, str], object]] = {
 
 
 def test_the_printed_policy_denies_operations_that_rotator_does_not_need(home: Home) -> None:
-    place = home.begin("refused")
+    location = home.begin("refused")
     token = home.allow(home.printed())
     assert home.stand.call("run", "--once").exit_code == 0
-    ours = hvac.Client(url=home.address, token=token)
-    path = place.removeprefix("secret/")
+    client = hvac.Client(url=home.address, token=token)
+    path = location.removeprefix("secret/")
     allowed = []
-    for what, act in FOREIGN.items():
+    for description, operation in FOREIGN.items():
         try:
-            act(ours, path)
+            operation(client, path)
         except hvac.exceptions.Forbidden:
             continue
-        allowed.append(what)
-    ours.adapter.close()
+        allowed.append(description)
+    client.adapter.close()
     assert allowed == []
 
 
 def test_the_read_only_policy_is_minimal_and_cannot_read_values(
     home: Home,
 ) -> None:
-    place = home.begin("looking", QUICK)
+    location = home.begin("looking", QUICK)
     home.allow(home.printed())
     # An old key that is about to go makes `plan` look at it, for which it asks OpenRouter.
     for words in (("run", "--once"), ("rotate", "billing-api")):
@@ -234,9 +234,11 @@ def test_the_read_only_policy_is_minimal_and_cannot_read_values(
 
     def looks(policy: Policy) -> bool:
         token = home.allow(as_text(policy))
-        told = [home.stand.call(word) for word in ("status", "plan")]
-        done = all(each.exit_code == 0 and "vault-policy" not in each.output for each in told)
-        ledgers, client = documents(home, place, token, ManualClock())
+        results = [home.stand.call(word) for word in ("status", "plan")]
+        succeeded = all(
+            result.exit_code == 0 and "vault-policy" not in result.output for result in results
+        )
+        ledgers, client = documents(home, location, token, ManualClock())
         try:
             ledgers.read(INSTALLATION)
             read_period_usage(ledgers, "2026-12")
@@ -244,17 +246,17 @@ def test_the_read_only_policy_is_minimal_and_cannot_read_values(
             return False
         finally:
             client.close()
-        return done
+        return succeeded
 
     assert looks(whole)
-    assert [what for what, less in without_one(whole) if looks(less)] == []
+    assert [permission for permission, less in without_one(whole) if looks(less)] == []
     assert set.union(*whole.values()) == {"read"}
     home.allow(as_text(whole))
     assert home.stand.call("rotate", "billing-api").exit_code == 1
-    ours = hvac.Client(url=home.address, token=home.stand.environment["STAND_VAULT_TOKEN"])
+    token_client = hvac.Client(url=home.address, token=home.stand.environment["STAND_VAULT_TOKEN"])
     with pytest.raises(hvac.exceptions.Forbidden):
-        ours.read(f"{place}/apps/billing-api".replace("secret/", "secret/data/", 1))
-    ours.adapter.close()
+        token_client.read(f"{location}/apps/billing-api".replace("secret/", "secret/data/", 1))
+    token_client.adapter.close()
 
 
 def ready(hands: hvac.Client, mount: str) -> bool:
@@ -272,7 +274,7 @@ def test_the_json_policy_works_with_a_mount_that_contains_a_slash(home: Home) ->
     deep.begin("deep")
     text = deep.printed("--json", "--mount", deep.mount)
     assert rights(deep.printed("--mount", f"/{deep.mount}/")) == {
-        path: set(each["capabilities"]) for path, each in json.loads(text)["path"].items()
+        path: set(rule["capabilities"]) for path, rule in json.loads(text)["path"].items()
     }
     deep.allow(text)
     for words in EVERYTHING:

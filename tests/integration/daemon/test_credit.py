@@ -76,15 +76,15 @@ def test_a_spend_anomaly_is_distinguished_from_high_regular_spending(
 ) -> None:
     at, spent = datetime(2026, 12, day, 4, tzinfo=UTC), SpendCounters(5000.0, today, week, month)
     before = last_month and PeriodUsage(at, at, {"billing": SpendAmount(last_month)})
-    told = {"billing": "has spent $300 today, compared with a usual $4 a day"}
+    anomalies = {"billing": "has spent $300 today, compared with a usual $4 a day"}
     for bought, own_provider in ((spent, NOTHING), (NOTHING, spent)):
-        books = UsageSnapshot(at, {"billing": SpendingReading(at, bought, own_provider)})
-        assert find_spend_anomalies(books, before or None) == (told if runs_away else {})
+        usage = UsageSnapshot(at, {"billing": SpendingReading(at, bought, own_provider)})
+        assert find_spend_anomalies(usage, before or None) == (anomalies if runs_away else {})
 
 
 def test_a_spend_anomaly_is_reported_only_for_a_target_without_a_limit() -> None:
-    for limit, troubles in ((None, {"runaway"}), (inf, {"runaway"}), (90.0, set[str]())):
-        harness, seen = (
+    for limit, expected_alerts in ((None, {"runaway"}), (inf, {"runaway"}), (90.0, set[str]())):
+        harness, observed = (
             EngineHarness((target("billing", key=KeySettings(limit=limit)),)),
             snapshot(),
         )
@@ -93,13 +93,15 @@ def test_a_spend_anomaly_is_reported_only_for_a_target_without_a_limit() -> None
         spent = SpendingReading(at, SpendCounters(80.0, 80.0, 80.0, 80.0), NOTHING)
         harness.context.fleet.usage.store(UsageSnapshot(at, {"billing": spent}))
         wild = [poll_spend_anomalies(harness.context) for _ in range(2)][-1]
-        reports = {"billing": ReconcileReport(seen.target, NOW, plan_target(seen), seen)}
-        assert [{*each.alerts} for _, each in collect_target_alerts(reports, None, wild)] == [
-            troubles
-        ]
+        reports = {
+            "billing": ReconcileReport(observed.target, NOW, plan_target(observed), observed)
+        }
+        assert [
+            {*alert_set.alerts} for _, alert_set in collect_target_alerts(reports, None, wild)
+        ] == [expected_alerts]
         events = harness.trail.events(TargetAttention.name)
-        told = [each.detail for each in events if isinstance(each, TargetAttention)]
-        assert told == [*wild.values()], "`history` has it, once"
+        details = [event.detail for event in events if isinstance(event, TargetAttention)]
+        assert details == [*wild.values()], "`history` has it, once"
 
 
 @pytest.mark.parametrize(
@@ -123,9 +125,9 @@ def test_byok_spending_that_a_limit_excludes_can_be_a_spend_anomaly(
         at, SpendCounters(80.0, 80.0, 80.0, 80.0), SpendCounters(byok, byok, byok, byok)
     )
     harness.context.fleet.usage.store(UsageSnapshot(at, {"app": spent}))
-    found = poll_spend_anomalies(harness.context)
-    assert [*found] == (["app"] if is_reported else [])
-    assert all("`include_byok_in_limit = true`" in text for text in found.values())
+    anomalies = poll_spend_anomalies(harness.context)
+    assert [*anomalies] == (["app"] if is_reported else [])
+    assert all("`include_byok_in_limit = true`" in text for text in anomalies.values())
 
 
 def test_status_reports_a_spend_anomaly_without_notifications_configured(
@@ -143,22 +145,24 @@ def test_status_reports_a_spend_anomaly_without_notifications_configured(
     nothing = PeriodUsage(now, now, {}, SpendAmount()).to_json()
     stand.sandbox.vault.write(f"rotator/spend/{month}", nothing)
     stand.sandbox.account.spend(stand.served(), 870.0)
-    told = "billing-api has spent $870 today, compared with a usual $0 a day. It has no `limit`"
-    assert told in stand.call("status").output
+    expected = "billing-api has spent $870 today, compared with a usual $0 a day. It has no `limit`"
+    assert expected in stand.call("status").output
     stand.call("run", "--once")
-    assert told.partition(" ")[2] in stand.call("history", "billing-api").output
+    assert expected.partition(" ")[2] in stand.call("history", "billing-api").output
 
 
 def test_low_credits_are_audited_once_and_exhausted_credits_again() -> None:
     harness = EngineHarness()
     harness.context.fleet.usage.store(books(harness.clock.now(), 140.0))
-    told = []
+    notifications = []
     for left in (60.0, 55.0, 0.004, -0.2, 600.0, 60.0):
         harness.account.credit = left
-        seen = poll_credit(harness.context)
-        assert seen is not None
-        told.append((list(seen.build_alerts()), len(harness.trail.events(AccountCredit.name))))
-    assert told == [
+        credit = poll_credit(harness.context)
+        assert credit is not None
+        notifications.append(
+            (list(credit.build_alerts()), len(harness.trail.events(AccountCredit.name)))
+        )
+    assert notifications == [
         (["ends"], 1),
         (["ends"], 1),
         (["ended"], 2),
@@ -183,5 +187,5 @@ def test_each_command_reports_exhausted_credits(stand: Stand) -> None:
         eventually(lambda: daemon.state.credit, "the daemon asked for the credit")
         (notice,) = collect_notices(daemon.state, None)
         assert notice.title == "The account's credits are exhausted"
-    found = [each for each in stand.document("check", code=3)["checks"] if not each["ok"]]
-    assert [each["name"] for each in found] == ["credit"]
+    checks = [check for check in stand.document("check", code=3)["checks"] if not check["ok"]]
+    assert [check["name"] for check in checks] == ["credit"]

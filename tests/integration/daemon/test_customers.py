@@ -84,9 +84,9 @@ def test_a_suspension_does_not_wait_for_new_limits(stand: Stand) -> None:
     """On the first of a month, many may change their plans at once."""
     policy, daemon = 'cron = "0 12 29 2 *"', 'watch = "1s"\nworkers = 1'
     stand.write([], policy=policy, daemon=daemon, more=GROUP + PLANS + LATER)
-    others = [f"c{each}" for each in range(9)]
-    with running(stand) as each:
-        wait_until_resynced(each)
+    others = [f"c{index}" for index in range(9)]
+    with running(stand) as replica:
+        wait_until_resynced(replica)
         patch(stand, acme={"plan": "rarely"}, **{name: {"plan": "free"} for name in others})
         eventually(lambda: all(key_of(stand, name) for name in (*others, "acme")), "first keys")
 
@@ -95,8 +95,8 @@ def test_a_suspension_does_not_wait_for_new_limits(stand: Stand) -> None:
 
     slow = stand.path.read_text().replace("writes_per_minute = 6000", "writes_per_minute = 10")
     stand.path.write_text(slow)
-    with running(stand) as each:
-        wait_until_resynced(each)
+    with running(stand) as replica:
+        wait_until_resynced(replica)
         patch(stand, **{name: {"plan": "pro"} for name in others})
         eventually(lambda: changed() > 1, "some have the new limit, and the others wait", 90)
         patch(stand, acme={"state": "suspended"})
@@ -110,9 +110,9 @@ def test_an_unreadable_group_does_not_block_other_targets(stand: Stand) -> None:
     with running(stand) as daemon:
         wait_until_resynced(daemon)
         old = stand.served()
-        told = stand.call("rotate", "billing-api")
-        assert told.exit_code == 0, told.output
-        assert "skipping the customers of a group" in told.output
+        result = stand.call("rotate", "billing-api")
+        assert result.exit_code == 0, result.output
+        assert "skipping the customers of a group" in result.output
         # Who knows if one of them uses the old key?
         daemon.rotate_all()
         eventually(lambda: not daemon.state.registry.pending_requests(), "all are rotated")

@@ -146,9 +146,9 @@ class Fleet:
         """Return, for each rejected target, the reasons of which every view must name one."""
         causes = {name: self.causes(name) for name in self.paths}
         return {
-            name: {reason for cause in found for reason in REASONS[cause]}
-            for name, found in causes.items()
-            if found
+            name: {reason for cause in target_causes for reason in REASONS[cause]}
+            for name, target_causes in causes.items()
+            if target_causes
         }
 
 
@@ -157,7 +157,7 @@ def check_commands(fleet):
     stand, expected = fleet.stand, fleet.expected()
     status = stand.call("status", "--all", "--json")
     rows = {row["name"]: row for row in json.loads(status.stdout)["targets"]}
-    named = {name: {found["reason"] for found in row["findings"]} for name, row in rows.items()}
+    named = {name: {finding["reason"] for finding in row["findings"]} for name, row in rows.items()}
     check = stand.call("check")
     for name, reasons in expected.items():
         assert named[name] & reasons, (name, reasons, rows[name])

@@ -24,8 +24,8 @@ def table(port: int = 0, more: str = "", host: str = "127.0.0.1") -> str:
 def asked(port: int, path: str) -> tuple[int, str]:
     """Status and body, or (0, "") where nobody answers."""
     try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=60) as answer:
-            return answer.status, answer.read().decode()
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=60) as response:
+            return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         return error.code, error.read().decode()
     except OSError:
@@ -72,10 +72,10 @@ def test_page_and_metrics_follow_what_the_daemon_does(stand: Stand) -> None:
     created = 'rotator_steps_total{result="done",step="key.create"}'
 
     def mints() -> float:
-        found = [
+        samples = [
             line for line in asked(port, "/metrics")[1].splitlines() if line.startswith(created)
         ]
-        return float(found[0].split()[-1]) if found else 0.0
+        return float(samples[0].split()[-1]) if samples else 0.0
 
     eventually(lambda: mints() >= 4, "rotations are counted")
     text = asked(port, "/metrics")[1]
@@ -153,8 +153,12 @@ def test_spending_appears_on_the_page_in_the_metrics_and_as_a_warning(stand: Sta
     eventually(lambda: metric in asked(port, "/metrics")[1], "a listing has shown it")
     assert "$15.50 of $20 this month" in asked(port, "/")[1]
     eventually(lambda: "target.spending" in stand.audit.read_text(), "people hear of it")
-    (told,) = [each for each in stand.events() if each["event"] == "target.spending"]
-    assert (told["share"], told["spent"], told["limit"]) == (75, 15.5, 20.0)
+    (spending_event,) = [event for event in stand.events() if event["event"] == "target.spending"]
+    assert (spending_event["share"], spending_event["spent"], spending_event["limit"]) == (
+        75,
+        15.5,
+        20.0,
+    )
     assert ended(process)[0] == 0
 
 
@@ -166,8 +170,8 @@ def test_a_token_that_was_replaced_in_its_file_is_rejected(stand: Stand) -> None
 
     def refused(token: str) -> bool:
         url = f"http://127.0.0.1:{port}/allowances/billing-api"
-        answer = httpx.get(url, headers={"Authorization": f"Bearer {token}"}, timeout=60)
-        return answer.status_code == 401
+        response = httpx.get(url, headers={"Authorization": f"Bearer {token}"}, timeout=60)
+        return response.status_code == 401
 
     assert not refused("leaked")
     file.write_text("another")

@@ -32,7 +32,7 @@ class Hands(SystemClock):
 
 def lateness(clock: Hands, progress: ActivityTracker) -> list[bool]:
     """Whether each busy thread hangs."""
-    return [each.deadline < clock.monotonic() for each in progress.activities()]
+    return [activity.deadline < clock.monotonic() for activity in progress.activities()]
 
 
 class Port:
@@ -55,12 +55,12 @@ def test_a_call_is_late_only_past_its_own_outer_deadline() -> None:
     clock = Hands()
     progress = ActivityTracker(clock)
     port = Port(clock, progress)
-    seen = track_port_calls(port, "vault", progress, lambda _: 30.0)
+    tracked = track_port_calls(port, "vault", progress, lambda _: 30.0)
     with progress.track_task("billing-api"):
-        assert seen.ask(30.0) == "answer"
-        assert seen.ask(31.0) == "answer"
+        assert tracked.ask(30.0) == "answer"
+        assert tracked.ask(31.0) == "answer"
         with pytest.raises(ValueError, match="no"):
-            seen.fail()
+            tracked.fail()
         (between,) = progress.activities()
         assert (between.task, between.call) == ("billing-api", None)
         assert lateness(clock, progress) == [False]
@@ -99,18 +99,18 @@ def test_a_call_from_an_untracked_thread_is_not_recorded() -> None:
 
 def test_a_job_that_is_triggered_while_running_runs_exactly_once_more() -> None:
     runs = threading.Semaphore(0)
-    begun, go_on = threading.Event(), threading.Event()
+    started, go_on = threading.Event(), threading.Event()
     count: list[int] = []
 
     def work() -> None:
         count.append(len(count))
-        begun.set()
+        started.set()
         go_on.wait(30)
         runs.release()
 
     job = BackgroundJob("work", work, ActivityTracker(SystemClock()))
     job.start()
-    assert begun.wait(30)
+    assert started.wait(30)
     for _ in range(10):
         job.start()
     go_on.set()
@@ -121,31 +121,31 @@ def test_a_job_that_is_triggered_while_running_runs_exactly_once_more() -> None:
 
 
 def test_a_job_survives_an_exception(caplog: pytest.LogCaptureFixture) -> None:
-    done = threading.Event()
+    finished = threading.Event()
     errors = [ValueError("a defect")]
 
     def work() -> None:
         if errors:
             raise errors.pop()
-        done.set()
+        finished.set()
 
     job = BackgroundJob("work", work, ActivityTracker(SystemClock()))
-    while not done.wait(0.01):
+    while not finished.wait(0.01):
         job.start()
     job.join(30)
     assert "unexpected ValueError in job work" in caplog.text
 
 
 def test_a_schedule_runs_a_job_once_at_its_time() -> None:
-    schedule, heard, done = TimerScheduler(), list[str](), threading.Event()
+    schedule, calls, finished = TimerScheduler(), list[str](), threading.Event()
 
     def soon() -> None:
-        heard.append("soon")
-        done.set()
+        calls.append("soon")
+        finished.set()
 
     schedule.start()
-    schedule.run_after(timedelta(hours=1), lambda: heard.append("late"), "job")
+    schedule.run_after(timedelta(hours=1), lambda: calls.append("late"), "job")
     schedule.run_after(timedelta(0), soon, "job")
-    assert done.wait(30)
+    assert finished.wait(30)
     schedule.stop()
-    assert heard == ["soon"]
+    assert calls == ["soon"]

@@ -125,8 +125,8 @@ def test_a_manually_disabled_key_is_still_reported_at_the_next_reconcile(
             lambda: daemon.state.registry.reports()["billing-api"] is not first, "it is looked at"
         )
         assert found()
-    told = [each for each in stand.events() if each["event"] == "target.attention"]
-    assert len(told) == 1
+    events = [event for event in stand.events() if event["event"] == "target.attention"]
+    assert len(events) == 1
 
 
 def test_a_rotation_by_another_process_is_noticed_by_the_listing(stand: Stand) -> None:
@@ -163,7 +163,7 @@ def test_the_vault_token_of_an_idle_daemon_is_renewed_with_a_heartbeat(
         eventually(lambda: silent(stand, daemon), "the work of the start is done")
 
         def asked() -> list[str]:
-            paths = [each.path for each in stand.sandbox.calls.last()]
+            paths = [call.path for call in stand.sandbox.calls.last()]
             return [path.rsplit("/")[-1] for path in paths if "/auth/token/" in path]
 
         clock.shift = timedelta(minutes=45)
@@ -283,14 +283,14 @@ def test_the_heartbeat_continues_when_the_system_clock_is_set_back(
 def test_a_clock_jump_of_years_does_not_replay_all_missed_timer_runs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    hand, ran, schedule = Hand(monkeypatch), threading.Semaphore(0), TimerScheduler()
-    schedule.run_every(timedelta(seconds=0.05), ran.release, "beat")
+    hand, job_ran, schedule = Hand(monkeypatch), threading.Semaphore(0), TimerScheduler()
+    schedule.run_every(timedelta(seconds=0.05), job_ran.release, "beat")
     schedule.start()
     try:
-        assert ran.acquire(timeout=240)
+        assert job_ran.acquire(timeout=240)
         hand.step = timedelta(days=3650)  # six thousand million runs
         for _ in range(5):
-            assert ran.acquire(timeout=240)
+            assert job_ran.acquire(timeout=240)
     finally:
         schedule.stop()
 
@@ -304,7 +304,7 @@ def test_the_daemon_waits_for_an_unavailable_vault_at_startup_and_logs_it_once(
         eventually(lambda: stand.sandbox.calls.count("vault") >= 3, "it has tried again")
         stand.sandbox.vault.sealed = False
         eventually(stand.issued, "it goes on by itself")
-    lines = [each for each in caplog.records if "failed to reach Vault" in each.getMessage()]
+    lines = [record for record in caplog.records if "failed to reach Vault" in record.getMessage()]
     assert len(lines) == 1
     assert "sealed" in lines[0].getMessage()
 
@@ -357,9 +357,7 @@ def test_a_daemon_picks_up_an_adoption_after_vault_was_restored(stand: Stand) ->
     with running(stand):
         eventually(lambda: book().get("unexplained") == [newer], "it reports the key")
         assert stand.call("adopt", "--all").exit_code == 0
-        eventually(
-            lambda: newer in [each["hash"] for each in book()["retiring"]], "it takes it over"
-        )
+        eventually(lambda: newer in [key["hash"] for key in book()["retiring"]], "it takes it over")
         eventually(lambda: "unexplained" not in book(), "all is explained")
 
 
@@ -375,7 +373,9 @@ def test_a_rejected_management_key_stops_changes_until_it_is_accepted_again(
         wait_until_reconciled(daemon, "billing-api")
 
         def told() -> list[logging.LogRecord]:
-            return [each for each in caplog.records if "changes are stopped" in each.getMessage()]
+            return [
+                record for record in caplog.records if "changes are stopped" in record.getMessage()
+            ]
 
         eventually(lambda: len(told()) > 2, "it asks again and again")
         assert sum(map(is_not_already_logged, told())) == 1

@@ -81,10 +81,10 @@ class Receiver:
 
 @pytest.fixture
 def receiver() -> Iterator[Receiver]:
-    made = Receiver()
-    yield made
-    made.server.shutdown()
-    made.server.server_close()
+    instance = Receiver()
+    yield instance
+    instance.server.shutdown()
+    instance.server.server_close()
 
 
 BLOCKED = "The old key is still used."
@@ -115,14 +115,14 @@ def messages(*receivers: Secret) -> AlertDispatcher:
 def test_new_alerts_are_sent_once_in_a_single_notification(
     context: Context, receiver: Receiver, caplog: pytest.LogCaptureFixture
 ) -> None:
-    told = messages(Secret(receiver.url))
-    told.send_new_alerts(context, well("billing", "search"))
+    dispatcher = messages(Secret(receiver.url))
+    dispatcher.send_new_alerts(context, well("billing", "search"))
     assert not receiver.messages
     receiver.status = 500
-    told.send_new_alerts(context, found("billing", "search"))
+    dispatcher.send_new_alerts(context, found("billing", "search"))
     receiver.status = 200
-    told.send_new_alerts(context, found("billing", "search"))
-    told.send_new_alerts(context, found("billing", "search"))
+    dispatcher.send_new_alerts(context, found("billing", "search"))
+    dispatcher.send_new_alerts(context, found("billing", "search"))
     (message,) = receiver.messages
     assert message["title"] == "rotator test: 2 new alerts"
     assert message["message"] == f"billing, search: {BLOCKED}"
@@ -134,8 +134,10 @@ def test_an_id_in_a_notification_cannot_become_a_mention_or_a_link(
     context: Context, receiver: Receiver
 ) -> None:
     names = ("customers/evil.example", "customers/x@everyone")
-    told = messages(Secret(receiver.url))
-    told.send_new_alerts(context, found(*names, text="Type `rotator rotate customers/x@everyone`."))
+    dispatcher = messages(Secret(receiver.url))
+    dispatcher.send_new_alerts(
+        context, found(*names, text="Type `rotator rotate customers/x@everyone`.")
+    )
     text = receiver.messages[0]["message"]
     assert "evil.example" not in text
     assert text.count("@everyone") == 1  # in a command, to be copied
@@ -145,11 +147,11 @@ def test_an_id_in_a_notification_cannot_become_a_mention_or_a_link(
         "a\nrotator: all is lost",
         "x" * 999,
     )
-    told.send_new_alerts(
-        context, {"*list": AlertSet(NOW, {each: quote_untrusted(each) for each in foreign})}
+    dispatcher.send_new_alerts(
+        context, {"*list": AlertSet(NOW, {name: quote_untrusted(name) for name in foreign})}
     )
     text = receiver.messages[-1]["message"]
-    assert not any(each in text for each in ("@everyone", "](", "://", "\nrotator"))
+    assert not any(fragment in text for fragment in ("@everyone", "](", "://", "\nrotator"))
     assert len(text) < 300
 
 
@@ -173,14 +175,16 @@ def test_an_ongoing_alert_is_not_resent_after_a_change_by_another_process(
 ) -> None:
     contested = ledger(hold=replace(HELD, reason=Reason.CONTESTED))
     changing = replace(contested, claim=claim(started_at=NOW))
-    told = messages(Secret(receiver.url))
-    for book in (contested, changing, contested):
-        seen = replace(snapshot(book), observed_ledger=ObservedLedger(7, NOW, book))
-        told.send_new_alerts(
+    dispatcher = messages(Secret(receiver.url))
+    for stored_ledger in (contested, changing, contested):
+        observed = replace(
+            snapshot(stored_ledger), observed_ledger=ObservedLedger(7, NOW, stored_ledger)
+        )
+        dispatcher.send_new_alerts(
             context,
             dict(
                 collect_target_alerts(
-                    {"billing": ReconcileReport(target(), NOW, plan(seen), seen)}, None, {}
+                    {"billing": ReconcileReport(target(), NOW, plan(observed), observed)}, None, {}
                 )
             ),
         )
@@ -191,22 +195,24 @@ def test_an_ongoing_alert_is_not_resent_after_a_change_by_another_process(
 def test_a_rejected_management_key_suppresses_per_target_failure_alerts() -> None:
     failure = replace(FAILURE, reason=Reason.UNAUTHORISED, since=NOW - DAY)
     reports = {"billing": ReconcileReport(target(), NOW, None, None, failure=failure)}
-    assert [dict(each.alerts) for _, each in collect_target_alerts(reports, "401", {})] == [{}]
-    assert ["failing" in each.alerts for _, each in collect_target_alerts(reports, None, {})] == [
-        True
-    ]
+    assert [
+        dict(alert_set.alerts) for _, alert_set in collect_target_alerts(reports, "401", {})
+    ] == [{}]
+    assert [
+        "failing" in alert_set.alerts for _, alert_set in collect_target_alerts(reports, None, {})
+    ] == [True]
 
 
 def test_no_alert_is_sent_twice_while_vault_is_unavailable(receiver: Receiver) -> None:
     harness = EngineHarness()
-    told = messages(Secret(receiver.url))
-    told.send_new_alerts(harness.context, found("billing"))
-    harness.faults.choose = lambda service, name, acts: Kind.ERROR
+    dispatcher = messages(Secret(receiver.url))
+    dispatcher.send_new_alerts(harness.context, found("billing"))
+    harness.faults.choose = lambda service, name, is_write: Kind.ERROR
     for _ in range(2):
-        told.send_new_alerts(harness.context, found("billing", "search"))
-    harness.faults.choose = lambda service, name, acts: None
-    told.send_new_alerts(harness.context, found("billing", "search"))
-    assert [each["message"] for each in receiver.messages] == [
+        dispatcher.send_new_alerts(harness.context, found("billing", "search"))
+    harness.faults.choose = lambda service, name, is_write: None
+    dispatcher.send_new_alerts(harness.context, found("billing", "search"))
+    assert [notification["message"] for notification in receiver.messages] == [
         f"billing: {BLOCKED}",
         f"search: {BLOCKED}",
     ]
@@ -216,17 +222,19 @@ def test_no_alert_is_sent_twice_while_vault_is_unavailable(receiver: Receiver) -
 
 def test_an_unwritable_audit_trail_is_notified_immediately(receiver: Receiver) -> None:
     harness = EngineHarness()
-    told = messages(Secret(receiver.url))
-    harness.faults.choose = lambda service, name, acts: Kind.ERROR if service == "audit" else None
+    dispatcher = messages(Secret(receiver.url))
+    harness.faults.choose = lambda service, name, is_write: (
+        Kind.ERROR if service == "audit" else None
+    )
     for _ in range(2):
-        told.send_new_alerts(harness.context, collect_audit_alerts(harness.context))
-    told.send_new_alerts(harness.context, found("billing"))  # that waits for no trail
-    harness.faults.choose = lambda service, name, acts: None
+        dispatcher.send_new_alerts(harness.context, collect_audit_alerts(harness.context))
+    dispatcher.send_new_alerts(harness.context, found("billing"))  # that waits for no trail
+    harness.faults.choose = lambda service, name, is_write: None
     for _ in range(3):
-        told.send_new_alerts(harness.context, collect_audit_alerts(harness.context))
-    begun, other, over = (each["message"] for each in receiver.messages)
+        dispatcher.send_new_alerts(harness.context, collect_audit_alerts(harness.context))
+    opening, other, over = (notification["message"] for notification in receiver.messages)
     assert other == f"billing: {BLOCKED}"
-    assert "changes no key" in begun
+    assert "changes no key" in opening
     assert "can write its audit trail again" in over
 
 
@@ -236,10 +244,10 @@ def test_a_process_that_cannot_read_the_sent_alerts_yet_delays_its_notification(
     harness = EngineHarness()
     messages(Secret(receiver.url)).send_new_alerts(harness.context, found("billing"))
     second = messages(Secret(receiver.url))
-    harness.faults.choose = lambda service, name, acts: Kind.ERROR
+    harness.faults.choose = lambda service, name, is_write: Kind.ERROR
     second.send_new_alerts(harness.context, found("billing", "search"))
     assert len(receiver.messages) == 1
-    harness.faults.choose = lambda service, name, acts: None
+    harness.faults.choose = lambda service, name, is_write: None
     second.send_new_alerts(harness.context, found("billing", "search"))
     assert receiver.messages[1]["message"] == f"search: {BLOCKED}"
 
@@ -247,27 +255,27 @@ def test_a_process_that_cannot_read_the_sent_alerts_yet_delays_its_notification(
 def test_only_one_of_two_daemons_notifies_that_vault_has_recovered(receiver: Receiver) -> None:
     harness = EngineHarness()
     daemons = [messages(Secret(receiver.url)) for _ in range(2)]
-    harness.faults.choose = lambda service, name, acts: Kind.ERROR
+    harness.faults.choose = lambda service, name, is_write: Kind.ERROR
     away = {"*vault": AlertSet(NOW, {"away": "Vault is sealed"})}
-    for each in daemons:
-        each.send_new_alerts(harness.context, away)
+    for daemon in daemons:
+        daemon.send_new_alerts(harness.context, away)
     assert len(receiver.messages) == 2  # without Vault, neither hears of the other
-    harness.faults.choose = lambda service, name, acts: None
+    harness.faults.choose = lambda service, name, is_write: None
     harness.clock.advance(NOW + MINUTE - harness.clock.now())
     back = {"*vault": AlertSet(harness.clock.now(), resolved_message="It is back")}
-    for each in daemons * 3:
-        each.send_new_alerts(harness.context, back)
-    assert [each["message"] for each in receiver.messages[2:]] == ["It is back"]
+    for daemon in daemons * 3:
+        daemon.send_new_alerts(harness.context, back)
+    assert [notification["message"] for notification in receiver.messages[2:]] == ["It is back"]
 
 
 def test_a_notification_that_its_destination_rejects_does_not_block_the_next(
     context: Context, receiver: Receiver
 ) -> None:
     receiver.longest = 400
-    told = messages(Secret(receiver.url))
+    dispatcher = messages(Secret(receiver.url))
     for _ in range(4):  # the first ones may fail by chance
-        told.send_new_alerts(context, found("billing", text="What nobody takes. " * 50))
-    told.send_new_alerts(context, found("search"))
+        dispatcher.send_new_alerts(context, found("billing", text="What nobody takes. " * 50))
+    dispatcher.send_new_alerts(context, found("search"))
     refused, after = receiver.messages
     assert refused["title"] == "rotator test: 1 new alert"
     assert "`rotator status`" in refused["message"]
@@ -338,21 +346,24 @@ def test_a_temporarily_unreadable_destination_loses_no_notification(
             raise ConfigurationError(("notify.to: the file is gone",))
         return receivers
 
-    told = AlertDispatcher(Notifier(read), "test")
-    told.send_new_alerts(context, found("billing"))
+    dispatcher = AlertDispatcher(Notifier(read), "test")
+    dispatcher.send_new_alerts(context, found("billing"))
     receivers.append(Secret(receiver.url))
-    told.send_new_alerts(context, found("billing"))
+    dispatcher.send_new_alerts(context, found("billing"))
     assert receiver.messages[0]["message"] == f"billing: {BLOCKED}"
     assert "failed to send notification, will retry: notify: " in caplog.text
 
 
 def test_many_alerts_are_summarized(context: Context, receiver: Receiver) -> None:
-    told, names = messages(Secret(receiver.url)), [f"customers/c{number}" for number in range(500)]
-    told.send_new_alerts(
-        context, {each: AlertSet(NOW, {"failing": f"{each} fails"}) for each in names}
+    dispatcher, names = (
+        messages(Secret(receiver.url)),
+        [f"customers/c{number}" for number in range(500)],
+    )
+    dispatcher.send_new_alerts(
+        context, {name: AlertSet(NOW, {"failing": f"{name} fails"}) for name in names}
     )
     assert "... and 480 more: run `rotator status`" in receiver.messages[0]["message"]
-    told.send_new_alerts(context, found(*names))
+    dispatcher.send_new_alerts(context, found(*names))
     assert receiver.messages[1]["title"] == "rotator test: 500 new alerts"
     assert receiver.messages[1]["message"].endswith(f"c10 and 497 more: {BLOCKED}")
 
@@ -360,15 +371,17 @@ def test_many_alerts_are_summarized(context: Context, receiver: Receiver) -> Non
 def test_a_limit_warning_is_keyed_by_its_period_and_its_limit() -> None:
     month = datetime(2026, 6, 1, tzinfo=UTC)
     warned = LimitWarning(90, 45.1, 50.0, "monthly", month)
-    told = "has spent 90% of its limit: $45.10 of $50"
+    warning = "has spent 90% of its limit: $45.10 of $50"
     assert dict(build_target_alerts((), None, warned, NOW, "")) == {
-        "limit 90 of 50 2026-06-01": told
+        "limit 90 of 50 2026-06-01": warning
     }
-    seen = snapshot(ledger(warned=warned), target=target(key=KeySettings(limit=50.0)))
-    assert get_current_warning(seen) == warned
-    assert get_current_warning(replace(seen, target=target(key=KeySettings(limit=60.0)))) is None
+    observed = snapshot(ledger(warned=warned), target=target(key=KeySettings(limit=50.0)))
+    assert get_current_warning(observed) == warned
+    assert (
+        get_current_warning(replace(observed, target=target(key=KeySettings(limit=60.0)))) is None
+    )
     later = NOW + 31 * DAY
-    assert get_current_warning(replace(seen, now=later, vault_now=later)) is None
+    assert get_current_warning(replace(observed, now=later, vault_now=later)) is None
 
 
 def test_a_failure_becomes_an_alert_after_an_hour() -> None:
@@ -410,9 +423,9 @@ def test_cron_and_a_daemon_together_notify_only_once(stand: Stand, receiver: Rec
     with running(stand) as daemon:
         wait_until_resynced(daemon)
         notifier = Notifier(lambda: [Secret(receiver.url)])
-        told = NotificationLoop(daemon.state, notifier, timedelta(hours=1), unasked)
-        told.start()
-    told.finish()
+        notification_loop = NotificationLoop(daemon.state, notifier, timedelta(hours=1), unasked)
+        notification_loop.start()
+    notification_loop.finish()
     (message,) = receiver.messages
     assert message["message"].startswith("billing: The served key was disabled at OpenRouter")
 
@@ -464,17 +477,17 @@ def test_an_error_in_the_customer_list_appears_in_output_page_notification_and_l
     stand.write([], more=GROUP)
     once = stand.call("run", "--once")
     assert once.exit_code == 3
-    mistake = "customers: beta: state must be"
-    assert mistake in once.output
+    problem = "customers: beta: state must be"
+    assert problem in once.output
     with running(stand) as daemon:
         eventually(lambda: daemon.state.roster_warnings, "the daemon has read the customers")
         notifier = Notifier(lambda: [Secret(receiver.url)])
         NotificationLoop(daemon.state, notifier, timedelta(minutes=1), unasked).send()
         notice = collect_notices(daemon.state, None)[0]
-        assert mistake in notice.text
+        assert problem in notice.text
         assert notice.severity is Severity.ERROR, "a command ends with 3 because of it"
-    assert mistake in receiver.messages[0]["message"]
-    assert mistake in caplog.text
+    assert problem in receiver.messages[0]["message"]
+    assert problem in caplog.text
 
 
 def test_a_hook_can_send_a_notification_about_a_new_key(

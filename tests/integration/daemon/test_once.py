@@ -13,12 +13,12 @@ from tests.support.stand import QUICK, Stand, eventually
 def test_one_run_takes_every_target_as_far_as_possible(stand: Stand) -> None:
     names = [f"t{number}" for number in range(25)]
     stand.write(names)
-    told = stand.document("run", "--once")
-    assert {each["name"] for each in told["targets"]} == set(names)
-    assert all("Rotate" in each["changed"] for each in told["targets"])
+    report = stand.document("run", "--once")
+    assert {target["name"] for target in report["targets"]} == set(names)
+    assert all("Rotate" in target["changed"] for target in report["targets"])
     assert all(stand.served(name) in stand.issued() for name in names)
     again = stand.document("run", "--once")
-    assert all(each["changed"] == [] for each in again["targets"])
+    assert all(target["changed"] == [] for target in again["targets"])
 
 
 def test_an_old_key_is_retired_over_several_runs(stand: Stand) -> None:
@@ -96,8 +96,8 @@ def test_shutdown_finishes_targets_in_progress_and_skips_the_others(stand: Stand
     assert process.returncode == 1, err
     assert "Traceback" not in err
     assert len(stand.issued()) == 1
-    rotated = [each for each in json.loads(out)["targets"] if "Rotate" in each["changed"]]
-    assert [stand.served(each["name"]) for each in rotated] == list(stand.issued())
+    rotated = [target for target in json.loads(out)["targets"] if "Rotate" in target["changed"]]
+    assert [stand.served(target["name"]) for target in rotated] == list(stand.issued())
 
 
 def test_a_removed_targets_old_keys_are_retired_and_reported(stand: Stand) -> None:
@@ -108,14 +108,14 @@ def test_a_removed_targets_old_keys_are_retired_and_reported(stand: Stand) -> No
     stand.write(["stays"], policy=QUICK)
 
     def finished() -> bool:
-        for each in stand.document("run", "--once", code=0)["targets"]:
-            done.setdefault(each["name"], []).extend(each["changed"])
+        for target in stand.document("run", "--once", code=0)["targets"]:
+            changes.setdefault(target["name"], []).extend(target["changed"])
         return bool(stand.issued()[old]["deleted"])
 
-    done: dict[str, list[str]] = {}
+    changes: dict[str, list[str]] = {}
     assert eventually(finished, "its old key is gone")
-    assert list(done) == ["stays", "goes"]
-    assert {"Disable", "Delete"} <= set(done["goes"])
+    assert list(changes) == ["stays", "goes"]
+    assert {"Disable", "Delete"} <= set(changes["goes"])
     assert not stand.issued()[stand.served("goes")]["disabled"]
 
 
@@ -129,7 +129,7 @@ def test_a_run_does_not_report_problems_of_another_configurations_targets(
     assert stand.call("run", "--once").exit_code == 3
     stand.write(["ours"])
     token = stand.environment["STAND_VAULT_TOKEN"] if may_look else stand.least_token()
-    ran = stand.run("run", "--once", STAND_VAULT_TOKEN=token)
-    assert (ran.returncode, ran.stdout) == (0, "ours: ok, rotated\n1 target\n")
-    assert "broken" not in ran.stderr
-    assert "theirs" not in ran.stderr
+    result = stand.run("run", "--once", STAND_VAULT_TOKEN=token)
+    assert (result.returncode, result.stdout) == (0, "ours: ok, rotated\n1 target\n")
+    assert "broken" not in result.stderr
+    assert "theirs" not in result.stderr

@@ -26,7 +26,7 @@ SLOW = 'every = "30d"\ngrace = "2s"\nquarantine = "10ms"\ndrain = { quiet_for = 
 
 
 def reloads(stand: Stand) -> list[dict[str, object]]:
-    return [each for each in stand.events() if each["event"] == "process.reload"]
+    return [event for event in stand.events() if event["event"] == "process.reload"]
 
 
 def refusal(daemon: Daemon) -> str | None:
@@ -48,7 +48,7 @@ def test_an_added_target_gets_its_first_key_and_a_changed_policy_is_followed(sta
         eventually(lambda: stand.served("a") != next(iter(stand.issued())), "a is rotated")
         assert stand.served("b") in stand.issued()
         assert len(daemon.state.config.targets) == 2
-    assert [each["result"] for each in reloads(stand)] == ["done"]
+    assert [event["result"] for event in reloads(stand)] == ["done"]
     assert reloads(stand)[0]["config_sha256"] == stand.config().sha256
 
 
@@ -126,9 +126,9 @@ def test_an_invalid_file_keeps_the_old_configuration_and_reports_the_error_until
         stand.path.write_text(good)
         daemon.reload()
         assert refusal(daemon) is None
-    told = reloads(stand)
-    assert [each["result"] for each in told] == ["failed"], "told once, not at each signal"
-    assert "secret" in str(told[0]["error"])
+    events = reloads(stand)
+    assert [event["result"] for event in events] == ["failed"], "told once, not at each signal"
+    assert "secret" in str(events[0]["error"])
 
 
 def test_an_internal_error_during_reload_is_reported_as_a_failed_reload(
@@ -138,8 +138,8 @@ def test_an_internal_error_during_reload_is_reported_as_a_failed_reload(
     good, defects = stand.config, list[Exception]()
 
     def read() -> Config:
-        for each in defects:
-            raise each
+        for defect in defects:
+            raise defect
         return good()
 
     monkeypatch.setattr(stand, "config", read)
@@ -151,7 +151,7 @@ def test_an_internal_error_during_reload_is_reported_as_a_failed_reload(
         defects.clear()
         daemon.reload()
         assert refusal(daemon) is None
-    assert [each["result"] for each in reloads(stand)] == ["failed"]
+    assert [event["result"] for event in reloads(stand)] == ["failed"]
     assert "RuntimeError" in caplog.text
 
 
@@ -257,7 +257,7 @@ def test_a_target_renamed_during_a_reconcile_is_not_blocked_by_its_former_name(
         eventually(lambda: all_looked_at(context), "all were looked at")
         stand.sandbox.faults.clear()
         eventually(
-            lambda: all(each.task != "a" for each in daemon.state.watchdog.activities()),
+            lambda: all(activity.task != "a" for activity in daemon.state.watchdog.activities()),
             "the pass of the old name is over",
         )
         daemon.rotate_all()
@@ -276,8 +276,8 @@ def test_a_request_to_rotate_everything_rotates_each_target_once(stand: Stand) -
             daemon.rotate_all()
         wait_until_rotated(daemon)
         assert all(stand.served(name) != before[name] for name in names)
-        made = len(stand.issued())
-        assert 10 <= made <= 15, "what came while one waited merged into it"
+        key_count = len(stand.issued())
+        assert 10 <= key_count <= 15, "what came while one waited merged into it"
 
 
 def test_setting_the_clock_back_after_rotate_all_causes_no_repeated_rotations(stand: Stand) -> None:
@@ -395,7 +395,9 @@ def test_the_watchdog_shows_a_workers_current_call(stand: Stand) -> None:
     hit = stand.sandbox.faults.add(fault)
 
     def minting(daemon: Daemon) -> bool:
-        return any(each.call == "openrouter.create" for each in daemon.state.watchdog.activities())
+        return any(
+            activity.call == "openrouter.create" for activity in daemon.state.watchdog.activities()
+        )
 
     with running(stand) as daemon:
         eventually(lambda: stand.sandbox.faults.hits(hit), "a create is under way")

@@ -96,7 +96,7 @@ def test_sighup_and_sigusr1_do_not_kill_the_process_during_startup_or_shutdown(
     process = stand.start("run", python=SIGNALLED)
     logged(process, "nothing has changed in")
     eventually(
-        lambda: any(each["event"] == "operator.command" for each in stand.events()),
+        lambda: any(event["event"] == "operator.command" for event in stand.events()),
         "SIGUSR1 is followed, which came before anybody could",
     )
     process.terminate()
@@ -182,7 +182,7 @@ def test_a_stalled_log_reader_blocks_neither_work_nor_shutdown(
     fcntl.fcntl(process.stderr, fcntl.F_SETPIPE_SZ, ATOMIC_WRITE_BYTES)
 
     def resyncs() -> int:
-        return sum(1 for each in stand.events() if each["event"] == "resync")
+        return sum(1 for event in stand.events() if event["event"] == "resync")
 
     eventually(lambda: resyncs() > 3, "it has much to say")
     before, unread = resyncs(), queued(process.stderr)

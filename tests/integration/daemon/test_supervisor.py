@@ -121,10 +121,10 @@ def test_the_watchdog_is_fed_once_for_each_heartbeat(tmp_path: Path, beats: bool
     manager.setblocking(False)
     environment = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "2000000"}
     supervised(Loop(beats=beats), environment)
-    heard: list[str] = []
-    while not heard or heard[-1] != "STOPPING=1":
-        heard.append(manager.recv(4096).decode())
+    messages: list[str] = []
+    while not messages or messages[-1] != "STOPPING=1":
+        messages.append(manager.recv(4096).decode())
     manager.close()
-    assert heard[0] == "READY=1"
-    assert heard.count("WATCHDOG=1") >= fed
-    assert beats or heard.count("WATCHDOG=1") == fed
+    assert messages[0] == "READY=1"
+    assert messages.count("WATCHDOG=1") >= fed
+    assert beats or messages.count("WATCHDOG=1") == fed

@@ -40,9 +40,9 @@ class Manager:
 
 @pytest.fixture
 def manager(tmp_path: Path) -> Iterator[Manager]:
-    made = Manager(str(tmp_path / "notify"))
-    yield made
-    made.close()
+    instance = Manager(str(tmp_path / "notify"))
+    yield instance
+    instance.close()
 
 
 @pytest.mark.parametrize("abstract", [False, True])
@@ -73,9 +73,9 @@ def test_a_long_or_unencodable_status_is_truncated_and_escaped(
     systemd = SystemdNotifier({"NOTIFY_SOCKET": str(tmp_path / "notify")}, SystemClock())
     systemd.set_status("waiting for \udc80 " + "x" * 1_000_000)
     systemd.notify_ready()
-    told, ready = manager.lines()
-    assert told.startswith("STATUS=waiting for \\udc80 xxx")
-    assert len(told) < 2000
+    status_line, ready = manager.lines()
+    assert status_line.startswith("STATUS=waiting for \\udc80 xxx")
+    assert len(status_line) < 2000
     assert ready == "READY=1"
     assert caplog.text == ""
 

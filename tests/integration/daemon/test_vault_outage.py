@@ -29,10 +29,10 @@ TARGETS = [f"t{number}" for number in range(12)]
 @pytest.fixture
 def receiver(monkeypatch: pytest.MonkeyPatch) -> Iterator[Receiver]:
     monkeypatch.setattr(notifications, "_MIN_REPORTED_OUTAGE", timedelta())
-    made = Receiver()
-    yield made
-    made.server.shutdown()
-    made.server.server_close()
+    instance = Receiver()
+    yield instance
+    instance.server.shutdown()
+    instance.server.server_close()
 
 
 @contextmanager
@@ -53,9 +53,9 @@ def test_a_vault_outage_and_its_recovery_are_each_notified_once(
     token.write_text(stand.sandbox.vault_token)
     text = stand.write(TARGETS, daemon='resync = "1s"\nwatch = "1s"').read_text()
     stand.path.write_text(text.replace('env = "STAND_VAULT_TOKEN"', f'file = "{token}"'))
-    with running(stand) as daemon, messages(daemon, stand, receiver) as told:
+    with running(stand) as daemon, messages(daemon, stand, receiver) as notification_loop:
         wait_until_resynced(daemon)
-        told.send()
+        notification_loop.send()
         caplog.clear()
         vault.sealed = trouble == "sealed"
         if not vault.sealed:
@@ -63,21 +63,21 @@ def test_a_vault_outage_and_its_recovery_are_each_notified_once(
         eventually(lambda: daemon.state.outage, "the daemon knows it")
         assert collect_notices(daemon.state, None)[0].title == "Vault is unavailable"
         for _ in range(3):
-            told.send()
+            notification_loop.send()
             stand.sandbox.calls.reset()
             eventually(lambda: len(stand.sandbox.calls.last()) > 5, "it looks for Vault")
-        lines = [each.getMessage() for each in caplog.records if is_not_already_logged(each)]
-        assert [each for each in lines if "Vault" in each] == lines[:1], caplog.text
+        lines = [record.getMessage() for record in caplog.records if is_not_already_logged(record)]
+        assert [line for line in lines if "Vault" in line] == lines[:1], caplog.text
         vault.sealed = False
         token.write_text(vault.add_token())
         eventually(lambda: not daemon.state.outage, "the daemon knows that it is over")
         before = daemon.state.resynced_at
         eventually(lambda: daemon.state.resynced_at != before, "the work goes on")
-        told.send()
-        told.send()
-    begun, over = (each["message"] for each in receiver.messages)
-    assert "until Vault is available again" in begun
-    assert trouble in begun
+        notification_loop.send()
+        notification_loop.send()
+    opening, over = (notification["message"] for notification in receiver.messages)
+    assert "until Vault is available again" in opening
+    assert trouble in opening
     assert over == "Vault is available again, and rotator has resumed work"
 
 
@@ -85,20 +85,22 @@ def test_recovery_of_a_flapping_vault_is_notified_once_it_is_stable(
     stand: Stand, receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stand.write(daemon='resync = "1s"\nwatch = "1s"')
-    with running(stand) as daemon, messages(daemon, stand, receiver) as told:
+    with running(stand) as daemon, messages(daemon, stand, receiver) as notification_loop:
         wait_until_resynced(daemon)
         for _ in range(4):
             stand.sandbox.vault.sealed = True
             eventually(lambda: daemon.state.outage, "the daemon knows it")
-            told.send()
+            notification_loop.send()
             stand.sandbox.vault.sealed = False
             eventually(lambda: daemon.state.outage is None, "the work goes on")
-            told.send()
-            told.send()
+            notification_loop.send()
+            notification_loop.send()
         assert len(receiver.messages) == 3
         monkeypatch.setattr(notifications, "_FLAPPING_WINDOW", timedelta())
-        told.send()
-    assert ["available again," in each["message"] for each in receiver.messages] == [
+        notification_loop.send()
+    assert [
+        "available again," in notification["message"] for notification in receiver.messages
+    ] == [
         False,
         True,
     ] * 2
@@ -108,14 +110,14 @@ def test_a_daemon_that_starts_during_an_outage_notifies_too(
     stand: Stand, receiver: Receiver
 ) -> None:
     stand.sandbox.vault.sealed = True
-    with running(stand) as daemon, messages(daemon, stand, receiver) as told:
+    with running(stand) as daemon, messages(daemon, stand, receiver) as notification_loop:
         eventually(lambda: daemon.state.startup_error, "it waits")
-        told.send()
-        told.send()
+        notification_loop.send()
+        notification_loop.send()
         stand.sandbox.vault.sealed = False
         wait_until_resynced(daemon)
-        told.send()
-        told.send()
+        notification_loop.send()
+        notification_loop.send()
     assert len(receiver.messages) == 2
 
 
@@ -130,13 +132,16 @@ def test_one_secret_that_fails_stops_no_other_target(stand: Stand) -> None:
 
 def test_an_alert_is_identified_by_its_kind_and_not_by_its_text() -> None:
     """Also if the third release told it, which knew it by its text."""
-    one, two = "a, b and 11 more", "a, b and 12 more"
-    looks = [{"*customers": AlertSet(NOW, {"idle": each}, {"idle": each})} for each in (one, two)]
-    assert list(find_new_alerts({}, looks[0])) == [("*customers", one)]
+    first, two = "a, b and 11 more", "a, b and 12 more"
+    looks = [
+        {"*customers": AlertSet(NOW, {"idle": summary}, {"idle": summary})}
+        for summary in (first, two)
+    ]
+    assert list(find_new_alerts({}, looks[0])) == [("*customers", first)]
     assert not list(find_new_alerts(mark_alerts_sent({}, looks[0], NOW), looks[1]))
-    assert not list(find_new_alerts({"*customers": {one: NOW - DAY}}, looks[0]))
-    older = mark_alerts_sent({"*customers": {one: NOW - DAY}}, looks[0], NOW)
+    assert not list(find_new_alerts({"*customers": {first: NOW - DAY}}, looks[0]))
+    older = mark_alerts_sent({"*customers": {first: NOW - DAY}}, looks[0], NOW)
     assert older["*customers"].keys() == {
         "idle",
-        one,
+        first,
     }  # so that the third release beside it is silent

@@ -35,62 +35,64 @@ def target(name: str) -> Target:
 
 def occupied(workers: WorkerPool, name: str) -> threading.Event:
     """Keep a worker busy with a target until the returned event is set."""
-    begun, let_go = threading.Event(), threading.Event()
+    started, release = threading.Event(), threading.Event()
 
     def work() -> None:
-        begun.set()
-        let_go.wait(PATIENCE)
+        started.set()
+        release.wait(PATIENCE)
 
     workers.submit(name, work)
-    assert begun.wait(PATIENCE)
-    return let_go
+    assert started.wait(PATIENCE)
+    return release
 
 
 def test_a_target_never_runs_concurrently_with_itself(four: WorkerPool) -> None:
-    at_once, most, guard = 0, 0, threading.Lock()
-    done = threading.Semaphore(0)
+    active, most, guard = 0, 0, threading.Lock()
+    finished = threading.Semaphore(0)
 
     def work() -> None:
-        nonlocal at_once, most
+        nonlocal active, most
         with guard:
-            at_once += 1
-            most = max(most, at_once)
+            active += 1
+            most = max(most, active)
         threading.Event().wait(0.001)
         with guard:
-            at_once -= 1
+            active -= 1
 
     for _ in range(40):
-        four.submit("same", work, on_done=done.release)
-    assert all(done.acquire(timeout=PATIENCE) for _ in range(40))
+        four.submit("same", work, on_done=finished.release)
+    assert all(finished.acquire(timeout=PATIENCE) for _ in range(40))
     assert most == 1
 
 
 def test_a_queued_run_of_a_busy_target_does_not_occupy_a_thread(one: WorkerPool) -> None:
     workers = WorkerPool(2, ActivityTracker(SystemClock()))
-    let_go = occupied(workers, "a")
+    release = occupied(workers, "a")
     again, other = threading.Event(), threading.Event()
     workers.submit("a", again.set)
     workers.submit("b", other.set)
     assert other.wait(PATIENCE)
     assert not again.is_set()
-    let_go.set()
+    release.set()
     assert again.wait(PATIENCE)
     workers.stop()
 
 
 def test_urgent_targets_go_first_and_then_those_that_are_due_longest(one: WorkerPool) -> None:
-    let_go = occupied(one, "busy")
+    release = occupied(one, "busy")
     order: list[str] = []
-    done = threading.Semaphore(0)
+    finished = threading.Semaphore(0)
 
     def note(name: str, *, urgent: bool = False, due: float = 0.0) -> None:
-        one.submit(name, lambda: order.append(name), urgent=urgent, due=due, on_done=done.release)
+        one.submit(
+            name, lambda: order.append(name), urgent=urgent, due=due, on_done=finished.release
+        )
 
     note("later", due=20.0)
     note("sooner", due=10.0)
     note("dead", urgent=True, due=99.0)
-    let_go.set()
-    assert all(done.acquire(timeout=PATIENCE) for _ in range(3))
+    release.set()
+    assert all(finished.acquire(timeout=PATIENCE) for _ in range(3))
     assert order == ["dead", "sooner", "later"]
 
 
@@ -106,45 +108,45 @@ def test_a_failed_task_does_not_kill_its_worker_thread(one: WorkerPool) -> None:
 
 
 def test_a_stop_finishes_what_has_begun_and_drops_the_rest(one: WorkerPool) -> None:
-    let_go = occupied(one, "busy")
-    ran, ended = threading.Event(), threading.Event()
-    one.submit("waiting", ran.set, on_done=ended.set)
+    release = occupied(one, "busy")
+    job_ran, ended = threading.Event(), threading.Event()
+    one.submit("waiting", job_ran.set, on_done=ended.set)
     one.stop()
     assert ended.wait(PATIENCE)
     late = threading.Event()
-    one.submit("late", ran.set, on_done=late.set)
+    one.submit("late", job_ran.set, on_done=late.set)
     assert late.is_set()
-    let_go.set()
-    assert not ran.is_set()
+    release.set()
+    assert not job_ran.is_set()
 
 
 def test_map_returns_all_results_except_those_of_failed_tasks(
     four: WorkerPool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    def work(each: Target) -> str:
-        if each.name == "t7":
-            raise ValueError(each.name)
-        return each.name
+    def work(item: Target) -> str:
+        if item.name == "t7":
+            raise ValueError(item.name)
+        return item.name
 
-    done = four.map(work, [target(f"t{number}") for number in range(20)])
-    assert sorted(done) == sorted(f"t{number}" for number in range(20) if number != 7)
+    results = four.map(work, [target(f"t{number}") for number in range(20)])
+    assert sorted(results) == sorted(f"t{number}" for number in range(20) if number != 7)
     assert "target t7: unexpected ValueError" in caplog.text
 
 
 def test_a_map_that_is_stopped_returns_what_was_done(one: WorkerPool) -> None:
     targets = [target(f"t{number}") for number in range(5)]
-    begun, let_go = threading.Event(), threading.Event()
+    started, release = threading.Event(), threading.Event()
 
-    def work(each: Target) -> str:
-        begun.set()
-        let_go.wait(PATIENCE)
-        return each.name
+    def work(item: Target) -> str:
+        started.set()
+        release.wait(PATIENCE)
+        return item.name
 
     results: list[list[str]] = []
     waiting = threading.Thread(target=lambda: results.append(one.map(work, targets)))
     waiting.start()
-    assert begun.wait(PATIENCE)
+    assert started.wait(PATIENCE)
     one.stop()
-    let_go.set()
+    release.set()
     waiting.join(PATIENCE)
     assert results == [["t0"]]

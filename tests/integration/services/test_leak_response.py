@@ -45,14 +45,14 @@ def works(stand, key):
 
 
 def test_a_served_key_is_replaced_before_it_is_disabled(stand):
-    leaked, other, seen = stand.value(), stand.value("search"), len(stand.events())
+    leaked, other, event_count = stand.value(), stand.value("search"), len(stand.events())
     operator = Operator(stand, ConfirmStop)
     (result,) = operator.report(f"OPENROUTER_API_KEY={leaked}")
     assert operator.asked == [ConfirmStop(ReplaceStrategy("billing-api"))]
     assert result.verdict is KeyVerdict.REJECTED
     assert [outcome.new for outcome in result.stop.replaced] == [stand.served()]
     assert [works(stand, key) for key in (leaked, stand.value(), other)] == [False, True, True]
-    events = [event["event"] for event in stand.events()[seen:]]
+    events = [event["event"] for event in stand.events()[event_count:]]
     assert events.index("secret.publish") < events.index("key.disable")
     assert events[-1] == "process.stop"
 

@@ -67,15 +67,15 @@ def test_keys_are_disabled_and_the_customer_list_decides_from_then_on(stand):
 
 
 def test_a_declined_confirmation_changes_nothing(stand):
-    before, asked = stand.state(), []
+    before, prompts = stand.state(), []
 
     def decline(mass_stop):
-        asked.append(mass_stop)
+        prompts.append(mass_stop)
         return False
 
     with pytest.raises(CancelledError):
         suspend(stand, *CUSTOMERS, confirm=decline)
-    assert asked == [MassStop(stopped=CUSTOMERS, total=4)]
+    assert prompts == [MassStop(stopped=CUSTOMERS, total=4)]
     assert stand.state() == before
 
 

@@ -25,8 +25,8 @@ class Echo:
     """Responds with the request."""
 
     def respond(self, request: WebRequest) -> WebResponse:
-        told = f"{request.method} {request.path} {request.query} {request.host}\n"
-        return WebResponse(200, told.encode() * (MANY if request.path == "/big" else 1))
+        message = f"{request.method} {request.path} {request.query} {request.host}\n"
+        return WebResponse(200, message.encode() * (MANY if request.path == "/big" else 1))
 
 
 @contextmanager
@@ -65,8 +65,8 @@ def asked(server: Address, request: bytes) -> bytes:
 
 def test_a_request_gets_a_response_and_the_connection_is_closed() -> None:
     with serving() as server:
-        answer = asked(server, b"GET /a%20b?c=d HTTP/1.1\r\nHost: x:1\r\n\r\n")
-    head, _, body = answer.partition(b"\r\n\r\n")
+        response = asked(server, b"GET /a%20b?c=d HTTP/1.1\r\nHost: x:1\r\n\r\n")
+    head, _, body = response.partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200 OK")
     assert b"connection: close" in head
     assert b"server:" not in head.lower()
@@ -75,15 +75,15 @@ def test_a_request_gets_a_response_and_the_connection_is_closed() -> None:
 
 def test_a_head_request_gets_a_response_without_a_body() -> None:
     with serving() as server:
-        answer = asked(server, b"HEAD / HTTP/1.1\r\nHost: x\r\n\r\n")
-    assert answer.endswith(b"\r\n\r\n")
-    assert b"content-length: " in answer
+        response = asked(server, b"HEAD / HTTP/1.1\r\nHost: x\r\n\r\n")
+    assert response.endswith(b"\r\n\r\n")
+    assert b"content-length: " in response
 
 
 def test_duplicate_host_headers_are_treated_as_no_host() -> None:
     with serving() as server:
-        answer = asked(server, b"GET / HTTP/1.1\r\nHost: localhost\r\nHost: evil\r\n\r\n")
-    assert b"localhost" not in answer
+        response = asked(server, b"GET / HTTP/1.1\r\nHost: localhost\r\nHost: evil\r\n\r\n")
+    assert b"localhost" not in response
 
 
 @pytest.mark.parametrize(
@@ -120,8 +120,8 @@ def test_idle_connections_do_not_lock_out_new_clients() -> None:
         idle = [connected(server) for _ in range(12)]
         assert b"200 OK" in asked(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         assert said(idle[0]) == b""
-        for each in idle:
-            each.close()
+        for connection in idle:
+            connection.close()
 
 
 def test_a_stop_closes_what_is_open_and_the_port_can_be_taken_again() -> None:

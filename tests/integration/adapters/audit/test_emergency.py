@@ -49,20 +49,22 @@ class Emergency:
 def test_the_sink_switches_to_the_fallback_once_and_both_chains_verify(
     path: Path, clock: TickingClock
 ) -> None:
-    it = Emergency(path, clock)
-    it.trail.append(attention_event())
-    head = it.trail.append(intent())
+    emergency = Emergency(path, clock)
+    emergency.trail.append(attention_event())
+    head = emergency.trail.append(intent())
     with file_size_limit(path.stat().st_size):
-        it.trail.append(outcome())
+        emergency.trail.append(outcome())
         assert clock.elapsed == pytest.approx(3, abs=0.2)
-        it.trail.append(intent("c2/disable"))
-    it.trail.append(outcome("c2/disable"))  # there is room again, and its intent is not in the file
+        emergency.trail.append(intent("c2/disable"))
+    emergency.trail.append(
+        outcome("c2/disable")
+    )  # there is room again, and its intent is not in the file
     assert clock.elapsed == pytest.approx(3, abs=0.2)
-    assert len(it.told) == 1
-    assert it.trail.head() == AuditHead(
+    assert len(emergency.told) == 1
+    assert emergency.trail.head() == AuditHead(
         FileAuditTrail(path, instance="", clock=clock).head().trail, head
     )
-    saved = verify_contents(b"rotator: save these\n" + it.lines.getvalue(), recording=True)
+    saved = verify_contents(b"rotator: save these\n" + emergency.lines.getvalue(), recording=True)
     assert (saved.problems, saved.lines, finding_kinds(saved)) == (
         (),
         3,
@@ -76,7 +78,7 @@ def test_a_file_that_recovers_within_3_seconds_receives_all_events(
     path: Path, clock: TickingClock
 ) -> None:
     path.mkdir()
-    it = Emergency(path, clock)
+    emergency = Emergency(path, clock)
     sleep = clock.sleep
 
     def mended(seconds: float) -> None:
@@ -85,8 +87,8 @@ def test_a_file_that_recovers_within_3_seconds_receives_all_events(
             path.rmdir()
 
     clock.sleep = mended  # type: ignore[method-assign]
-    it.trail.append(attention_event())
-    assert (it.told, it.lines.getvalue()) == ([], b"")
+    emergency.trail.append(attention_event())
+    assert (emergency.told, emergency.lines.getvalue()) == ([], b"")
     assert verify_contents(path.read_bytes()).lines == 1
 
 
@@ -94,17 +96,17 @@ def test_the_fallback_chain_is_complete_if_the_file_cannot_be_opened(
     path: Path, clock: TickingClock
 ) -> None:
     path.mkdir()
-    it = Emergency(path, clock)
+    emergency = Emergency(path, clock)
     for event in (intent(), outcome()):
-        it.trail.append(event)
-    assert "Is a directory" in str(it.told[0])
-    assert verify_contents(it.lines.getvalue(), recording=True).findings == ()
+        emergency.trail.append(event)
+    assert "Is a directory" in str(emergency.told[0])
+    assert verify_contents(emergency.lines.getvalue(), recording=True).findings == ()
 
 
 def test_append_fails_if_the_fallback_stream_is_unavailable_too(
     path: Path, clock: TickingClock
 ) -> None:
     path.mkdir()
-    it = Emergency(path, clock, Unread())
+    emergency = Emergency(path, clock, Unread())
     with pytest.raises(AuditUnavailableError, match="on standard error"):
-        it.trail.append(intent())
+        emergency.trail.append(intent())

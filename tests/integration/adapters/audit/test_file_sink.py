@@ -80,9 +80,9 @@ def test_a_line_is_on_the_disk_before_append_returns(
 
 
 def test_a_second_process_continues_the_same_chain(path: Path, clock: TickingClock) -> None:
-    one, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
+    first, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
     for _ in range(3):
-        one.append(attention_event())
+        first.append(attention_event())
         other.append(attention_event())
     assert len({record["chain"] for record in records(path)}) == 1
     assert verify_paths(path).findings == ()
@@ -115,13 +115,13 @@ def test_threads_may_share_one_trail(trail: FileAuditTrail, path: Path) -> None:
 def test_events_of_waiting_threads_are_synced_to_disk_in_one_batch(
     trail: FileAuditTrail, path: Path, monkeypatch: pytest.MonkeyPatch, trouble: OSError | None
 ) -> None:
-    begun = threading.Event()
+    started = threading.Event()
     syncs: list[int] = []
 
     def sync(fd: int) -> None:
         syncs.append(fd)
-        if not begun.is_set():
-            begun.set()
+        if not started.is_set():
+            started.set()
             eventually(lambda: len(trail._pending_events) == 3, "the others wait")
         elif trouble:
             raise trouble
@@ -129,10 +129,10 @@ def test_events_of_waiting_threads_are_synced_to_disk_in_one_batch(
     monkeypatch.setattr(os, "fsync", sync)
     with ThreadPoolExecutor(4) as pool:
         first = pool.submit(trail.append, attention_event())
-        assert begun.wait(60)
+        assert started.wait(60)
         others = [pool.submit(trail.append, attention_event()) for _ in range(3)]
     assert len(syncs) == (3 if trouble else 2)  # one more after the lines were taken back
-    assert {type(each.exception()) for each in others} == {
+    assert {type(future.exception()) for future in others} == {
         AuditUnavailableError if trouble else NoneType
     }
     assert verify_contents(path.read_bytes(), heads=(first.result(),)).lines == (
@@ -183,11 +183,11 @@ def test_processes_that_share_a_renamed_file_share_the_new_one(
     path: Path, clock: TickingClock
 ) -> None:
     """Also what one of them wrote after another had looked is named by the new file."""
-    one, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
-    one.append(attention_event())
+    first, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
+    first.append(attention_event())
     head = other.append(attention_event())
     path.rename(path.with_suffix(".1"))
-    one.append(attention_event())
+    first.append(attention_event())
     other.append(attention_event())
     assert records(path)[0]["prev"] == head
     assert [record["seq"] for record in records(path)] == [1, 2]
@@ -197,14 +197,14 @@ def test_processes_that_share_a_renamed_file_share_the_new_one(
 def test_a_new_file_is_detected_even_if_size_and_mtime_match_the_old_one(
     path: Path, clock: TickingClock
 ) -> None:
-    one, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
-    one.append(attention_event())
+    first, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
+    first.append(attention_event())
     old = path.with_suffix(".1")
     path.rename(old)
     other.append(attention_event())
     assert path.stat().st_size == old.stat().st_size
     os.utime(path, ns=(0, old.stat().st_mtime_ns))
-    one.append(attention_event())
+    first.append(attention_event())
     assert [record["seq"] for record in records(path)] == [1, 2]
     assert verify_paths(old, path).findings == ()
 
@@ -243,10 +243,10 @@ def test_a_renamed_file_with_a_torn_end_is_linked_by_its_last_whole_line(
 
 def without_line(path: Path, number: int) -> bytes:
     """The file without one of its lines, the others chained anew, as a forger would write it."""
-    place, lines = new_chain(), b""
-    for record in [each for each in records(path) if each["seq"] != number]:
-        line = dump_canonical_json({**record, "seq": place.seq + 1, "prev": place.head})
-        place = ChainPosition(record["chain"], place.seq + 1, hash_line(line))
+    position, lines = new_chain(), b""
+    for record in [entry for entry in records(path) if entry["seq"] != number]:
+        line = dump_canonical_json({**record, "seq": position.seq + 1, "prev": position.head})
+        position = ChainPosition(record["chain"], position.seq + 1, hash_line(line))
         lines += line + b"\n"
     return lines
 
@@ -268,7 +268,7 @@ def test_appending_to_a_forged_file_does_not_hide_the_forgery(
     trail.unsettled()
     trail.append(attention_event("four"))
     assert records(path)[-1]["prev"] == head, "the line that is no longer there"
-    assert AuditFindingKind.TAMPERED in {each.kind for each in verify_paths(path).problems}
+    assert AuditFindingKind.TAMPERED in {problem.kind for problem in verify_paths(path).problems}
 
 
 # --- a sink that cannot write --------------------------------------------------------------------
@@ -335,14 +335,14 @@ def test_a_lock_held_by_another_process_fails_appends_and_is_logged_once(
 ) -> None:
     trail = FileAuditTrail(path, instance="prod", clock=clock)
     for number in (1, 2):
-        told = []
+        notifications = []
         with path.open("rb") as other:
             fcntl.flock(other, fcntl.LOCK_EX)
             for _ in range(2):
                 with pytest.raises(AuditUnavailableError, match="held its lock for 10 s") as caught:
                     trail.append(attention_event())
-                told.append(caught.value.already_logged)
-        assert told == [False, True]
+                notifications.append(caught.value.already_logged)
+        assert notifications == [False, True]
         trail.append(attention_event())
         assert verify_paths(path).lines == number
     assert clock.elapsed >= 40
@@ -457,16 +457,16 @@ def test_intents_without_an_outcome_are_found_whichever_process_wrote_them(
     trail = FileAuditTrail(path, instance="prod", clock=clock)
     trail.append(intent("c6/delete", None))
     trail.append(settled("c4/disable"))
-    found = trail.unsettled()
-    assert [each.op for each in found] == ["c5/disable", "c6/delete"]
-    assert found[0] == UnsettledIntent(
+    intents = trail.unsettled()
+    assert [pending.op for pending in intents] == ["c5/disable", "c6/delete"]
+    assert intents[0] == UnsettledIntent(
         op="c5/disable",
         target="billing-api",
         key_hash="1f" * 32,
-        at=found[0].at,
+        at=intents[0].at,
     )
-    assert found[0].at > START
-    assert found[0].at.tzinfo is not None
+    assert intents[0].at > START
+    assert intents[0].at.tzinfo is not None
     trail.append(attention_event())
 
 
@@ -475,7 +475,7 @@ def test_invalid_lines_do_not_hide_the_intents_around_them(path: Path, clock: Ti
     data = encode_trail((intent("a/disable"),)) + b'junk\n{"op":[]}\n' + bad
     path.write_bytes(data + encode_trail((intent("b/disable"),)) + b'{"torn')
     trail = FileAuditTrail(path, instance="prod", clock=clock)
-    assert [each.op for each in trail.unsettled()] == ["a/disable", "b/disable"]
+    assert [pending.op for pending in trail.unsettled()] == ["a/disable", "b/disable"]
 
 
 def test_only_the_end_of_a_very_long_file_is_searched(
@@ -486,9 +486,9 @@ def test_only_the_end_of_a_very_long_file_is_searched(
     cut = path.stat().st_size
     trail.append(intent("new/disable"))
     new = path.stat().st_size - cut
-    for limit, found in ((new, ["new/disable"]), (new - 1, []), (new + 1, ["new/disable"])):
+    for limit, expected in ((new, ["new/disable"]), (new - 1, []), (new + 1, ["new/disable"])):
         monkeypatch.setattr("rotator.adapters.audit.writer._MAX_INTENT_SCAN_BYTES", limit)
-        assert [each.op for each in trail.unsettled()] == found
+        assert [pending.op for pending in trail.unsettled()] == expected
 
 
 # --- crashes -------------------------------------------------------------------------------------

@@ -33,15 +33,15 @@ def line(event: Event) -> bytes:
 
 
 def test_a_line_has_its_keys_in_a_fixed_order_and_no_spaces() -> None:
-    found, place = encode_event(CREATE, PLACE, at=START, instance="prod")
-    assert found.decode() == (
+    encoded, position = encode_event(CREATE, PLACE, at=START, instance="prod")
+    assert encoded.decode() == (
         '{"ts":"2026-08-24T03:00:00.000000Z","chain":"4be1c0de4be1c0de","seq":7,'
         f'"prev":"{"ab" * 32}","event":"key.create","phase":"intent","op":"7c1e/mint",'
         '"instance":"prod","target":"billing-api","reason":"due","key_hash":null,'
         '"key_name":"rotator prod 5d0f billing-api 7c1e","limit":12.5,"limit_reset":"monthly",'
         '"expires_at":"2026-10-23T03:00:00.000000Z","workspace_id":null,"result":null,"error":null}'
     )
-    assert place == ChainPosition("4be1c0de4be1c0de", 7, hash_line(found))
+    assert position == ChainPosition("4be1c0de4be1c0de", 7, hash_line(encoded))
 
 
 def test_timestamps_are_written_in_utc() -> None:

@@ -51,7 +51,7 @@ def told(*events: Event, books: Ledger | None = None, minutes: int = 0) -> list[
 
 
 def sentences(*events: Event, books: Ledger | None = None) -> list[str]:
-    return [each.sentence for each in told(*events, books=books)]
+    return [entry.sentence for entry in told(*events, books=books)]
 
 
 def rotation(
@@ -68,7 +68,9 @@ def rotation(
         LedgerChange(op=f"{op}/promote", change="promote", base_version=2, **who),
     )
     return [
-        each for step in steps for each in (replace(step, phase=Phase.INTENT, result=None), step)
+        sample
+        for step in steps
+        for sample in (replace(step, phase=Phase.INTENT, result=None), step)
     ]
 
 
@@ -88,11 +90,11 @@ def test_withdrawing_a_key_is_not_reported_as_an_out_of_band_change() -> None:
     removed = SecretWithdraw(
         op="a1/withdraw", reason="ended", path="secret/a", base_version=1, **about, **DONE
     )
-    seen = LedgerChange(
+    value_seen = LedgerChange(
         op="a2/value_seen", change="value_seen", reason="withdrawn", base_version=2, **about, **DONE
     )
-    assert sentences(removed, seen) == ["the key was removed from the secret"]
-    assert sentences(seen) == ["the key was removed from the secret"]
+    assert sentences(removed, value_seen) == ["the key was removed from the secret"]
+    assert sentences(value_seen) == ["the key was removed from the secret"]
 
 
 def test_a_whole_rotation_is_one_sentence_with_both_keys() -> None:
@@ -136,9 +138,9 @@ def test_the_ledger_supplies_the_replaced_key_if_the_trail_does_not_name_it() ->
 
 def test_a_disabled_key_has_its_last_use_from_the_ledger() -> None:
     used = START - timedelta(hours=5)
-    books = ledger(retiring=(retiring(OLD, last_used_at=used),))
+    stored_ledger = ledger(retiring=(retiring(OLD, last_used_at=used),))
     off = KeyDisable(op="b1/disable", target="billing-api", reason="drained", key_hash=OLD, **DONE)
-    (entry,) = told(off, books=books)
+    (entry,) = told(off, books=stored_ledger)
     assert (entry.sentence, entry.last_used_at) == (f"key {OLD[:12]} disabled", used)
     (late,) = sentences(replace(off, reason="deadline"))
     assert late == (
@@ -189,17 +191,17 @@ def test_a_stale_read_or_a_lost_check_and_set_race_is_not_a_failure_entry() -> N
 
 
 def test_an_outcome_that_recovery_determined_later_is_included() -> None:
-    begun = rotation("a1")[:7]  # it died after the intent to publish
+    unfinished = rotation("a1")[:7]  # it died after the intent to publish
 
     def found(result: Result) -> StepSettled:
         about = {"target": "billing-api", "reason": "every", "key_hash": NEW}
         return StepSettled(phase=Phase.OUTCOME, op="a1/publish", result=result, **about)
 
-    assert sentences(*begun) == [], "nobody knows yet"
-    assert sentences(*begun, found(Result.FOUND)) == [
+    assert sentences(*unfinished) == [], "nobody knows yet"
+    assert sentences(*unfinished, found(Result.FOUND)) == [
         f"replaced on schedule: now serves {NEW[:12]}"
     ]
-    (lost,) = sentences(*begun, found(Result.NOT_FOUND))
+    (lost,) = sentences(*unfinished, found(Result.NOT_FOUND))
     assert lost == "the key could not be replaced: the process died or hung"
 
 
@@ -240,15 +242,15 @@ def test_a_changed_limit_has_its_amount() -> None:
 
 
 def test_intents_and_bookkeeping_events_produce_no_entries() -> None:
-    intents = [each for each in SAMPLES if each.phase is Phase.INTENT]
+    intents = [sample for sample in SAMPLES if sample.phase is Phase.INTENT]
     assert told(*intents) == []
     names = {"resync", "process.reload", "audit.sealed"}
-    assert told(*(each for each in SAMPLES if each.name in names)) == []
+    assert told(*(sample for sample in SAMPLES if sample.name in names)) == []
 
 
 def test_daemon_start_and_stop_produce_entries() -> None:
     names = {"process.start", "process.stop"}
-    assert sentences(*(each for each in SAMPLES if each.name in names)) == [
+    assert sentences(*(sample for sample in SAMPLES if sample.name in names)) == [
         "`rotator run` started",
         "`rotator run` stopped",
     ]
@@ -275,8 +277,8 @@ def test_audit_trails_of_earlier_releases_produce_the_expected_entries(
 ) -> None:
     lines = (fixtures_of(release) / "audit.jsonl").read_text().splitlines()
     entries = merge_related_entries(build_history_entries(map(json.loads, lines)), {})
-    assert [each.sentence for each in entries if each.target == name] == expected
+    assert [entry.sentence for entry in entries if entry.target == name] == expected
     assert all(
-        each.at.tzinfo is not None and each.at > datetime(2026, 1, 1, tzinfo=UTC)
-        for each in entries
+        entry.at.tzinfo is not None and entry.at > datetime(2026, 1, 1, tzinfo=UTC)
+        for entry in entries
     )

@@ -23,7 +23,7 @@ def events(count: int = MANY, first: int = 0) -> tuple[Event, ...]:
 
 
 def ops(found: AuditHistory, **choice: float) -> list[str]:
-    return [each["op"] for each in found.read_outcomes(**choice)]  # type: ignore[arg-type]
+    return [event["op"] for event in found.read_outcomes(**choice)]  # type: ignore[arg-type]
 
 
 def at(number: int) -> datetime:
@@ -35,7 +35,7 @@ def test_the_reader_returns_exactly_the_events_since_the_given_time(path: Path) 
     path.write_bytes(encode_trail(events(), minutes=1))
     for number in (0, 1, 700, 1501, MANY - 1):
         assert ops(open_audit_history(path, at(number))) == [
-            f"c{each}/disable" for each in range(number, MANY)
+            f"c{index}/disable" for index in range(number, MANY)
         ]
     assert ops(open_audit_history(path, at(MANY))) == []
     assert ops(open_audit_history(path, START - timedelta(days=1)))[0] == "c0/disable"
@@ -47,7 +47,7 @@ def test_the_reader_seeks_to_the_start_time_instead_of_scanning_the_file(path: P
     damaged = data[:300_000].replace(b'"ts":"2026', b'"ts":"2099') + data[300_000:]
     path.write_bytes(damaged)
     assert ops(open_audit_history(path, at(MANY - 10))) == [
-        f"c{each}/disable" for each in range(MANY - 10, MANY)
+        f"c{index}/disable" for index in range(MANY - 10, MANY)
     ]
 
 
@@ -59,13 +59,17 @@ def test_rotated_and_compressed_files_are_read_in_order(path: Path) -> None:
     path.with_name("audit.jsonl.copy").write_bytes(b"".join(older))
     path.with_name("audit.jsonl.notes").write_text("no event\n")
     path.write_bytes(b"".join(newest))
-    found = open_audit_history(path, at(5))
-    assert ops(found) == [f"c{each}/disable" for each in range(5, 30)]
-    assert (found.oldest_event_at, found.is_complete, found.unreadable_files) == (at(0), True, {})
+    history = open_audit_history(path, at(5))
+    assert ops(history) == [f"c{index}/disable" for index in range(5, 30)]
+    assert (history.oldest_event_at, history.is_complete, history.unreadable_files) == (
+        at(0),
+        True,
+        {},
+    )
     assert len(open_audit_history(path, at(25)).files) == 1
-    assert ops(found, max_bytes=1) == [], "a part of a line is none"
-    assert ops(found, max_bytes=len(newest[0]) * 3.5) == [
-        f"c{each}/disable" for each in (27, 28, 29)
+    assert ops(history, max_bytes=1) == [], "a part of a line is none"
+    assert ops(history, max_bytes=len(newest[0]) * 3.5) == [
+        f"c{index}/disable" for index in (27, 28, 29)
     ]
 
 
@@ -78,7 +82,7 @@ def test_torn_lines_and_lines_that_are_not_events_are_skipped(path: Path) -> Non
 def test_outcomes_can_be_filtered_by_target(path: Path) -> None:
     other = KeyDisable(phase=outcome().phase, op="x/disable", target="x", result=outcome().result)
     path.write_bytes(encode_trail((outcome(), other)))
-    assert [each["target"] for each in open_audit_history(path, START).read_outcomes({"x"})] == [
+    assert [event["target"] for event in open_audit_history(path, START).read_outcomes({"x"})] == [
         "x"
     ]
 
@@ -91,9 +95,9 @@ def test_files_that_cannot_be_read_are_named(path: Path) -> None:
     path.write_bytes(encode_trail(events(3)))
     packed = path.with_name("audit.jsonl.1.gz")
     packed.write_bytes(b"not packed")
-    found = open_audit_history(path, START)
-    assert len(ops(found)) == 3
-    assert list(found.unreadable_files) == [str(packed)]
+    history = open_audit_history(path, START)
+    assert len(ops(history)) == 3
+    assert list(history.unreadable_files) == [str(packed)]
 
 
 @pytest.mark.parametrize(
@@ -118,12 +122,12 @@ def test_a_file_of_the_trail_without_readable_events_is_named(
 def test_a_damaged_line_is_named_but_a_torn_last_line_is_not(path: Path, damage: bytes) -> None:
     first, second, third = encode_trail(events(3)).splitlines()
     path.write_bytes(b"\r\n".join([first, second, third[:80]]))
-    found = open_audit_history(path, START)
-    assert (len(ops(found)), found.unreadable_files) == (2, {})
+    history = open_audit_history(path, START)
+    assert (len(ops(history)), history.unreadable_files) == (2, {})
     path.write_bytes(b"\n".join([first, damage % second, third, b""]))
-    found = open_audit_history(path, START)
-    assert list(found.read_outcomes({"another-target"})) == []
-    assert "not audit events" in found.unreadable_files[str(path)]
+    history = open_audit_history(path, START)
+    assert list(history.read_outcomes({"another-target"})) == []
+    assert "not audit events" in history.unreadable_files[str(path)]
 
 
 def test_a_file_that_log_rotation_removes_is_reported_and_the_rest_is_read(path: Path) -> None:

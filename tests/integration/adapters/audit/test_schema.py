@@ -25,16 +25,19 @@ VALIDATOR = jsonschema.Draft202012Validator(
 
 
 def test_the_samples_cover_every_event_type() -> None:
-    assert tuple(type(each) for each in SAMPLES) == EVENT_TYPES
+    assert tuple(type(sample) for sample in SAMPLES) == EVENT_TYPES
 
 
-@pytest.mark.parametrize("event", SAMPLES, ids=lambda each: each.name)
+@pytest.mark.parametrize("event", SAMPLES, ids=lambda event: event.name)
 def test_every_event_in_every_phase_and_result_satisfies_schema_and_verification(
     event: Event,
 ) -> None:
-    for each in (event, *(replace(event, phase=Phase.OUTCOME, result=each) for each in Result)):
+    for variant in (
+        event,
+        *(replace(event, phase=Phase.OUTCOME, result=result) for result in Result),
+    ):
         line, _ = encode_event(
-            each, ChainPosition("4be1c0de", 0, "0" * 64), at=START, instance="prod"
+            variant, ChainPosition("4be1c0de", 0, "0" * 64), at=START, instance="prod"
         )
         record = parse_event(line)
         assert record is not None
@@ -50,7 +53,7 @@ def test_the_docs_explain_every_result() -> None:
 def test_the_documented_examples_form_a_trail_that_verifies() -> None:
     """An example that was not renewed after an event has changed is noticed."""
     assert verify_contents(EXAMPLES.encode()).findings == ()
-    shown = {each["event"]: each for each in map(json.loads, EXAMPLES.splitlines())}
+    shown = {record["event"]: record for record in map(json.loads, EXAMPLES.splitlines())}
     for event in EVENT_TYPES:
         if event.name in shown:
             assert tuple(shown[event.name]) == field_names(event)

@@ -41,11 +41,11 @@ class Limited(io.BytesIO):
 
 
 def test_each_process_writes_a_chain_of_its_own() -> None:
-    one, other = encode_trail(HISTORY, "a" * 16), encode_trail(HISTORY, "b" * 16)
+    first, other = encode_trail(HISTORY, "a" * 16), encode_trail(HISTORY, "b" * 16)
     logged = b'{"timestamp":"2026-08-24T03:00:00.000Z","level":"info","event":"started"}\n'
     mixed = b"".join(
         part
-        for pair in zip(lines_of(one), lines_of(other), strict=True)
+        for pair in zip(lines_of(first), lines_of(other), strict=True)
         for part in (*pair, logged)
     )
     assert verify_contents(mixed, recording=True).findings == ()
@@ -136,8 +136,8 @@ def test_standard_output_carries_the_trail_and_nothing_is_left_in_its_buffer() -
         "trail = StreamAuditTrail(sys.stdout.buffer, instance='prod', clock=SystemClock())\n"
         "trail.append(attention_event()); trail.append(attention_event()); import os; os._exit(0)"
     )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True)
-    report = verify_contents(done.stdout, recording=True)
+    result = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True)
+    report = verify_contents(result.stdout, recording=True)
     assert (report.findings, report.lines) == ((), 2)
 
 
@@ -150,9 +150,9 @@ def test_the_lines_of_processes_that_share_a_pipe_never_mix() -> None:
         "for size in range(400): trail.append(attention_event('x' * size * 11))"
     )
     reader, writer = os.pipe()
-    at_once = [subprocess.Popen([sys.executable, "-c", code], stdout=writer) for _ in range(4)]
+    processes = [subprocess.Popen([sys.executable, "-c", code], stdout=writer) for _ in range(4)]
     os.close(writer)
     with os.fdopen(reader, "rb") as pipe:
         report = verify_contents(pipe.read(), recording=True)
-    assert [each.wait() for each in at_once] == [0] * 4
+    assert [process.wait() for process in processes] == [0] * 4
     assert (report.findings, report.lines) == ((), 1600)

@@ -55,8 +55,8 @@ def test_an_extremely_long_line_is_truncated_and_reported_as_not_an_event(path: 
     lines = list(read_lines(path))
     assert len(lines) == 2 * len(LINES) + 1
     assert max(map(len, lines)) == 64 * 1024
-    found = verify_audit_trail([("a", lines)]).findings[0]
-    assert (found.line, found.detail) == (len(LINES) + 1, "this is not an event")
+    finding = verify_audit_trail([("a", lines)]).findings[0]
+    assert (finding.line, finding.detail) == (len(LINES) + 1, "this is not an event")
 
 
 def test_a_trail_truncated_at_any_byte_is_torn_not_tampered_and_the_next_append_repairs_it(
@@ -69,10 +69,12 @@ def test_a_trail_truncated_at_any_byte_is_torn_not_tampered_and_the_next_append_
         whole = data.count(b"\n")
         report = verify_contents(data)
         without_events = cut > 0 and report.lines == 0
-        assert [each.kind for each in report.problems] == [
+        assert [problem.kind for problem in report.problems] == [
             AuditFindingKind.UNREADABLE
         ] * without_events, cut
-        torn = [each.line for each in report.findings if each.kind is AuditFindingKind.TORN]
+        torn = [
+            finding.line for finding in report.findings if finding.kind is AuditFindingKind.TORN
+        ]
         assert torn in ([], [whole + 1]), cut
 
         after, head = append_after(path, data, attention_event())
@@ -90,10 +92,12 @@ def test_a_changed_byte_is_found_in_its_line_or_the_one_after(offset: int, byte:
         assert problems == ()
         return
     line = VALID.count(b"\n", 0, offset) + 1
-    places = {each.line for each in problems if each.kind is not AuditFindingKind.CUT}
+    problem_lines = {
+        problem.line for problem in problems if problem.kind is not AuditFindingKind.CUT
+    }
     # A change in the last line, or of the newline above it, shows by the head alone.
     at_the_end = offset >= len(VALID) - len(LINES[-1]) - 1
-    assert places & {line, line + 1} or (at_the_end and problems)
+    assert problem_lines & {line, line + 1} or (at_the_end and problems)
 
 
 @given(st.data())
@@ -120,7 +124,7 @@ def test_lines_in_another_order_are_tampering(order: list[int]) -> None:
     if order == sorted(order):
         assert problems == ()
         return
-    moved = next(place for place, index in enumerate(order) if place != index)
+    moved = next(position for position, index in enumerate(order) if position != index)
     assert (problems[0].kind, problems[0].line) == (AuditFindingKind.TAMPERED, moved + 1)
 
 
@@ -128,7 +132,7 @@ def test_lines_in_another_order_are_tampering(order: list[int]) -> None:
 def test_truncation_at_the_end_is_detected_if_the_head_is_known(kept: int) -> None:
     data = b"".join(LINES[:kept])
     assert verify_contents(data).problems == ()
-    assert [each.kind for each in verify_contents(data, heads=(HEAD,)).problems] == [
+    assert [problem.kind for problem in verify_contents(data, heads=(HEAD,)).problems] == [
         AuditFindingKind.CUT
     ]
 
@@ -193,7 +197,7 @@ def test_every_byte_of_a_sealed_line_and_its_seal_is_protected() -> None:
 )
 def test_a_seal_covers_only_what_it_sealed(above: bytes) -> None:
     problems = verify_contents(sealed(CUT_SHORT, above)).problems
-    assert {each.kind for each in problems} == {AuditFindingKind.TAMPERED}
+    assert {problem.kind for problem in problems} == {AuditFindingKind.TAMPERED}
     assert TORN_LINE <= problems[0].line <= TORN_LINE + 1
 
 
@@ -233,8 +237,8 @@ def test_files_are_linked_in_whatever_order_they_are_given(tmp_path: Path) -> No
     )
     for order in ((0, 1, 2), (2, 0, 1), (2, 1, 0)):
         assert verify_paths(*(files[index] for index in order)).findings == ()
-    assert verify_contents(b"".join(each.read_bytes() for each in files)).findings == ()
-    assert verify_contents(b"".join(each.read_bytes() for each in reversed(files))).problems
+    assert verify_contents(b"".join(path.read_bytes() for path in files)).findings == ()
+    assert verify_contents(b"".join(path.read_bytes() for path in reversed(files))).problems
 
 
 def test_a_missing_file_is_a_gap_but_the_oldest_may_be_gone(tmp_path: Path) -> None:
@@ -318,9 +322,9 @@ def test_the_outcome_may_be_in_another_file(tmp_path: Path) -> None:
 
 
 def test_another_process_may_settle_a_change_in_a_trail_of_its_own() -> None:
-    one = encode_trail((attention_event(), attention_event(), intent("c1/x")), "a" * 16)
+    first = encode_trail((attention_event(), attention_event(), intent("c1/x")), "a" * 16)
     other = encode_trail((attention_event(), settled("c1/x")), "b" * 16)
-    for order in ((one, other), (other, one)):
+    for order in ((first, other), (other, first)):
         assert verify_contents(*order, recording=True).findings == ()
 
 
@@ -335,15 +339,18 @@ def test_an_open_intent_in_a_stdout_recording_is_not_a_problem() -> None:
 
 def chained(payload: bytes) -> bytes:
     """Three lines whose chain is right, whatever else is wrong with the second one."""
-    first, place = encode_event(
+    first, position = encode_event(
         attention_event(),
         ChainPosition("4be1c0de4be1c0de", 0, GENESIS_DIGEST),
         at=START,
         instance="prod",
     )
-    line = payload.replace(b"$PREV", place.head.encode())
+    line = payload.replace(b"$PREV", position.head.encode())
     last, _ = encode_event(
-        attention_event(), ChainPosition(place.chain, 2, hash_line(line)), at=START, instance="prod"
+        attention_event(),
+        ChainPosition(position.chain, 2, hash_line(line)),
+        at=START,
+        instance="prod",
     )
     return b"\n".join((first, line, last, b""))
 
@@ -408,7 +415,7 @@ def test_arbitrary_file_content_does_not_crash_verification(
 ) -> None:
     report = verify_contents(b"\n".join(lines), heads=("ab" * 32,), recording=recording)
     assert report.problems
-    assert all(str(each).isascii() and str(each).isprintable() for each in report.findings)
+    assert all(str(finding).isascii() and str(finding).isprintable() for finding in report.findings)
     json.dumps(report.to_json(), allow_nan=False)
 
 

@@ -107,9 +107,9 @@ def test_a_context_marks_every_line_of_its_job_and_does_not_leak_into_the_next()
 
     with ThreadPoolExecutor(1) as pool:
         list(pool.map(job, ["a", "b"]))
-    seen = [(event["event"], event.get("target")) for event in events(out)]
+    logged = [(event["event"], event.get("target")) for event in events(out)]
     half = [("first", "a"), ("second", "a"), ("after", None)]
-    assert seen == half + [(name, "b" if target else None) for name, target in half]
+    assert logged == half + [(name, "b" if target else None) for name, target in half]
 
 
 def test_extra_fields_cannot_override_the_standard_fields() -> None:
@@ -283,8 +283,8 @@ def test_libraries_at_debug_level_show_no_canary(echo: str) -> None:
     for name in NOISY_LOGGERS:
         logging.getLogger(name).setLevel(logging.DEBUG)
     with httpx.Client(headers={"Authorization": f"Bearer {CANARY}"}) as client:
-        answer = client.get(echo, params={"token": VAULT_CANARY})
-    assert CANARY in answer.text
+        response = client.get(echo, params={"token": VAULT_CANARY})
+    assert CANARY in response.text
     vault = hvac.Client(url=echo, token=VAULT_CANARY)
     with pytest.raises(hvac.exceptions.Forbidden) as caught:
         vault.secrets.kv.v2.read_secret_version("apps", raise_on_deleted_version=True)
@@ -303,8 +303,8 @@ def test_libraries_at_debug_level_show_no_canary(echo: str) -> None:
     scheduler.shutdown()
 
     shown = text(out)
-    heard = {event["logger"].partition(".")[0] for event in events(out)}
-    assert {"httpx", "httpcore", "urllib3", "apscheduler", "rotator"} <= heard
+    loggers = {event["logger"].partition(".")[0] for event in events(out)}
+    assert {"httpx", "httpcore", "urllib3", "apscheduler", "rotator"} <= loggers
     assert not [canary for canary in CANARIES if canary[10:] in shown]
 
 
@@ -446,8 +446,10 @@ def test_structlog_is_loaded_with_the_first_line() -> None:
         "logging.getLogger('a').warning('this one')\n"
         "print('structlog' in sys.modules)"
     )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.split() == ["False", "True"]
+    result = subprocess.run(
+        [sys.executable, "-c", code], capture_output=True, text=True, check=True
+    )
+    assert result.stdout.split() == ["False", "True"]
 
 
 def test_a_text_only_stream_is_supported() -> None:

@@ -292,6 +292,6 @@ def test_threads_may_share_one_adapter(server: RawServer, issuer: OpenRouterIssu
     server.will(*(send_response(201, {"key": f"sk-or-v1-{number}"}) for number in range(33)))
     with ThreadPoolExecutor(8) as pool:
         minted = list(pool.map(lambda _: issuer.create(NEW), range(32)))
-    assert len({each.key.hash for each in minted}) == 32
-    assert all(each.key.hash == each.secret.sha256() for each in minted)
+    assert len({new_key.key.hash for new_key in minted}) == 32
+    assert all(new_key.key.hash == new_key.secret.sha256() for new_key in minted)
     assert len(server.calls) == 32

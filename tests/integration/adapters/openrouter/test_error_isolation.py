@@ -288,9 +288,11 @@ def test_an_unusable_proxy_or_certificate_is_a_configuration_error_without_its_p
         {"ca_cert": tmp_path / "ca.pem"},
         {"ca_cert": tmp_path / "absent.pem"},
     ]
-    for each in unusable:
+    for overrides in unusable:
         with pytest.raises(ConfigurationError) as caught:
-            OpenRouterIssuer(OpenRouterSettings(**each), lambda: Secret(MANAGEMENT), FrozenClock())
+            OpenRouterIssuer(
+                OpenRouterSettings(**overrides), lambda: Secret(MANAGEMENT), FrozenClock()
+            )
         assert_clean(caught.value)
 
 

@@ -147,9 +147,9 @@ def test_a_listing_fails_after_too_many_pages() -> None:
             for number in range(offset, offset + 100)
         )
 
-    found = listing.collect_key_pages(page_at)
-    assert isinstance(found, str)
-    assert "does not end" in found
+    collected = listing.collect_key_pages(page_at)
+    assert isinstance(collected, str)
+    assert "does not end" in collected
     assert len(offsets) == listing.MAX_PAGES
 
 
@@ -294,15 +294,15 @@ def test_a_malformed_or_failed_workspace_listing_raises_an_error(
 def test_no_key_that_was_there_throughout_is_missed(data: Any) -> None:
     """Whatever is made and deleted between two pages, a listing holds all that stayed, or is none."""
     keys = list(range(data.draw(st.integers(0, 12), label="keys")))
-    stayed, made = set(keys), 1000
+    stayed, next_key = set(keys), 1000
     size = 4
 
     def page_at(offset: int) -> tuple[IssuedKey, ...]:
-        nonlocal made
+        nonlocal next_key
         page = keys[offset : offset + size]
         for _ in range(data.draw(st.integers(0, 2), label="made")):
-            keys.insert(0, made)
-            made += 1
+            keys.insert(0, next_key)
+            next_key += 1
         for victim in (
             data.draw(st.lists(st.sampled_from(keys), max_size=2), label="deleted") if keys else []
         ):
@@ -313,6 +313,6 @@ def test_no_key_that_was_there_throughout_is_missed(data: Any) -> None:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(listing, "PAGE_SIZE", size)
-        found = listing.collect_key_pages(page_at)
-    if not isinstance(found, str):
-        assert {str(number) for number in stayed} <= set(found)
+        collected = listing.collect_key_pages(page_at)
+    if not isinstance(collected, str):
+        assert {str(number) for number in stayed} <= set(collected)

@@ -68,8 +68,8 @@ class Place:
 
     def role(self, **settings: object) -> None:
         """Write the role ``rotator``."""
-        told = {"token_policies": [self.policy], "token_ttl": "1h", **settings}
-        self.root.write_data(f"auth/{self.mount}/role/rotator", data=told)
+        role_settings = {"token_policies": [self.policy], "token_ttl": "1h", **settings}
+        self.root.write_data(f"auth/{self.mount}/role/rotator", data=role_settings)
 
     def facts(self, client: VaultClient) -> Any:
         """Return what Vault knows of a client's token."""
@@ -108,14 +108,14 @@ class Signer:
         head = {"alg": "RS256", "typ": "JWT"}
         body = {"iat": now, "nbf": now - 5, "exp": now + 3600, "jti": uuid.uuid4().hex, **claims}
         text = f"{_base64(json.dumps(head).encode())}.{_base64(json.dumps(body).encode())}"
-        answer = self._root.secrets.transit.sign_data(
+        response = self._root.secrets.transit.sign_data(
             "k",
             hash_input=base64.b64encode(text.encode()).decode(),
             hash_algorithm="sha2-256",
             signature_algorithm="pkcs1v15",
             mount_point=self._mount,
         )
-        signature = base64.b64decode(answer["data"]["signature"].rpartition(":")[2])
+        signature = base64.b64decode(response["data"]["signature"].rpartition(":")[2])
         return f"{text}.{_base64(signature)}"
 
     def close(self) -> None:
@@ -128,9 +128,9 @@ def _base64(data: bytes) -> str:
 
 @pytest.fixture
 def signer(root: hvac.Client) -> Iterator[Signer]:
-    made = Signer(root)
-    yield made
-    made.close()
+    instance = Signer(root)
+    yield instance
+    instance.close()
 
 
 def test_a_jwt_file_is_read_again_at_each_login(
@@ -259,8 +259,8 @@ class Authority:
         self._root = root
         self._mount = f"pki-{name}"
         root.sys.enable_secrets_engine("pki", path=self._mount)
-        made = root.secrets.pki.generate_root("internal", name, mount_point=self._mount)
-        self.certificate: str = made["data"]["certificate"]
+        response = root.secrets.pki.generate_root("internal", name, mount_point=self._mount)
+        self.certificate: str = response["data"]["certificate"]
         role = {"allow_any_name": True, "enforce_hostnames": False, "max_ttl": "1h"}
         root.secrets.pki.create_or_update_role("client", role, mount_point=self._mount)
 
@@ -331,7 +331,7 @@ def test_a_certificate_logs_in_and_a_new_one_is_taken_up_without_a_restart(
         assert CertLogin("web", "team/cert").log_in(client._connection).renewable
         # While the pair is replaced again and again, no call fails and no login is refused.
         pairs = [trusted.issue("new") for _ in range(2)]
-        done = threading.Event()
+        finished = threading.Event()
 
         def read(number: int) -> None:
             if number:
@@ -340,10 +340,10 @@ def test_a_certificate_logs_in_and_a_new_one_is_taken_up_without_a_restart(
                 return
             for turn in range(40):
                 put(tmp_path, *pairs[turn % 2])
-            done.set()
+            finished.set()
 
         assert [r for r in race(read, 5) if isinstance(r, Exception)] == []
-        assert done.is_set()
+        assert finished.is_set()
         with pytest.raises(UnauthorizedError):
             CertLogin("no-such-role", "team/cert").log_in(client._connection)
         assert CertLogin(None, "team/cert").log_in(client._connection).renewable
@@ -358,21 +358,21 @@ def approle(place: Place) -> str:
     """A role "rotator"; its role id."""
     place.enable("approle")
     place.role()
-    answer = place.root.auth.approle.read_role_id("rotator", mount_point=place.mount)
-    role_id: str = answer["data"]["role_id"]
+    response = place.root.auth.approle.read_role_id("rotator", mount_point=place.mount)
+    role_id: str = response["data"]["role_id"]
     return role_id
 
 
 def secret_id(place: Place) -> Secret:
-    answer = place.root.auth.approle.generate_secret_id("rotator", mount_point=place.mount)
-    return Secret(answer["data"]["secret_id"])
+    response = place.root.auth.approle.generate_secret_id("rotator", mount_point=place.mount)
+    return Secret(response["data"]["secret_id"])
 
 
 def wrapped_secret_id(place: Place) -> str:
-    answer = place.root.auth.approle.generate_secret_id(
+    response = place.root.auth.approle.generate_secret_id(
         "rotator", mount_point=place.mount, wrap_ttl="5m"
     )
-    token: str = answer["wrap_info"]["token"]
+    token: str = response["wrap_info"]["token"]
     return token
 
 
@@ -489,8 +489,8 @@ def test_a_secret_id_that_was_rewrapped_through_a_cubbyhole_is_detected(
     path = f"/v1/cubbyhole/auth/{place.mount}/role/rotator/secret-id"
     thief.adapter.post(path, json={"secret_id": stolen})
     again = thief.adapter.get(path, wrap_ttl="5m")
-    told = again if isinstance(again, dict) else again.json()
-    (tmp_path / "wrapped").write_text(told["wrap_info"]["token"])
+    response = again if isinstance(again, dict) else again.json()
+    (tmp_path / "wrapped").write_text(response["wrap_info"]["token"])
     with pytest.raises(UnauthorizedError, match="was not created at auth/"):
         place.connect(by_wrapped()).token()
     thief.adapter.close()

@@ -184,9 +184,9 @@ def test_a_restored_vault_is_accepted_after_one_wait_for_all_secrets(
     for path in paths:
         cluster.write(path, FIELDS, cas=0)
     box.vault.secrets.clear()
-    began = clock.seconds
+    started = clock.seconds
     assert [cluster.read(path).version for path in paths * 2] == [0] * 6
-    assert clock.seconds - began == pytest.approx(MAX_REPLICATION_LAG_SECONDS)
+    assert clock.seconds - started == pytest.approx(MAX_REPLICATION_LAG_SECONDS)
 
 
 def test_an_emergency_waits_for_a_standby_only_within_its_wait_budget(
@@ -195,11 +195,11 @@ def test_an_emergency_waits_for_a_standby_only_within_its_wait_budget(
     proxy.meddle = LaggingStandby(clock.monotonic, 60)
     login, patience = TokenLogin(lambda: Secret(box.vault_token)), WaitBudget(clock.monotonic, 1.0)
     with closing(VaultClient(VaultSettings(proxy.url), login, clock, patience=patience)) as client:
-        store, began = VaultSecretStore(client), clock.seconds
+        store, started = VaultSecretStore(client), clock.seconds
         for path in ("secret/a", "secret/b"):
             store.write(path, FIELDS, cas=0)
             assert store.read(path).version == 0
-    assert clock.seconds - began == pytest.approx(1.0)
+    assert clock.seconds - started == pytest.approx(1.0)
 
 
 def test_a_standby_that_does_not_know_our_new_token_yet_costs_no_second_login(

@@ -67,9 +67,9 @@ def test_no_library_exception_escapes_the_adapter(
         raise instance(kind)
 
     monkeypatch.setattr(client._connection._session._pool, "request", fail)
-    for act in (lambda: store.read("secret/a"), lambda: store.write("secret/a", FIELDS, 0)):
+    for operation in (lambda: store.read("secret/a"), lambda: store.write("secret/a", FIELDS, 0)):
         with pytest.raises(ServiceError) as caught:
-            act()
+            operation()
         assert isinstance(caught.value, TransientError | OutcomeUnknownError)
         assert "CANARY" not in str(caught.value)
         assert caught.value.__context__ is None
@@ -212,10 +212,10 @@ class Forwarder:
     def _run(self) -> None:
         near, _ = self._listener.accept()
         if self._proxy:
-            asked = b""
-            while not asked.endswith(b"\r\n\r\n"):
-                asked += near.recv(1)
-            assert asked.startswith(b"CONNECT 127.0.0.1:1 HTTP/1.")
+            request = b""
+            while not request.endswith(b"\r\n\r\n"):
+                request += near.recv(1)
+            assert request.startswith(b"CONNECT 127.0.0.1:1 HTTP/1.")
             near.sendall(b"HTTP/1.1 " + self._proxy + b"\r\n\r\n")
         far = socket.create_connection(("127.0.0.1", self._target))
 
@@ -246,14 +246,14 @@ def test_sixteen_threads_share_a_client_without_mixing_up_responses(
     store = VaultSecretStore(client)
 
     def work(number: int) -> str:
-        path, seen = f"secret/threads/{id(client)}-{number}", ""
+        path, last_value = f"secret/threads/{id(client)}-{number}", ""
         for turn in range(10):
             store.write(path, SecretFields({"v": f"{number}.{turn}"}), cas=turn)
             read = store.read(path)
             assert read.version == store.metadata(path).version == turn + 1
             assert read.fields is not None
-            seen = read.fields.reveal()["v"]
-        return seen
+            last_value = read.fields.reveal()["v"]
+        return last_value
 
     with caplog.at_level("WARNING", logger="urllib3"):
         assert race(work, 16) == [f"{number}.9" for number in range(16)]
@@ -333,7 +333,7 @@ def test_any_response_produces_a_value_or_a_rotator_error(
 ) -> None:
     sized = {**headers, "Content-Length": str(len(body)), "Connection": "close"}
     reply = raw(head(status, sized) + body)
-    vault.scripted = lambda asked: everywhere or asked.path.startswith("secret/")
+    vault.scripted = lambda request: everywhere or request.path.startswith("secret/")
     vault.will(reply)
     client = VaultClient(
         VaultSettings(vault.address), TokenLogin(lambda: Secret(TOKEN)), SystemClock()
@@ -341,7 +341,7 @@ def test_any_response_produces_a_value_or_a_rotator_error(
     store, raised = VaultSecretStore(client), list[RotatorError]()
     with warnings.catch_warnings():
         warnings.simplefilter("error")
-        for act in (
+        for operation in (
             lambda: store.read("secret/a"),
             lambda: store.metadata("secret/a"),
             lambda: store.write("secret/a", SecretFields({"k": "v"}), cas=0),
@@ -350,11 +350,11 @@ def test_any_response_produces_a_value_or_a_rotator_error(
             lambda: client.capabilities(["secret/data/a"]),
         ):
             try:
-                act()
+                operation()
             except RotatorError as error:
                 raised.append(error)
     client.close()
-    for one in raised:
-        assert TOKEN not in repr(vars(one))
-        assert str(one).isprintable()
-        assert one.__context__ is None
+    for exception in raised:
+        assert TOKEN not in repr(vars(exception))
+        assert str(exception).isprintable()
+        assert exception.__context__ is None

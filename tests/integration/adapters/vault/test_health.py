@@ -35,13 +35,13 @@ def health(status: int, **rest: Any) -> Reply:
 def test_a_servers_state_is_read_without_a_token(
     vault: RawVault, connect: Connect, reply: Reply, expected: VaultHealth
 ) -> None:
-    vault.respond = lambda asked: reply
+    vault.respond = lambda sent: reply
     assert connect(vault.address).check() == expected
     assert len(vault.requests) == (MAX_ATTEMPTS if expected.sealed else 1)
-    asked = vault.requests[-1]
-    assert asked.path == "sys/health"
-    assert "sealedcode=200" in asked.target
-    assert "x-vault-token" not in asked.headers
+    request = vault.requests[-1]
+    assert request.path == "sys/health"
+    assert "sealedcode=200" in request.target
+    assert "x-vault-token" not in request.headers
 
 
 @pytest.mark.parametrize(
@@ -58,7 +58,7 @@ def test_a_servers_state_is_read_without_a_token(
 def test_a_health_check_raises_a_transient_error_if_vault_is_not_working(
     vault: RawVault, connect: Connect, reply: Reply
 ) -> None:
-    vault.respond = lambda asked: reply
+    vault.respond = lambda request: reply
     with pytest.raises(TransientError):
         connect(vault.address).check()
 

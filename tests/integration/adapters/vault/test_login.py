@@ -101,7 +101,7 @@ def test_a_permission_error_names_the_path_and_the_missing_capability(
 ) -> None:
     token = a_token(root, policy)
     store = VaultSecretStore(connect(real_vault.address, TokenLogin(lambda: Secret(token))))
-    for act, needs in (
+    for operation, needs in (
         (lambda: store.read("secret/other"), "read on secret/data/other"),
         (lambda: store.metadata("secret/readonly"), "read on secret/metadata/readonly"),
         (
@@ -114,7 +114,7 @@ def test_a_permission_error_names_the_path_and_the_missing_capability(
         ),
     ):
         with pytest.raises(RejectedError, match=f"permission denied; needs {needs};") as caught:
-            act()
+            operation()
         assert caught.value.status == 403
 
 
@@ -201,7 +201,7 @@ class Tokens:
         self.renewable = True
         self.renewed: int | None = None  # seconds that a renewal gives; None refuses it
         self.denied: tuple[str, ...] = ()
-        vault.scripted = lambda asked: True
+        vault.scripted = lambda request: True
         vault.respond = self.usually
 
     def login(self) -> Reply:
@@ -274,12 +274,12 @@ def test_close_does_not_wait_for_an_unresponsive_vault(
     def silent(server: Loopback, connection: Any) -> None:
         ended.wait(60)
 
-    vault.respond = lambda asked: silent
-    began = time.monotonic()
+    vault.respond = lambda request: silent
+    started = time.monotonic()
     client.close()
     ended.set()
     assert tokens.count("revoke-self") == 1
-    assert time.monotonic() - began < 30
+    assert time.monotonic() - started < 30
 
 
 def test_threads_that_wait_for_one_login_share_its_failure(
@@ -292,7 +292,7 @@ def test_threads_that_wait_for_one_login_share_its_failure(
         arrived.wait(0.5)
         errors(503, "Vault is sealed")(server, connection)
 
-    vault.respond = lambda asked: slow
+    vault.respond = lambda request: slow
     store = VaultSecretStore(connect(vault.address, APPROLE))
     results = race(lambda _: store.read("secret/a"), 8)
     assert [type(result) for result in results] == [TransientError] * 8
@@ -423,11 +423,11 @@ def test_a_rewritten_token_file_is_used_before_the_old_token_is_rejected(
     file.write_text("")
     assert used() == "new"
     file.unlink()
-    asked = len(vault.requests)
+    request_count = len(vault.requests)
     assert used() == "new"
     file.write_text("old")
     assert used() == "new"
-    assert len(vault.requests) == asked + 2
+    assert len(vault.requests) == request_count + 2
     clock.seconds += 11
     assert used() == "old"
 
@@ -465,7 +465,7 @@ def test_a_changed_secret_id_triggers_a_new_login(
     store.read("secret/a")
     store.read("secret/a")
     assert tokens.issued == 2
-    logins = [asked.body for asked in vault.requests if asked.path.endswith("/login")]
+    logins = [request.body for request in vault.requests if request.path.endswith("/login")]
     assert [b"CANARYsecond" in body for body in logins] == [False, True]
 
 
@@ -487,7 +487,7 @@ def test_the_namespace_goes_with_a_login_as_with_every_call(
     VaultSecretStore(client).read("secret/a")
     client.close()
     assert vault.requests[0].path.endswith("/login")
-    assert {asked.headers["x-vault-namespace"] for asked in vault.requests} == {"team-a/eu"}
+    assert {request.headers["x-vault-namespace"] for request in vault.requests} == {"team-a/eu"}
 
 
 def test_a_token_that_expired_while_idle_is_replaced_before_the_next_call(
@@ -508,8 +508,8 @@ def test_the_current_token_is_used_until_it_expires_while_logins_fail(
     clock = ManualClock()
     store = VaultSecretStore(connect(vault.address, APPROLE, clock=clock))
     store.read("secret/a")
-    vault.respond = lambda asked: (
-        errors(503, "Vault is sealed") if "login" in asked.path else tokens.usually(asked)
+    vault.respond = lambda request: (
+        errors(503, "Vault is sealed") if "login" in request.path else tokens.usually(request)
     )
     clock.seconds += 2401
     assert store.read("secret/a").version == 1
@@ -544,7 +544,7 @@ def test_the_current_token_is_used_until_it_expires_while_logins_fail(
 def test_a_login_that_fails_says_whether_it_may_succeed_later(
     vault: RawVault, tokens: Tokens, connect: Connect, reply: Reply, kind: type[Exception]
 ) -> None:
-    vault.respond = lambda asked: reply
+    vault.respond = lambda request: reply
     with pytest.raises(kind) as caught:
         VaultSecretStore(connect(vault.address, APPROLE)).read("secret/a")
     assert type(caught.value) is kind
@@ -556,8 +556,8 @@ def test_a_403_is_transient_if_the_token_cannot_be_looked_up(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
     tokens.denied = ("secret/data/a",)
-    vault.respond = lambda asked: (
-        errors(503, "Vault is sealed") if "lookup" in asked.path else tokens.usually(asked)
+    vault.respond = lambda request: (
+        errors(503, "Vault is sealed") if "lookup" in request.path else tokens.usually(request)
     )
     with pytest.raises(TransientError, match="validity could not be checked"):
         VaultSecretStore(connect(vault.address, APPROLE)).read("secret/a")
@@ -568,7 +568,7 @@ def test_a_403_from_a_proxy_does_not_trigger_a_login(
 ) -> None:
     store = VaultSecretStore(connect(vault.address, APPROLE))
     store.read("secret/a")
-    vault.respond = lambda asked: page(403)
+    vault.respond = lambda request: page(403)
     with pytest.raises(TransientError):
         store.read("secret/a")
     assert tokens.issued == 1
@@ -577,12 +577,12 @@ def test_a_403_from_a_proxy_does_not_trigger_a_login(
 def test_the_token_goes_into_its_header_and_nowhere_else(vault: RawVault, connect: Connect) -> None:
     vault.will(written(1))
     VaultSecretStore(connect(vault.address)).write("secret/a", SecretFields({"a": "b"}), cas=0)
-    for asked in vault.requests:
-        assert asked.headers["x-vault-token"] == TOKEN
+    for request in vault.requests:
+        assert request.headers["x-vault-token"] == TOKEN
         # No compression, so that an answer's size is known before it is unpacked.
-        assert asked.headers["accept-encoding"] == "identity"
-        others = {n: v for n, v in asked.headers.items() if n != "x-vault-token"}
-        assert TOKEN not in asked.target + repr(others) + asked.body.decode()
+        assert request.headers["accept-encoding"] == "identity"
+        others = {n: v for n, v in request.headers.items() if n != "x-vault-token"}
+        assert TOKEN not in request.target + repr(others) + request.body.decode()
 
 
 def in_threads(number: int, act: Callable[[], object]) -> None:

@@ -63,13 +63,13 @@ UNUSABLE = [
 def test_an_unusable_path_is_rejected_before_anything_is_sent(
     vault: RawVault, store: VaultSecretStore, path: str
 ) -> None:
-    for act in (
+    for operation in (
         lambda: store.read(path),
         lambda: store.metadata(path),
         lambda: store.write(path, SecretFields({}), 0),
     ):
         with pytest.raises(RejectedError, match="invalid path") as caught:
-            act()
+            operation()
         assert str(caught.value).isprintable()
     assert vault.requests == []
 
@@ -184,8 +184,8 @@ def test_an_engine_in_a_child_namespace_is_found(vault: RawVault, named: str) ->
 
     def respond(asked: RecordedRequest) -> Reply:
         if asked.path.startswith("sys/internal/ui/mounts/"):
-            found = {"path": named, "type": "kv", "options": {"version": "2"}}
-            return send_response(200, {"data": found})
+            mount_info = {"path": named, "type": "kv", "options": {"version": "2"}}
+            return send_response(200, {"data": mount_info})
         return (
             value(1, {"a": "1"}) if asked.path == "team-a/kv/data/app" else errors(404, "no route")
         )
@@ -199,7 +199,7 @@ def test_an_engine_in_a_child_namespace_is_found(vault: RawVault, named: str) ->
 
 
 def mount_calls(vault: RawVault) -> int:
-    return sum("internal/ui/mounts" in asked.path for asked in vault.requests)
+    return sum("internal/ui/mounts" in request.path for request in vault.requests)
 
 
 def test_a_mount_is_looked_up_once_for_all_its_paths(
@@ -215,11 +215,11 @@ def test_if_the_mount_lookup_is_denied_the_first_segment_is_assumed_for_a_while(
 ) -> None:
     clock = ManualClock()
     store = VaultSecretStore(connect(vault.address, clock=clock))
-    vault.respond = lambda asked: (
+    vault.respond = lambda request: (
         errors(403, "preflight capability check returned 403")
-        if "mounts" in asked.path
+        if "mounts" in request.path
         else send_response(200, {"data": {"ttl": 0}})
-        if "lookup" in asked.path
+        if "lookup" in request.path
         else errors(404)
     )
     assert store.read("team/a/kv/x").version == 0
@@ -234,7 +234,7 @@ def test_if_the_mount_lookup_is_denied_the_first_segment_is_assumed_for_a_while(
 def test_the_mount_is_not_guessed_if_its_lookup_fails_temporarily(
     vault: RawVault, store: VaultSecretStore
 ) -> None:
-    vault.scripted = lambda asked: "mounts" in asked.path
+    vault.scripted = lambda request: "mounts" in request.path
     elsewhere = send_response(
         200, {"data": {"path": "other/", "type": "kv", "options": {"version": "2"}}}
     )

@@ -83,9 +83,9 @@ def test_a_write_with_a_malformed_response_is_confirmed_by_one_read_and_never_re
     vault: RawVault, store: VaultSecretStore, reply: Reply
 ) -> None:
     vault.will(reply, value(3, {"KEY": VALUE}))
-    done = store.write("secret/a", FIELDS, cas=2)
-    assert done.version == 3
-    assert done.created_time == datetime(2026, 3, 4, 11, 59, 59, 123456, tzinfo=UTC)
+    write_result = store.write("secret/a", FIELDS, cas=2)
+    assert write_result.version == 3
+    assert write_result.created_time == datetime(2026, 3, 4, 11, 59, 59, 123456, tzinfo=UTC)
     assert vault.calls == ["POST secret/data/a", "GET secret/data/a"]
 
 
@@ -133,14 +133,14 @@ OF_A_STANDBY: dict[str, tuple[Reply, type[ServiceError]]] = {
 def test_a_definite_rejection_raises_the_same_error_for_reads_and_writes(
     vault: RawVault, store: VaultSecretStore, reply: Reply, kind: type[ServiceError]
 ) -> None:
-    for act in (
+    for operation in (
         lambda: store.write("secret/a", FIELDS, cas=2),
         lambda: store.read("secret/a"),
         lambda: store.metadata("secret/a"),
     ):
         vault.will(reply)
         with pytest.raises(ServiceError) as caught:
-            act()
+            operation()
         assert type(caught.value) is kind
         assert len(vault.calls) == 1
 
@@ -350,9 +350,9 @@ def test_fields_that_are_not_valid_json_are_rejected_before_sending(
 def test_a_kv_version_1_mount_is_detected_from_responses_if_the_mount_lookup_is_denied(
     vault: RawVault, store: VaultSecretStore
 ) -> None:
-    vault.respond = lambda asked: (
+    vault.respond = lambda request: (
         errors(403, "preflight capability check returned 403")
-        if "mounts" in asked.path
+        if "mounts" in request.path
         else send_response(200, {"data": {"KEY": VALUE}})
     )
     with pytest.raises(TransientError, match="not from a KV version 2 engine"):
@@ -364,8 +364,8 @@ def test_a_token_with_a_malformed_ttl_is_treated_as_not_expiring(
     vault: RawVault, connect: Connect, odd: object
 ) -> None:
     vault.scripted = lambda _: True
-    told = {"ttl": odd, "policies": [[None], "a", 7], "identity_policies": None}
-    vault.will(send_response(200, {"data": told}))
+    token_info = {"ttl": odd, "policies": [[None], "a", 7], "identity_policies": None}
+    vault.will(send_response(200, {"data": token_info}))
     facts = connect(vault.address).token()
     assert (facts.policies, facts.ttl) == (frozenset({"a"}), None)
 

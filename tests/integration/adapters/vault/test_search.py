@@ -56,44 +56,46 @@ def searching(address: str, token: str) -> Iterator[VaultSearch]:
 @pytest.fixture(params=["real", "sandbox"])
 def somebody(request: pytest.FixtureRequest) -> Iterator[Somebody]:
     prefix = uuid.uuid4().hex
-    rights = {path.replace("PREFIX", prefix): each for path, each in RIGHTS.items()}
+    policy_rules = {
+        path.replace("PREFIX", prefix): capabilities for path, capabilities in RIGHTS.items()
+    }
     if request.param == "sandbox":
         with Sandbox() as sandbox:
             for path in SECRETS:
                 sandbox.vault.write(f"{prefix}/{path}", {"KEY": path})
-            sandbox.vault.add_policy("few", rights)
+            sandbox.vault.add_policy("few", policy_rules)
             token = sandbox.vault.add_token(("few",))
             with searching(sandbox.vault_url, token) as search:
                 yield Somebody(search, prefix)
         return
     server: VaultServer = request.getfixturevalue("real_vault")
-    hands = hvac.Client(url=server.address, token=server.root_token)
+    admin = hvac.Client(url=server.address, token=server.root_token)
     for path in SECRETS:
-        hands.secrets.kv.v2.create_or_update_secret(f"{prefix}/{path}", {"KEY": path})
+        admin.secrets.kv.v2.create_or_update_secret(f"{prefix}/{path}", {"KEY": path})
     lines = [
-        f'path "{path}" {{ capabilities = ["{next(iter(each))}"] }}'
-        for path, each in rights.items()
+        f'path "{path}" {{ capabilities = ["{next(iter(capabilities))}"] }}'
+        for path, capabilities in policy_rules.items()
     ]
-    hands.sys.create_or_update_policy(prefix, "\n".join(lines))
-    token = hands.auth.token.create(policies=[prefix], ttl="1h")["auth"]["client_token"]
+    admin.sys.create_or_update_policy(prefix, "\n".join(lines))
+    token = admin.auth.token.create(policies=[prefix], ttl="1h")["auth"]["client_token"]
     with searching(server.address, token) as search:
         yield Somebody(search, prefix)
-    hands.adapter.close()
+    admin.adapter.close()
 
 
 def test_the_search_finds_readable_secrets_and_reports_forbidden_paths(somebody: Somebody) -> None:
     search, prefix = somebody
     assert search.engines()["secret"] == "kv-v2"
     listing = search.find([f"secret/{prefix}"], go_on)
-    inside = [each.removeprefix(f"secret/{prefix}/") for each in listing.secrets]
+    inside = [file.removeprefix(f"secret/{prefix}/") for file in listing.secrets]
     assert inside == ["apps/a", "apps/b", "apps/b/below", "apps/deep/er/c", "top"]
     assert listing.closed == (f"secret/{prefix}/closed/",)
     assert set(listing.refused) == {f"secret/{prefix}", f"secret/{prefix}/hidden/y"}
     read = dict(search.read(listing.secrets, go_on))
-    for path, found in read.items():
-        assert isinstance(found, SecretVersion)
-        assert found.fields is not None
-        assert found.fields.reveal() == {"KEY": path.removeprefix(f"secret/{prefix}/")}
+    for path, result in read.items():
+        assert isinstance(result, SecretVersion)
+        assert result.fields is not None
+        assert result.fields.reveal() == {"KEY": path.removeprefix(f"secret/{prefix}/")}
 
 
 def test_a_path_that_cannot_be_listed_is_treated_as_a_secret(somebody: Somebody) -> None:
@@ -101,28 +103,28 @@ def test_a_path_that_cannot_be_listed_is_treated_as_a_secret(somebody: Somebody)
     search.engines()
     listing = search.find([f"secret/{prefix}/closed/x", f"secret/{prefix}/apps/b"], go_on)
     assert listing.secrets == tuple(
-        f"secret/{prefix}/{each}" for each in ("apps/b", "apps/b/below", "closed/x")
+        f"secret/{prefix}/{suffix}" for suffix in ("apps/b", "apps/b/below", "closed/x")
     )
 
 
 def test_only_kv_engines_of_version_two_are_read(real_vault: VaultServer) -> None:
-    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
     old, nested = uuid.uuid4().hex, f"team/{uuid.uuid4().hex}"
-    hands.sys.enable_secrets_engine("kv", old, options={"version": "1"})
-    hands.sys.enable_secrets_engine("kv", nested, options={"version": "2"})
-    hands.sys.enable_secrets_engine("transit", f"{old}-transit")
-    hands.secrets.kv.v2.create_or_update_secret("a/b", {"KEY": "x"}, mount_point=nested)
+    admin.sys.enable_secrets_engine("kv", old, options={"version": "1"})
+    admin.sys.enable_secrets_engine("kv", nested, options={"version": "2"})
+    admin.sys.enable_secrets_engine("transit", f"{old}-transit")
+    admin.secrets.kv.v2.create_or_update_secret("a/b", {"KEY": "x"}, mount_point=nested)
     with searching(real_vault.address, real_vault.root_token) as search:
         kinds = search.engines()
         assert (kinds[old], kinds[nested], kinds[f"{old}-transit"]) == ("kv-v1", "kv-v2", "transit")
         listing = search.find([nested], go_on)
         assert listing.secrets == (f"{nested}/a/b",)
-        ((_, found),) = search.read(listing.secrets, go_on)
-        assert isinstance(found, SecretVersion)
-        assert found.version == 1
+        ((_, result),) = search.read(listing.secrets, go_on)
+        assert isinstance(result, SecretVersion)
+        assert result.version == 1
     for mount in (old, nested, f"{old}-transit"):
-        hands.sys.disable_secrets_engine(mount)
-    hands.adapter.close()
+        admin.sys.disable_secrets_engine(mount)
+    admin.adapter.close()
 
 
 class Hasty(SystemClock):
@@ -166,7 +168,7 @@ def test_one_failing_secret_does_not_abort_the_search_but_a_sealed_vault_does(
     kind = FaultKind.ERROR
     sandbox.faults.add(Fault(kind=kind, api="vault", path="*/apps/007", status=500, count=None))
     read = dict(search.read(listing.secrets, go_on))
-    assert [path for path, found in read.items() if isinstance(found, TransientError)] == [
+    assert [path for path, result in read.items() if isinstance(result, TransientError)] == [
         "secret/apps/007"
     ]
     sandbox.faults.clear()

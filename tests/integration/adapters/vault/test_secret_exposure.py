@@ -45,22 +45,27 @@ ECHOES = {
 
 
 def echo(status: int, part: str, asked: RecordedRequest) -> Reply:
-    told = {
+    echoed = {
         "token": asked.headers.get("x-vault-token", ""),
         "body": asked.body.decode(),
         "headers": json.dumps(dict(asked.headers)),
     }[part]
-    return errors(status, f"bad request: {told}")
+    return errors(status, f"bad request: {echoed}")
 
 
 def everything_about(error: BaseException) -> str:
     """What a careless log could print of an error, its causes included."""
-    found, waiting = [], [error]
+    texts, waiting = [], [error]
     while waiting:
-        one = waiting.pop()
-        found += [str(one), repr(one), repr(one.args), repr(getattr(one, "__dict__", {}))]
-        waiting += [e for e in (one.__cause__, one.__context__) if e is not None]
-    return "\n".join(found)
+        exception = waiting.pop()
+        texts += [
+            str(exception),
+            repr(exception),
+            repr(exception.args),
+            repr(getattr(exception, "__dict__", {})),
+        ]
+        waiting += [e for e in (exception.__cause__, exception.__context__) if e is not None]
+    return "\n".join(texts)
 
 
 def assert_clean(error: ServiceError) -> None:
@@ -86,13 +91,13 @@ def test_no_failure_carries_the_token_or_a_value(
     vault: RawVault, store: VaultSecretStore, reply: Reply, debug_log: pytest.LogCaptureFixture
 ) -> None:
     vault.will(reply)
-    for act in (
+    for operation in (
         lambda: store.write("secret/a", FIELDS, cas=2),
         lambda: store.read("secret/a"),
         lambda: store.metadata("secret/a"),
     ):
         with pytest.raises(ServiceError) as caught:
-            act()
+            operation()
         assert_clean(caught.value)
     assert "CANARY" not in debug_log.text
 
@@ -101,12 +106,17 @@ def test_no_failure_carries_the_token_or_a_value(
 def test_a_server_that_repeats_what_it_was_sent_is_not_quoted(
     vault: RawVault, store: VaultSecretStore, status: int, part: str
 ) -> None:
-    vault.respond = lambda asked: (
-        echo(status, part, asked) if asked.path.startswith("secret/") else default_reply(asked)
+    vault.respond = lambda request: (
+        echo(status, part, request)
+        if request.path.startswith("secret/")
+        else default_reply(request)
     )
-    for act in (lambda: store.write("secret/a", FIELDS, cas=2), lambda: store.read("secret/a")):
+    for operation in (
+        lambda: store.write("secret/a", FIELDS, cas=2),
+        lambda: store.read("secret/a"),
+    ):
         with pytest.raises(ServiceError) as caught:
-            act()
+            operation()
         assert_clean(caught.value)
 
 
@@ -114,7 +124,7 @@ def test_a_login_that_is_rejected_does_not_repeat_its_credential(
     vault: RawVault, connect: Connect
 ) -> None:
     login = AppRoleLogin(lambda: Secret("CANARYrole"), lambda: Secret("CANARYsecretid"))
-    vault.respond = lambda asked: echo(400, "body", asked)
+    vault.respond = lambda request: echo(400, "body", request)
     with pytest.raises(ServiceError) as caught:
         connect(vault.address, login).token()
     assert_clean(caught.value)
@@ -178,7 +188,7 @@ PROBE = textwrap.dedent("""
 
 def probe(address: str, token: str, home: Path, **variables: str) -> str:
     """What a process of its own says that reads one secret in a hostile environment."""
-    ran = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", PROBE, address, token],
         env={"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "HOME": str(home), **variables},
         cwd=home,
@@ -187,8 +197,8 @@ def probe(address: str, token: str, home: Path, **variables: str) -> str:
         check=False,
         timeout=240,
     )
-    assert ran.returncode == 0, ran.stderr
-    return ran.stdout.strip()
+    assert result.returncode == 0, result.stderr
+    return result.stdout.strip()
 
 
 def test_environment_variables_and_dotfiles_do_not_affect_requests(
@@ -198,7 +208,7 @@ def test_environment_variables_and_dotfiles_do_not_affect_requests(
     (tmp_path / ".netrc").chmod(0o600)
     (tmp_path / ".vault-token").write_text("hvs.fileCANARY")
     with RawVault() as proxy:
-        said = probe(
+        output = probe(
             vault.address,
             "hvs.given",
             tmp_path,
@@ -221,13 +231,13 @@ def test_environment_variables_and_dotfiles_do_not_affect_requests(
             ALL_PROXY=proxy.address,
         )
         assert proxy.requests == []
-    assert said == "0"
+    assert output == "0"
     assert vault.requests[-1].path == "secret/data/a"
-    for asked in vault.requests:
-        assert asked.headers["x-vault-token"] == "hvs.given"
-        assert "CANARY" not in repr(asked)
-        assert "authorization" not in asked.headers
-        assert "x-vault-namespace" not in asked.headers
+    for request in vault.requests:
+        assert request.headers["x-vault-token"] == "hvs.given"
+        assert "CANARY" not in repr(request)
+        assert "authorization" not in request.headers
+        assert "x-vault-namespace" not in request.headers
     assert not (tmp_path / "keys.log").exists()
 
 
@@ -243,7 +253,7 @@ def test_cookies_are_not_kept(vault: RawVault, store: VaultSecretStore) -> None:
     vault.will(errors(404, set_cookie="session=CANARY; Path=/"))
     store.read("secret/a")
     store.read("secret/a")
-    assert not [asked for asked in vault.requests if "cookie" in asked.headers]
+    assert not [request for request in vault.requests if "cookie" in request.headers]
 
 
 def test_a_namespace_is_sent_with_every_call(vault: RawVault) -> None:
@@ -261,7 +271,7 @@ def test_a_namespace_is_sent_with_every_call(vault: RawVault) -> None:
     client = VaultClient(VaultSettings(vault.address, namespace="team/a"), login, SystemClock())
     VaultSecretStore(client).read("secret/a")
     client.close()
-    assert {asked.headers.get("x-vault-namespace") for asked in vault.requests} == {"team/a"}
+    assert {request.headers.get("x-vault-namespace") for request in vault.requests} == {"team/a"}
 
 
 def test_a_page_that_repeats_the_token_is_not_quoted(
