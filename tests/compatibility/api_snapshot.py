@@ -35,7 +35,7 @@ from rotator.core.planner.status import build_target_status
 from rotator.sandbox.server import Sandbox
 from rotator.web.metrics import METRIC_DEFINITIONS
 from tests.compatibility.stored_fields import full_documents
-from tests.integration.daemon.test_http import asked, ended, running, table
+from tests.integration.daemon.test_http import ended, http_get, running, table
 from tests.support.paths import ROOT
 from tests.support.stand import ShiftedClock, Stand
 from tests.unit.core import builders
@@ -177,7 +177,7 @@ def metrics_and_routes(stand: Stand) -> tuple[dict[str, Any], list[str]]:
     metrics = {
         metric.name: {label: set[str]() for label in metric.labels} for metric in METRIC_DEFINITIONS
     }
-    for family in text_string_to_metric_families(asked(port, "/metrics")[1]):
+    for family in text_string_to_metric_families(http_get(port, "/metrics")[1]):
         for sample in family.samples:
             if sample.name.startswith("rotator_"):
                 labels = metrics.setdefault(sample.name, {})
@@ -185,7 +185,7 @@ def metrics_and_routes(stand: Stand) -> tuple[dict[str, Any], list[str]]:
                     labels.setdefault(label, set()).add(sample.labels[label])
     source = "".join(file.read_text() for file in (ROOT / "rotator/web").glob("*.py"))
     paths = sorted(set(re.findall(r'"(/[a-z]*)"', source)))
-    routes = [path for path in paths if asked(port, path)[0] != 404]
+    routes = [path for path in paths if http_get(port, path)[0] != 404]
     ended(process)
     return {
         name: {label: sorted(values) for label, values in labels.items()}

@@ -10,7 +10,7 @@ import pytest
 
 from tests.compatibility.history import side_by_side
 from tests.compatibility.stages import Program
-from tests.integration.cli.test_key_expiry import DAY, Later, asked, give, later, works
+from tests.integration.cli.test_key_expiry import DAY, Later, give, later, served_keys_report, works
 from tests.support.stand import Stand
 
 __all__ = ["later"]
@@ -33,7 +33,7 @@ def test_after_an_upgrade_an_application_with_an_expiring_key_always_has_a_worki
     result = Program(stand, released(release)).run("run", "--once")
     assert result.returncode == 0, result.stderr
     promised = release == 3 and life == 20 * DAY
-    assert (PROMISED in asked(stand, code=0, state="ok")) is promised
+    assert (PROMISED in served_keys_report(stand, code=0, state="ok")) is promised
     for _ in range(2 * life // STEP):
         stand.call("run", "--once")
         assert works(stand)

@@ -12,7 +12,7 @@ from tests.compatibility.stages import Program
 from tests.support.stand import CALM, Stand
 
 
-def told(stand: Stand) -> list[str]:
+def upgrade_details(stand: Stand) -> list[str]:
     checks = stand.document("check")["checks"]
     return [check["detail"] for check in checks if check["name"] == "upgrade"]
 
@@ -27,7 +27,7 @@ def test_check_names_a_key_embedded_in_text_until_this_version_has_adopted_it(
     stand.put(f'"{stand.make_key()}"\n', "quoted")
     stand.put(stand.make_key(), "plain")
     Program(stand, released(release)).run("run", "--once")
-    (line,) = told(stand)
+    (line,) = upgrade_details(stand)
     assert line.startswith("quoted: the key inside its text is rotated from now on")
     stand.call("run", "--once")
-    assert told(stand) == []
+    assert upgrade_details(stand) == []

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from tests.integration.web.test_server import asked, serving
+from tests.integration.web.test_server import send_request, serving
 
 
 def test_ipv6_is_served() -> None:
     with serving(host="::1") as server:
-        assert b"200 OK" in asked(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert b"200 OK" in send_request(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
     with serving(host="::") as (_, port):
         every = ("127.0.0.1", port)  # as the probes of most clusters come
-        assert b"200 OK" in asked(every, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert b"200 OK" in send_request(every, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")

@@ -78,9 +78,7 @@ def port(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
 
     def two(host: str, *args: object, **kwargs: object) -> list[object]:
         hosts = (SILENT, AWAKE) if host == "two.test" else (host,)
-        return [
-            address_info for address in hosts for address_info in look_up(address, *args, **kwargs)
-        ]  # type: ignore[arg-type]
+        return [info for address in hosts for info in look_up(address, *args, **kwargs)]  # type: ignore[arg-type]
 
     monkeypatch.setattr(socket, "getaddrinfo", two)
     server = HTTPServer((AWAKE, 0), Everything)

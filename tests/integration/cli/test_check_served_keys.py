@@ -21,7 +21,7 @@ def served(stand: Stand) -> Stand:
     return stand
 
 
-def told(stand: Stand, *words: str, code: int) -> str:
+def served_keys_report(stand: Stand, *words: str, code: int) -> str:
     """What `check` says of keys, on one line."""
     result = stand.call("check", *words)
     assert result.exit_code == code, result.output
@@ -29,7 +29,7 @@ def told(stand: Stand, *words: str, code: int) -> str:
 
 
 def test_check_passes_if_every_application_has_a_working_key(served: Stand) -> None:
-    assert told(served, code=0) == "2 targets with a working key"
+    assert served_keys_report(served, code=0) == "2 targets with a working key"
 
 
 def test_a_target_that_fails_is_named_although_its_key_works(served: Stand) -> None:
@@ -38,7 +38,9 @@ def test_a_target_that_fails_is_named_although_its_key_works(served: Stand) -> N
         Fault(kind=FaultKind.ERROR, method="POST", path="*/keys", status=402, count=None)
     )
     assert eventually(lambda: served.call("run", "--once").exit_code == 1, "the key is due")
-    assert "billing: OpenRouter rejected the request to create a key." in told(served, code=0)
+    assert "billing: OpenRouter rejected the request to create a key." in served_keys_report(
+        served, code=0
+    )
 
 
 def test_a_deleted_served_key_takes_precedence_over_the_failure_to_replace_it(
@@ -57,7 +59,9 @@ def test_a_deleted_served_key_takes_precedence_over_the_failure_to_replace_it(
 
 def test_a_deleted_secret_is_reported_immediately(served: Stand) -> None:
     served.sandbox.vault.delete("apps/billing")
-    assert "billing: The secret is deleted, so applications get no key" in told(served, code=3)
+    assert "billing: The secret is deleted, so applications get no key" in served_keys_report(
+        served, code=3
+    )
     assert served.document("status", code=3)["targets"][0]["state"] == "refused"
 
 
@@ -69,43 +73,49 @@ def test_a_target_without_a_key_is_in_state_refused_although_it_is_on_hold(
     assert served.call("run", "--once").exit_code == 3
     (billing, _) = served.document("status", code=3)["targets"]
     assert (billing["state"], billing["served"]) == ("refused", None)
-    assert "`rotator rotate billing`" in told(served, code=3)
+    assert "`rotator rotate billing`" in served_keys_report(served, code=3)
 
 
 def test_check_reads_a_changed_secret_and_evaluates_its_value(served: Stand) -> None:
     old = served.value("billing")
     assert served.call("rotate", "--compromised", "billing").exit_code == 0
     served.put(old, "billing")
-    assert "billing: The served key is compromised" in told(served, code=3)
+    assert "billing: The served key is compromised" in served_keys_report(served, code=3)
     served.put(served.make_key(), "billing")
-    assert told(served, code=0) == "2 targets with a working key"
+    assert served_keys_report(served, code=0) == "2 targets with a working key"
 
 
 def test_a_foreign_value_needs_attention_in_check_as_in_status(served: Stand) -> None:
     served.put("changeme", "billing")
-    assert "billing: The field holds a value that is not a key" in told(served, code=3)
+    assert "billing: The field holds a value that is not a key" in served_keys_report(
+        served, code=3
+    )
     assert served.call("run", "--once").exit_code == served.call("status").exit_code == 3
 
 
 def test_an_exhausted_workspace_budget_is_found_by_probing_a_key(served: Stand) -> None:
     account = served.sandbox.account
     account.budgets = [Budget("workspace", str(account.default_workspace), 5.0)]
-    assert told(served, code=0) == "2 targets with a working key"
+    assert served_keys_report(served, code=0) == "2 targets with a working key"
     account.spend(served.served("search"), 6.0)
-    assert "the budget of $5 (workspace) is spent" in told(served, code=3)
+    assert "the budget of $5 (workspace) is spent" in served_keys_report(served, code=3)
 
 
 def test_one_rejected_probe_is_a_warning_and_two_need_attention(served: Stand) -> None:
     """The account demands that keys end. No listing shows whom that refuses."""
     served.sandbox.account.max_lifetime = timedelta(days=90)
-    assert "OpenRouter rejects keys that the account lists as enabled" in told(served, code=0)
-    assert "the account's restrictions" in told(served, "billing", "search", code=3)
+    assert "OpenRouter rejects keys that the account lists as enabled" in served_keys_report(
+        served, code=0
+    )
+    assert "the account's restrictions" in served_keys_report(served, "billing", "search", code=3)
 
 
 def test_a_key_that_vault_will_delete_by_itself_is_a_warning(served: Stand) -> None:
     served.sandbox.vault.delete_version_after["apps/billing"] = timedelta(hours=1)
     served.call("rotate", "billing")
-    assert "Vault will automatically delete the key of billing" in told(served, code=0)
+    assert "Vault will automatically delete the key of billing" in served_keys_report(
+        served, code=0
+    )
 
 
 def test_clock_skew_is_reported(served: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -130,16 +140,16 @@ def test_check_and_status_warn_when_the_daily_write_quota_is_nearly_used(served:
 def test_check_of_a_named_customer_explains_why_requests_are_rejected(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     assert stand.call("member", "add", "acme", "--plan", "free").exit_code == 0
-    assert "customers/acme: its key is enabled, with $5 left" in told(
+    assert "customers/acme: its key is enabled, with $5 left" in served_keys_report(
         stand, "customers/acme", code=0
     )
     (key,) = stand.issued()
     stand.sandbox.account.spend(key, 6.0)
-    spent = told(stand, "customers/acme", code=0)
+    spent = served_keys_report(stand, "customers/acme", code=0)
     assert "customers/acme has spent $6 of $5: requests are rejected until" in spent
     assert "`rotator customer set customers/acme --limit USD --until DAY`" in spent
     assert stand.call("member", "suspend", "acme").exit_code == 0
-    off = told(stand, "customers/acme", code=0)
+    off = served_keys_report(stand, "customers/acme", code=0)
     assert "customers/acme is suspended, so all its keys are disabled" in off
     assert "`rotator customer resume customers/acme` enables them" in off
 

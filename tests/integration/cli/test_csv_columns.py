@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rotator.services.csv_import.reader import CsvLayout, parse_customer_file
-from tests.integration.cli.test_csv_reader import mistakes
+from tests.integration.cli.test_csv_reader import parse_errors
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ from tests.integration.cli.test_csv_reader import mistakes
 )  # fmt: skip
 def test_a_column_about_money_or_access_is_rejected_unless_ignored(title, cell, advice):
     text = f"member,{title}\nacme,{cell}\n"
-    (message,) = mistakes(text)
+    (message,) = parse_errors(text)
     assert message.startswith(f'1: column "{title}" seems to set')
     assert advice in message
     assert "--ignore-column" in message
@@ -52,7 +52,7 @@ def test_a_column_about_money_or_access_is_rejected_unless_ignored(title, cell, 
     ("title", "cell"), [("daily cap", "1"), ("Status", "cancelled"), ("currency", "EUR")]
 )
 def test_a_second_column_for_a_setting_is_rejected_without_an_offer_to_map_it(title, cell):
-    (message,) = mistakes(f"member,limit,state,{title}\nacme,5,active,{cell}\n")
+    (message,) = parse_errors(f"member,limit,state,{title}\nacme,5,active,{cell}\n")
     assert "--ignore-column" in message
     assert "--map-column" not in message
 
@@ -68,7 +68,7 @@ def test_a_second_column_for_a_setting_is_rejected_without_an_offer_to_map_it(ti
     ],
 )  # fmt: skip
 def test_a_harmless_column_needs_no_flag(title, cell):
-    assert mistakes(f"member,limit,state,{title}\nacme,5,active,{cell}\n") == []
+    assert parse_errors(f"member,limit,state,{title}\nacme,5,active,{cell}\n") == []
 
 
 @pytest.mark.parametrize(

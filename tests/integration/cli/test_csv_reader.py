@@ -30,7 +30,7 @@ def settings(text: str | bytes) -> dict[str, dict[str, str | float]]:
     return {name: dict(row.settings) for name, row in listed.rows.items()}
 
 
-def mistakes(text: str | bytes) -> list[str]:
+def parse_errors(text: str | bytes) -> list[str]:
     try:
         problems = parse_customer_file(text.encode() if isinstance(text, str) else text).problems
     except InvalidCsvError as wrong:
@@ -104,7 +104,7 @@ def test_common_number_formats_are_parsed_as_amounts(cell: str, amount: float) -
     ],
 )  # fmt: skip
 def test_an_invalid_or_ambiguous_amount_is_rejected(cell: str, told: str) -> None:
-    (problem,) = mistakes(f"member;limit\nacme;5\nbeta;{cell}\n")
+    (problem,) = parse_errors(f"member;limit\nacme;5\nbeta;{cell}\n")
     assert problem.startswith(f'3: "{cell}" in column limit: {told}')
 
 
@@ -128,7 +128,7 @@ def test_an_invalid_or_ambiguous_amount_is_rejected(cell: str, told: str) -> Non
     ],
 )  # fmt: skip
 def test_each_error_is_reported_with_its_line_number(text: str, told: list[str]) -> None:
-    problems = mistakes(text)
+    problems = parse_errors(text)
     assert len(problems) == len(told)
     assert all(problem.startswith(start) for problem, start in zip(problems, told, strict=True)), (
         problems
@@ -155,7 +155,7 @@ def test_a_column_with_a_misspelled_name_is_not_ignored(
 ) -> None:
     text = f"member,{title}\nacme,{cell}\n"
     if meant is not None:
-        (problem,) = mistakes(text)
+        (problem,) = parse_errors(text)
         assert problem.startswith(f'1: column "{title}": did you mean {meant}?')
     else:
         assert parse_customer_file(text.encode()) == CustomerFile(
@@ -169,6 +169,6 @@ def test_a_similar_column_name_is_ignored_if_the_exact_column_exists() -> None:
 
 
 def test_an_excel_workbook_is_rejected_as_not_csv() -> None:
-    assert mistakes(b"PK\x03\x04\x14\x00\x06\x00") == [
+    assert parse_errors(b"PK\x03\x04\x14\x00\x06\x00") == [
         "0: this is not a CSV file: open it in a spreadsheet program, and save it as CSV"
     ]

@@ -20,7 +20,7 @@ secret = "secret/apps/customers/{member}"
 """
 
 
-def told(stand: Stand, *words: str) -> list[str]:
+def history_sentences(stand: Stand, *words: str) -> list[str]:
     """Run the installed command; return its sentences without their times."""
     result = stand.run("history", *words)
     assert result.returncode == 0, result.stderr
@@ -48,7 +48,7 @@ def test_history_lists_actions_with_their_operators_and_served_keys(stand: Stand
     stand.call("hold", "billing-api", "--why", "migration")
     stand.call("release", "billing-api")
     stand.call("retire", "billing-api")
-    first, new, held, released, retired, off = told(stand, "billing-api")
+    first, new, held, released, retired, off = history_sentences(stand, "billing-api")
     assert first == f"first key: {old}"
     assert re.fullmatch(rf"replaced by \S+@\S+: {old} -> {stand.served()[:12]}", new)
     assert held.endswith(" put it on hold: migration")
@@ -58,7 +58,7 @@ def test_history_lists_actions_with_their_operators_and_served_keys(stand: Stand
 
 
 def test_without_a_name_each_line_has_its_target(rotated: Stand) -> None:
-    names = [line.partition(": ")[0] for line in told(rotated)]
+    names = [line.partition(": ")[0] for line in history_sentences(rotated)]
     assert sorted(names) == [*["billing-api"] * 4, "search"]
 
 
@@ -74,10 +74,10 @@ def test_a_killed_rotation_appears_once_recovery_has_determined_its_outcome(stan
     killed.send_signal(signal.SIGKILL)
     killed.wait()
     new = f"{old[:12]} -> {stand.served()[:12]}"
-    assert not any(new in line for line in told(stand, "billing-api"))
+    assert not any(new in line for line in history_sentences(stand, "billing-api"))
     stand.times.shift = timedelta(minutes=1)  # its claim is over
     assert stand.call("run", "--once").exit_code == 0
-    assert any(new in line for line in told(stand, "billing-api"))
+    assert any(new in line for line in history_sentences(stand, "billing-api"))
 
 
 def test_history_changes_nothing_and_does_not_need_openrouter(rotated: Stand) -> None:
@@ -85,12 +85,12 @@ def test_history_changes_nothing_and_does_not_need_openrouter(rotated: Stand) ->
     rotated.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, api="openrouter", status=503, count=None)
     )
-    assert len(told(rotated, "billing-api")) == 4
+    assert len(history_sentences(rotated, "billing-api")) == 4
     assert (rotated.audit.read_bytes(), rotated.state()) == (trail, state)
 
 
 def test_history_uses_the_audit_trail_alone_if_vault_is_unavailable(rotated: Stand) -> None:
-    expected = told(rotated, "billing-api")
+    expected = history_sentences(rotated, "billing-api")
     rotated.sandbox.vault.sealed = True
     result = rotated.call("history", "billing-api")
     assert result.exit_code == 0
@@ -134,7 +134,7 @@ def test_history_warns_if_the_audit_trail_starts_late(rotated: Stand) -> None:
 def test_history_accepts_a_customers_full_target_name(stand: Stand) -> None:
     stand.write(more=GROUP)
     assert stand.call("member", "add", "acme").exit_code == 0
-    lines = told(stand, "customers/acme")
+    lines = history_sentences(stand, "customers/acme")
     assert any(line.startswith("first key: ") for line in lines)
     result = stand.call("history", "customers/acne")
     assert result.exit_code == 2
@@ -151,7 +151,7 @@ def test_an_unknown_name_is_rejected_with_the_closest_one(rotated: Stand) -> Non
 
 def test_history_includes_a_target_that_is_no_longer_configured(rotated: Stand) -> None:
     rotated.write(["search"])
-    assert len(told(rotated, "billing-api")) == 4
+    assert len(history_sentences(rotated, "billing-api")) == 4
 
 
 @pytest.mark.parametrize("since", ["yesterday", "7", "2999-01-01", "2026-13-01", ""])
@@ -161,9 +161,9 @@ def test_an_invalid_since_value_is_rejected(stand: Stand, since: str) -> None:
 
 def test_since_takes_a_duration_or_a_date(rotated: Stand) -> None:
     today = (datetime.now(UTC).astimezone()).date()
-    assert len(told(rotated, "--since", str(today - timedelta(days=1)))) == 5
-    assert len(told(rotated, "--since", "12h")) == 5
-    (nothing,) = told(rotated, "--since", "1ms")
+    assert len(history_sentences(rotated, "--since", str(today - timedelta(days=1)))) == 5
+    assert len(history_sentences(rotated, "--since", "12h")) == 5
+    (nothing,) = history_sentences(rotated, "--since", "1ms")
     assert nothing.startswith("No events found since ")
 
 

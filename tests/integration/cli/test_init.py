@@ -418,7 +418,7 @@ path "TWO/data/*" { capabilities = ["read", "update"] }
 def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
     tmp_path: Path, real_vault: VaultServer
 ) -> None:
-    first_mount, two = (f"{word}-{uuid.uuid4().hex[:8]}" for word in ("apps", "teams"))
+    first_mount, second_mount = (f"{word}-{uuid.uuid4().hex[:8]}" for word in ("apps", "teams"))
     admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
     draw = random.Random(3)
     with Sandbox(seed=7, with_vault=False) as sandbox:
@@ -426,9 +426,9 @@ def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
         paths = [
             f"{draw.choice(('hr', 'closed', 'a', 'b/c', 'd'))}/{number}" for number in range(1000)
         ]
-        hidden = {"hr": first_mount, "closed": two}
+        hidden = {"hr": first_mount, "closed": second_mount}
         locations = [
-            (two if number % 2 else first_mount, path) for number, path in enumerate(paths)
+            (second_mount if number % 2 else first_mount, path) for number, path in enumerate(paths)
         ]
         open_ = [
             location
@@ -439,7 +439,7 @@ def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
             location: (f'field {number}: "quoted"', newcomer.make_key(limit=5.0))
             for number, location in enumerate(draw.sample(open_, 12))
         }
-        for mount in (first_mount, two):
+        for mount in (first_mount, second_mount):
             admin.sys.enable_secrets_engine("kv", mount, options={"version": "2"})
 
         def write(place: tuple[str, str]) -> None:
@@ -448,11 +448,11 @@ def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
                 place[1], {"USER": "app", field: value}, mount_point=place[0]
             )
 
-        eventually(lambda: _written(write, locations[0]), "the engines are ready")
+        eventually(lambda: _try_write(write, locations[0]), "the engines are ready")
         with ThreadPoolExecutor(4) as pool:
             list(pool.map(write, locations))
         admin.sys.create_or_update_policy(
-            first_mount, POLICY.replace("ONE", first_mount).replace("TWO", two)
+            first_mount, POLICY.replace("ONE", first_mount).replace("TWO", second_mount)
         )
         response = admin.auth.token.create(policies=[first_mount], ttl="1h")
         newcomer.environment["VAULT_TOKEN"] = response["auth"]["client_token"]
@@ -476,12 +476,12 @@ def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
             daemon.terminate()
             daemon.communicate(timeout=240)
         assert len(sandbox.account.all_keys()) == len(before) + 1
-    for mount in (first_mount, two):
+    for mount in (first_mount, second_mount):
         admin.sys.disable_secrets_engine(mount)
     admin.adapter.close()
 
 
-def _written(write: Callable[[tuple[str, str]], None], place: tuple[str, str]) -> bool:
+def _try_write(write: Callable[[tuple[str, str]], None], place: tuple[str, str]) -> bool:
     """Vault needs a moment for a new engine."""
     try:
         write(place)

@@ -56,7 +56,7 @@ def test_a_target_keeps_an_application_supplied(
     assert len(stand.issued()) <= days + 1
 
 
-def asked(stand: Stand, *, code: int, state: str) -> str:
+def served_keys_report(stand: Stand, *, code: int, state: str) -> str:
     """Ask how the target is, and return what `check` says of keys, on one line."""
     assert stand.document("status", code=code)["targets"][0]["state"] == state
     result = stand.call("check")
@@ -70,13 +70,13 @@ def test_a_key_that_expired_before_adoption_is_reported_and_not_replaced(
     give(stand, DAY)
     later(2 * DAY)
     stand.call("run", "--once")
-    output = asked(stand, code=3, state="refused")
+    output = served_keys_report(stand, code=3, state="refused")
     assert "billing-api: The served key expired before" in output
     assert "To create a new key, run `rotator rotate billing-api`" in output
     assert len(stand.issued()) == 1
     assert stand.call("rotate", "billing-api").exit_code == 0
     assert works(stand)
-    assert asked(stand, code=0, state="ok") == "one target with a working key"
+    assert served_keys_report(stand, code=0, state="ok") == "one target with a working key"
 
 
 def test_check_warns_of_an_expiring_key_that_has_not_been_replaced(
@@ -118,7 +118,7 @@ def test_access_ends_on_the_configured_day(stand: Stand, later: Later, again: st
     for _ in range(6):
         assert stand.call("run", "--once").exit_code == 0
         assert not any(map(stand.sandbox.account.works, (without_end, new_hash)))
-        assert "1 ended" in asked(stand, code=0, state="ended")
+        assert "1 ended" in served_keys_report(stand, code=0, state="ended")
         if again == "at once":
             break
         later(DAY)
@@ -130,7 +130,7 @@ def test_access_ends_on_the_configured_day(stand: Stand, later: Later, again: st
     ending(stand, None if again == "at once" else today + 30 * DAY)
     assert stand.call("run", "--once").exit_code == 0
     assert works(stand)
-    assert asked(stand, code=0, state="ok") == "one target with a working key"
+    assert served_keys_report(stand, code=0, state="ok") == "one target with a working key"
 
 
 def test_check_reports_access_that_release_3_would_have_let_expire(
@@ -142,13 +142,13 @@ def test_check_reports_access_that_release_3_would_have_let_expire(
     ledger = stand.sandbox.vault.read("rotator/targets/billing-api")["data"]
     ledger["served"] |= {"lifetime_kept": True, "temporary": True}
     stand.sandbox.vault.write("rotator/targets/billing-api", ledger)
-    output = asked(stand, code=0, state="ok")
+    output = served_keys_report(stand, code=0, state="ok")
     assert (
         f"billing-api: access continues after {ends:%Y-%m-%d}, because its expiring key" in output
     )
     assert f'`key = {{ ends = "{ends + DAY:%Y-%m-%d}" }}`' in output
     later(13 * DAY)
     assert stand.call("run", "--once").exit_code == 0
-    assert asked(stand, code=0, state="ok") == "one target with a working key"
+    assert served_keys_report(stand, code=0, state="ok") == "one target with a working key"
     later(13 * DAY)
     assert works(stand)

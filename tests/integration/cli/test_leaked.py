@@ -430,7 +430,7 @@ def test_without_a_configuration_a_management_key_is_enough(tmp_path: Path) -> N
     with Sandbox() as sandbox:
         bearer = f"Bearer {sandbox.management_key}"
 
-        def made(name: str) -> Any:
+        def create_key(name: str) -> Any:
             return sandbox.account.create_key(bearer, {"name": name})["key"]
 
         def call(found: str) -> Ran:
@@ -439,19 +439,19 @@ def test_without_a_configuration_a_management_key_is_enough(tmp_path: Path) -> N
                 found, *words, folder=tmp_path, **{MANAGEMENT_KEY_ENV_VAR: sandbox.management_key}
             )
 
-        def asked(found: str) -> str:
+        def run_leaked(found: str) -> str:
             words = ("leaked", "--base-url", sandbox.openrouter_url)
             return run(
                 found, *words, folder=tmp_path, **{MANAGEMENT_KEY_ENV_VAR: sandbox.management_key}
             ).stderr
 
         leaked_key, rotators = (
-            made("notebook"),
-            made(str(KeyMarker("prod", "f" * 16, "chat", "1" * 16))),
+            create_key("notebook"),
+            create_key(str(KeyMarker("prod", "f" * 16, "chat", "1" * 16))),
         )
         sandbox.account.spend(hashed(leaked_key), 13.5)
         assert "With --yes: It will be deleted, and applications" in " ".join(
-            asked(leaked_key).split()
+            run_leaked(leaked_key).split()
         )
         assert sandbox.account.works(hashed(leaked_key))
         result = call(leaked_key)

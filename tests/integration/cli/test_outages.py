@@ -72,7 +72,7 @@ OPENROUTER_AWAY: list[Arrange] = [
 ]
 
 
-def told(stderr: str) -> list[str]:
+def nonempty_lines(stderr: str) -> list[str]:
     return [line for line in stderr.splitlines() if line]
 
 
@@ -87,7 +87,7 @@ def test_an_unavailable_vault_is_reported_in_one_line_and_nothing_changes(
     arrange(stand)
     result = stand.call("--log-level", "error", *words.split())
     assert result.exit_code == 1, result.output
-    lines = told(result.stderr)
+    lines = nonempty_lines(result.stderr)
     assert len(lines) == 1, result.output
     assert lines[0].startswith("rotator: vault: ")
     assert cause in lines[0]

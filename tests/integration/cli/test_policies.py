@@ -74,8 +74,8 @@ def test_a_rotation_without_policies_takes_7_calls_to_vault_and_3_to_openrouter(
         output(stand, "rotate", "--all")
         return Counter(call.api for call in stand.sandbox.calls.last())
 
-    first, two = calls(["a"]), calls(["a", "b"])
-    assert two - first == {"vault": 7, "openrouter": 3}
+    first, second = calls(["a"]), calls(["a", "b"])
+    assert second - first == {"vault": 7, "openrouter": 3}
     assert first["openrouter"] == 3 + 3 + (4 if available else 1), "the shared listings"
 
 

@@ -53,17 +53,21 @@ def test_the_installed_command_keeps_a_key_that_an_application_outside_the_file_
     assert stand.run("rotate", "search").returncode == 0
     stand.write(["search"], policy=QUICK)
 
-    def told() -> str:
+    def status_output() -> str:
         assert stand.run("run", "--once").returncode in (0, 3)
         return stand.run("status", "search").stdout
 
-    assert eventually(lambda: "secret/apps/billing#OPENROUTER_API_KEY" in told(), "who uses it")
+    assert eventually(
+        lambda: "secret/apps/billing#OPENROUTER_API_KEY" in status_output(), "who uses it"
+    )
     assert not stand.issued()[old]["disabled"]
     refused = stand.run("retire", "search")
     assert refused.returncode == 1
     assert "secret/apps/billing#OPENROUTER_API_KEY" in refused.stderr
     stand.put("another value", "billing")
-    assert eventually(lambda: told() and stand.issued()[old]["disabled"], "nobody holds it")
+    assert eventually(
+        lambda: status_output() and stand.issued()[old]["disabled"], "nobody holds it"
+    )
 
 
 def test_check_asks_for_the_ledgers_of_another_file_with_the_same_state(stand: Stand) -> None:
@@ -128,15 +132,15 @@ def test_the_advice_about_a_blocked_key_works_if_another_file_uses_it(stand: Sta
     old = in_two_files(stand, BLOCKING)
     assert stand.call("rotate", "chat", "search").exit_code == 0
 
-    def told() -> str:
+    def status_output() -> str:
         stand.call("run", "--once")
         return " ".join(stand.call("status").stdout.split())
 
-    assert eventually(lambda: "secret/apps/reports#" in told(), "who uses it")
-    assert "rotator retire" not in told()
+    assert eventually(lambda: "secret/apps/reports#" in status_output(), "who uses it")
+    assert "rotator retire" not in status_output()
     stand.write(["reports"], policy=BLOCKING)
     assert stand.call("rotate", "reports").exit_code == 0
     stand.write(["chat", "search"], policy=BLOCKING)
-    assert eventually(lambda: "`rotator retire chat" in told(), "now that is the advice")
+    assert eventually(lambda: "`rotator retire chat" in status_output(), "now that is the advice")
     assert stand.call("retire", "chat").exit_code == 0
     assert stand.issued()[old]["disabled"]

@@ -62,7 +62,7 @@ def test_spending_that_only_the_daemon_observed_stays_in_the_report_after_a_key_
     """The next resync is an hour away, and the key was made after the last one."""
     stand.write(daemon=OFTEN)
 
-    def told() -> str:
+    def spend_summary() -> str:
         return stand.call("spend").stdout.splitlines()[-1]
 
     with running(stand) as daemon:
@@ -70,19 +70,19 @@ def test_spending_that_only_the_daemon_observed_stays_in_the_report_after_a_key_
         key = stand.served()
         stand.sandbox.account.spend(key, 7.0)
 
-        def seen() -> bool:
+        def usage_was_polled() -> bool:
             latest_usage = daemon.state.context and daemon.state.context.fleet.usage.latest
             return bool(
                 latest_usage
                 and latest_usage.get_target_spending("billing-api").credits.total == 7.0
             )
 
-        eventually(seen, "the daemon has seen what was spent")
+        eventually(usage_was_polled, "the daemon has seen what was spent")
         if deleted == "while the daemon runs":
             stand.sandbox.account.set_deleted(key)
-            eventually(lambda: "at least $7 " in told(), "the report has it", 30)
+            eventually(lambda: "at least $7 " in spend_summary(), "the report has it", 30)
     stand.sandbox.account.set_deleted(key)
-    assert "1 target spent at least $7 so far." in told()
+    assert "1 target spent at least $7 so far." in spend_summary()
 
 
 def test_the_report_says_at_least_if_a_key_was_deleted_before_its_usage_was_read(

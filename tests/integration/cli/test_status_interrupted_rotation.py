@@ -35,7 +35,7 @@ def shown(harness: EngineHarness) -> TargetStatus:
     return build_target_status(snapshot, plan_target(snapshot))
 
 
-def told(harness: EngineHarness) -> dict[str, str]:
+def status_details(harness: EngineHarness) -> dict[str, str]:
     """The lines of `status NAME`, by their headings."""
     return dict(_detail_lines(shown(harness), harness.clock.now()))
 
@@ -72,7 +72,7 @@ def test_a_failed_step_is_shown_with_its_cause_time_impact_and_next_retry(name: 
     assert status.failure.next_try > harness.clock.now()
     assert status.consumer_impact == "The served key keeps working."
     assert harness.account.accepts(harness.served_hash() or "")
-    line = told(harness)["failing"]
+    line = status_details(harness)["failing"]
     assert str(format_timestamp(started)) in line
     assert "The served key keeps working. Next retry in" in line
     assert status.state in (TargetState.FAILING, TargetState.CHANGING)
@@ -93,7 +93,7 @@ def test_wherever_a_rotation_stops_status_says_so(kind: Kind, number: int) -> No
         assert status.claim is not None or status.failure is not None, report
     if status.claim_expires_at is not None:
         assert status.claim_expires_at <= harness.clock.now() + CLAIM_TIMEOUT + timedelta(seconds=1)
-        assert "another one takes over in" in told(harness)["changing"]
+        assert "another one takes over in" in status_details(harness)["changing"]
     assert status.served is not None
     assert harness.account.accepts(harness.served_hash() or "")
 
@@ -102,14 +102,14 @@ def test_an_expired_claim_is_shown_as_interrupted() -> None:
     harness = due(EngineHarness())
     harness.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
     harness.run()
-    assert told(harness)["changing"].startswith("rotate by process-1 since ")
+    assert status_details(harness)["changing"].startswith("rotate by process-1 since ")
     status = shown(harness)
     assert status.claim is not None
     assert (status.claim.kind, status.state) == (ClaimKind.ROTATE, TargetState.CHANGING)
     harness.clock.advance(CLAIM_TIMEOUT + timedelta(seconds=1))
-    assert "interrupted. The next reconcile recovers it." in told(harness)["changing"]
+    assert "interrupted. The next reconcile recovers it." in status_details(harness)["changing"]
     harness.run()
-    assert "changing" not in told(harness), "it was settled, and followed up at once"
+    assert "changing" not in status_details(harness), "it was settled, and followed up at once"
 
 
 def test_a_first_key_that_fails_is_not_called_safe() -> None:
@@ -121,7 +121,7 @@ def test_a_first_key_that_fails_is_not_called_safe() -> None:
     status = shown(harness)
     assert status.failure is not None
     assert status.consumer_impact == "Applications have no key yet."
-    assert "keeps working" not in told(harness)["failing"]
+    assert "keeps working" not in status_details(harness)["failing"]
 
 
 def test_an_expired_served_key_is_not_called_safe() -> None:
@@ -141,7 +141,7 @@ def test_an_expired_served_key_is_not_called_safe() -> None:
     )
     harness.live(timedelta(hours=21))
     assert "expired at" in shown(harness).consumer_impact
-    assert "requests are rejected" in told(harness)["failing"]
+    assert "requests are rejected" in status_details(harness)["failing"]
 
 
 def test_an_outage_says_that_the_served_key_was_rejected_too() -> None:

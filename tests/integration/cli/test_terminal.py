@@ -331,31 +331,33 @@ def test_terminal_output_states_the_result_and_how_to_undo_it(stand: Stand) -> N
     stand.call("member", "add", "acme", "--limit", "60/month")
     stand.call("run", "--once")
 
-    def told(*words: str) -> str:
+    def terminal_output(*words: str) -> str:
         return " ".join(line.strip() for line in on_a_terminal(stand, *words))
 
     day = r"\w+day, 20\d\d-\d\d-\d\d, \d\d:\d\d UTC"
-    rotated = told("rotate", "billing-api")
+    rotated = terminal_output("rotate", "billing-api")
     assert "(version 2) The key is now served." in rotated
     assert re.search(f"The replaced key is not disabled before {day}, so that", rotated)
     assert "To undo this, run `rotator rollback billing-api`." in rotated
-    assert "To undo this, run `rotator rollback billing-api`." in told("rollback", "billing-api")
-    retired = told("retire", "billing-api")
+    assert "To undo this, run `rotator rollback billing-api`." in terminal_output(
+        "rollback", "billing-api"
+    )
+    retired = terminal_output("retire", "billing-api")
     assert re.search(f"again, run `rotator rollback billing-api` before {day}", retired)
-    leaked = told("rotate", "billing-api", "--compromised")
+    leaked = terminal_output("rotate", "billing-api", "--compromised")
     assert "Applications' requests are rejected until they read it." in leaked
-    assert told("member", "set", "acme", "--limit", "2/day").endswith(
+    assert terminal_output("member", "set", "acme", "--limit", "2/day").endswith(
         " acme may spend $2/day. acme had limit $60/month before."
     )
-    told("member", "set", "acme", "--limit", "9", "--until", "friday")
-    assert told("member", "set", "acme", "--limit", "3", "--until", "friday").endswith(
+    terminal_output("member", "set", "acme", "--limit", "9", "--until", "friday")
+    assert terminal_output("member", "set", "acme", "--limit", "3", "--until", "friday").endswith(
         " acme had limit $9/day before."
     )
-    ended = told("member", "end", "acme")
+    ended = terminal_output("member", "end", "acme")
     assert "`rotator customer resume acme` enables the same keys again." in ended
     assert re.search(f"After {day}, resuming creates new keys.", ended)
-    assert "the same keys again" not in told("member", "resume", "acme")
-    assert "`rotator customer resume acme`" in told("member", "suspend", "acme")
+    assert "the same keys again" not in terminal_output("member", "resume", "acme")
+    assert "`rotator customer resume acme`" in terminal_output("member", "suspend", "acme")
 
 
 def test_a_table_that_cannot_fit_is_not_cut_to_nothing(stand: Stand) -> None:

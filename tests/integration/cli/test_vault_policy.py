@@ -84,7 +84,7 @@ def home(stand: Stand, real_vault: VaultServer) -> Iterator[Home]:
     admin.adapter.close()
 
 
-def rights(policy: str) -> Policy:
+def parse_capabilities(policy: str) -> Policy:
     return {path: set(re.findall(r'"(\w+)"', rest)) for path, rest in LINE.findall(policy)}
 
 
@@ -157,12 +157,12 @@ def works(home: Home, place: str, token: str) -> bool:
 
 def test_each_capability_in_the_printed_policy_is_needed(home: Home) -> None:
     location = home.begin("whole")
-    whole = rights(home.printed())
+    whole = parse_capabilities(home.printed())
     assert works(home, location, home.allow(as_text(whole)))
     unneeded = []
     for number, _ in enumerate(without_one(whole)):
         location = home.begin(f"less-{number}")
-        permission, policy = list(without_one(rights(home.printed())))[number]
+        permission, policy = list(without_one(parse_capabilities(home.printed())))[number]
         if works(home, location, home.allow(as_text(policy))):
             unneeded.append(permission)
     assert unneeded == []
@@ -230,9 +230,9 @@ def test_the_read_only_policy_is_minimal_and_cannot_read_values(
     for words in (("run", "--once"), ("rotate", "billing-api")):
         assert home.stand.call(*words).exit_code == 0
     eventually(lambda: "in 1s" not in home.stand.call("plan").output, "the grace is over")
-    whole = rights(home.printed("--read-only"))
+    whole = parse_capabilities(home.printed("--read-only"))
 
-    def looks(policy: Policy) -> bool:
+    def can_inspect(policy: Policy) -> bool:
         token = home.allow(as_text(policy))
         results = [home.stand.call(word) for word in ("status", "plan")]
         succeeded = all(
@@ -248,8 +248,8 @@ def test_the_read_only_policy_is_minimal_and_cannot_read_values(
             client.close()
         return succeeded
 
-    assert looks(whole)
-    assert [permission for permission, less in without_one(whole) if looks(less)] == []
+    assert can_inspect(whole)
+    assert [permission for permission, less in without_one(whole) if can_inspect(less)] == []
     assert set.union(*whole.values()) == {"read"}
     home.allow(as_text(whole))
     assert home.stand.call("rotate", "billing-api").exit_code == 1
@@ -273,7 +273,7 @@ def test_the_json_policy_works_with_a_mount_that_contains_a_slash(home: Home) ->
     eventually(lambda: ready(home.hands, deep.mount), "the new engine is upgraded to version 2")
     deep.begin("deep")
     text = deep.printed("--json", "--mount", deep.mount)
-    assert rights(deep.printed("--mount", f"/{deep.mount}/")) == {
+    assert parse_capabilities(deep.printed("--mount", f"/{deep.mount}/")) == {
         path: set(rule["capabilities"]) for path, rule in json.loads(text)["path"].items()
     }
     deep.allow(text)

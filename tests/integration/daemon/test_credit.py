@@ -28,7 +28,7 @@ MONDAY = datetime(2026, 12, 7, tzinfo=UTC)
 NOTHING = SpendCounters(0.0, 0.0, 0.0, 0.0)
 
 
-def books(at: datetime, weekly: float) -> UsageSnapshot:
+def usage_snapshot(at: datetime, weekly: float) -> UsageSnapshot:
     return UsageSnapshot(
         at,
         {
@@ -49,14 +49,17 @@ def test_one_busy_day_does_not_inflate_the_daily_spend_rate() -> None:
     """$2 a day, $20 on one Monday: $68 last for two weeks at least, on each of the next days."""
     for day in range(1, 8):
         pace = compute_daily_spend(
-            books(MONDAY + timedelta(days=day - 0.01), 18.0 + 2 * day), spent_last_week(14)
+            usage_snapshot(MONDAY + timedelta(days=day - 0.01), 18.0 + 2 * day), spent_last_week(14)
         )
         assert 4 < pace < 5
         assert not CreditBalance(NOW, 68.0, pace).build_alerts()
     assert (
-        compute_daily_spend(books(MONDAY + timedelta(minutes=20), 0.1), spent_last_week(14)) < 2.1
+        compute_daily_spend(
+            usage_snapshot(MONDAY + timedelta(minutes=20), 0.1), spent_last_week(14)
+        )
+        < 2.1
     )
-    assert compute_daily_spend(books(MONDAY + timedelta(days=3), 21.0), None) == 3.0
+    assert compute_daily_spend(usage_snapshot(MONDAY + timedelta(days=3), 21.0), None) == 3.0
 
 
 @pytest.mark.parametrize(
@@ -153,7 +156,7 @@ def test_status_reports_a_spend_anomaly_without_notifications_configured(
 
 def test_low_credits_are_audited_once_and_exhausted_credits_again() -> None:
     harness = EngineHarness()
-    harness.context.fleet.usage.store(books(harness.clock.now(), 140.0))
+    harness.context.fleet.usage.store(usage_snapshot(harness.clock.now(), 140.0))
     notifications = []
     for left in (60.0, 55.0, 0.004, -0.2, 600.0, 60.0):
         harness.account.credit = left

@@ -21,7 +21,7 @@ def table(port: int = 0, more: str = "", host: str = "127.0.0.1") -> str:
     return f'\n[http]\nlisten = "{host}:{port}"\n{more}\n'
 
 
-def asked(port: int, path: str) -> tuple[int, str]:
+def http_get(port: int, path: str) -> tuple[int, str]:
     """Status and body, or (0, "") where nobody answers."""
     try:
         with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=60) as response:
@@ -39,7 +39,7 @@ def running(stand: Stand) -> tuple[Process, int]:
     for line in iter(process.stderr.readline, ""):
         if '"serving HTTP"' in line:
             port = int(re.findall(r'"address":"[^"]*:(\d+)"', line)[0])
-            assert asked(port, "/healthz")[0] == 200
+            assert http_get(port, "/healthz")[0] == 200
             return process, port
     raise AssertionError("it ended without serving")
 
@@ -54,15 +54,15 @@ def test_the_daemon_is_live_before_vault_responds_and_ready_afterwards(stand: St
     stand.sandbox.faults.add(VAULT_AWAY)
     stand.write(more=table())
     process, port = running(stand)
-    assert asked(port, "/readyz") == (503, "not logged in to Vault yet\n")
-    assert "Waiting for Vault" in asked(port, "/")[1]
-    assert "rotator_ready 0.0" in asked(port, "/metrics")[1]
+    assert http_get(port, "/readyz") == (503, "not logged in to Vault yet\n")
+    assert "Waiting for Vault" in http_get(port, "/")[1]
+    assert "rotator_ready 0.0" in http_get(port, "/metrics")[1]
     stand.sandbox.faults.clear()
-    eventually(lambda: asked(port, "/readyz")[0] == 200, "Vault lets it in")
-    eventually(lambda: "The only target is healthy" in asked(port, "/")[1], "a first key")
+    eventually(lambda: http_get(port, "/readyz")[0] == 200, "Vault lets it in")
+    eventually(lambda: "The only target is healthy" in http_get(port, "/")[1], "a first key")
     stand.sandbox.faults.add(VAULT_AWAY)
-    assert asked(port, "/readyz")[0] == 200
-    assert asked(port, "/healthz")[0] == 200
+    assert http_get(port, "/readyz")[0] == 200
+    assert http_get(port, "/healthz")[0] == 200
     assert ended(process)[0] == 0
 
 
@@ -73,14 +73,14 @@ def test_page_and_metrics_follow_what_the_daemon_does(stand: Stand) -> None:
 
     def mints() -> float:
         samples = [
-            line for line in asked(port, "/metrics")[1].splitlines() if line.startswith(created)
+            line for line in http_get(port, "/metrics")[1].splitlines() if line.startswith(created)
         ]
         return float(samples[0].split()[-1]) if samples else 0.0
 
     eventually(lambda: mints() >= 4, "rotations are counted")
-    text = asked(port, "/metrics")[1]
+    text = http_get(port, "/metrics")[1]
     assert 'rotator_target_retiring_keys{target="a"}' in text
-    page = asked(port, "/")[1]
+    page = http_get(port, "/")[1]
     assert "key.create" in page
     assert "secret/apps/a" in page
     for canary in (stand.value("a"), stand.sandbox.management_key, stand.sandbox.vault_token):
@@ -97,10 +97,11 @@ def test_a_rejected_management_key_shows_and_does_not_end_the_process(stand: Sta
     )
     process, port = running(stand)
     eventually(
-        lambda: "rotator_management_key_refused 1.0" in asked(port, "/metrics")[1], "it is refused"
+        lambda: "rotator_management_key_refused 1.0" in http_get(port, "/metrics")[1],
+        "it is refused",
     )
-    assert "OpenRouter rejects the management key" in asked(port, "/")[1]
-    assert asked(port, "/healthz")[0] == 200
+    assert "OpenRouter rejects the management key" in http_get(port, "/")[1]
+    assert http_get(port, "/healthz")[0] == 200
     assert ended(process)[0] == 0
 
 
@@ -109,7 +110,7 @@ def test_the_management_keys_expiry_is_looked_up_after_a_resync(stand: Stand) ->
     process, port = running(stand)
     name = "rotator_management_key_expiry_timestamp_seconds"
     eventually(lambda: stand.sandbox.calls.count("openrouter", "GET", "*/key"), "the question")
-    eventually(lambda: f"{name} " in asked(port, "/metrics")[1], "the answer")
+    eventually(lambda: f"{name} " in http_get(port, "/metrics")[1], "the answer")
     assert ended(process)[0] == 0
 
 
@@ -137,8 +138,8 @@ def test_the_page_must_be_enabled_explicitly_on_a_non_loopback_address(stand: St
     for more, status in (("", 404), ("page = true", 200)):
         stand.write(more=table(0, more, "0.0.0.0"))  # noqa: S104
         process, port = running(stand)
-        assert asked(port, "/")[0] == status
-        assert asked(port, "/metrics")[0] == 200
+        assert http_get(port, "/")[0] == status
+        assert http_get(port, "/metrics")[0] == 200
         assert ended(process)[0] == 0
 
 
@@ -147,11 +148,11 @@ def test_spending_appears_on_the_page_in_the_metrics_and_as_a_warning(stand: Sta
     text = stand.write(more=table(), daemon=often).read_text()
     stand.path.write_text(f'{text}key = {{ limit = 20.0, limit_reset = "monthly" }}\n')
     process, port = running(stand)
-    eventually(lambda: "The only target is healthy" in asked(port, "/")[1], "a first key")
+    eventually(lambda: "The only target is healthy" in http_get(port, "/")[1], "a first key")
     stand.sandbox.account.spend(stand.served(), 15.5)
     metric = 'rotator_target_limit_share{target="billing-api"} 0.775'
-    eventually(lambda: metric in asked(port, "/metrics")[1], "a listing has shown it")
-    assert "$15.50 of $20 this month" in asked(port, "/")[1]
+    eventually(lambda: metric in http_get(port, "/metrics")[1], "a listing has shown it")
+    assert "$15.50 of $20 this month" in http_get(port, "/")[1]
     eventually(lambda: "target.spending" in stand.audit.read_text(), "people hear of it")
     (spending_event,) = [event for event in stand.events() if event["event"] == "target.spending"]
     assert (spending_event["share"], spending_event["spent"], spending_event["limit"]) == (

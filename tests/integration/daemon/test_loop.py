@@ -112,19 +112,19 @@ def test_a_manually_disabled_key_is_still_reported_at_the_next_reconcile(
     with running(stand) as daemon:
         wait_until_resynced(daemon)
 
-        def found() -> ReconcileReport | None:
+        def disabled_report() -> ReconcileReport | None:
             """The last report, if it says that the key is disabled."""
             report = daemon.state.registry.reports()["billing-api"]
             disabled = report.plan is not None and report.plan.reason is Reason.DISABLED_BY_HAND
             return report if disabled else None
 
         stand.sandbox.account.set_disabled(stand.served(), disabled=True)
-        first = eventually(found, "it is noticed")
+        first = eventually(disabled_report, "it is noticed")
         daemon._reconciler.enqueue("billing-api")
         eventually(
             lambda: daemon.state.registry.reports()["billing-api"] is not first, "it is looked at"
         )
-        assert found()
+        assert disabled_report()
     events = [event for event in stand.events() if event["event"] == "target.attention"]
     assert len(events) == 1
 
@@ -162,16 +162,16 @@ def test_the_vault_token_of_an_idle_daemon_is_renewed_with_a_heartbeat(
         wait_until_resynced(daemon)
         eventually(lambda: silent(stand, daemon), "the work of the start is done")
 
-        def asked() -> list[str]:
+        def token_calls() -> list[str]:
             paths = [call.path for call in stand.sandbox.calls.last()]
             return [path.rsplit("/")[-1] for path in paths if "/auth/token/" in path]
 
         clock.shift = timedelta(minutes=45)
-        eventually(lambda: asked() == ["lookup-self"], "it asks how long the token lives")
+        eventually(lambda: token_calls() == ["lookup-self"], "it asks how long the token lives")
         # Any task that used the token may be the one that asked.
         eventually(lambda: not daemon.state.watchdog.activities(), "it has the answer")
         clock.shift = timedelta(minutes=90)
-        eventually(lambda: "renew-self" in asked(), "the token is renewed")
+        eventually(lambda: "renew-self" in token_calls(), "the token is renewed")
 
 
 def test_a_missing_token_is_logged_once_and_read_again_later(
@@ -351,14 +351,17 @@ def test_a_daemon_picks_up_an_adoption_after_vault_was_restored(stand: Stand) ->
     newer = stand.served()
     secrets["rotator/targets/billing-api"], secrets["apps/billing-api"] = backup
 
-    def book() -> Any:
+    def stored_ledger() -> Any:
         return stand.sandbox.vault.read("rotator/targets/billing-api")["data"]
 
     with running(stand):
-        eventually(lambda: book().get("unexplained") == [newer], "it reports the key")
+        eventually(lambda: stored_ledger().get("unexplained") == [newer], "it reports the key")
         assert stand.call("adopt", "--all").exit_code == 0
-        eventually(lambda: newer in [key["hash"] for key in book()["retiring"]], "it takes it over")
-        eventually(lambda: "unexplained" not in book(), "all is explained")
+        eventually(
+            lambda: newer in [key["hash"] for key in stored_ledger()["retiring"]],
+            "it takes it over",
+        )
+        eventually(lambda: "unexplained" not in stored_ledger(), "all is explained")
 
 
 def test_a_rejected_management_key_stops_changes_until_it_is_accepted_again(
@@ -372,13 +375,13 @@ def test_a_rejected_management_key_stops_changes_until_it_is_accepted_again(
     with running(stand, clock) as daemon:
         wait_until_reconciled(daemon, "billing-api")
 
-        def told() -> list[logging.LogRecord]:
+        def stop_warnings() -> list[logging.LogRecord]:
             return [
                 record for record in caplog.records if "changes are stopped" in record.getMessage()
             ]
 
-        eventually(lambda: len(told()) > 2, "it asks again and again")
-        assert sum(map(is_not_already_logged, told())) == 1
+        eventually(lambda: len(stop_warnings()) > 2, "it asks again and again")
+        assert sum(map(is_not_already_logged, stop_warnings())) == 1
         assert stand.issued() == {}
         key.write_text(stand.sandbox.management_key)
         eventually(lambda: "accepts the management key again" in caplog.text, "it is accepted")

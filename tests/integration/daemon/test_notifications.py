@@ -90,7 +90,7 @@ def receiver() -> Iterator[Receiver]:
 BLOCKED = "The old key is still used."
 
 
-def found(*names: str, text: str = BLOCKED, minutes: int = 0) -> dict[str, AlertSet]:
+def blocked_alerts(*names: str, text: str = BLOCKED, minutes: int = 0) -> dict[str, AlertSet]:
     """The same trouble of some targets, seen so many minutes from now."""
     return {name: AlertSet(NOW + minutes * MINUTE, {"blocked": text}) for name in names}
 
@@ -119,10 +119,10 @@ def test_new_alerts_are_sent_once_in_a_single_notification(
     dispatcher.send_new_alerts(context, well("billing", "search"))
     assert not receiver.messages
     receiver.status = 500
-    dispatcher.send_new_alerts(context, found("billing", "search"))
+    dispatcher.send_new_alerts(context, blocked_alerts("billing", "search"))
     receiver.status = 200
-    dispatcher.send_new_alerts(context, found("billing", "search"))
-    dispatcher.send_new_alerts(context, found("billing", "search"))
+    dispatcher.send_new_alerts(context, blocked_alerts("billing", "search"))
+    dispatcher.send_new_alerts(context, blocked_alerts("billing", "search"))
     (message,) = receiver.messages
     assert message["title"] == "rotator test: 2 new alerts"
     assert message["message"] == f"billing, search: {BLOCKED}"
@@ -136,7 +136,7 @@ def test_an_id_in_a_notification_cannot_become_a_mention_or_a_link(
     names = ("customers/evil.example", "customers/x@everyone")
     dispatcher = messages(Secret(receiver.url))
     dispatcher.send_new_alerts(
-        context, found(*names, text="Type `rotator rotate customers/x@everyone`.")
+        context, blocked_alerts(*names, text="Type `rotator rotate customers/x@everyone`.")
     )
     text = receiver.messages[0]["message"]
     assert "evil.example" not in text
@@ -159,12 +159,12 @@ def test_no_process_repeats_an_alert_until_it_has_resolved_and_recurred(
     context: Context, receiver: Receiver
 ) -> None:
     for step, count in (
-        (found("billing"), 1),
-        (found("billing"), 1),
+        (blocked_alerts("billing"), 1),
+        (blocked_alerts("billing"), 1),
         (well("billing", minutes=-5), 1),  # somebody who looked before that does not know it
-        (found("billing"), 1),
+        (blocked_alerts("billing"), 1),
         (well("billing", minutes=5), 1),
-        (found("billing", minutes=6), 2),
+        (blocked_alerts("billing", minutes=6), 2),
     ):
         messages(Secret(receiver.url)).send_new_alerts(context, step)
         assert len(receiver.messages) == count
@@ -206,17 +206,19 @@ def test_a_rejected_management_key_suppresses_per_target_failure_alerts() -> Non
 def test_no_alert_is_sent_twice_while_vault_is_unavailable(receiver: Receiver) -> None:
     harness = EngineHarness()
     dispatcher = messages(Secret(receiver.url))
-    dispatcher.send_new_alerts(harness.context, found("billing"))
+    dispatcher.send_new_alerts(harness.context, blocked_alerts("billing"))
     harness.faults.choose = lambda service, name, is_write: Kind.ERROR
     for _ in range(2):
-        dispatcher.send_new_alerts(harness.context, found("billing", "search"))
+        dispatcher.send_new_alerts(harness.context, blocked_alerts("billing", "search"))
     harness.faults.choose = lambda service, name, is_write: None
-    dispatcher.send_new_alerts(harness.context, found("billing", "search"))
+    dispatcher.send_new_alerts(harness.context, blocked_alerts("billing", "search"))
     assert [notification["message"] for notification in receiver.messages] == [
         f"billing: {BLOCKED}",
         f"search: {BLOCKED}",
     ]
-    messages(Secret(receiver.url)).send_new_alerts(harness.context, found("billing", "search"))
+    messages(Secret(receiver.url)).send_new_alerts(
+        harness.context, blocked_alerts("billing", "search")
+    )
     assert len(receiver.messages) == 2
 
 
@@ -228,7 +230,8 @@ def test_an_unwritable_audit_trail_is_notified_immediately(receiver: Receiver) -
     )
     for _ in range(2):
         dispatcher.send_new_alerts(harness.context, collect_audit_alerts(harness.context))
-    dispatcher.send_new_alerts(harness.context, found("billing"))  # that waits for no trail
+    # This alert does not wait for the audit trail.
+    dispatcher.send_new_alerts(harness.context, blocked_alerts("billing"))
     harness.faults.choose = lambda service, name, is_write: None
     for _ in range(3):
         dispatcher.send_new_alerts(harness.context, collect_audit_alerts(harness.context))
@@ -242,13 +245,13 @@ def test_a_process_that_cannot_read_the_sent_alerts_yet_delays_its_notification(
     receiver: Receiver,
 ) -> None:
     harness = EngineHarness()
-    messages(Secret(receiver.url)).send_new_alerts(harness.context, found("billing"))
+    messages(Secret(receiver.url)).send_new_alerts(harness.context, blocked_alerts("billing"))
     second = messages(Secret(receiver.url))
     harness.faults.choose = lambda service, name, is_write: Kind.ERROR
-    second.send_new_alerts(harness.context, found("billing", "search"))
+    second.send_new_alerts(harness.context, blocked_alerts("billing", "search"))
     assert len(receiver.messages) == 1
     harness.faults.choose = lambda service, name, is_write: None
-    second.send_new_alerts(harness.context, found("billing", "search"))
+    second.send_new_alerts(harness.context, blocked_alerts("billing", "search"))
     assert receiver.messages[1]["message"] == f"search: {BLOCKED}"
 
 
@@ -274,8 +277,10 @@ def test_a_notification_that_its_destination_rejects_does_not_block_the_next(
     receiver.longest = 400
     dispatcher = messages(Secret(receiver.url))
     for _ in range(4):  # the first ones may fail by chance
-        dispatcher.send_new_alerts(context, found("billing", text="What nobody takes. " * 50))
-    dispatcher.send_new_alerts(context, found("search"))
+        dispatcher.send_new_alerts(
+            context, blocked_alerts("billing", text="What nobody takes. " * 50)
+        )
+    dispatcher.send_new_alerts(context, blocked_alerts("search"))
     refused, after = receiver.messages
     assert refused["title"] == "rotator test: 1 new alert"
     assert "`rotator status`" in refused["message"]
@@ -306,7 +311,9 @@ def test_a_failing_destination_does_not_cause_resends_to_the_others(
     context: Context, receiver: Receiver, caplog: pytest.LogCaptureFixture, url: str, told: str
 ) -> None:
     for _ in range(2):
-        messages(Secret(url), Secret(receiver.url)).send_new_alerts(context, found("billing"))
+        messages(Secret(url), Secret(receiver.url)).send_new_alerts(
+            context, blocked_alerts("billing")
+        )
     assert len(receiver.messages) == 1
     assert told in caplog.text
     assert "secret-token" not in caplog.text
@@ -347,9 +354,9 @@ def test_a_temporarily_unreadable_destination_loses_no_notification(
         return receivers
 
     dispatcher = AlertDispatcher(Notifier(read), "test")
-    dispatcher.send_new_alerts(context, found("billing"))
+    dispatcher.send_new_alerts(context, blocked_alerts("billing"))
     receivers.append(Secret(receiver.url))
-    dispatcher.send_new_alerts(context, found("billing"))
+    dispatcher.send_new_alerts(context, blocked_alerts("billing"))
     assert receiver.messages[0]["message"] == f"billing: {BLOCKED}"
     assert "failed to send notification, will retry: notify: " in caplog.text
 
@@ -363,7 +370,7 @@ def test_many_alerts_are_summarized(context: Context, receiver: Receiver) -> Non
         context, {name: AlertSet(NOW, {"failing": f"{name} fails"}) for name in names}
     )
     assert "... and 480 more: run `rotator status`" in receiver.messages[0]["message"]
-    dispatcher.send_new_alerts(context, found(*names))
+    dispatcher.send_new_alerts(context, blocked_alerts(*names))
     assert receiver.messages[1]["title"] == "rotator test: 500 new alerts"
     assert receiver.messages[1]["message"].endswith(f"c10 and 497 more: {BLOCKED}")
 

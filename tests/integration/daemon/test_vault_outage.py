@@ -132,10 +132,10 @@ def test_one_secret_that_fails_stops_no_other_target(stand: Stand) -> None:
 
 def test_an_alert_is_identified_by_its_kind_and_not_by_its_text() -> None:
     """Also if the third release told it, which knew it by its text."""
-    first, two = "a, b and 11 more", "a, b and 12 more"
+    first, second = "a, b and 11 more", "a, b and 12 more"
     looks = [
         {"*customers": AlertSet(NOW, {"idle": summary}, {"idle": summary})}
-        for summary in (first, two)
+        for summary in (first, second)
     ]
     assert list(find_new_alerts({}, looks[0])) == [("*customers", first)]
     assert not list(find_new_alerts(mark_alerts_sent({}, looks[0], NOW), looks[1]))

@@ -46,7 +46,7 @@ def connected(address: Address) -> socket.socket:
     return socket.create_connection(address, timeout=60)
 
 
-def said(connection: socket.socket) -> bytes:
+def read_until_closed(connection: socket.socket) -> bytes:
     """Everything that comes until the other side ends; a reset is an end too."""
     parts = []
     try:
@@ -57,15 +57,15 @@ def said(connection: socket.socket) -> bytes:
     return b"".join(parts)
 
 
-def asked(server: Address, request: bytes) -> bytes:
+def send_request(server: Address, request: bytes) -> bytes:
     with connected(server) as connection:
         connection.sendall(request)
-        return said(connection)
+        return read_until_closed(connection)
 
 
 def test_a_request_gets_a_response_and_the_connection_is_closed() -> None:
     with serving() as server:
-        response = asked(server, b"GET /a%20b?c=d HTTP/1.1\r\nHost: x:1\r\n\r\n")
+        response = send_request(server, b"GET /a%20b?c=d HTTP/1.1\r\nHost: x:1\r\n\r\n")
     head, _, body = response.partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200 OK")
     assert b"connection: close" in head
@@ -75,14 +75,14 @@ def test_a_request_gets_a_response_and_the_connection_is_closed() -> None:
 
 def test_a_head_request_gets_a_response_without_a_body() -> None:
     with serving() as server:
-        response = asked(server, b"HEAD / HTTP/1.1\r\nHost: x\r\n\r\n")
+        response = send_request(server, b"HEAD / HTTP/1.1\r\nHost: x\r\n\r\n")
     assert response.endswith(b"\r\n\r\n")
     assert b"content-length: " in response
 
 
 def test_duplicate_host_headers_are_treated_as_no_host() -> None:
     with serving() as server:
-        response = asked(server, b"GET / HTTP/1.1\r\nHost: localhost\r\nHost: evil\r\n\r\n")
+        response = send_request(server, b"GET / HTTP/1.1\r\nHost: localhost\r\nHost: evil\r\n\r\n")
     assert b"localhost" not in response
 
 
@@ -96,30 +96,30 @@ def test_a_malformed_request_is_rejected_and_other_clients_are_served(request_by
         with connected(server) as connection:
             with suppress(OSError):
                 connection.sendall(request_bytes)
-            assert b"200 OK" not in said(connection)
-        assert b"200 OK" in asked(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+            assert b"200 OK" not in read_until_closed(connection)
+        assert b"200 OK" in send_request(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
 
 
 def test_a_silent_client_is_disconnected_at_the_timeout() -> None:
     with serving(longest=0.2) as server, connected(server) as silent:
-        assert said(silent) == b""
+        assert read_until_closed(silent) == b""
 
 
 def test_a_client_that_does_not_read_is_disconnected_at_the_timeout() -> None:
     with serving(longest=1.0) as server, connected(server) as slow:
         slow.sendall(b"GET /big HTTP/1.1\r\nHost: x\r\n\r\n")
-        assert b"200 OK" in asked(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert b"200 OK" in send_request(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         assert slow.recv(1, socket.MSG_PEEK)
         threading.Event().wait(1.2)
         slow.settimeout(30)
-        assert len(said(slow)) < MANY * len("GET /big  x\n")
+        assert len(read_until_closed(slow)) < MANY * len("GET /big  x\n")
 
 
 def test_idle_connections_do_not_lock_out_new_clients() -> None:
     with serving(longest=60.0, most=4) as server:
         idle = [connected(server) for _ in range(12)]
-        assert b"200 OK" in asked(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-        assert said(idle[0]) == b""
+        assert b"200 OK" in send_request(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert read_until_closed(idle[0]) == b""
         for connection in idle:
             connection.close()
 
@@ -127,8 +127,8 @@ def test_idle_connections_do_not_lock_out_new_clients() -> None:
 def test_a_stop_closes_what_is_open_and_the_port_can_be_taken_again() -> None:
     with serving() as server:
         idle = connected(server)
-        assert b"200 OK" in asked(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-    assert said(idle) == b""
+        assert b"200 OK" in send_request(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+    assert read_until_closed(idle) == b""
     idle.close()
     with serving(host=server[0], port=server[1]) as again:
         assert again == server

@@ -56,9 +56,8 @@ def test_the_sink_switches_to_the_fallback_once_and_both_chains_verify(
         emergency.trail.append(outcome())
         assert clock.elapsed == pytest.approx(3, abs=0.2)
         emergency.trail.append(intent("c2/disable"))
-    emergency.trail.append(
-        outcome("c2/disable")
-    )  # there is room again, and its intent is not in the file
+    # There is room again, and the intent of this outcome is not in the file.
+    emergency.trail.append(outcome("c2/disable"))
     assert clock.elapsed == pytest.approx(3, abs=0.2)
     assert len(emergency.told) == 1
     assert emergency.trail.head() == AuditHead(

@@ -43,7 +43,9 @@ DONE: dict[str, Any] = {"phase": Phase.OUTCOME, "result": Result.DONE}
 NEWER = "b1" * 32
 
 
-def told(*events: Event, books: Ledger | None = None, minutes: int = 0) -> list[HistoryEntry]:
+def history_entries(
+    *events: Event, books: Ledger | None = None, minutes: int = 0
+) -> list[HistoryEntry]:
     records = [json.loads(line) for line in lines_of(encode_trail(events, minutes=minutes))]
     return merge_related_entries(
         build_history_entries(records), {"billing-api": books} if books is not None else {}
@@ -51,7 +53,7 @@ def told(*events: Event, books: Ledger | None = None, minutes: int = 0) -> list[
 
 
 def sentences(*events: Event, books: Ledger | None = None) -> list[str]:
-    return [entry.sentence for entry in told(*events, books=books)]
+    return [entry.sentence for entry in history_entries(*events, books=books)]
 
 
 def rotation(
@@ -98,7 +100,7 @@ def test_withdrawing_a_key_is_not_reported_as_an_out_of_band_change() -> None:
 
 
 def test_a_whole_rotation_is_one_sentence_with_both_keys() -> None:
-    (first, second) = told(*rotation("a1", OLD, "first_key"), *rotation("a2"))
+    (first, second) = history_entries(*rotation("a1", OLD, "first_key"), *rotation("a2"))
     assert first.sentence == f"first key: {OLD[:12]}"
     assert second.sentence == f"replaced on schedule: {OLD[:12]} -> {NEW[:12]}"
     assert (second.key, second.old_key, second.reason) == (NEW, OLD, "every")
@@ -140,7 +142,7 @@ def test_a_disabled_key_has_its_last_use_from_the_ledger() -> None:
     used = START - timedelta(hours=5)
     stored_ledger = ledger(retiring=(retiring(OLD, last_used_at=used),))
     off = KeyDisable(op="b1/disable", target="billing-api", reason="drained", key_hash=OLD, **DONE)
-    (entry,) = told(off, books=stored_ledger)
+    (entry,) = history_entries(off, books=stored_ledger)
     assert (entry.sentence, entry.last_used_at) == (f"key {OLD[:12]} disabled", used)
     (late,) = sentences(replace(off, reason="deadline"))
     assert late == (
@@ -158,7 +160,7 @@ def test_a_command_entry_names_the_operator_and_the_command() -> None:
 
 def test_repeated_failures_are_one_entry_with_a_count_until_a_key_is_served() -> None:
     again = [failed(f"f{number}") for number in range(3)]
-    first, served, later = told(*again, *rotation("a1"), failed("f9"))
+    first, served, later = history_entries(*again, *rotation("a1"), failed("f9"))
     cause = "the key could not be replaced: openrouter: create key: HTTP 503"
     assert (first.sentence, first.times) == (cause, 3)
     assert first.at == START
@@ -193,15 +195,15 @@ def test_a_stale_read_or_a_lost_check_and_set_race_is_not_a_failure_entry() -> N
 def test_an_outcome_that_recovery_determined_later_is_included() -> None:
     unfinished = rotation("a1")[:7]  # it died after the intent to publish
 
-    def found(result: Result) -> StepSettled:
+    def step_settled(result: Result) -> StepSettled:
         about = {"target": "billing-api", "reason": "every", "key_hash": NEW}
         return StepSettled(phase=Phase.OUTCOME, op="a1/publish", result=result, **about)
 
     assert sentences(*unfinished) == [], "nobody knows yet"
-    assert sentences(*unfinished, found(Result.FOUND)) == [
+    assert sentences(*unfinished, step_settled(Result.FOUND)) == [
         f"replaced on schedule: now serves {NEW[:12]}"
     ]
-    (lost,) = sentences(*unfinished, found(Result.NOT_FOUND))
+    (lost,) = sentences(*unfinished, step_settled(Result.NOT_FOUND))
     assert lost == "the key could not be replaced: the process died or hung"
 
 
@@ -221,7 +223,7 @@ def test_repeated_attention_events_are_one_entry_that_explains_the_reason() -> N
         result=Result.FOUND,
         detail="A long sentence with what to type.",
     )
-    (entry,) = told(need, replace(need, op="e2/attention"))
+    (entry,) = history_entries(need, replace(need, op="e2/attention"))
     meaning = "An old key may still be in use after the drain deadline, so it stays enabled."
     assert entry.sentence == meaning
     assert entry.times == 2
@@ -237,15 +239,15 @@ def test_a_changed_limit_has_its_amount() -> None:
         include_byok_in_limit=False,
         **DONE,
     )
-    (entry,) = told(limit)
+    (entry,) = history_entries(limit)
     assert (entry.target, entry.sentence) == ("customers/acme", "limit changed to $12.50/month")
 
 
 def test_intents_and_bookkeeping_events_produce_no_entries() -> None:
     intents = [sample for sample in SAMPLES if sample.phase is Phase.INTENT]
-    assert told(*intents) == []
+    assert history_entries(*intents) == []
     names = {"resync", "process.reload", "audit.sealed"}
-    assert told(*(sample for sample in SAMPLES if sample.name in names)) == []
+    assert history_entries(*(sample for sample in SAMPLES if sample.name in names)) == []
 
 
 def test_daemon_start_and_stop_produce_entries() -> None:

@@ -34,7 +34,7 @@ def data(**other: Any) -> Reply:
     return send_response(200, {"data": key_json(**other)})
 
 
-def found(issuer: OpenRouterIssuer) -> IssuedKey:
+def get_existing_key(issuer: OpenRouterIssuer) -> IssuedKey:
     key = issuer.get(HASH)
     assert key is not None
     return key
@@ -76,8 +76,8 @@ def test_a_key_is_read_in_full(server: RawServer, issuer: OpenRouterIssuer) -> N
 
 def test_an_unlimited_key_has_known_limits(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(data(limit=None, limit_remaining=None, limit_reset=None))
-    assert found(issuer).limits_known
-    assert found(issuer).limit is None
+    assert get_existing_key(issuer).limits_known
+    assert get_existing_key(issuer).limit is None
 
 
 @pytest.mark.parametrize(
@@ -100,7 +100,7 @@ def test_limits_of_an_unknown_shape_are_not_known(
     server: RawServer, issuer: OpenRouterIssuer, odd: dict[str, Any]
 ) -> None:
     server.will(data(**odd))
-    assert not found(issuer).limits_known
+    assert not get_existing_key(issuer).limits_known
 
 
 def test_a_limit_that_is_left_out_is_not_unlimited(
@@ -109,7 +109,7 @@ def test_a_limit_that_is_left_out_is_not_unlimited(
     body = key_json()
     del body["limit"]
     server.will(send_response(200, {"data": body}))
-    assert not found(issuer).limits_known
+    assert not get_existing_key(issuer).limits_known
 
 
 def test_fields_of_an_unknown_shape_are_unknown(
@@ -126,7 +126,7 @@ def test_fields_of_an_unknown_shape_are_unknown(
             creator_user_id="",
         )
     )
-    key = found(issuer)
+    key = get_existing_key(issuer)
     assert (key.name, key.created_at, key.expires_at, key.last_used_at) == ("", None, None, None)
     assert (key.usage, key.workspace_id, key.creator_user_id) == (None, None, None)
 
@@ -145,7 +145,7 @@ def test_a_key_is_unused_only_if_the_response_says_so(
     server: RawServer, issuer: OpenRouterIssuer, fields: dict[str, Any], unused: bool
 ) -> None:
     server.will(data(**fields))
-    assert found(issuer).never_used is unused
+    assert get_existing_key(issuer).never_used is unused
 
 
 def test_a_response_without_last_used_at_does_not_mark_a_key_as_unused(
@@ -154,23 +154,23 @@ def test_a_response_without_last_used_at_does_not_mark_a_key_as_unused(
     body = key_json(usage=0, byok_usage=0)
     del body["last_used_at"]
     server.will(send_response(200, {"data": body}))
-    assert not found(issuer).never_used
+    assert not get_existing_key(issuer).never_used
 
 
 def test_a_time_without_a_zone_is_in_utc(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(data(last_used_at="2026-03-04T20:00:00", created_at="2026-03-04T20:00:00+02:00"))
-    assert found(issuer).last_used_at == datetime(2026, 3, 4, 20, tzinfo=UTC)
-    assert found(issuer).created_at == datetime(2026, 3, 4, 18, tzinfo=UTC)
+    assert get_existing_key(issuer).last_used_at == datetime(2026, 3, 4, 20, tzinfo=UTC)
+    assert get_existing_key(issuer).created_at == datetime(2026, 3, 4, 18, tzinfo=UTC)
 
 
 def test_a_hash_in_capitals_is_the_same_hash(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(data(hash=HASH.upper()))
-    assert found(issuer).hash == HASH
+    assert get_existing_key(issuer).hash == HASH
 
 
 def test_a_name_is_sanitized_and_truncated(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(data(name="rotator/\x1b[2J\u202eprod\n" + "x" * 1000))
-    name = found(issuer).name
+    name = get_existing_key(issuer).name
     assert name.startswith("rotator/\ufffd[2J\ufffdprod\ufffdxxx")
     assert len(name) == 256
 
@@ -180,7 +180,7 @@ def test_a_name_that_looks_like_a_key_is_left_whole(
 ) -> None:
     marker = f"rotator/prod/{'a' * 16}/sk-or-v1-billing-production-key/{'b' * 16}"
     server.will(data(name=marker))
-    assert found(issuer).name == marker
+    assert get_existing_key(issuer).name == marker
 
 
 def test_an_unexpected_field_is_logged_once_by_name_and_never_by_value(
@@ -263,7 +263,7 @@ def test_a_quick_retry_that_succeeds_is_no_failure(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(hang_up(), error(500), data())
-    assert found(issuer).hash == HASH
+    assert get_existing_key(issuer).hash == HASH
     assert len(server.calls) == 3
 
 
@@ -396,7 +396,7 @@ def test_a_call_after_close_raises_a_transient_error(
 
 def test_usage_that_overflows_is_unknown(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(data(usage=1.7e308, byok_usage=1.7e308))
-    assert found(issuer).usage is None
+    assert get_existing_key(issuer).usage is None
 
 
 @pytest.mark.parametrize(
@@ -407,7 +407,7 @@ def test_a_timestamp_outside_the_supported_range_is_unknown(
     server: RawServer, issuer: OpenRouterIssuer, instant: str
 ) -> None:
     server.will(data(created_at=instant, expires_at=instant, last_used_at=instant))
-    key = found(issuer)
+    key = get_existing_key(issuer)
     assert (key.created_at, key.expires_at, key.last_used_at) == (None, None, None)
 
 
