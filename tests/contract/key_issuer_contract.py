@@ -173,21 +173,21 @@ class KeyIssuerContract:
         assert first.name == second.name == name
 
     def test_a_key_looks_the_same_wherever_it_is_seen(self, bench: KeyIssuerBench) -> None:
-        made = make(bench).key
+        key = make(bench).key
         (in_list,) = bench.issuer.list_keys(None)
-        assert bench.issuer.get(made.hash) == in_list == made
+        assert bench.issuer.get(key.hash) == in_list == key
 
     def test_use_shows(self, bench: KeyIssuerBench) -> None:
-        made = make(bench).key
+        key = make(bench).key
         bench.advance(timedelta(hours=1))
-        bench.use(made.hash)
-        seen = bench.issuer.get(made.hash)
-        assert seen is not None
-        assert seen.last_used_at is not None
-        assert seen.last_used_at == bench.now
-        assert seen.usage is not None
-        assert made.usage is not None
-        assert seen.usage > made.usage
+        bench.use(key.hash)
+        fetched = bench.issuer.get(key.hash)
+        assert fetched is not None
+        assert fetched.last_used_at is not None
+        assert fetched.last_used_at == bench.now
+        assert fetched.usage is not None
+        assert key.usage is not None
+        assert fetched.usage > key.usage
 
     def test_a_key_that_never_was_is_absent(self, bench: KeyIssuerBench) -> None:
         assert bench.issuer.get(NOBODY) is None
@@ -206,8 +206,8 @@ class KeyIssuerContract:
         assert listed(bench, there) == {other}
 
     def test_a_key_of_any_workspace_is_found_by_its_hash(self, bench: KeyIssuerBench) -> None:
-        made = make(bench, bench.workspace()).key
-        assert bench.issuer.get(made.hash) == made
+        key = make(bench, bench.workspace()).key
+        assert bench.issuer.get(key.hash) == key
 
     def test_a_listing_of_an_unknown_workspace_is_refused_and_names_it(
         self, bench: KeyIssuerBench
@@ -224,12 +224,12 @@ class KeyIssuerContract:
             with pytest.raises(RejectedError) as caught:
                 call()
             assert caught.value.status == 400
-        made = make(bench, other).key.hash
-        assert listed(bench, other) == {made}
+        key_hash = make(bench, other).key.hash
+        assert listed(bench, other) == {key_hash}
 
     def test_all_workspaces_are_told_of(self, bench: KeyIssuerBench) -> None:
-        made = {bench.workspace() for _ in range(101)}
-        assert bench.issuer.list_workspaces().keys() >= made
+        workspaces = {bench.workspace() for _ in range(101)}
+        assert bench.issuer.list_workspaces().keys() >= workspaces
 
     def test_no_key_is_made_in_an_unknown_workspace(self, bench: KeyIssuerBench) -> None:
         with pytest.raises(RejectedError) as caught:
@@ -249,8 +249,8 @@ class KeyIssuerContract:
         assert listed(bench) == {disabled, expired}
 
     def test_a_long_listing_is_whole(self, bench: KeyIssuerBench) -> None:
-        made = {make(bench).key.hash for _ in range(205)}
-        assert listed(bench) == made
+        hashes = {make(bench).key.hash for _ in range(205)}
+        assert listed(bench) == hashes
 
     def test_a_listing_never_shows_the_management_key(self, bench: KeyIssuerBench) -> None:
         assert bench.issuer.whoami_management().is_management_key is True
@@ -270,17 +270,21 @@ class KeyIssuerContract:
         assert caught.value.status == 404
 
     def test_a_keys_limit_is_changed_and_lifted(self, bench: KeyIssuerBench) -> None:
-        made = make(bench).key
-        bench.use(made.hash)
+        issued_key = make(bench).key
+        bench.use(issued_key.hash)
         for limit in (
             KeyLimit(12.5, "monthly", include_byok=True),
             KeyLimit(0.0, None, include_byok=False),
             KeyLimit(None, None, include_byok=False),
         ):
-            key = bench.issuer.set_limit(made.hash, limit)
-            assert (key.hash, key.limit, key.limit_reset) == (made.hash, limit.amount, limit.reset)
+            key = bench.issuer.set_limit(issued_key.hash, limit)
+            assert (key.hash, key.limit, key.limit_reset) == (
+                issued_key.hash,
+                limit.amount,
+                limit.reset,
+            )
             assert key.include_byok_in_limit is limit.include_byok
-            assert bench.issuer.get(made.hash) == key
+            assert bench.issuer.get(issued_key.hash) == key
         with pytest.raises(RejectedError) as caught:
             bench.issuer.set_limit(NOBODY, KeyLimit(1.0, None, include_byok=False))
         assert caught.value.status == 404
@@ -292,8 +296,8 @@ class KeyIssuerContract:
         bench.issuer.attach(first, strict, 5.0)
         bench.issuer.attach(other, strict, 5.0)
         bench.issuer.attach(first, loose, 5.0)
-        found = bench.issuer.attached(AttachmentKind.GUARDRAIL, None, 5.0)
-        assert found == {first: {loose}, other: {strict}}
+        attachments = bench.issuer.attached(AttachmentKind.GUARDRAIL, None, 5.0)
+        assert attachments == {first: {loose}, other: {strict}}
         with pytest.raises(TransientError):
             bench.issuer.attach(NOBODY, strict, 5.0)
         bench.delete_by_hand(first)
@@ -302,7 +306,7 @@ class KeyIssuerContract:
         bench.issuer.detach(other, strict, None, 5.0)
         assert bench.issuer.attached(AttachmentKind.GUARDRAIL, None, 5.0) == {}
 
-    @pytest.mark.parametrize("kind", [each for each in AttachmentKind if each.is_allowlist])
+    @pytest.mark.parametrize("kind", [kind for kind in AttachmentKind if kind.is_allowlist])
     def test_a_list_takes_keys_and_keeps_its_last(
         self, bench: KeyIssuerBench, kind: AttachmentKind
     ) -> None:
@@ -315,9 +319,9 @@ class KeyIssuerContract:
             bench.issuer.attach(NOBODY, some, 5.0)
 
         def listed() -> set[str]:
-            found = bench.issuer.attached(kind, None, 5.0)
-            assert set().union(*found.values()) == {some}, "the other one is for all keys"
-            return set(found)
+            attachments = bench.issuer.attached(kind, None, 5.0)
+            assert set().union(*attachments.values()) == {some}, "the other one is for all keys"
+            return set(attachments)
 
         assert listed() == {first, second}
         bench.issuer.detach(first, some, None, 5.0)
@@ -332,14 +336,14 @@ class KeyIssuerContract:
     def test_without_the_right_nobody_knows_what_keys_are_attached_to(
         self, bench: KeyIssuerBench, kind: AttachmentKind
     ) -> None:
-        made = make(bench).key.hash
-        place = bench.place(kind, made)
+        key_hash = make(bench).key.hash
+        place = bench.place(kind, key_hash)
         bench.withhold(kind)
         with pytest.raises(RejectedError) as refused:
             bench.issuer.attached(kind, None, 5.0)
         assert refused.value.status == 403
         with pytest.raises(RejectedError):
-            bench.issuer.attach(made, place, 5.0)
+            bench.issuer.attach(key_hash, place, 5.0)
 
     def test_a_policy_replaces_the_other_of_its_type(self, bench: KeyIssuerBench) -> None:
         issuer, kind, key = bench.issuer, AttachmentKind.BUDGET_POLICY, make(bench).key
@@ -375,9 +379,9 @@ class KeyIssuerContract:
         first, second = make(bench).key.hash, make(bench).key.hash
         bench.disable_by_hand(first)
         bench.delete_by_hand(second)
-        seen = bench.issuer.get(first)
-        assert seen is not None
-        assert seen.disabled is True
+        fetched = bench.issuer.get(first)
+        assert fetched is not None
+        assert fetched.disabled is True
         assert bench.issuer.get(second) is None
         assert listed(bench) == {first}
 
@@ -460,37 +464,37 @@ class KeyIssuerContract:
         assert (bench.creates(), listed(bench)) == (1, set())
 
     def test_a_limited_change_changes_nothing(self, bench: KeyIssuerBench) -> None:
-        made = make(bench).key
+        key = make(bench).key
         for change in (
-            lambda: bench.issuer.set_disabled(made.hash, True),
-            lambda: bench.issuer.set_limit(made.hash, KeyLimit(1.0, None, include_byok=False)),
-            lambda: bench.issuer.delete(made.hash),
+            lambda: bench.issuer.set_disabled(key.hash, True),
+            lambda: bench.issuer.set_limit(key.hash, KeyLimit(1.0, None, include_byok=False)),
+            lambda: bench.issuer.delete(key.hash),
         ):
             bench.limit_next_write(7)
             with pytest.raises(TransientError) as caught:
                 change()
             assert (caught.value.retry_after, caught.value.pauses_writes) == (7.0, True)
-        assert bench.issuer.get(made.hash) == made
+        assert bench.issuer.get(key.hash) == key
 
     def test_a_change_whose_answer_is_lost_is_settled(self, bench: KeyIssuerBench) -> None:
-        made = make(bench).key
+        key = make(bench).key
         bench.lose_next_answer()
-        assert bench.issuer.set_disabled(made.hash, True).disabled is True
+        assert bench.issuer.set_disabled(key.hash, True).disabled is True
         bench.lose_next_answer()
-        bench.issuer.delete(made.hash)
-        assert bench.issuer.get(made.hash) is None
+        bench.issuer.delete(key.hash)
+        assert bench.issuer.get(key.hash) is None
 
     def test_a_change_is_unknown_where_the_read_that_settles_it_is_lost_too(
         self, bench: KeyIssuerBench
     ) -> None:
-        made = make(bench).key
+        key = make(bench).key
         bench.lose_answers()
         with pytest.raises(OutcomeUnknownError):
-            bench.issuer.set_disabled(made.hash, True)
+            bench.issuer.set_disabled(key.hash, True)
         with pytest.raises(OutcomeUnknownError):
-            bench.issuer.delete(made.hash)
+            bench.issuer.delete(key.hash)
         bench.mend()
-        assert bench.issuer.get(made.hash) is None
+        assert bench.issuer.get(key.hash) is None
 
     def test_a_read_that_fails_is_transient(self, bench: KeyIssuerBench) -> None:
         minted = make(bench)

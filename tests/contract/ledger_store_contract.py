@@ -76,8 +76,8 @@ class LedgerStoreContract:
     def test_a_folder_names_its_documents_and_folders(self, bench: LedgerBench) -> None:
         name = bench.name()
         folder, slash, last = name.rpartition("/")
-        for each in (name, f"{name}/inside"):
-            bench.store.write(each, DOCUMENT, cas=0)
+        for ledger_name in (name, f"{name}/inside"):
+            bench.store.write(ledger_name, DOCUMENT, cas=0)
         assert {last, f"{last}/"} <= {*bench.store.names(folder + slash)}
         assert bench.store.names(f"{name}/") == ("inside",)
         assert bench.store.names(f"{name}/nothing/") == ()

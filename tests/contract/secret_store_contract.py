@@ -231,10 +231,12 @@ class VaultSecretStoreContract(SecretStoreContract):
         bench.shorten(path)
         assert bench.store.metadata(path).version == 0
         written = bench.store.write(path, SecretFields({"a": "1"}), cas=0)
-        seen = bench.store.metadata(path)
-        assert seen.live
-        assert seen.deletion_time is not None
-        assert written.deletion_time == seen.deletion_time == bench.store.read(path).deletion_time
+        current = bench.store.metadata(path)
+        assert current.live
+        assert current.deletion_time is not None
+        assert (
+            written.deletion_time == current.deletion_time == bench.store.read(path).deletion_time
+        )
         bench.outlive(path)
         read, metadata = bench.store.read(path), bench.store.metadata(path)
         assert (read.version, read.created_time, read.fields) == (1, written.created_time, None)
@@ -246,9 +248,9 @@ class VaultSecretStoreContract(SecretStoreContract):
     ) -> None:
         path = bench.path()
         bench.damage(path)
-        for look in (bench.store.read, bench.store.metadata):
+        for read in (bench.store.read, bench.store.metadata):
             with pytest.raises(TransientError) as caught:
-                look(path)
+                read(path)
             assert caught.value.status == 500
         with pytest.raises(OutcomeUnknownError):
             bench.store.write(path, SecretFields({"a": "1"}), cas=0)

@@ -32,10 +32,10 @@ class FakeBench:
         self.clock.advance(span)
 
     def workspace(self) -> str:
-        made = str(uuid.uuid4())
+        workspace_id = str(uuid.uuid4())
         assert self.account.workspaces is not None
-        self.account.workspaces.add(made)
-        return made
+        self.account.workspaces.add(workspace_id)
+        return workspace_id
 
     def place(self, kind: AttachmentKind, *hashes: str) -> Attachment:
         place = Attachment(kind, str(uuid.uuid4()))
@@ -83,7 +83,7 @@ class FakeBench:
         self.faults.choose = lambda *_: Kind.UNSETTLED
 
     def fail_reads(self) -> None:
-        self.faults.choose = lambda _service, _name, acts: None if acts else Kind.ERROR
+        self.faults.choose = lambda _service, _name, is_write: None if is_write else Kind.ERROR
 
     def mend(self) -> None:
         self.faults.choose = lambda *_: None

@@ -136,19 +136,19 @@ class TestTheAdapterOnTheSandbox(KeyIssuerContract):
     def test_guardrails_are_read_to_the_last_page(self, bench: SandboxBench) -> None:
         """Deleted keys are left out of a page that is cut before."""
         account, key = bench.sandbox.account, f"Bearer {bench.sandbox.management_key}"
-        made = [account.create_key(key, {"name": "x"})["data"]["hash"] for _ in range(250)]
-        guardrail = Attachment(AttachmentKind.GUARDRAIL, account.add_guardrail(*made))
-        for each in made[:150]:
-            account.set_deleted(each)
-        found = bench.issuer.attached(AttachmentKind.GUARDRAIL, None, 5.0)
-        assert found == {each: {guardrail} for each in made[150:]}
+        hashes = [account.create_key(key, {"name": "x"})["data"]["hash"] for _ in range(250)]
+        guardrail = Attachment(AttachmentKind.GUARDRAIL, account.add_guardrail(*hashes))
+        for key_hash in hashes[:150]:
+            account.set_deleted(key_hash)
+        attachments = bench.issuer.attached(AttachmentKind.GUARDRAIL, None, 5.0)
+        assert attachments == {candidate_hash: {guardrail} for candidate_hash in hashes[150:]}
 
     def test_a_full_list_says_so(self, bench: SandboxBench) -> None:
         account, key = bench.sandbox.account, f"Bearer {bench.sandbox.management_key}"
-        made = [account.create_key(key, {"name": "x"})["data"]["hash"] for _ in range(101)]
-        place = bench.place(AttachmentKind.PROVIDER_KEY, *made[:100])
+        hashes = [account.create_key(key, {"name": "x"})["data"]["hash"] for _ in range(101)]
+        place = bench.place(AttachmentKind.PROVIDER_KEY, *hashes[:100])
         with pytest.raises(RejectedError, match="100 keys"):
-            bench.issuer.attach(made[100], place, 5.0)
-        account.set_deleted(made[0])
-        bench.issuer.attach(made[100], place, 5.0)
-        assert set(account.listed_in("/byok", place.id) or ()) == set(made[1:])
+            bench.issuer.attach(hashes[100], place, 5.0)
+        account.set_deleted(hashes[0])
+        bench.issuer.attach(hashes[100], place, 5.0)
+        assert set(account.listed_in("/byok", place.id) or ()) == set(hashes[1:])

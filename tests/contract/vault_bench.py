@@ -73,14 +73,14 @@ class _Passing(BaseHTTPRequestHandler):
         )
         headers = {n: v for n, v in self.headers.items() if n.lower() not in {"host", "connection"}}
         upstream.request(self.command, self.path, body, headers)
-        answer = upstream.getresponse()
-        data = answer.read()
+        response = upstream.getresponse()
+        data = response.read()
         upstream.close()
         if is_write and lose == "answer":
             self.close_connection = True
             return
-        self.send_response_only(answer.status)
-        for name, value in answer.getheaders():
+        self.send_response_only(response.status)
+        for name, value in response.getheaders():
             if name.lower() not in {"content-length", "transfer-encoding", "connection"}:
                 self.send_header(name, value)
         self.send_header("Content-Length", str(len(data)))
@@ -96,9 +96,9 @@ class _Passing(BaseHTTPRequestHandler):
 class VaultSecretBench:
     """`SecretBench` on a Vault."""
 
-    def __init__(self, client: VaultClient, hands: hvac.Client, relay: Relay) -> None:
+    def __init__(self, client: VaultClient, hvac_client: hvac.Client, relay: Relay) -> None:
         self.store = VaultSecretStore(client)
-        self._hands = hands.secrets.kv.v2
+        self._hands = hvac_client.secrets.kv.v2
         self._relay = relay
 
     def path(self) -> str:
@@ -137,9 +137,9 @@ class VaultSecretBench:
 class VaultLedgerBench:
     """`LedgerBench` on a Vault."""
 
-    def __init__(self, client: VaultClient, hands: hvac.Client, relay: Relay) -> None:
+    def __init__(self, client: VaultClient, hvac_client: hvac.Client, relay: Relay) -> None:
         self.store = VaultLedgerStore(client, STATE)
-        self._secrets = VaultSecretBench(client, hands, relay)
+        self._secrets = VaultSecretBench(client, hvac_client, relay)
         self.lose_next_answer = self._secrets.lose_next_answer
         self.lose_next_request = self._secrets.lose_next_request
 
@@ -166,11 +166,11 @@ def relayed(address: str, token: str) -> Iterator[tuple[VaultClient, hvac.Client
         client = VaultClient(
             VaultSettings(relay.address), TokenLogin(lambda: Secret(token)), SleeplessClock()
         )
-        hands = hvac.Client(url=address, token=token)
+        hvac_client = hvac.Client(url=address, token=token)
         try:
-            yield client, hands, relay
+            yield client, hvac_client, relay
         finally:
             client.close()
-            hands.adapter.close()
+            hvac_client.adapter.close()
             relay.shutdown()
             serving.join()

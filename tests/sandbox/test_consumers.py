@@ -20,9 +20,9 @@ PATIENCE = 30.0
 def serve_new_key(sandbox: Sandbox, target: ConsumerTarget = TARGET) -> str:
     """Mint a key, put it into the target's secret, and return its hash."""
     authorization = f"Bearer {sandbox.management_key}"
-    made = sandbox.account.create_key(authorization, {"name": target.name})
-    sandbox.vault.write(target.path, {target.field: made["key"]})
-    hash_: str = made["data"]["hash"]
+    created = sandbox.account.create_key(authorization, {"name": target.name})
+    sandbox.vault.write(target.path, {target.field: created["key"]})
+    hash_: str = created["data"]["hash"]
     return hash_
 
 
@@ -46,10 +46,10 @@ def fleet(
     )
 
 
-def wait_for(running: ConsumerFleet, seen: Callable[[Report], bool]) -> Report:
+def wait_for(running: ConsumerFleet, condition: Callable[[Report], bool]) -> Report:
     """Return the first report in which it is seen."""
     end = time.monotonic() + PATIENCE
-    while not seen(report := running.report()):
+    while not condition(report := running.report()):
         assert time.monotonic() < end, report
         time.sleep(0.01)
     return report

@@ -113,8 +113,8 @@ def test_the_crash_and_the_recovery_are_called_out(
     processes.append(process)
     output, _ = process.communicate(timeout=PATIENCE)
     assert process.returncode == 0, output
-    story = r"CRASH: .* created key (\w+) .* deleted \1 .*RECOVERY: .* key \1 .* and recovered"
-    assert re.search(story, " ".join(output.split()))
+    pattern = r"CRASH: .* created key (\w+) .* deleted \1 .*RECOVERY: .* key \1 .* and recovered"
+    assert re.search(pattern, " ".join(output.split()))
     assert max(map(len, output.splitlines())) <= 80
 
 
@@ -145,8 +145,8 @@ def ask(method: str, url: str, headers: dict[str, str], body: object = None) -> 
     """The answer of one of the sandbox's APIs."""
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(url, data, headers, method=method)
-    with urllib.request.urlopen(request, timeout=60) as answer:
-        return json.loads(answer.read())
+    with urllib.request.urlopen(request, timeout=60) as response:
+        return json.loads(response.read())
 
 
 def wait_for(path: Path, text: str) -> None:
@@ -242,7 +242,7 @@ def test_a_key_that_is_neither_served_nor_in_a_ledger_is_an_orphan(
     lost = idle.account.create_key(authorization, {"name": "of nobody"})["data"]["hash"]
     verdict = judged(idle, tmp_path)
     assert verdict.orphans == 1
-    assert any(each.startswith(lost[:8]) for each in verdict.problems)
+    assert any(problem.startswith(lost[:8]) for problem in verdict.problems)
 
 
 def test_an_audit_trail_with_a_changed_line_is_not_intact(idle: Sandbox, tmp_path: Path) -> None:
@@ -259,11 +259,11 @@ def test_a_lost_key_that_was_deleted_is_not_reported_as_left_over(
     trail = AuditFollower(audit)
     judged(idle, tmp_path)  # writes the audit trail
     assert any(
-        "has not been deleted" in each
-        for each in check_outcome(idle, audit, trail, Report(), lost).problems
+        "has not been deleted" in problem
+        for problem in check_outcome(idle, audit, trail, Report(), lost).problems
     )
     trail.deleted["evals"].add(lost)
     assert not any(
-        "has not been deleted" in each
-        for each in check_outcome(idle, audit, trail, Report(), lost).problems
+        "has not been deleted" in problem
+        for problem in check_outcome(idle, audit, trail, Report(), lost).problems
     )

@@ -43,9 +43,9 @@ class Wire:
 
     def read_answer(self) -> tuple[int, dict[str, str], bytes]:
         """Return status, headers and the whole body of one answer."""
-        answer = http.client.HTTPResponse(self.socket)
-        answer.begin()
-        return answer.status, {k.lower(): v for k, v in answer.getheaders()}, answer.read()
+        response = http.client.HTTPResponse(self.socket)
+        response.begin()
+        return response.status, {k.lower(): v for k, v in response.getheaders()}, response.read()
 
 
 @pytest.fixture
@@ -218,9 +218,9 @@ def test_faults_also_apply_to_the_vault_api(sandbox: Sandbox) -> None:
     connection = http.client.HTTPConnection(address.hostname or "", address.port, timeout=60)
     body = json.dumps({"data": {"x": "1"}})
     connection.request("POST", "/v1/secret/data/a", body, {"X-Vault-Token": sandbox.vault_token})
-    answer = connection.getresponse()
+    response = connection.getresponse()
 
-    assert (answer.status, json.loads(answer.read())) == (500, {"errors": ["injected fault"]})
+    assert (response.status, json.loads(response.read())) == (500, {"errors": ["injected fault"]})
     assert sandbox.vault.read("a")["data"] == {"x": "1"}
     connection.close()
 

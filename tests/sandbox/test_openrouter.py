@@ -189,7 +189,7 @@ def test_the_first_exhausted_budget_rejects_calls_and_get_key_names_it(
 
     def budgets() -> tuple[list[tuple[str, float]], str]:
         own = account.current_key(authorization)["data"]
-        left = [(each["scope"], each["remaining_usd"]) for each in own["budgets"]]
+        left = [(budget["scope"], budget["remaining_usd"]) for budget in own["budgets"]]
         return left, own["effective_budget"]["scope"]
 
     assert budgets() == ([("api_key", 7), ("workspace", 1), ("key_limit", 8)], "workspace")

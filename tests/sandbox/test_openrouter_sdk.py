@@ -20,7 +20,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:.*DEPRECATED:DeprecationWarning"
 
 
 def test_the_sdk_creates_reads_changes_and_deletes_a_key(sdk: OpenRouter) -> None:
-    made = sdk.api_keys.create(
+    created = sdk.api_keys.create(
         name="billing",
         limit=10,
         limit_reset="monthly",
@@ -28,17 +28,17 @@ def test_the_sdk_creates_reads_changes_and_deletes_a_key(sdk: OpenRouter) -> Non
         expires_at=datetime(2027, 1, 1, tzinfo=UTC),
         creator_user_id="user_1",
     )
-    hash_ = made.data.hash
-    seen = sdk.api_keys.get(hash=hash_).data
+    hash_ = created.data.hash
+    fetched = sdk.api_keys.get(hash=hash_).data
     changed = sdk.api_keys.update(hash=hash_, disabled=True, limit=None).data
 
-    assert (seen.name, seen.limit, seen.limit_reset, seen.creator_user_id) == (
+    assert (fetched.name, fetched.limit, fetched.limit_reset, fetched.creator_user_id) == (
         "billing",
         10,
         "monthly",
         "user_1",
     )
-    assert seen.expires_at == datetime(2027, 1, 1, tzinfo=UTC)
+    assert fetched.expires_at == datetime(2027, 1, 1, tzinfo=UTC)
     assert (changed.disabled, changed.limit) == (True, None)
     assert sdk.api_keys.delete(hash=hash_).DELETED is True
     with pytest.raises(errors.NotFoundResponseError):
@@ -62,22 +62,22 @@ def test_the_sdk_lists_and_pages(sdk: OpenRouter, sandbox: Sandbox) -> None:
 
 
 def test_the_sdk_sees_its_own_key_and_the_credits(sdk: OpenRouter, sandbox: Sandbox) -> None:
-    made = sdk.api_keys.create(name="mine", limit=3)
-    with client(sandbox, made.key) as inference:
+    created = sdk.api_keys.create(name="mine", limit=3)
+    with client(sandbox, created.key) as inference:
         own = inference.api_keys.get_current_key_metadata().data
         with pytest.raises(errors.ForbiddenResponseError):
             inference.credits.get_credits()
 
-    assert (own.label, own.limit_remaining, own.is_management_key) == (made.data.label, 3, False)
+    assert (own.label, own.limit_remaining, own.is_management_key) == (created.data.label, 3, False)
     assert sdk.api_keys.get_current_key_metadata().data.is_management_key is True
     assert sdk.credits.get_credits().data.total_usage == 0
 
 
 def test_the_sdk_reads_which_budget_blocks_a_key(sdk: OpenRouter, sandbox: Sandbox) -> None:
-    made = sdk.api_keys.create(name="mine", limit=3, external={"user": "u1"})
-    sandbox.account.budgets.append(Budget("workspace", made.data.workspace_id, 2, "daily"))
-    sandbox.account.spend(made.data.hash, 2)
-    with client(sandbox, made.key) as inference:
+    created = sdk.api_keys.create(name="mine", limit=3, external={"user": "u1"})
+    sandbox.account.budgets.append(Budget("workspace", created.data.workspace_id, 2, "daily"))
+    sandbox.account.spend(created.data.hash, 2)
+    with client(sandbox, created.key) as inference:
         budget = inference.api_keys.get_current_key_metadata().data.effective_budget
         with pytest.raises(errors.ForbiddenResponseError, match="budget limit exceeded"):
             inference.chat.send(model="x", messages=[{"role": "user", "content": "ping"}])
@@ -85,7 +85,7 @@ def test_the_sdk_reads_which_budget_blocks_a_key(sdk: OpenRouter, sandbox: Sandb
     assert budget is not None
     assert (budget.scope, budget.remaining_usd) == ("workspace", 0)
     assert budget.resets_at == datetime(2026, 3, 5, tzinfo=UTC)
-    assert made.data.external_user == "u1"
+    assert created.data.external_user == "u1"
 
 
 def test_the_sdk_moves_keys_between_guardrails(sdk: OpenRouter, sandbox: Sandbox) -> None:
@@ -95,21 +95,21 @@ def test_the_sdk_moves_keys_between_guardrails(sdk: OpenRouter, sandbox: Sandbox
     sdk.api_keys.delete(hash=keys[0])
 
     def pages(limit: int) -> list[list[str]]:
-        found, answer = [], sdk.guardrails.list_key_assignments(limit=limit)
-        assert answer is not None
-        assert answer.result.total_count == 3, "also those of deleted keys"
+        assignments, response = [], sdk.guardrails.list_key_assignments(limit=limit)
+        assert response is not None
+        assert response.result.total_count == 3, "also those of deleted keys"
         for offset in range(0, 3, limit):
             page = sdk.guardrails.list_key_assignments(limit=limit, offset=offset)
             assert page is not None
-            found.append([each.key_hash for each in page.result.data])
-        return found
+            assignments.append([assignment.key_hash for assignment in page.result.data])
+        return assignments
 
     assert moved.assigned_count == 1, "an unknown key is passed over"
     assert pages(1) == [[], [keys[1]], [keys[2]]], "a page may be short before the end"
     assert sandbox.account.guardrail_of(keys[1]) == strict
     listed = sdk.guardrails.list()
     assert listed is not None
-    assert {each.id for each in listed.result.data} == {strict, loose}
+    assert {guardrail.id for guardrail in listed.result.data} == {strict, loose}
     assert sdk.guardrails.bulk_unassign_keys(id=strict, key_hashes=keys).unassigned_count == 1
     sandbox.account.withheld.add("/guardrails")
     with pytest.raises(errors.ForbiddenResponseError, match="no permission"):
@@ -124,8 +124,8 @@ def test_the_sdk_reads_and_changes_allowlists(sdk: OpenRouter, sandbox: Sandbox)
     keys, places = sdk.byok.list(), sdk.observability.list()
     assert keys is not None
     assert places is not None
-    assert [each.allowed_api_key_hashes for each in keys.result.data] == [[first]]
-    assert [each.model_dump()["api_key_hashes"] for each in places.result.data] == [None]
+    assert [entry.allowed_api_key_hashes for entry in keys.result.data] == [[first]]
+    assert [entry.model_dump()["api_key_hashes"] for entry in places.result.data] == [None]
 
     sdk.byok.update(id=provider_key, allowed_api_key_hashes=[first, second])
     sdk.observability.update(id=destination, api_key_hashes=[second])
@@ -141,14 +141,14 @@ def test_the_sdk_reads_and_changes_allowlists(sdk: OpenRouter, sandbox: Sandbox)
 
 
 def test_the_sdk_completes_a_chat_with_a_minted_key(sdk: OpenRouter, sandbox: Sandbox) -> None:
-    made = sdk.api_keys.create(name="chat")
-    with client(sandbox, made.key) as inference:
-        answer = inference.chat.send(
+    created = sdk.api_keys.create(name="chat")
+    with client(sandbox, created.key) as inference:
+        response = inference.chat.send(
             model="sandbox/echo", messages=[{"role": "user", "content": "ping"}]
         )
 
-    assert answer.choices[0].message.content == "This is the sandbox."
-    assert sdk.api_keys.get(hash=made.data.hash).data.usage > 0
+    assert response.choices[0].message.content == "This is the sandbox."
+    assert sdk.api_keys.get(hash=created.data.hash).data.usage > 0
 
 
 def test_the_sdk_raises_its_typed_errors(sdk: OpenRouter, sandbox: Sandbox) -> None:
@@ -307,12 +307,12 @@ def test_every_response_matches_the_openapi_document(
         "creator_user_id": "user_1",
         "include_byok_in_limit": True,
     }
-    made = call("POST", "/keys", everything)
-    one = f"/keys/{made['data']['hash']}"
-    published.sandbox.account.spend(made["data"]["hash"], 0.25, byok=0.5)
+    created = call("POST", "/keys", everything)
+    key_path = f"/keys/{created['data']['hash']}"
+    published.sandbox.account.spend(created["data"]["hash"], 0.25, byok=0.5)
     clock.advance(hours=1)
-    call("GET", one)
-    call("PATCH", one, {"name": "b", "disabled": True, "limit": None, "limit_reset": None})
+    call("GET", key_path)
+    call("PATCH", key_path, {"name": "b", "disabled": True, "limit": None, "limit_reset": None})
     call("GET", "/keys", query="?include_disabled=true&include_expired=true&offset=0")
     call("GET", "/key")
     call("GET", "/key", key=call("POST", "/keys", {"name": "bare"})["key"])
@@ -320,27 +320,27 @@ def test_every_response_matches_the_openapi_document(
     call("GET", "/credits", key=call("POST", "/keys", {"name": "bare"})["key"])
     call("GET", "/workspaces", query="?limit=1")
     for path, field in ALLOWLIST_FIELDS.items():
-        listed = published.sandbox.account.add_list(path, made["data"]["hash"])
+        listed = published.sandbox.account.add_list(path, created["data"]["hash"])
         call("GET", path)
         call("PATCH", f"{path}/{listed}", {field: None})
         call("PATCH", f"{path}/{listed}", {field: []})
         call("GET", f"{path}/unknown")
     call("POST", "/keys", {"name": ""})
-    call("PATCH", one, {})
+    call("PATCH", key_path, {})
     call("GET", "/keys", query="?offset=-1")
     call("GET", "/keys", query="?workspace_id=default")
-    call("DELETE", one)
+    call("DELETE", key_path)
     for method in ("GET", "PATCH", "DELETE"):
-        call(method, one, {"name": "x"} if method == "PATCH" else None)
-        call(method, one, {"name": "x"} if method == "PATCH" else None, key=None)
+        call(method, key_path, {"name": "x"} if method == "PATCH" else None)
+        call(method, key_path, {"name": "x"} if method == "PATCH" else None, key=None)
     call("GET", "/keys", key=None)
     call("GET", "/key", key="sk-or-v1-unknown")
     call("POST", "/keys", {"name": "x"}, key=None)
     published.sandbox.account.changes_per_day = 0
-    for method, path in (("POST", "/keys"), ("PATCH", one), ("DELETE", one)):
+    for method, path in (("POST", "/keys"), ("PATCH", key_path), ("DELETE", key_path)):
         call(method, path, {"name": "x"})
 
-    judged = {(method, template, status) for method, template, status in published.validated}
+    checked = {(method, template, status) for method, template, status in published.validated}
     for method, template in (("GET", "/keys"), ("GET", "/keys/{hash}"), ("DELETE", "/keys/{hash}")):
-        assert {(method, template, 200), (method, template, 401)} <= judged
-    assert {status for *_, status in judged} == {200, 201, 400, 401, 403, 404, 429}
+        assert {(method, template, 200), (method, template, 401)} <= checked
+    assert {status for *_, status in checked} == {200, 201, 400, 401, 403, 404, 429}

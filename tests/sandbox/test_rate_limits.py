@@ -31,12 +31,14 @@ def call(
     headers = {"Authorization": f"Bearer {key or sandbox.management_key}"}
     payload = None if body is None else json.dumps(body)
     connection.request(method, url.path + path, payload, headers)
-    answer = connection.getresponse()
-    answer.read()
+    response = connection.getresponse()
+    response.read()
     connection.close()
-    told = {name.lower(): value for name, value in answer.getheaders()}
-    return answer.status, {
-        name: value for name, value in told.items() if name.startswith(("x-ratelimit", "retry"))
+    response_headers = {name.lower(): value for name, value in response.getheaders()}
+    return response.status, {
+        name: value
+        for name, value in response_headers.items()
+        if name.startswith(("x-ratelimit", "retry"))
     }
 
 
@@ -53,12 +55,12 @@ def test_all_key_writes_share_one_quota_until_midnight_utc_even_if_they_are_reje
     assert call(sandbox, "DELETE", NOBODY)[0] == 404
 
     midnight = "1772668800000"  # 5 March 2026, in milliseconds
-    told = {
+    expected_headers = {
         "x-ratelimit-limit": "4",
         "x-ratelimit-remaining": "0",
         "x-ratelimit-reset": midnight,
     }
-    assert call(sandbox, "POST", "/keys", {"name": "x"}) == (429, told)
+    assert call(sandbox, "POST", "/keys", {"name": "x"}) == (429, expected_headers)
     assert call(sandbox, "GET", "/keys")[0] == 200
     clock.advance(hours=12)
     assert call(sandbox, "POST", "/keys", {"name": "x"})[0] == 201

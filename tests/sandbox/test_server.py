@@ -19,10 +19,10 @@ def call(url: str, method: str, path: str, body: Any = None) -> tuple[int, Any]:
     address = urlsplit(url)
     connection = http.client.HTTPConnection(address.hostname or "", address.port, timeout=60)
     connection.request(method, path, None if body is None else json.dumps(body))
-    answer = connection.getresponse()
-    value = json.loads(answer.read())
+    response = connection.getresponse()
+    value = json.loads(response.read())
     connection.close()
-    return answer.status, value
+    return response.status, value
 
 
 def test_the_requested_ports_are_used_and_are_free_again_after_the_stop() -> None:
@@ -62,8 +62,8 @@ def test_other_processes_set_faults_and_see_every_key(sandbox: Sandbox) -> None:
 def test_each_service_may_have_a_clock_of_its_own(sandbox: Sandbox, clock: ManualClock) -> None:
     sandbox.account.now = lambda: clock() - timedelta(hours=2)
     sandbox.vault.now = lambda: clock() + timedelta(hours=3)
-    made = sandbox.account.create_key(f"Bearer {sandbox.management_key}", {"name": "x"})
-    assert made["data"]["created_at"].startswith("2026-03-04T10:00:00")
+    created = sandbox.account.create_key(f"Bearer {sandbox.management_key}", {"name": "x"})
+    assert created["data"]["created_at"].startswith("2026-03-04T10:00:00")
     assert sandbox.vault.write("a", {})["created_time"].startswith("2026-03-04T15:00:00")
     for url, hour in ((sandbox.openrouter_url, 10), (sandbox.vault_url, 15)):
         connection = http.client.HTTPConnection(urlsplit(url).netloc, timeout=60)

@@ -130,11 +130,11 @@ def call(
     if method == "PATCH":
         headers["Content-Type"] = "application/merge-patch+json"
     connection.request(method, f"/v1/{path}", None if body is None else json.dumps(body), headers)
-    answer = connection.getresponse()
-    raw = answer.read()
+    response = connection.getresponse()
+    raw = response.read()
     connection.close()
-    told = {name.lower(): value for name, value in answer.getheaders()}
-    return answer.status, json.loads(raw) if raw else None, told
+    response_headers = {name.lower(): value for name, value in response.getheaders()}
+    return response.status, json.loads(raw) if raw else None, response_headers
 
 
 def differences(ours: Any, real: Any, place: str = "") -> list[str]:
@@ -177,14 +177,14 @@ class Pair:
 
     def compare(self, steps: list[Step], tokens: tuple[str | None, str | None]) -> None:
         """Send each step to both; fail if the answers differ."""
-        found = {}
+        mismatches = {}
         for number, (method, path, body) in enumerate(steps):
             ours = call(self.sandbox.vault_url, tokens[0], method, path, body)
             real = call(self.real.address, tokens[1], method, path, body)
             problems = differences(ours[1], real[1])
             if ours[0] != real[0] or problems:
-                found[number, method, path] = (ours[0], real[0], problems)
-        assert found == {}
+                mismatches[number, method, path] = (ours[0], real[0], problems)
+        assert mismatches == {}
 
 
 @pytest.fixture
@@ -197,9 +197,9 @@ def pair(sandbox: Sandbox) -> Iterator[Pair]:
 
 def test_the_simulated_vault_responds_as_the_real_one_does(pair: Pair) -> None:
     def prepare(method: str, path: str, body: Any = None) -> Any:
-        status, answer, _ = call(pair.real.address, pair.real.root_token, method, path, body)
-        assert status in {200, 204}, (path, answer)
-        return answer
+        status, response, _ = call(pair.real.address, pair.real.root_token, method, path, body)
+        assert status in {200, 204}, (path, response)
+        return response
 
     rules = [f'path "{path}" {{capabilities={json.dumps([*c])}}}' for path, c in POLICY.items()]
     prepare("POST", "sys/auth/approle", {"type": "approle"})
@@ -253,21 +253,21 @@ def test_a_new_version_gets_the_same_deletion_time_as_in_the_real_vault(
         ],
         pair.root,
     )
-    lives = []
+    lifetimes = []
     for url, token in zip((pair.sandbox.vault_url, pair.real.address), pair.root, strict=True):
         version = call(url, token, "GET", "secret/metadata/a")[1]["data"]["versions"]["1"]
-        made, ends = version["created_time"], version["deletion_time"]
-        lives.append(ends and round((instant(ends) - instant(made)).total_seconds()))
-    assert lives[0] == lives[1]
+        created_at, ends = version["created_time"], version["deletion_time"]
+        lifetimes.append(ends and round((instant(ends) - instant(created_at)).total_seconds()))
+    assert lifetimes[0] == lifetimes[1]
 
 
 def test_a_version_is_deleted_at_its_deletion_time_as_in_the_real_vault(
     pair: Pair, clock: ManualClock
 ) -> None:
     read: Step = ("GET", "secret/data/a", None)
-    lives: Step = ("POST", "secret/metadata/a", {"delete_version_after": "1s"})
+    set_expiry: Step = ("POST", "secret/metadata/a", {"delete_version_after": "1s"})
     write: Step = ("POST", "secret/data/a", {"data": {"x": "1"}})
-    pair.compare([lives, write, read], pair.root)
+    pair.compare([set_expiry, write, read], pair.root)
     clock.advance(seconds=1)
     end = time.monotonic() + 30
     while call(pair.real.address, pair.real.root_token, *read)[0] == 200:
@@ -330,8 +330,8 @@ def test_a_corrupted_path_returns_500_as_in_the_real_vault(
         for method, path in (("GET", "metadata"), ("GET", "data"), ("POST", "data")):
             step: Step = (method, f"secret/{path}/bad", {"data": {}} if method == "POST" else None)
             for url, token in zip((sandbox.vault_url, real.address), pair.root, strict=True):
-                status, answer, _ = call(url, token, *step)
-                assert (status, list(answer)) == (500, ["errors"])
+                status, response, _ = call(url, token, *step)
+                assert (status, list(response)) == (500, ["errors"])
         pair.compare([("POST", "secret/data/good", {"data": {}})], pair.root)
 
 
@@ -350,7 +350,7 @@ def test_a_standby_redirects_as_in_the_real_vault(
         standby = next(node for node in real.nodes if node is not active)
         alone = {"X-Vault-No-Request-Forwarding": "true"}
         theirs = call(standby.address, real.root_token, *step, headers=alone)
-        asked = (sandbox.vault_url, active.address)
-    for (status, body, headers), address in zip((ours, theirs), asked, strict=True):
+        addresses = (sandbox.vault_url, active.address)
+    for (status, body, headers), address in zip((ours, theirs), addresses, strict=True):
         assert (status, body) == (307, None)
         assert headers["location"] == f"{address}/v1/secret/data/a?x=1"

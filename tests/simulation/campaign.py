@@ -140,10 +140,10 @@ def run(
         workers: the number of worker processes.
         progress: called after each batch with the totals so far and the number of seeds left.
     """
-    totals, began = Totals(), time.monotonic()
+    totals, started = Totals(), time.monotonic()
     for batch_totals in _run_batches(seeds, workers):
         totals.add(batch_totals)
-        totals.seconds = time.monotonic() - began
+        totals.seconds = time.monotonic() - started
         progress(totals, len(seeds) - totals.seeds)
         if len(totals.failures) >= MAX_FAILURES:
             break
@@ -163,7 +163,7 @@ def _run_batches(seeds: range, workers: int) -> Iterator[Totals]:
 def run_batch(seeds: range) -> Totals:
     """Run one batch of seeds in this process."""
     logging.disable(logging.CRITICAL)
-    totals, began = Totals(), time.process_time()
+    totals, started = Totals(), time.process_time()
     try:
         for seed in seeds:
             sim, error = run_scenario(generate_scenario(seed))
@@ -175,7 +175,7 @@ def run_batch(seeds: range) -> Totals:
                 )
     finally:
         logging.disable(logging.NOTSET)
-    totals.cpu = time.process_time() - began
+    totals.cpu = time.process_time() - started
     return totals
 
 

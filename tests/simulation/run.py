@@ -385,8 +385,8 @@ class Simulation:
     def rotations(self) -> int:
         """Return the number of published keys, not counting each target's first key."""
         published = self.trail.events("secret.publish")
-        done = [event.target for event in published if event.result is Result.DONE]
-        return len(done) - len(set(done))
+        published_targets = [event.target for event in published if event.result is Result.DONE]
+        return len(published_targets) - len(set(published_targets))
 
     def digest(self) -> str:
         """Return a hash of the history, which is equal only for identical runs."""

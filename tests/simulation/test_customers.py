@@ -10,12 +10,12 @@ from tests.support.tiers import FULL
 
 def _live(seeds: range) -> None:
     failed = [seed for seed in seeds if find_failure(generate_events(seed))]
-    told = [(seed, shrink(generate_events(seed))) for seed in failed[:3]]
-    lives = (
-        f"seed {seed}: {find_failure(life)}\n  " + "\n  ".join(map(str, life))
-        for seed, life in told
+    failures = [(seed, shrink(generate_events(seed))) for seed in failed[:3]]
+    reports = (
+        f"seed {seed}: {find_failure(events)}\n  " + "\n  ".join(map(str, events))
+        for seed, events in failures
     )
-    assert not failed, f"seeds {failed}\n" + "\n".join(lives)
+    assert not failed, f"seeds {failed}\n" + "\n".join(reports)
 
 
 def test_each_customers_access_matches_the_latest_instruction() -> None:

@@ -77,10 +77,10 @@ def onlooker(sim: Simulation) -> Context:
 def compare(sim: Simulation) -> str:
     """Return how the check and the truth agree, or raise if they do not."""
     context = onlooker(sim)
-    seen = observe_targets(context, CONFIG, sim.targets, read_changed_secrets=True)
-    failed = [each for each in check_served_keys(context, seen) if not each.ok]
+    overview = observe_targets(context, CONFIG, sim.targets, read_changed_secrets=True)
+    failed = [check for check in check_served_keys(context, overview) if not check.ok]
     refused = []
-    for row in seen.rows:
+    for row in overview.rows:
         name, served = row.target.name, sim.checker.served_hash(row.target.secret.path)
         if row.target.access is not AccessState.ACTIVE or row.state is TargetState.NEW:
             continue
@@ -94,24 +94,24 @@ def compare(sim: Simulation) -> str:
             refused.append(name)
     assert bool(failed) is bool(refused), (
         f"seed {sim.scenario.seed}, {sim.scheduler.elapsed:.0f} s: refused: {refused}, check: {failed}, "
-        f"{[(each.target.name, str(each.state)) for each in seen.rows]}"
+        f"{[(target_row.target.name, str(target_row.state)) for target_row in overview.rows]}"
     )
     return "red" if refused else "well"
 
 
 @pytest.mark.full
 def test_the_check_fails_exactly_if_an_application_is_rejected() -> None:
-    found: Counter[str] = Counter()
+    counts: Counter[str] = Counter()
     for seed in range(1, LIVES + 1):
-        life = generate_scenario(seed)
-        sim = Simulation(life)
+        scenario = generate_scenario(seed)
+        sim = Simulation(scenario)
         for number in range(MOMENTS):
-            at = life.duration * (number + 1) / (MOMENTS + 1)
-            sim.scheduler.schedule(at, lambda sim=sim: found.update([compare(sim)]))  # type: ignore[misc]
+            at = scenario.duration * (number + 1) / (MOMENTS + 1)
+            sim.scheduler.schedule(at, lambda sim=sim: counts.update([compare(sim)]))  # type: ignore[misc]
         try:
             sim.run()
         finally:
             sim.scheduler.shutdown()
-    print(found)
-    assert found.total() == LIVES * MOMENTS
-    assert found["red"] > LIVES / 10
+    print(counts)
+    assert counts.total() == LIVES * MOMENTS
+    assert counts["red"] > LIVES / 10

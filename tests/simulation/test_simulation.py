@@ -96,11 +96,11 @@ def test_two_seeds_give_two_histories() -> None:
 
 def test_repeated_spending_after_the_lookup_for_a_new_limit_is_not_a_violation() -> None:
     spends = Injection("hand", "spend", "openrouter.create", 2)
-    life = generate_scenario(1)
+    scenario = generate_scenario(1)
     key = KeySettings(limit=20.0)
-    targets = tuple(replace(each, key=key) for each in life.targets)
+    targets = tuple(replace(target, key=key) for target in scenario.targets)
     for times in (1, 2, 3):
-        sim, broken = run_scenario(replace(life, targets=targets, injections=(spends,) * times))
+        sim, broken = run_scenario(replace(scenario, targets=targets, injections=(spends,) * times))
         assert broken is None
         assert sum(map(len, sim.checker.spent.values())) == times
 
@@ -131,7 +131,7 @@ def test_some_seed_catches_each_mutant(name: str, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(planning, "assert_invariants", lambda *_: None)
     MUTANTS[name].apply(monkeypatch)
     errors = (run_scenario(generate_scenario(seed))[1] for seed in (FIRST_SEEDS[name], *range(200)))
-    assert any(isinstance(each, BrokenInvariantError) for each in errors)
+    assert any(isinstance(error, BrokenInvariantError) for error in errors)
 
 
 def test_a_late_create_is_not_compared_with_a_key_that_was_pasted_after_the_secret_was_read() -> (

@@ -15,19 +15,27 @@ PLAIN = "sk-or-v1-CANARY0123456789"
 HOLDERS = [Secret(PLAIN), SecretFields({"KEY": PLAIN, "url": "x"})]
 
 
-@pytest.mark.parametrize("holder", HOLDERS, ids=lambda each: type(each).__name__)
+@pytest.mark.parametrize("holder", HOLDERS, ids=lambda holder: type(holder).__name__)
 @pytest.mark.parametrize(
     "printed",
-    [repr, str, "{}".format, "{!r:>40}".format, "%s".__mod__, lambda each: f"{each:>30}", ascii],
+    [
+        repr,
+        str,
+        "{}".format,
+        "{!r:>40}".format,
+        "%s".__mod__,
+        lambda secret: f"{secret:>30}",
+        ascii,
+    ],
 )
 def test_a_secret_prints_as_a_mask(holder: object, printed: Callable[[object], str]) -> None:
     assert "***" in printed(holder)
     assert "CANARY" not in printed(holder)
 
 
-@pytest.mark.parametrize("holder", HOLDERS, ids=lambda each: type(each).__name__)
+@pytest.mark.parametrize("holder", HOLDERS, ids=lambda holder: type(holder).__name__)
 @pytest.mark.parametrize(
-    "asked", [lambda each: each == "x", hash, pickle.dumps, copy.copy, copy.deepcopy]
+    "asked", [lambda secret: secret == "x", hash, pickle.dumps, copy.copy, copy.deepcopy]
 )
 def test_a_secret_cannot_be_compared_hashed_or_copied(
     holder: object, asked: Callable[[object], object]

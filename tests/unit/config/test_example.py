@@ -74,7 +74,9 @@ def test_the_example_has_every_key_with_its_default(key: str) -> None:
 
 
 def test_each_login_method_is_mounted_under_its_name_by_default() -> None:
-    models = [each for each in get_args(VaultAuth) if "mount" in each.model_fields]
+    models = [
+        auth_model for auth_model in get_args(VaultAuth) if "mount" in auth_model.model_fields
+    ]
     assert len(models) == 4
     for model in models:
         (method,) = get_args(model.model_fields["method"].annotation)
@@ -93,7 +95,7 @@ def test_the_small_configuration_in_the_documentation_is_accepted(tmp_path: Path
 def test_the_schema_has_every_policy_and_key_setting() -> None:
     by_itself = {"spread", "left_behind"}  # groups have them, and targets do not
     for table, settings in ((PolicyTable, RotationPolicy), (TargetKeyTable, KeySettings)):
-        assert set(table.model_fields) == {each.name for each in fields(settings)} - by_itself
+        assert set(table.model_fields) == {field.name for field in fields(settings)} - by_itself
 
 
 @pytest.mark.parametrize("settings", [RotationPolicy, KeySettings])
@@ -105,5 +107,5 @@ def test_every_setting_has_an_effect(settings: type) -> None:
         for file in product_files()
         if file not in declared and "config" not in file.relative_to(ROOT).parts
     )
-    unread = [each.name for each in fields(settings) if not re.search(rf"\.{each.name}\b", code)]
+    unread = [field.name for field in fields(settings) if not re.search(rf"\.{field.name}\b", code)]
     assert unread == []

@@ -31,8 +31,12 @@ def test_a_generated_configuration_loads_whatever_its_secrets_are_called(
     places: list[KeyLocation], note: str
 ) -> None:
     keys = {name: IssuedKey(name, name, disabled=False) for name in "123"}
-    usable = {(each.secret, each.field): each for each in places if is_configurable(each)}
-    found = propose_targets(usable.values(), keys, None, NOW)
+    usable = {
+        (location.secret, location.field): location
+        for location in places
+        if is_configurable(location)
+    }
+    proposal = propose_targets(usable.values(), keys, None, NOW)
     first = InitialConfig(
         instance="main",
         management_key=SecretSource(file=Path("/home/a \"b' \\c/management-key")),
@@ -43,12 +47,12 @@ def test_a_generated_configuration_loads_whatever_its_secrets_are_called(
             namespace='team-"a"',
         ),
         audit=Path("/home/é/audit.jsonl"),
-        targets=found.targets,
-        notes=(*found.notes, note),
+        targets=proposal.targets,
+        notes=(*proposal.notes, note),
     )
     config = parse(render_config(first).encode(), Path("config.toml"))
     assert config.warnings == () or not usable
-    assert {(each.secret.path, each.secret.field) for each in config.targets} == usable.keys()
+    assert {(target.secret.path, target.secret.field) for target in config.targets} == usable.keys()
     assert config.openrouter.management_key == first.management_key
     assert config.audit.path == first.audit
 

@@ -431,13 +431,13 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
 
 @pytest.mark.parametrize("name", BROKEN)
 def test_an_invalid_configuration_is_rejected_with_its_location_and_a_remedy(name: str) -> None:
-    text, line, where, said = BROKEN[name]
-    found = problems(text)
+    text, line, where, message = BROKEN[name]
+    errors = problems(text)
     place = f"{FILE}:{line}: {where}: " if line else f"{FILE}: {where}: "
-    assert len(found) == 1, found
-    assert found[0].startswith(place), found[0]
-    assert said in found[0], found[0]
-    assert "\n" not in found[0]
+    assert len(errors) == 1, errors
+    assert errors[0].startswith(place), errors[0]
+    assert message in errors[0], errors[0]
+    assert "\n" not in errors[0]
 
 
 @pytest.mark.parametrize("name", BROKEN)
@@ -445,22 +445,22 @@ def test_lenient_parsing_skips_errors_outside_the_settings_that_every_command_ne
     name: str,
 ) -> None:
     text = BROKEN[name][0]
-    told = problems(text)
+    errors = problems(text)
     needed = re.compile(r"[^ ]+ (instance|openrouter|vault|audit)\b")
     others = {
         "an unknown table",
         "calls that are longer than a claim",
     }  # it may be [audit]; [vault]
-    if any(map(needed.match, told)) or name in others:
+    if any(map(needed.match, errors)) or name in others:
         with pytest.raises(ConfigurationError) as caught:
             parse(text.encode(), FILE, forgiving=True)
-        assert caught.value.problems == told
+        assert caught.value.problems == errors
         return
     config = parse(text.encode(), FILE, forgiving=True)
-    assert config.ignored == told
+    assert config.ignored == errors
     good = load(GOOD)
     assert (config.instance, config.audit) == (good.instance, good.audit)
-    assert {each.name for each in config.targets} <= {each.name for each in good.targets}
+    assert {target.name for target in config.targets} <= {target.name for target in good.targets}
 
 
 def test_a_secondary_group_is_not_promoted_if_lenient_parsing_skips_the_primary() -> None:
@@ -474,7 +474,7 @@ def test_a_secondary_group_is_not_promoted_if_lenient_parsing_skips_the_primary(
         ('members = "secret/shop"\n', "", [False]),
     ):
         config = parse((GOOD + groups.replace(old, new, 1)).encode(), FILE, forgiving=True)
-        assert [each.is_primary for each in config.groups] == expected
+        assert [group.is_primary for group in config.groups] == expected
 
 
 def test_there_are_enough_broken_configurations() -> None:
@@ -521,8 +521,8 @@ def test_an_invalid_plan_is_rejected_with_its_location(plan: str, problem: str) 
         '[[group]]\nname = "shop"\nmembers = "secret/shop"\nsecret = "secret/shop-keys/{member}"\n'
         'policy = "fast"\nmax_limit = 100\nkey.expires_in = "60d"\n'
     )
-    (found,) = problems(f'{GOOD}[policy.rare]\nevery = "90d"\n{group}{plan}\n')
-    assert found.split(": ", 1)[1].startswith(f"group[0].{problem}")
+    (error,) = problems(f'{GOOD}[policy.rare]\nevery = "90d"\n{group}{plan}\n')
+    assert error.split(": ", 1)[1].startswith(f"group[0].{problem}")
 
 
 @pytest.mark.parametrize(
@@ -570,4 +570,6 @@ def test_a_common_toml_syntax_error_is_reported_with_its_cause(line: str, cause:
 def test_a_utf_8_byte_order_mark_is_skipped() -> None:
     config = parse(GOOD.encode("utf-8-sig"), FILE)
     assert config.targets == load(GOOD).targets
-    assert any("config.toml:1: instance: " in each for each in problems("\ufeffinstance = 5\n"))
+    assert any(
+        "config.toml:1: instance: " in problem for problem in problems("\ufeffinstance = 5\n")
+    )

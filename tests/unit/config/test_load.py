@@ -362,12 +362,12 @@ def test_an_obsolete_setting_of_release_1_is_accepted_with_a_warning() -> None:
 def test_a_limit_above_openrouters_maximum_is_only_a_warning() -> None:
     group = '[[group]]\nname = "g"\nmembers = "secret/g"\nsecret = "secret/g/{member}"'
     text = f"{MINIMAL}key.limit = 1_000_000\nkey.limit_reset = 'never'\n{group}\nkey.limit = 5e6\nmax_limit = 9e6"
-    told = (
+    warning = (
         "key.limit: OpenRouter only accepts limits below $1,000,000, so a new key gets $999,999.99"
     )
     assert read(text).warnings == (
-        f"config.toml:11: target[0].{told}",
-        f"config.toml:17: group[0].{told}",
+        f"config.toml:11: target[0].{warning}",
+        f"config.toml:17: group[0].{warning}",
     )
 
 
@@ -392,8 +392,8 @@ def test_a_group_with_plans_but_no_default_limit_is_a_warning() -> None:
 def test_more_targets_in_one_secret_than_vault_keeps_versions_of_are_a_warning() -> None:
     def text(count: int) -> str:
         more = (
-            f'[[target]]\nname = "t{each}"\nsecret = "secret/one"\nfield = "f{each}"\n'
-            for each in range(count)
+            f'[[target]]\nname = "t{index}"\nsecret = "secret/one"\nfield = "f{index}"\n'
+            for index in range(count)
         )
         return MINIMAL + "\n" + "\n".join(more)
 
@@ -416,8 +416,8 @@ def test_a_secret_file_that_everyone_may_read_is_a_warning(tmp_path: Path) -> No
     signed = (
         f'[[hook]]\non = "published"\ncall = "http://app.shop.svc/"\nsecret = {{ file = "{file}" }}'
     )
-    told = read(f'{MINIMAL}\n{signed}\n[notify]\nto = [{{ file = "{file}" }}]').warnings
-    assert [each.split(": ")[1] for each in told] == ["hook[0].secret", "notify.to"]
+    warnings = read(f'{MINIMAL}\n{signed}\n[notify]\nto = [{{ file = "{file}" }}]').warnings
+    assert [message.split(": ")[1] for message in warnings] == ["hook[0].secret", "notify.to"]
 
 
 def test_a_hook_for_no_target_is_a_warning() -> None:
@@ -477,12 +477,12 @@ def test_a_policy_either_yields_a_schedule_or_is_rejected_with_its_location(
         (target,) = read(text).targets
     except ConfigurationError as error:
         for problem in error.problems:
-            _, line, where, said = problem.split(":", 3)
+            _, line, where, message = problem.split(":", 3)
             key = where.removeprefix(" policy.standard.").split("[")[0]
             assert key in {*policy, "min_age"}, problem
             # A default that does not fit is told at the table.
             assert int(line) == (12 + [*policy].index(key) if key in policy else 11), problem
-            assert said
+            assert message
         return
     now = datetime(2026, 11, 23, tzinfo=UTC)
     due = compute_scheduled_rotation(
@@ -501,15 +501,15 @@ def test_a_duration_that_was_printed_is_read_from_a_file_as_it_was(duration: tim
 def test_a_window_is_parsed_or_rejected_with_its_location(window: str) -> None:
     text = MINIMAL + f'[policy.standard]\nwindows = ["{window}"]\n'
     try:
-        (found,) = read(text).targets[0].policy.windows
+        (parsed_window,) = read(text).targets[0].policy.windows
     except ConfigurationError as error:
         (problem,) = error.problems
         if problem.startswith("config.toml:12: policy.standard.windows[0]: "):
             return
         raise
     start, end = window.split(" ")[1].split("-")
-    assert f"{found.start // 60:02}:{found.start % 60:02}" == start
-    assert f"{found.end // 60:02}:{found.end % 60:02}" == end
+    assert f"{parsed_window.start // 60:02}:{parsed_window.start % 60:02}" == start
+    assert f"{parsed_window.end // 60:02}:{parsed_window.end % 60:02}" == end
 
 
 def test_two_groups_with_the_same_secret_template_are_accepted_with_a_warning() -> None:

@@ -55,7 +55,7 @@ def test_an_invalid_plan_is_reported_with_its_location_and_cause(plan: str, told
 def test_two_groups_can_share_a_customer_list_and_the_first_is_primary() -> None:
     first, second = read(SHOP + GROUP.format("background", '"secret/customers"')).groups
     assert (first.is_primary, second.is_primary) == (True, False)
-    for more, told in (
+    for more, message in (
         (
             GROUP.format("b", '["secret/customers", "secret/more"]'),
             "groups that share a customer list must have identical",
@@ -68,4 +68,4 @@ def test_two_groups_can_share_a_customer_list_and_the_first_is_primary() -> None
         with pytest.raises(ConfigurationError) as caught:
             read(SHOP + more)
         (problem,) = caught.value.problems
-        assert told in problem
+        assert message in problem

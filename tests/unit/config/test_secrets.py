@@ -79,17 +79,17 @@ def test_a_file_is_read_again_each_time(tmp_path: Path) -> None:
 
 def test_environment_credential_and_vault_references_are_resolved(tmp_path: Path) -> None:
     (tmp_path / "management-key").write_text(VALUE)
-    asked: list[SecretRef] = []
+    requested: list[SecretRef] = []
 
     def read_vault(reference: SecretRef) -> Secret:
-        asked.append(reference)
+        requested.append(reference)
         return Secret(VALUE)
 
     assert found(source(env="KEY"), env={"KEY": VALUE}) == VALUE
     folder = {"CREDENTIALS_DIRECTORY": str(tmp_path)}
     assert found(source(credential="management-key"), env=folder) == VALUE
     assert found(source(vault="/secret//root#key"), read_vault=read_vault) == VALUE
-    assert asked == [SecretRef("secret/root", "key")]
+    assert requested == [SecretRef("secret/root", "key")]
 
 
 def test_a_reference_that_cannot_be_resolved_is_named_in_the_error(tmp_path: Path) -> None:

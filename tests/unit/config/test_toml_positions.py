@@ -121,7 +121,7 @@ def written(value: object) -> str:
     if isinstance(value, list):
         return f"[{', '.join(map(written, value))}]"
     if isinstance(value, dict):
-        return f"{{{', '.join(f'{quoted(key)} = {written(each)}' for key, each in value.items())}}}"
+        return f"{{{', '.join(f'{quoted(key)} = {written(item)}' for key, item in value.items())}}}"
     return str(value)
 
 

@@ -60,7 +60,7 @@ def test_a_past_time_is_shown_as_the_time_elapsed() -> None:
 
 
 def test_target_counts_are_pluralized() -> None:
-    assert [format_target_count(each) for each in (0, 1, 2, 1000)] == [
+    assert [format_target_count(count) for count in (0, 1, 2, 1000)] == [
         "0 targets", "one target", "2 targets", "1,000 targets",
     ]  # fmt: skip
 

@@ -52,10 +52,10 @@ def test_a_name_is_no_longer_than_openrouter_takes_and_says_whose_key_it_is(
 ) -> None:
     marker = KeyMarker(instance, "0" * 16, f"{'g' * 63}/{customer}", "1" * 16)
     assert len(str(marker)) <= 256
-    found = parse_marker(str(marker))
-    assert found is not None
-    assert replace(found, instance=instance) == marker
-    assert instance.startswith(found.instance)
+    parsed = parse_marker(str(marker))
+    assert parsed is not None
+    assert replace(parsed, instance=instance) == marker
+    assert instance.startswith(parsed.instance)
 
 
 @given(st.text())

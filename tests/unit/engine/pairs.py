@@ -159,7 +159,7 @@ def main(skipped: int = 0) -> int:
     started_at, count, failures = time.monotonic(), 0, []
     pending = first_faults()[skipped:]
     with multiprocessing.Pool(_WORKERS) as pool:
-        for done, (new_count, new_failures) in enumerate(
+        for completed, (new_count, new_failures) in enumerate(
             pool.imap_unordered(run, pending), start=1
         ):
             count += new_count
@@ -167,7 +167,7 @@ def main(skipped: int = 0) -> int:
             for failure in new_failures:
                 print(f"\r{failure}")
             print(
-                f"\r{done}/{len(pending)} first faults, {count} pairs, {len(failures)} failed, "
+                f"\r{completed}/{len(pending)} first faults, {count} pairs, {len(failures)} failed, "
                 f"{time.monotonic() - started_at:.0f} s ",
                 end="",
                 flush=True,

@@ -35,21 +35,21 @@ def _raises(error: Exception) -> NoReturn:
 
 def _results(harness: EngineHarness) -> list[tuple[Phase, Result | None]]:
     return [
-        (each.phase, each.result) for _, each in harness.trail.lines if each.name == INTENT.name
+        (event.phase, event.result) for _, event in harness.trail.lines if event.name == INTENT.name
     ]
 
 
 def test_an_audited_call_counts_as_active_until_its_outcome_is_written() -> None:
     harness = EngineHarness()
-    seen: list[bool] = []
+    recorded: list[bool] = []
 
     run_audited(
         harness.context,
         INTENT,
-        lambda: seen.append(harness.context.fleet.shutdown.has_active_changes()),
+        lambda: recorded.append(harness.context.fleet.shutdown.has_active_changes()),
     )
 
-    assert seen == [True]
+    assert recorded == [True]
     assert not harness.context.fleet.shutdown.has_active_changes()
 
 
@@ -65,13 +65,13 @@ def test_no_intent_is_written_once_shutdown_has_begun() -> None:
 
 def test_the_intent_is_on_disk_before_the_call_and_the_outcome_after() -> None:
     harness = EngineHarness()
-    seen = run_audited(
+    results = run_audited(
         harness.context,
         INTENT,
         lambda: _results(harness),
         outcome_fields=lambda _: {"reason": "because"},
     )
-    assert seen == [(Phase.INTENT, None)]
+    assert results == [(Phase.INTENT, None)]
     assert _results(harness) == [(Phase.INTENT, None), (Phase.OUTCOME, Result.DONE)]
     assert harness.trail.lines[-1][1].reason == "because"
 
@@ -84,7 +84,7 @@ def test_the_intent_is_on_disk_before_the_call_and_the_outcome_after() -> None:
         (UnauthorizedError("vault", "write", "no"), Result.REFUSED),
         (OutcomeUnknownError("vault", "write", "no answer"), Result.UNKNOWN),
     ],
-    ids=lambda each: type(each).__name__,
+    ids=lambda value: type(value).__name__,
 )
 def test_a_failure_is_the_outcome_and_is_raised(error: ServiceError, result: Result) -> None:
     harness = EngineHarness()
@@ -121,10 +121,10 @@ def test_a_failed_precondition_prevents_the_call_and_is_audited_as_the_outcome()
 @pytest.mark.parametrize("way", ["refused by the guard", "failed", "done"])
 def test_with_retry_seconds_every_kind_of_outcome_is_retried_until_it_is_written(way: str) -> None:
     harness = EngineHarness()
-    asked: list[float] = []
+    requested: list[float] = []
 
     def guard() -> None:
-        asked.append(harness.clock.monotonic())
+        requested.append(harness.clock.monotonic())
         harness.faults.choose = lambda *_: Kind.ERROR if harness.clock.monotonic() < 5 else None
         if way == "refused by the guard":
             _raises(ActionFailedError(Reason.CLAIM_RUNNING_OUT))
@@ -135,7 +135,7 @@ def test_with_retry_seconds_every_kind_of_outcome_is_retried_until_it_is_written
 
     with contextlib.suppress(ActionFailedError, RejectedError):
         run_audited(harness.context, INTENT, call, precondition=guard, retry_seconds=30.0)
-    assert asked == [0.0]
+    assert requested == [0.0]
     assert harness.clock.monotonic() == 5.0
     assert not harness.trail.unsettled()
 
@@ -185,14 +185,14 @@ def test_the_precondition_is_checked_after_the_intent_was_written() -> None:
     harness = EngineHarness()
     harness.faults.slow_by = timedelta(minutes=10)
     harness.faults.choose = nth("audit.append", 1, Kind.SLOW)
-    asked: list[float] = []
+    requested: list[float] = []
     run_audited(
         harness.context,
         INTENT,
         lambda: None,
-        precondition=lambda: asked.append(harness.clock.monotonic()),
+        precondition=lambda: requested.append(harness.clock.monotonic()),
     )
-    assert asked == [600.0]
+    assert requested == [600.0]
 
 
 def test_an_outcome_that_cannot_be_written_is_an_error_though_the_call_is_done() -> None:
@@ -202,7 +202,7 @@ def test_an_outcome_that_cannot_be_written_is_an_error_though_the_call_is_done()
     with pytest.raises(AuditUnavailableError):
         run_audited(harness.context, INTENT, lambda: called.append(1))
     assert called == [1]
-    assert [each.op for each in harness.trail.unsettled()] == [INTENT.op]
+    assert [event.op for event in harness.trail.unsettled()] == [INTENT.op]
 
 
 def test_a_429_pauses_all_writes_for_as_long_as_it_says() -> None:
@@ -274,9 +274,9 @@ def test_nothing_is_claimed_while_the_management_key_is_rejected_and_then_work_r
     assert harness.context.rate_limiter.blocked_reason() is not None
     before = harness.faults.calls.count("openrouter.create")
     harness.live(timedelta(hours=2))
-    book = harness.ledger()
-    assert book is not None
-    assert book.claim is None
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.claim is None
     assert harness.faults.calls.count("openrouter.create") <= before + 1
     harness.account.manages = True
     harness.live(timedelta(hours=9))

@@ -25,10 +25,10 @@ def test_a_target_that_waits_for_a_pause_to_end_has_not_failed() -> None:
     assert report.deferral_reason.startswith("OpenRouter is rate limiting requests (HTTP 429)")
     assert report.deferral_reason.endswith("The pause ends at 02:00:00 UTC")
     assert harness.served_hash() == first
-    book = harness.ledger()
-    assert book is not None
-    assert book.failure is None
-    assert book.claim is None
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.failure is None
+    assert ledger.claim is None
     assert report.wake_at is not None
     harness.clock.advance(report.wake_at - harness.clock.now())
     harness.run()
@@ -68,16 +68,16 @@ def test_a_stop_while_waiting_for_a_write_permit_is_no_failure() -> None:
     harness.run()
     harness.clock.advance(timedelta(hours=13))
     first, stops_at = harness.served_hash(), harness.clock.now() + timedelta(seconds=2)
-    gate = RateLimiter(harness.clock, 6000, stopping=lambda: harness.clock.now() >= stops_at)
-    gate.throttle(10)
-    harness.process.context = replace(harness.context, rate_limiter=gate)
+    limiter = RateLimiter(harness.clock, 6000, stopping=lambda: harness.clock.now() >= stops_at)
+    limiter.throttle(10)
+    harness.process.context = replace(harness.context, rate_limiter=limiter)
     report = harness.run()
     assert report.failure is None
     assert harness.clock.now() < stops_at + timedelta(seconds=1), "it stops at once"
     assert harness.served_hash() == first
-    book = harness.ledger()
-    assert book is not None
-    assert (book.claim, book.failure) == (None, None)
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert (ledger.claim, ledger.failure) == (None, None)
 
 
 def test_a_target_that_exceeds_the_plans_per_reconcile_continues_a_second_later(
@@ -103,10 +103,10 @@ def test_a_claim_starts_when_the_write_permit_is_granted_and_not_when_it_is_requ
     queued = harness.clock.now()
     harness.faults.choose = nth("openrouter.create", 1, Kind.DIE_BEFORE)
     harness.run()
-    book = harness.ledger()
-    assert book is not None
-    assert book.claim is not None
-    assert book.claim.started_at == harness.clock.now() == queued + timedelta(seconds=10)
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.claim is not None
+    assert ledger.claim.started_at == harness.clock.now() == queued + timedelta(seconds=10)
 
 
 def test_enabling_a_served_key_bypasses_the_write_queue() -> None:

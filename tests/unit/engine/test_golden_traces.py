@@ -61,10 +61,10 @@ class TraceRecorder:
         parts += [str(event.result)] if event.result is not None else []
         usual = None if event.name == "resync" else "app"
         parts += [f"of {event.target}"] if event.target != usual else []
-        for each in fields(event):
-            value = getattr(event, each.name)
-            if each.name not in _SHOWN and value is not None:
-                parts.append(f"{each.name}={value}")
+        for field in fields(event):
+            value = getattr(event, field.name)
+            if field.name not in _SHOWN and value is not None:
+                parts.append(f"{field.name}={value}")
         line = " ".join(parts)
         for number in range(1, self._harness.account.minted + 1):
             line = line.replace(plaintext(number).sha256(), f"key{number}")
@@ -134,7 +134,7 @@ def a_rollback(harness: EngineHarness) -> Iterator[str]:
 def crashes(harness: EngineHarness) -> Iterator[str]:
     """A process dies at the calls that matter, and the next one takes its claim over."""
     harness.run()
-    for call, kind, told in (
+    for call, kind, description in (
         ("openrouter.create", Kind.DIE_BEFORE, "died before the key was made"),
         ("openrouter.create", Kind.DIE_AFTER, "died after the key was made"),
         ("vault.write", Kind.DIE_AFTER, "died after the key was published"),
@@ -145,7 +145,7 @@ def crashes(harness: EngineHarness) -> Iterator[str]:
         harness.run()
         harness.clock.advance(CLAIM_TIMEOUT + timedelta(seconds=2))
         harness.run(full=True)
-        yield told
+        yield description
         harness.live(timedelta(hours=9))
 
 
@@ -177,11 +177,11 @@ def operator_edits(harness: EngineHarness) -> Iterator[str]:
     yield "-"
     before_each, pasted = harness.faults.before_each, list[str]()
 
-    def paste_it(service: str, name: str, acts: bool) -> None:
+    def paste_it(service: str, name: str, is_write: bool) -> None:
         if name == "read" and harness.faults.calls[-2] == "openrouter.disable":
             pasted.append(name)
             paste(harness, first)
-        before_each(service, name, acts)
+        before_each(service, name, is_write)
 
     harness.faults.before_each = paste_it
     harness.run()
@@ -228,7 +228,7 @@ def adoption(harness: EngineHarness) -> Iterator[str]:
 def rejections(harness: EngineHarness) -> Iterator[str]:
     """OpenRouter or Vault says no in the middle of a rotation."""
     harness.run()
-    for call, told in (
+    for call, description in (
         ("openrouter.create", "a create that is refused"),
         ("openrouter.whoami", "a new key that is refused for minutes"),
         ("vault.write", "a publish that is refused"),
@@ -237,7 +237,7 @@ def rejections(harness: EngineHarness) -> Iterator[str]:
         yield "-"
         harness.faults.choose = refusing(call)
         harness.run()
-        yield told
+        yield description
         harness.faults.choose = lambda *_: None
         harness.live(timedelta(hours=9))
 
@@ -251,9 +251,9 @@ def commands(harness: EngineHarness) -> Iterator[str]:
     place_hold(operation(harness.context, harness.targets[0]), "audit week")
     release_hold(operation(harness.context, harness.targets[0]))
     yield "hold and release"
-    book = harness.ledger()
-    assert book is not None
-    harness.excused.update(each.hash for each in book.retiring)
+    ledger = harness.ledger()
+    assert ledger is not None
+    harness.excused.update(entry.hash for entry in ledger.retiring)
     retire_keys(operation(harness.context, harness.targets[0]), None)
     harness.run()
     yield "retire"
@@ -298,7 +298,7 @@ def leaving(harness: EngineHarness) -> Iterator[str]:
         commands,
         leaving,
     ],
-    ids=lambda life: life.__name__,
+    ids=lambda scenario: scenario.__name__,
 )
 def test_a_scenario_matches_its_golden_trace(
     life: Callable[[EngineHarness], Iterator[str]],

@@ -17,10 +17,10 @@ def test_a_first_key_is_made_for_a_target_without_one() -> None:
     assert report.failure is None
     assert served is not None
     assert harness.account.accepts(served)
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
-    assert book.served.hash == served
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert ledger.served.hash == served
     assert (harness.vault.current("secret/app") or {})["OTHER"] == "stays"
 
 
@@ -45,7 +45,7 @@ def test_a_rotation_costs_no_more_calls_than_allowed() -> None:
         wake = harness.reports["app"].wake_at
         assert wake is not None
         harness.clock.advance(max(wake - harness.clock.now(), timedelta(seconds=1)))
-        if (book := harness.ledger()) is not None and not book.retiring:
+        if (ledger := harness.ledger()) is not None and not ledger.retiring:
             break
         harness.run()
     counts = Counter(name.split(".")[0] for name in harness.faults.calls)
@@ -86,7 +86,7 @@ def test_every_step_has_an_intent_before_and_an_outcome_after() -> None:
     harness = EngineHarness()
     harness.live(timedelta(hours=20))
     assert not harness.trail.unsettled()
-    names = {each.name for _, each in harness.trail.lines if each.phase is Phase.INTENT}
+    names = {event.name for _, event in harness.trail.lines if event.phase is Phase.INTENT}
     assert {
         "key.create",
         "key.verify",

@@ -36,9 +36,9 @@ def test_each_mutant_violates_the_expected_invariant(
     bug.scenario()
     monkeypatch.setattr(planning, "assert_invariants", lambda *_: None)
     bug.apply(monkeypatch)
-    with pytest.raises(BrokenInvariantError, match=bug.expected_violation) as seen:
+    with pytest.raises(BrokenInvariantError, match=bug.expected_violation) as caught:
         bug.scenario()
-    print(f"{name}: {bug.scenario.__name__}: {seen.value}")
+    print(f"{name}: {bug.scenario.__name__}: {caught.value}")
 
 
 def table() -> str:

@@ -48,7 +48,7 @@ from tests.unit.engine.harness import EngineHarness
             FailureCause(Reason.UNKNOWN_OUTCOME, "vault: write: no"),
         ),
     ],
-    ids=lambda each: type(each).__name__,
+    ids=lambda value: type(value).__name__,
 )
 def test_an_error_is_converted_to_its_reason_message_and_retry_delay(
     error: ServiceError | AuditUnavailableError | InvariantViolationError, cause: FailureCause
@@ -75,8 +75,8 @@ def test_only_an_unauthorized_error_from_openrouter_blocks_all_writes(
     report = reconcile(harness.context, harness.targets[0])
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAUTHORISED
-    what = f"{call.replace('.', ': ')}: refused"
-    assert harness.context.rate_limiter.blocked_reason() == (what if refused else None)
+    expected_detail = f"{call.replace('.', ': ')}: refused"
+    assert harness.context.rate_limiter.blocked_reason() == (expected_detail if refused else None)
 
 
 @pytest.mark.parametrize(("call", "noted"), [("openrouter.get", True), ("vault.read", False)])
@@ -88,12 +88,12 @@ def test_a_failed_key_lookup_is_recorded_in_the_ledger_but_a_failed_vault_read_i
         harness.vault.put("secret/app", harness.vault.current("secret/app") or {})
     harness.faults.choose = nth(call, 1, Kind.ERROR)
     report = reconcile(harness.context, harness.targets[0])
-    book = harness.ledger()
-    assert book is not None
+    ledger = harness.ledger()
+    assert ledger is not None
     assert harness.faults.hit == [(call, Kind.ERROR)]
     assert report.failure is not None
     assert report.failure.detail == f"{call.replace('.', ': ')}: not now"
-    assert book.failure == (report.failure if noted else None)
+    assert ledger.failure == (report.failure if noted else None)
     assert (report.target.name, report.finished_at) == ("app", harness.clock.now())
     assert report.snapshot is not None
     assert report.wake_at == report.failure.next_try
@@ -116,10 +116,10 @@ def test_a_ledger_that_keeps_changing_is_observed_again_at_most_three_times() ->
     harness = due_harness()
     before_each, calls = harness.faults.before_each, len(harness.faults.calls)
 
-    def before(service: str, name: str, acts: bool) -> None:
+    def before(service: str, name: str, is_write: bool) -> None:
         if name == "write_ledger":
             harness.vault.put("state/targets/app", harness.vault.current("state/targets/app") or {})
-        before_each(service, name, acts)
+        before_each(service, name, is_write)
 
     harness.faults.before_each = before
     report = reconcile(harness.context, harness.targets[0])

@@ -90,10 +90,10 @@ def test_a_leaked_key_is_disabled_even_if_a_text_contains_it_next_to_another_key
     harness.live(timedelta(hours=2))
     assert not harness.account.accepts(leaked)
     assert harness.account.accepts(Secret(new).sha256())
-    told = rotate_key(
+    outcome = rotate_key(
         operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True)
     )
-    assert "`rotator leaked`" in told.detail, "nobody knows which of them leaked"
+    assert "`rotator leaked`" in outcome.detail, "nobody knows which of them leaked"
 
 
 def test_a_key_works_again_once_its_end_date_is_lifted_even_if_its_ledger_was_lost() -> None:

@@ -51,11 +51,11 @@ def keep(
     """Keep the books of targets that have a monthly limit, or none."""
     now = context.clock.now()
     settings = KeySettings(limit=limit, limit_reset="monthly")
-    seen = (
-        snapshot(book, target=target(name=name, key=settings), now=now, vault_now=now)
-        for name, book in ledgers.items()
+    snapshots = (
+        snapshot(stored_ledger, target=target(name=name, key=settings), now=now, vault_now=now)
+        for name, stored_ledger in ledgers.items()
     )
-    save_usage(context, seen, AccountListing.from_keys(now, keys, frozenset(), "0" * 16))
+    save_usage(context, snapshots, AccountListing.from_keys(now, keys, frozenset(), "0" * 16))
 
 
 class Life:
@@ -84,31 +84,38 @@ class Life:
 
     def use(self, name: str, usd: float) -> None:
         """Spend with one of a target's working keys."""
-        book, now = self.ledgers[name], self.clock.now()
-        keys = [book.served, *(each for each in book.retiring if each.disabled_at is None)]
-        key = self.draw.choice([each.hash for each in keys if each is not None])
+        stored_ledger, now = self.ledgers[name], self.clock.now()
+        keys = [
+            stored_ledger.served,
+            *(entry for entry in stored_ledger.retiring if entry.disabled_at is None),
+        ]
+        key = self.draw.choice([entry.hash for entry in keys if entry is not None])
         self.spent[key][now] += usd
         for length in ("weekly", "monthly"):
             self.truth[format_period_name(length, now)][name] += usd
 
     def rotate(self, name: str) -> None:
         """Serve a new key; the old one is disabled, and deleted later."""
-        book = self.ledgers[name]
-        assert book.served is not None
-        ours = book.served.minted_by_us
-        old = quarantined(book.served.hash, disabled_at=self.clock.now(), minted_by_us=ours)
+        stored_ledger = self.ledgers[name]
+        assert stored_ledger.served is not None
+        ours = stored_ledger.served.minted_by_us
+        old = quarantined(
+            stored_ledger.served.hash, disabled_at=self.clock.now(), minted_by_us=ours
+        )
         key = next(self.keys)
         self.made_for[key] = name
-        self.ledgers[name] = replace(book, served=served(key), retiring=(*book.retiring, old))
+        self.ledgers[name] = replace(
+            stored_ledger, served=served(key), retiring=(*stored_ledger.retiring, old)
+        )
 
     def delete(self, name: str) -> None:
         """Delete the oldest key of a target, as the engine does."""
         for entry in self.ledgers[name].retiring[:1]:
-            seen = self.shown(entry.hash)
-            spending = SpendingReading(self.clock.now(), seen.credits, seen.byok)
+            key = self.shown(entry.hash)
+            spending = SpendingReading(self.clock.now(), key.credits, key.byok)
             taken = edits.AcquireClaim(claim(ClaimKind.DELETE, key=entry.hash), spending)
-            book = taken.apply(self.ledgers[name])
-            self.ledgers[name] = edits.RecordKeyDeleted(entry.hash).apply(book)
+            stored_ledger = taken.apply(self.ledgers[name])
+            self.ledgers[name] = edits.RecordKeyDeleted(entry.hash).apply(stored_ledger)
             del self.spent[entry.hash]
 
     def shown(self, key: str) -> IssuedKey:
@@ -119,12 +126,12 @@ class Life:
         now = self.clock.now()
         lag = timedelta(minutes=self.draw.choice([-5, 0, 5]))
 
-        def since(began: datetime) -> float:
-            return sum(usd for at, usd in self.spent[key].items() if at >= began)
+        def since(period_start: datetime) -> float:
+            return sum(usd for at, usd in self.spent[key].items() if at >= period_start)
 
         daily, weekly, monthly = (
-            since(get_limit_period_start(each, now - lag))
-            for each in ("daily", "weekly", "monthly")
+            since(get_limit_period_start(reset, now - lag))
+            for reset in ("daily", "weekly", "monthly")
         )
         target = self.made_for.get(key)
         marker = str(KeyMarker("test", "0" * 16, target, key[:16])) if target else "by hand"
@@ -136,11 +143,17 @@ class Life:
         process = self.draw.choice(self.processes)
         if self.draw.random() < 0.1:
             process.boot()
-        known = [each for book in self.ledgers.values() for each in (book.served, *book.retiring)]
-        keys = {each.hash: self.shown(each.hash) for each in known if each is not None}
+        known = [
+            entry
+            for stored_ledger in self.ledgers.values()
+            for entry in (stored_ledger.served, *stored_ledger.retiring)
+        ]
+        keys = {entry.hash: self.shown(entry.hash) for entry in known if entry is not None}
         unread = None if whole else self.draw.choice([None] * 9 + list(self.ledgers))
-        seen = {name: book for name, book in self.ledgers.items() if name != unread}
-        keep(process.context, seen, keys)
+        readable_ledgers = {
+            name: stored_ledger for name, stored_ledger in self.ledgers.items() if name != unread
+        }
+        keep(process.context, readable_ledgers, keys)
 
     def live(self, days: int) -> Iterator[None]:
         """Live for some days in steps of about an hour."""
@@ -148,12 +161,12 @@ class Life:
         while self.clock.now() < until:
             self.clock.advance(timedelta(minutes=self.draw.randrange(20, 80)))
             name = self.draw.choice(list(self.ledgers))
-            what = self.draw.random()
-            if what < 0.6:
+            roll = self.draw.random()
+            if roll < 0.6:
                 self.use(name, self.draw.randrange(1, 500) / 100)
-            elif what < 0.65:
+            elif roll < 0.65:
                 self.rotate(name)
-            elif what < 0.7:
+            elif roll < 0.7:
                 self.delete(name)
             yield
 
@@ -161,30 +174,30 @@ class Life:
 @pytest.mark.parametrize("seed", range(4 if FULL else 1))
 @pytest.mark.slow
 def test_every_week_and_month_is_right_to_the_cent(seed: int) -> None:
-    life = Life(seed)
-    life.add("old", history=5000.0)
-    life.add("new")
-    life.look(whole=True)
-    for step, _ in enumerate(life.live(45)):
+    simulation = Life(seed)
+    simulation.add("old", history=5000.0)
+    simulation.add("new")
+    simulation.look(whole=True)
+    for step, _ in enumerate(simulation.live(45)):
         if step == 300:
-            life.add("later")
-        life.look()
-    context = life.harness.context
+            simulation.add("later")
+        simulation.look()
+    context = simulation.harness.context
     ended = {
         name: dict(spent)
-        for name, spent in life.truth.items()
+        for name, spent in simulation.truth.items()
         if name
         not in (
-            format_period_name("weekly", life.clock.now()),
-            format_period_name("monthly", life.clock.now()),
+            format_period_name("weekly", simulation.clock.now()),
+            format_period_name("monthly", simulation.clock.now()),
         )
     }
     assert len(ended) >= 2 + 6
     for name, truth in ended.items():
         period = read_period_usage(context.ledgers, name)
         assert period is not None, name
-        found = {target: amount.credits for target, amount in period.targets.items()}
-        assert found == pytest.approx(truth, abs=0.001), name
+        credits_by_target = {target: amount.credits for target, amount in period.targets.items()}
+        assert credits_by_target == pytest.approx(truth, abs=0.001), name
 
 
 @pytest.mark.slow
@@ -200,10 +213,12 @@ def test_the_full_engine_reports_a_week_to_the_cent() -> None:
     week = read_period_usage(year.daemon.context.ledgers, "2026-W10")
     assert week is not None
     assert any(event.name == "key.delete" for _, event in year.harness.trail.lines)
-    for each in TARGETS:
-        days = year.spent[each.name].items()
+    for configured_target in TARGETS:
+        days = year.spent[configured_target.name].items()
         truth = sum(amount for day, amount in days if day.isocalendar()[:2] == (2026, 10))
-        assert week.targets[each.name].credits == pytest.approx(truth, abs=0.01), each.name
+        assert week.targets[configured_target.name].credits == pytest.approx(truth, abs=0.01), (
+            configured_target.name
+        )
 
 
 def test_a_deleted_keys_last_spending_comes_from_the_ledger_or_from_newer_stored_usage() -> None:
@@ -211,11 +226,11 @@ def test_a_deleted_keys_last_spending_comes_from_the_ledger_or_from_newer_stored
     now, back = harness.clock.now(), h("B")
     spent = SpendingReading(now, SpendCounters(8.0), SpendCounters(0.0))
     gone = quarantined(back, delete_claimed=True, spending=spent)
-    book = ledger(retiring=(quarantined(back),), deleted=(gone,))
+    stored_ledger = ledger(retiring=(quarantined(back),), deleted=(gone,))
 
     def last_spent() -> Mapping[str, SpendingReading]:
         return build_ledger_only_snapshot(
-            harness.context, target(), snapshot(book).observed_ledger, now
+            harness.context, target(), snapshot(stored_ledger).observed_ledger, now
         ).last_spending
 
     assert last_spent() == {back: spent}
@@ -226,45 +241,47 @@ def test_a_deleted_keys_last_spending_comes_from_the_ledger_or_from_newer_stored
 
 
 def test_a_month_without_any_poll_is_not_reported_with_another_months_spending() -> None:
-    life = Life(1)
-    life.add("svc")
+    simulation = Life(1)
+    simulation.add("svc")
     for at, usd in (("03-20", 0.0), ("03-25", 1000.0), ("04-10", 7.0)):
-        life.clock.advance(datetime.fromisoformat(f"2026-{at}T12:00Z") - life.clock.now())
+        simulation.clock.advance(
+            datetime.fromisoformat(f"2026-{at}T12:00Z") - simulation.clock.now()
+        )
         if usd:
-            life.use("svc", usd)
+            simulation.use("svc", usd)
         else:
-            life.look(whole=True)
-    life.clock.advance(datetime.fromisoformat("2026-05-04T12:00Z") - life.clock.now())
-    life.look(whole=True)
-    assert read_period_usage(life.harness.context.ledgers, "2026-04") is None
+            simulation.look(whole=True)
+    simulation.clock.advance(datetime.fromisoformat("2026-05-04T12:00Z") - simulation.clock.now())
+    simulation.look(whole=True)
+    assert read_period_usage(simulation.harness.context.ledgers, "2026-04") is None
 
 
 def test_usage_fields_from_a_newer_rotator_are_preserved() -> None:
-    life = Life(1)
-    life.add("svc")
-    life.look(whole=True)
+    simulation = Life(1)
+    simulation.add("svc")
+    simulation.look(whole=True)
     path = "state/spend/so-far"
-    written = life.harness.vault.current(path) or {}
+    written = simulation.harness.vault.current(path) or {}
     written["targets"] = {
         name: [*figures, 0, 0, 0, 7.5] for name, figures in written["targets"].items()
     }
-    life.harness.vault.put(path, {**written, "currency": "USD"})
-    life.use("svc", 3.0)
-    life.clock.advance(DAY)
-    life.harness.process.boot()
-    life.look(whole=True)
-    found = life.harness.vault.current(path) or {}
-    assert found["at"] != written["at"]
-    assert found["targets"]["svc"][1] == 3.0
-    assert found["currency"] == "USD"
+    simulation.harness.vault.put(path, {**written, "currency": "USD"})
+    simulation.use("svc", 3.0)
+    simulation.clock.advance(DAY)
+    simulation.harness.process.boot()
+    simulation.look(whole=True)
+    document = simulation.harness.vault.current(path) or {}
+    assert document["at"] != written["at"]
+    assert document["targets"]["svc"][1] == 3.0
+    assert document["currency"] == "USD"
 
 
 def test_the_current_report_has_each_customers_spending_limit_and_reset_time() -> None:
     harness = EngineHarness()
     key = issued(h("key"), credits=SpendCounters(9.0, 0.5, 1.0, 3.25))
-    books = {"customers/acme": ledger(served=served(key.hash))}
+    ledgers = {"customers/acme": ledger(served=served(key.hash))}
     path = "state/spend/so-far"
-    keep(harness.context, books, {key.hash: key}, limit=20.0)
+    keep(harness.context, ledgers, {key.hash: key}, limit=20.0)
     written = harness.vault.current(path) or {}
     march = "2026-04-01T00:00:00.000Z"
     acme = {"spent": 3.25, "limit": 20.0, "until": march}
@@ -272,12 +289,12 @@ def test_the_current_report_has_each_customers_spending_limit_and_reset_time() -
     harness.vault.put(path, {**written, "allowances": {"customers/acme": {**acme, "plan": "pro"}}})
     harness.clock.advance(DAY)
     harness.process.boot()
-    keep(harness.context, books, {key.hash: key}, limit=50.0)
+    keep(harness.context, ledgers, {key.hash: key}, limit=50.0)
     written = harness.vault.current(path) or {}
     changed = {"spent": 3.25, "limit": 50.0, "until": march, "plan": "pro"}
     assert written["allowances"] == {"customers/acme": changed}, "a newer rotator wrote the plan"
     harness.clock.advance(DAY)
-    keep(harness.context, books, {key.hash: key})
+    keep(harness.context, ledgers, {key.hash: key})
     assert "allowances" not in (harness.vault.current(path) or {}), "it has no limit any more"
 
 
@@ -292,11 +309,11 @@ def _many(count: int, spent: SpendCounters) -> tuple[dict[str, Ledger], dict[str
 def test_five_thousand_customers_with_limits_take_three_writes() -> None:
     """One for the public figures, and two for the books, whose six decimals do not fit into 1 MiB."""
     harness = EngineHarness()
-    books, keys = _many(5000, SpendCounters(1234.123456, 1.123456, 12.123456, 123.123456))
-    keep(harness.context, books, keys, limit=250.0)
+    ledgers, keys = _many(5000, SpendCounters(1234.123456, 1.123456, 12.123456, 123.123456))
+    keep(harness.context, ledgers, keys, limit=250.0)
     assert harness.faults.calls.count("vault.write_ledger") == 3
     harness.clock.advance(timedelta(hours=1))
-    keep(harness.context, books, keys, limit=250.0)
+    keep(harness.context, ledgers, keys, limit=250.0)
     assert harness.faults.calls.count("vault.write_ledger") == 3, "nobody has spent anything since"
     written = harness.vault.current("state/spend/so-far") or {}
     assert len(written["allowances"]) == 5000
@@ -318,17 +335,17 @@ def test_a_report_with_additional_fields_from_a_newer_rotator_can_be_read() -> N
     harness = EngineHarness()
     month = {"from": "2026-01-01T00:00:00Z", "to": "2026-02-01T00:00:00Z", "currency": "USD"}
     harness.vault.put("state/spend/2026-01", {**month, "targets": {"svc": [1.5, 0.5, 7]}})
-    found = read_period_usage(harness.context.ledgers, "2026-01")
-    assert found is not None
-    assert found.targets == {"svc": SpendAmount(1.5, 0.5)}
+    usage = read_period_usage(harness.context.ledgers, "2026-01")
+    assert usage is not None
+    assert usage.targets == {"svc": SpendAmount(1.5, 0.5)}
 
 
 def _books_of_many(
     harness: EngineHarness, spent: float, month: float, limit: float | None = None
 ) -> None:
     """Keep the books of 10,001 customers, each of which has spent the same."""
-    books, keys = _many(10_001, SpendCounters(spent, 0.0, 0.0, month))
-    keep(harness.context, books, keys, limit=limit)
+    ledgers, keys = _many(10_001, SpendCounters(spent, 0.0, 0.0, month))
+    keep(harness.context, ledgers, keys, limit=limit)
 
 
 @pytest.mark.slow
@@ -358,7 +375,7 @@ def test_each_customers_limit_is_in_exactly_one_part_of_a_split_report() -> None
     first = harness.vault.current(path) or {}
     assert len(first["targets"]) == 10_000, "release 2 can read these"
     others = [harness.vault.current(f"{path}.{2 + n}") or {} for n in range(len(first["parts"]))]
-    found = [name for part in (first, *others) for name in part["allowances"]]
-    assert len(found) == len(set(found)) == 10_001
+    names = [name for part in (first, *others) for name in part["allowances"]]
+    assert len(names) == len(set(names)) == 10_001
     whole = read_chunked_document(harness.context.ledgers, "spend/so-far").document or {}
     assert len(whole["allowances"]) == len(whole["targets"]) == 10_001

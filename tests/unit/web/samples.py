@@ -285,27 +285,33 @@ class Sink:
 def sample_recorder(clock: FakeClock, sink: Sink | None = None) -> AuditRecorder:
     """Return an audit recorder that has recorded a typical day's events."""
     recorder = AuditRecorder(sink or Sink(), clock)
-    done: Any = {"phase": Phase.OUTCOME, "result": Result.DONE}
+    success_fields: Any = {"phase": Phase.OUTCOME, "result": Result.DONE}
     start = ProcessStart(
         op="a/start", version="1.0.0", holder="rotator-7f9c-1-5d2a0c9e", mode="run",
-        config_sha256=digest("configuration"), **done,
+        config_sha256=digest("configuration"), **success_fields,
     )  # fmt: skip
     recorder.append(start)
-    recorder.append(Resync(op="b/resync", keys=57, served=30, orphans=0, foreign=2, **done))
+    recorder.append(
+        Resync(op="b/resync", keys=57, served=30, orphans=0, foreign=2, **success_fields)
+    )
     for number in range(3):
         name, key = name_of(number), digest(name_of(number))
         key_fields: Any = {"target": name, "key_hash": key, "reason": "every"}
         recorder.append(
-            LedgerChange(op="c/claim", change="claim", base_version=4, **key_fields, **done)
+            LedgerChange(
+                op="c/claim", change="claim", base_version=4, **key_fields, **success_fields
+            )
         )
-        recorder.append(KeyCreate(op="c/mint", key_name="prod", **key_fields, **done))
+        recorder.append(KeyCreate(op="c/mint", key_name="prod", **key_fields, **success_fields))
         recorder.append(
             SecretPublish(
-                op="c/p", path="secret/a", field="K", base_version=3, **key_fields, **done
+                op="c/p", path="secret/a", field="K", base_version=3, **key_fields, **success_fields
             )
         )
         recorder.append(
-            LedgerChange(op="c/pr", change="promote", base_version=5, **key_fields, **done)
+            LedgerChange(
+                op="c/pr", change="promote", base_version=5, **key_fields, **success_fields
+            )
         )
     recorder.append(
         KeyDisable(

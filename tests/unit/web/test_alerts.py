@@ -17,7 +17,7 @@ from tests.support.paths import ROOT
 RUNBOOK = (ROOT / "docs" / "runbook.md").read_text(encoding="utf-8")
 DASHBOARDS = sorted((ROOT / "deploy" / "grafana").glob("*.json"))
 METRIC = re.compile(r"\b(?:rotator|process)_\w+")
-THERE = {each.name for each in METRIC_DEFINITIONS} | {
+THERE = {metric.name for metric in METRIC_DEFINITIONS} | {
     "process_resident_memory_bytes",
     "process_cpu_seconds_total",
 }
@@ -50,7 +50,10 @@ def test_an_alert_uses_existing_metrics_and_links_to_its_runbook_entry(
     assert set(rule["annotations"]) == {"summary", "description", "runbook_url"}
     assert rule["annotations"]["runbook_url"] == f"docs/runbook.md#{rule['alert'].lower()}"
     assert rule["labels"]["severity"] in {"critical", "warning", "info"}
-    labels = {label for each in METRIC_DEFINITIONS for label in each.labels} | {"job", "instance"}
+    labels = {label for metric in METRIC_DEFINITIONS for label in metric.labels} | {
+        "job",
+        "instance",
+    }
     assert set(re.findall(r"\$labels\.(\w+)", str(rule["annotations"]))) <= labels
 
 
@@ -93,5 +96,5 @@ def test_a_panel_that_is_empty_while_all_is_well_says_so(path: Path) -> None:
     ]
     assert len(empty) >= 6
     assert [
-        each["title"] for each in empty if not each["fieldConfig"]["defaults"].get("noValue")
+        panel["title"] for panel in empty if not panel["fieldConfig"]["defaults"].get("noValue")
     ] == []

@@ -18,8 +18,8 @@ def get(whole: WebApp, path: str, host: str = "localhost") -> WebResponse:
 
 
 def test_health_follows_the_daemon_and_nothing_else(clock: FakeClock) -> None:
-    ill = app(fleet(3, bad=3), clock, key_refused="401", resync_error="503")
-    assert get(ill, "/healthz").status == 200
+    unhealthy = app(fleet(3, bad=3), clock, key_refused="401", resync_error="503")
+    assert get(unhealthy, "/healthz").status == 200
     assert get(app(fleet(3), clock, ready=False, heartbeat_at=None), "/healthz").status == 200
     late = get(app(fleet(3), clock, heartbeat_at=clock.monotonic() - 61.0), "/healthz")
     assert (late.status, late.body) == (503, b"no heartbeat for 61 s\n")
@@ -122,9 +122,9 @@ def test_the_allowances_route_returns_a_customers_spending_only_with_the_token(
 
     assert ask("customers/acme").status == 503, "nothing was listed yet"
     state.budget_usage_at = clock.now()
-    found = json.loads(ask("customers/acme").body)
-    assert (found["spent"], found["limit"]) == (9.0, 20.0)
-    assert found["at"] == found["until"]
+    document = json.loads(ask("customers/acme").body)
+    assert (document["spent"], document["limit"]) == (9.0, 20.0)
+    assert document["at"] == document["until"]
     assert json.loads(ask("b").body)["spent"] == 3.5
     assert ask("customers/beta").status == 404
     for wrong in ("", "Bearer ", "Bearer wrong", "right\u00e9", "Basic right"):

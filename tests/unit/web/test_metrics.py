@@ -44,10 +44,10 @@ def lines(text: str) -> Iterator[Line]:
     for line in text.splitlines():
         if line.startswith("#"):
             continue
-        found = re.fullmatch(r"(\w+)(?:\{(.*)\})? (\S+)", line)
-        assert found is not None, line
-        labels = dict(re.findall(r'(\w+)="((?:[^"\\]|\\.)*)"', found[2] or ""))
-        yield Line(found[1], labels, float(found[3]))
+        match = re.fullmatch(r"(\w+)(?:\{(.*)\})? (\S+)", line)
+        assert match is not None, line
+        labels = dict(re.findall(r'(\w+)="((?:[^"\\]|\\.)*)"', match[2] or ""))
+        yield Line(match[1], labels, float(match[3]))
 
 
 def scrape(
@@ -60,29 +60,31 @@ def scrape(
     return list(lines(metrics.render().decode()))
 
 
-def value(found: list[Line], name: str, **labels: str) -> float:
-    (one,) = [line.value for line in found if line.name == name and line.labels == labels]
-    return one
+def value(samples: list[Line], name: str, **labels: str) -> float:
+    (sample_value,) = [
+        line.value for line in samples if line.name == name and line.labels == labels
+    ]
+    return sample_value
 
 
 def test_every_metric_is_present_from_the_first_scrape(clock: FakeClock) -> None:
     sample = fleet(2)
     sample.told.clear()
-    found = scrape(sample, clock, AuditRecorder(Sink(), clock))
-    there = {line.name for line in found}
-    missing = {each.name for each in METRIC_DEFINITIONS} - there
+    samples = scrape(sample, clock, AuditRecorder(Sink(), clock))
+    there = {line.name for line in samples}
+    missing = {metric.name for metric in METRIC_DEFINITIONS} - there
     assert missing == {
         "rotator_target_attention",
         "rotator_target_rejected",
         "rotator_group_members",
     }
-    assert value(found, "rotator_target_next_due_timestamp_seconds", target=name_of(0)) == 0
+    assert value(samples, "rotator_target_next_due_timestamp_seconds", target=name_of(0)) == 0
     for step in STEP_LABELS:
-        assert value(found, "rotator_steps_total", step=step, result="done") == 0
-    assert value(found, "rotator_targets", state="unseen") == 2
+        assert value(samples, "rotator_steps_total", step=step, result="done") == 0
+    assert value(samples, "rotator_targets", state="unseen") == 2
     for state in set(TargetState) - {TargetState.UNSEEN}:
-        assert value(found, "rotator_targets", state=state) == 0
-    assert value(found, "rotator_audit_failures_total") == 0
+        assert value(samples, "rotator_targets", state=state) == 0
+    assert value(samples, "rotator_audit_failures_total") == 0
 
 
 def test_a_rate_limit_pause_is_exported_with_its_end_time(clock: FakeClock) -> None:
@@ -94,7 +96,9 @@ def test_a_rate_limit_pause_is_exported_with_its_end_time(clock: FakeClock) -> N
 
 def test_every_metric_is_defined_and_has_the_defined_labels(clock: FakeClock) -> None:
     sample = fleet(40, bad=14, busy=True)
-    described = {each.name: set(each.labels) for each in (*METRIC_DEFINITIONS, *DEPRECATED_METRICS)}
+    described = {
+        metric.name: set(metric.labels) for metric in (*METRIC_DEFINITIONS, *DEPRECATED_METRICS)
+    }
     for line in scrape(sample, clock):
         if line.name.startswith("process_"):
             continue
@@ -120,13 +124,15 @@ def test_without_proc_only_the_process_metrics_are_missing(
 def test_times_are_absolute(clock: FakeClock) -> None:
     sample = Sample()
     sample.add(healthy_snapshot(0, age=10 * DAY))
-    found = scrape(sample, clock)
+    samples = scrape(sample, clock)
     name = name_of(0)
     born = NOW - 10 * DAY
-    assert value(found, "rotator_target_served_timestamp_seconds", target=name) == born.timestamp()
-    due = value(found, "rotator_target_next_due_timestamp_seconds", target=name)
+    assert (
+        value(samples, "rotator_target_served_timestamp_seconds", target=name) == born.timestamp()
+    )
+    due = value(samples, "rotator_target_next_due_timestamp_seconds", target=name)
     assert datetime.fromtimestamp(due, UTC) == born + 30 * DAY
-    oldest = value(found, "rotator_target_max_age_timestamp_seconds", target=name)
+    oldest = value(samples, "rotator_target_max_age_timestamp_seconds", target=name)
     assert datetime.fromtimestamp(oldest, UTC) == born + 45 * DAY
     clock.advance(DAY)
     again = scrape(sample, clock)
@@ -137,14 +143,16 @@ def test_targets_that_need_attention_are_exported_with_their_reason_and_counted(
     clock: FakeClock,
 ) -> None:
     sample = fleet(14, bad=14)
-    found = scrape(sample, clock)
+    samples = scrape(sample, clock)
     for number, reason in ((0, "foreign_value"), (2, "blocked"), (5, "wrong_account")):
-        assert value(found, "rotator_target_attention", target=name_of(number), reason=reason) == 1
-        assert value(found, "rotator_targets_attention", reason=reason) == 2
-    assert value(found, "rotator_target_failures", target=name_of(1)) == 14
-    since = value(found, "rotator_target_failing_timestamp_seconds", target=name_of(1))
+        assert (
+            value(samples, "rotator_target_attention", target=name_of(number), reason=reason) == 1
+        )
+        assert value(samples, "rotator_targets_attention", reason=reason) == 2
+    assert value(samples, "rotator_target_failures", target=name_of(1)) == 14
+    since = value(samples, "rotator_target_failing_timestamp_seconds", target=name_of(1))
     assert datetime.fromtimestamp(since, UTC) == NOW - 2 * DAY / 24
-    assert value(found, "rotator_targets", state="unreachable") == 2
+    assert value(samples, "rotator_targets", state="unreachable") == 2
 
 
 def test_more_targets_than_the_cap_are_counted_and_the_worst_keep_their_series(
@@ -152,25 +160,25 @@ def test_more_targets_than_the_cap_are_counted_and_the_worst_keep_their_series(
 ) -> None:
     sample = fleet(MAX_TARGETS_WITH_SERIES + 200)
     sample.unreachable(healthy_snapshot(1199).target, "vault: no route")
-    found = scrape(sample, clock)
-    named = {line.labels["target"] for line in found if "target" in line.labels}
+    samples = scrape(sample, clock)
+    named = {line.labels["target"] for line in samples if "target" in line.labels}
     assert len(named) == MAX_TARGETS_WITH_SERIES
     assert name_of(1199) in named
-    assert value(found, "rotator_targets_without_series") == 200
-    assert sum(line.value for line in found if line.name == "rotator_targets") == 1200
+    assert value(samples, "rotator_targets_without_series") == 200
+    assert sum(line.value for line in samples if line.name == "rotator_targets") == 1200
 
 
 def test_there_are_no_more_series_than_documented(clock: FakeClock) -> None:
     text = (ROOT / "docs" / "metrics.md").read_text()
     fixed, by_target = re.findall(r"(\d+) series for (?:the process|each target)", text)
-    found = scrape(fleet(10), clock, AuditRecorder(Sink(), clock))
-    assert sum(1 for line in found if "target" in line.labels) == 10 * int(by_target)
-    process = [line for line in found if "target" not in line.labels]
+    samples = scrape(fleet(10), clock, AuditRecorder(Sink(), clock))
+    assert sum(1 for line in samples if "target" in line.labels) == 10 * int(by_target)
+    process = [line for line in samples if "target" not in line.labels]
     assert len(process) <= int(fixed)
 
 
 def test_the_state_of_the_process_is_measured(clock: FakeClock) -> None:
-    found = scrape(
+    samples = scrape(
         fleet(1),
         clock,
         key_refused="401",
@@ -187,10 +195,10 @@ def test_the_state_of_the_process_is_measured(clock: FakeClock) -> None:
         "workers_busy",
         "ready",
     ):
-        assert value(found, f"rotator_{name}") == 1, name
-    ends = value(found, "rotator_management_key_expiry_timestamp_seconds")
+        assert value(samples, f"rotator_{name}") == 1, name
+    ends = value(samples, "rotator_management_key_expiry_timestamp_seconds")
     assert ends == (NOW + DAY).timestamp()
-    assert value(found, "rotator_build_info", version=__version__) == 1
+    assert value(samples, "rotator_build_info", version=__version__) == 1
 
 
 def test_the_deprecated_leader_metric_shows_that_the_daemon_works(clock: FakeClock) -> None:
@@ -201,30 +209,30 @@ def test_the_deprecated_leader_metric_shows_that_the_daemon_works(clock: FakeClo
 def test_steps_and_failures_of_the_audit_trail_are_counted(clock: FakeClock) -> None:
     sink = Sink()
     recorder = sample_recorder(clock, sink)
-    found = scrape(fleet(1), clock, recorder)
-    assert value(found, "rotator_steps_total", step="key.create", result="done") == 3
-    assert value(found, "rotator_steps_total", step="key.disable", result="failed") == 1
-    assert value(found, "rotator_rotations_total") == 3
+    samples = scrape(fleet(1), clock, recorder)
+    assert value(samples, "rotator_steps_total", step="key.create", result="done") == 3
+    assert value(samples, "rotator_steps_total", step="key.disable", result="failed") == 1
+    assert value(samples, "rotator_rotations_total") == 3
     kinds = {
-        line.labels["kind"]: line.value for line in found if line.name == "rotator_account_keys"
+        line.labels["kind"]: line.value for line in samples if line.name == "rotator_account_keys"
     }
     assert kinds == {"served": 30, "retiring": 25, "orphan": 0, "foreign": 2}  # each key once
-    assert value(found, "rotator_audit_failing") == 0
+    assert value(samples, "rotator_audit_failing") == 0
     sink.broken = AuditUnavailableError("no space left")
     with pytest.raises(AuditUnavailableError):
         recorder.append(None)  # type: ignore[arg-type]
-    found = scrape(fleet(1), clock, recorder)
-    assert value(found, "rotator_audit_failing") == 1
-    assert value(found, "rotator_audit_failures_total") == 1
+    samples = scrape(fleet(1), clock, recorder)
+    assert value(samples, "rotator_audit_failing") == 1
+    assert value(samples, "rotator_audit_failures_total") == 1
 
 
 def test_odd_names_do_not_break_the_format(clock: FakeClock) -> None:
     sample = Sample()
     snapshot = healthy_snapshot(0)
     odd = replace(snapshot.target, name='a"b\\c\nd')
-    found = Finding(Reason.WRONG_ACCOUNT)
+    finding = Finding(Reason.WRONG_ACCOUNT)
     sample.add_planned(
-        replace(snapshot, target=odd), replace(plan(snapshot, NOW), findings=(found,))
+        replace(snapshot, target=odd), replace(plan(snapshot, NOW), findings=(finding,))
     )
     state = sample.state(clock)
     text = MetricsCollector(state, sample_recorder(clock), OverviewCache(state)).render().decode()
@@ -233,17 +241,18 @@ def test_odd_names_do_not_break_the_format(clock: FakeClock) -> None:
 
 
 def test_each_old_name_in_the_changelog_has_a_successor_that_is_measured(clock: FakeClock) -> None:
-    found = list(scrape(fleet(1), clock))
+    samples = list(scrape(fleet(1), clock))
     page = (ROOT / "CHANGELOG.md").read_text()
     _, old_names = page.split("\n### Names of the first release\n")
     rows = re.findall(r"^\| `(rotator_[^`]+)` \| .*`([^`]*rotator_[^`]+)`", old_names, re.MULTILINE)
-    assert {each.name for each in DEPRECATED_METRICS} <= {old for old, _ in rows}
+    assert {metric.name for metric in DEPRECATED_METRICS} <= {old for old, _ in rows}
     for old, successor in rows:
         (selector,) = re.findall(r"rotator_\w+(?:\{.*\})?", successor)
         assert selector != old
         (line,) = lines(f"{selector} 0")
         assert any(
-            each.name == line.name and each.labels.items() >= line.labels.items() for each in found
+            candidate.name == line.name and candidate.labels.items() >= line.labels.items()
+            for candidate in samples
         ), successor
 
 

@@ -47,7 +47,7 @@ def asked(whole: WebApp, query: str) -> Page:
 
 def names(page: Page) -> list[str]:
     """The targets that are listed, as cards and as lines, in order."""
-    return [each.text for each in page.all("span", "name") if each.text in NAMES]
+    return [element.text for element in page.all("span", "name") if element.text in NAMES]
 
 
 def test_unencodable_text_does_not_break_the_page(clock: FakeClock) -> None:
@@ -124,9 +124,9 @@ def test_a_key_is_shown_as_overdue_as_soon_as_it_passes_max_age(
     clock: FakeClock,
 ) -> None:
     sample = Sample()
-    seen = healthy_snapshot(5, age=44 * DAY)
-    slow = replace(seen.target, policy=replace(seen.target.policy, every=60 * DAY))
-    sample.add(replace(seen, target=slow))
+    observed = healthy_snapshot(5, age=44 * DAY)
+    slow = replace(observed.target, policy=replace(observed.target.policy, every=60 * DAY))
+    sample.add(replace(observed, target=slow))
     assert "overdue" not in shown(sample, clock).source
     clock.advance(2 * DAY)
     page = shown(sample, clock)
@@ -172,23 +172,23 @@ def test_a_thousand_targets_are_paginated(
     assert "1 to 50 of 1,000" in first.one("nav", "pager").text
     (link,) = [a for a in first.all("a") if a.attributes.get("rel") == "next"]
     assert link.attributes["href"] == "/?page=2"
-    seen: list[str] = []
+    listed_names: list[str] = []
     whole = app(sample, clock)
     for number in range(1, 21):
-        seen += names(asked(whole, f"page={number}"))
-    assert sorted(seen) == sorted(NAMES)
-    assert names(shown(sample, clock, "page=99999")) == seen[-TARGETS_PER_PAGE:]
+        listed_names += names(asked(whole, f"page={number}"))
+    assert sorted(listed_names) == sorted(NAMES)
+    assert names(shown(sample, clock, "page=99999")) == listed_names[-TARGETS_PER_PAGE:]
 
 
 def test_every_target_that_needs_attention_is_reachable_and_causes_are_counted(
     clock: FakeClock,
 ) -> None:
     sample = fleet(1000, bad=1000)
-    seen: list[str] = []
+    listed_names: list[str] = []
     whole = app(sample, clock)
     for number in range(1, 21):
-        seen += names(asked(whole, f"bad={number}"))
-    assert sorted(seen) == sorted(NAMES)
+        listed_names += names(asked(whole, f"bad={number}"))
+    assert sorted(listed_names) == sorted(NAMES)
     causes = shown(sample, clock).one("ul", "causes")
     assert f"286 {Reason.UNAVAILABLE.meaning} unavailable" in causes.text
 
@@ -220,8 +220,8 @@ def test_invalid_query_parameters_are_ignored(query: str, clock: FakeClock) -> N
 
 def test_a_query_with_too_many_parameters_is_rejected(clock: FakeClock) -> None:
     query = "&".join(f"a{number}=1" for number in range(11))
-    answer = app(fleet(1), clock).respond(WebRequest("GET", "/", query, "localhost"))
-    assert answer.status == 400
+    response = app(fleet(1), clock).respond(WebRequest("GET", "/", query, "localhost"))
+    assert response.status == 400
 
 
 def test_process_wide_problems_are_shown_first(clock: FakeClock) -> None:
@@ -236,7 +236,7 @@ def test_process_wide_problems_are_shown_first(clock: FakeClock) -> None:
         key_expires_at=NOW + 5 * DAY,
     )
     page = asked(WebApp(state, recorder, host="127.0.0.1", page=True), "")
-    titles = [each.text.split(".")[0] for each in page.all("section", "notice")]
+    titles = [element.text.split(".")[0] for element in page.all("section", "notice")]
     assert [title[:30] for title in titles] == [
         "OpenRouter rejects the managem",
         "The audit trail cannot be writ",
@@ -261,9 +261,9 @@ def test_a_rotation_that_is_late_is_not_announced_as_the_next(clock: FakeClock) 
 
 
 def test_the_next_rotation_has_the_zone_of_its_schedule(clock: FakeClock) -> None:
-    sample, seen = Sample(), healthy_snapshot(6, age=20 * DAY)
-    policy = replace(seen.target.policy, timezone=ZoneInfo("Asia/Kolkata"))
-    sample.add(replace(seen, target=replace(seen.target, policy=policy)))
+    sample, observed = Sample(), healthy_snapshot(6, age=20 * DAY)
+    policy = replace(observed.target.policy, timezone=ZoneInfo("Asia/Kolkata"))
+    sample.add(replace(observed, target=replace(observed.target, policy=policy)))
     assert re.search(r'title="[-\d]+ \d\d:\d\d Asia/Kolkata"', shown(sample, clock).source)
 
 
@@ -274,12 +274,12 @@ def test_names_and_messages_are_html_escaped(clock: FakeClock) -> None:
     snapshot = replace(
         snapshot, target=replace(snapshot.target, secret=SecretRef(f"secret/{evil}", evil))
     )
-    found = Finding(Reason.WRONG_ACCOUNT, evil)
-    sample.add_planned(snapshot, replace(plan(snapshot, NOW), findings=(found,)))
-    told = {"instance": evil, "reload_error": evil}
-    page = shown(sample, clock, "q=%22%3E%3Cscript%3E", **told)
+    finding = Finding(Reason.WRONG_ACCOUNT, evil)
+    sample.add_planned(snapshot, replace(plan(snapshot, NOW), findings=(finding,)))
+    overrides = {"instance": evil, "reload_error": evil}
+    page = shown(sample, clock, "q=%22%3E%3Cscript%3E", **overrides)
     assert page.all("script") == []
-    page = shown(sample, clock, **told)
+    page = shown(sample, clock, **overrides)
     assert page.all("script") == []
     assert len(page.all("img")) == 1
     assert evil in page.one("article").text
@@ -348,10 +348,10 @@ def test_every_link_of_the_page_leads_to_something_that_is_served(clock: FakeClo
     whole = app(fleet(200, bad=60), clock)
     page = Page(whole.respond(WebRequest("GET", "/", "", "localhost")).body.decode())
     links = {
-        each.attributes[name]
-        for each in page.elements
+        element.attributes[name]
+        for element in page.elements
         for name in ("href", "src", "action")
-        if name in each.attributes
+        if name in element.attributes
     }
     assert len(links) > 5
     for link in links:
@@ -370,7 +370,7 @@ def test_hashes_are_shortened_and_no_plaintext_is_there(clock: FakeClock) -> Non
 def test_the_page_refreshes_itself_with_the_same_query(clock: FakeClock) -> None:
     page = shown(fleet(3), clock, "state=ok")
     refresh = [m for m in page.all("meta") if m.attributes.get("http-equiv") == "refresh"]
-    assert [each.attributes["content"] for each in refresh] == ["30"]
+    assert [element.attributes["content"] for element in refresh] == ["30"]
 
 
 def test_the_last_audit_events_are_shown_the_newest_first(clock: FakeClock) -> None:
@@ -410,8 +410,8 @@ def luminance(colour: str) -> float:
     return 0.2126 * linear[0] + 0.7152 * linear[1] + 0.0722 * linear[2]
 
 
-def contrast(one: str, other: str) -> float:
-    light, dark = sorted((luminance(one), luminance(other)), reverse=True)
+def contrast(first: str, other: str) -> float:
+    light, dark = sorted((luminance(first), luminance(other)), reverse=True)
     return (light + 0.05) / (dark + 0.05)
 
 
@@ -450,7 +450,7 @@ def test_a_rate_limit_pause_is_shown_with_its_end_time(clock: FakeClock) -> None
 def test_a_target_on_hold_has_no_time_for_its_next_rotation(clock: FakeClock) -> None:
     sample = fleet(11, busy=True)
     page = shown(sample, clock, f"q={name_of(10)}")
-    assert [each.text for each in page.all("div", "next")] == ["on hold"]
+    assert [element.text for element in page.all("div", "next")] == ["on hold"]
 
 
 def test_the_top_spenders_are_shown_with_their_limits_however_many_there_are(
@@ -466,13 +466,13 @@ def test_the_top_spenders_are_shown_with_their_limits_however_many_there_are(
         "free": BudgetUsage(30.5),
     }
     page = shown(fleet(3), clock, budget_usage=uses)
-    assert [each.text for each in page.all("a", "name")][:3] == ["spent", "near", "free"]
-    amounts = [each.text for each in page.all("span", "spent")]
+    assert [element.text for element in page.all("a", "name")][:3] == ["spent", "near", "free"]
+    amounts = [element.text for element in page.all("span", "spent")]
     assert len(amounts) == 8
     assert amounts[:3] == [
         "$50 this month, $20 of $20 today",
         "$40 this month, $36.40 of $40 this week",
         "$30.50 this month, no limit",
     ]
-    told = "$220.50 this month by 10,003 targets. 2 targets have spent 90% of a limit or more."
-    assert told in [each.text for each in page.all("p", "filter")]
+    summary = "$220.50 this month by 10,003 targets. 2 targets have spent 90% of a limit or more."
+    assert summary in [element.text for element in page.all("p", "filter")]

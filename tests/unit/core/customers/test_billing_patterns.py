@@ -26,37 +26,37 @@ SHOP = replace(
 NOTHING = SpendCounters(0.0, 0.0, 0.0, 0.0)
 
 
-def pays(found: SyncResult, limit: float, spent: float, group: Group, day: int) -> SyncResult:
+def pays(result: SyncResult, limit: float, spent: float, group: Group, day: int) -> SyncResult:
     """The shop writes what a customer may spend in all."""
-    seen = {"acme": SpendingReading(NOW, SpendCounters(spent, spent, spent, spent), NOTHING)}
+    readings = {"acme": SpendingReading(NOW, SpendCounters(spent, spent, spent, spent), NOTHING)}
     settings = (
         {"plan": "credit", "limit": limit}
         if group.plans
         else {"limit": limit, "limit_reset": "never"}
     )
-    return sync_roster(group, found.roster, {"acme": settings}, NOW + day * DAY, spent=seen)
+    return sync_roster(group, result.roster, {"acme": settings}, NOW + day * DAY, spent=readings)
 
 
 @pytest.mark.parametrize("group", [SHOP, replace(GROUP, max_limit=100.0)], ids=["plans", "none"])
 def test_prepaid_credit_can_be_topped_up_repeatedly(group: Group) -> None:
-    found, bought = SyncResult(Roster()), 0.0
+    result, bought = SyncResult(Roster()), 0.0
     for number in range(8):
         spent, bought = bought, bought + 40.0
-        found = pays(found, bought, spent, group, number)
-        key = group.resolve_key_settings(found.roster.customers["acme"])
-        assert (key.limit, key.resolve_limit_reset(None), found.errors) == (bought, None, {})
-    assert decode_roster(encode_roster(found.roster)) == found.roster
-    too_much = pays(found, bought + 101.0, bought, group, 9)
+        result = pays(result, bought, spent, group, number)
+        key = group.resolve_key_settings(result.roster.customers["acme"])
+        assert (key.limit, key.resolve_limit_reset(None), result.errors) == (bought, None, {})
+    assert decode_roster(encode_roster(result.roster)) == result.roster
+    too_much = pays(result, bought + 101.0, bought, group, 9)
     assert "max_limit" in too_much.errors["acme"], "somebody with the shop's token gives no more"
 
 
 def test_a_prepaid_plan_without_credit_has_a_zero_limit_and_another_plan_overrides_credit() -> None:
-    found = sync_roster(SHOP, Roster(), {"acme": {"plan": "credit"}}, NOW)
-    assert SHOP.resolve_key_settings(found.roster.customers["acme"]).limit == 0.0
-    found = pays(found, 40.0, 0.0, SHOP, 1)
-    found = sync_roster(SHOP, found.roster, {"acme": {"plan": "pro", "limit": 40}}, NOW + 2 * DAY)
-    key = SHOP.resolve_key_settings(found.roster.customers["acme"])
-    assert (key.limit, key.limit_reset, found.overridden_by_plan) == (50.0, "monthly", ("acme",))
+    result = sync_roster(SHOP, Roster(), {"acme": {"plan": "credit"}}, NOW)
+    assert SHOP.resolve_key_settings(result.roster.customers["acme"]).limit == 0.0
+    result = pays(result, 40.0, 0.0, SHOP, 1)
+    result = sync_roster(SHOP, result.roster, {"acme": {"plan": "pro", "limit": 40}}, NOW + 2 * DAY)
+    key = SHOP.resolve_key_settings(result.roster.customers["acme"])
+    assert (key.limit, key.limit_reset, result.overridden_by_plan) == (50.0, "monthly", ("acme",))
 
 
 @pytest.mark.parametrize("group", [SHOP, replace(GROUP, max_limit=100.0)], ids=["plans", "none"])
@@ -64,10 +64,10 @@ def test_a_lifetime_limit_can_implement_a_billing_month_that_starts_on_any_day(
     group: Group,
 ) -> None:
     """At each renewal: a limit for life of what was spent so far and the price."""
-    found, spent = SyncResult(Roster()), 0.0
+    result, spent = SyncResult(Roster()), 0.0
     for month, used in enumerate((50.0, 12.5, 50.0)):
-        found = pays(found, spent + 50.0, spent, group, 30 * month)
-        limit = group.resolve_key_settings(found.roster.customers["acme"]).limit
+        result = pays(result, spent + 50.0, spent, group, 30 * month)
+        limit = group.resolve_key_settings(result.roster.customers["acme"]).limit
         assert limit is not None
         assert limit - spent == 50.0, "each month the whole price, whatever was left of the last"
         spent += used
@@ -76,9 +76,9 @@ def test_a_lifetime_limit_can_implement_a_billing_month_that_starts_on_any_day(
 def test_payment_events_that_come_twice_and_out_of_order_change_nothing() -> None:
     """The shop asks for the present state at each event, and writes that."""
     state = {"plan": "credit", "limit": 80}
-    found, at = SyncResult(Roster()), NOW
+    result, at = SyncResult(Roster()), NOW
     for _event in ("second payment", "first payment", "second payment"):
         at += timedelta(minutes=1)
-        again = sync_roster(SHOP, found.roster, {"acme": state}, at)
-        assert not found.roster.customers or again.roster == found.roster
-        found = again
+        again = sync_roster(SHOP, result.roster, {"acme": state}, at)
+        assert not result.roster.customers or again.roster == result.roster
+        result = again

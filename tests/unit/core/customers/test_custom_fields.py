@@ -34,9 +34,9 @@ NO_LIMIT = replace(GROUP, key=KeySettings(), max_limit=None)
 
 
 def test_custom_fields_are_ignored() -> None:
-    found = after({"beta": FACTS, "acme": FACTS | {"limit": 50}})
-    assert found == after({"beta": {}, "acme": {"limit": 50}})
-    assert targets(found).keys() == {"customers/beta", "customers/acme"}
+    result = after({"beta": FACTS, "acme": FACTS | {"limit": 50}})
+    assert result == after({"beta": {}, "acme": {"limit": 50}})
+    assert targets(result).keys() == {"customers/beta", "customers/acme"}
 
 
 @pytest.mark.parametrize(
@@ -61,9 +61,9 @@ def test_a_field_that_looks_like_a_misspelled_setting_is_rejected(
     name: str, value: Any, meant: str
 ) -> None:
     """Otherwise the customer might spend without the limit, or after the end."""
-    found = after({"beta": {**FACTS, name: value}}, group=NO_LIMIT)
-    assert found.errors == {"beta": f'a setting has an unknown name (did you mean "{meant}"?)'}
-    assert not found.roster.customers
+    result = after({"beta": {**FACTS, name: value}}, group=NO_LIMIT)
+    assert result.errors == {"beta": f'a setting has an unknown name (did you mean "{meant}"?)'}
+    assert not result.roster.customers
     kept = after({"beta": {"limit": 7}}, {"beta": {name: value}}, group=NO_LIMIT)
     assert (kept.roster.customers["beta"].limit, list(kept.errors)) == (7, ["beta"])
 

@@ -28,28 +28,28 @@ SOLD = replace(GROUP, plans={"free": CustomerPlan(limit=5.0), "pro": PRO})
 
 def after(*steps: dict[str, Any], group: Group = SOLD, before: Roster | None = None) -> SyncResult:
     """What is there after the secret held one thing after the other, an hour apart."""
-    found = SyncResult(before or Roster())
+    result = SyncResult(before or Roster())
     for number, step in enumerate(steps):
-        found = sync_roster(group, found.roster, step, NOW + number * HOUR)
-    return found
+        result = sync_roster(group, result.roster, step, NOW + number * HOUR)
+    return result
 
 
-def limits(found: SyncResult, group: Group = SOLD) -> dict[str, tuple[float | None, str | None]]:
+def limits(result: SyncResult, group: Group = SOLD) -> dict[str, tuple[float | None, str | None]]:
     """Each customer's limit, and when it starts again."""
     return {
-        each.name.partition("/")[2]: (each.key.limit, each.key.resolve_limit_reset(None))
-        for each in group.build_targets(found.roster)
+        target.name.partition("/")[2]: (target.key.limit, target.key.resolve_limit_reset(None))
+        for target in group.build_targets(result.roster)
     }
 
 
 def test_a_customer_gets_the_plans_settings_and_the_rest_from_the_group() -> None:
-    found = after({"acme": {"plan": "pro"}, "beta": {"plan": "free"}, "gamma": {}})
-    assert limits(found) == {
+    result = after({"acme": {"plan": "pro"}, "beta": {"plan": "free"}, "gamma": {}})
+    assert limits(result) == {
         "acme": (50, "monthly"),
         "beta": (5, "monthly"),
         "gamma": (20, "monthly"),
     }
-    policies = [each.policy for each in SOLD.build_targets(found.roster)]
+    policies = [target.policy for target in SOLD.build_targets(result.roster)]
     assert policies == [FAST, GROUP.policies["standard"], GROUP.policies["standard"]]
 
 
@@ -64,11 +64,11 @@ def test_the_next_key_gets_the_new_plans_guardrail_unless_one_was_attached_manua
     def next_key(plan: str, before: str) -> set[str]:
         [customer] = group.build_targets(after({"acme": {"plan": plan}}, group=group).roster)
         has = {A: frozenset({Attachment(AttachmentKind.GUARDRAIL, before)})}
-        book = ledger(served=served(guardrail="cheap"))
+        stored_ledger = ledger(served=served(guardrail="cheap"))
         return {
-            each.id
-            for each in compute_next_key_attachments(
-                snapshot(book, target=customer, attachments=has)
+            attachment.id
+            for attachment in compute_next_key_attachments(
+                snapshot(stored_ledger, target=customer, attachments=has)
             )
         }
 
@@ -84,22 +84,22 @@ def test_the_next_key_gets_the_new_plans_guardrail_unless_one_was_attached_manua
 
 def test_a_plans_new_limit_applies_to_all_its_customers() -> None:
     before = after({"acme": {"plan": "pro"}, "lost": {"plan": "pro"}, "beta": {"plan": "free"}})
-    dearer = replace(SOLD, plans={**SOLD.plans, "pro": replace(PRO, limit=60.0, policy=None)})
-    found = after({"acme": {"plan": "pro"}}, group=dearer, before=before.roster)
-    assert limits(found, dearer) == {
+    repriced = replace(SOLD, plans={**SOLD.plans, "pro": replace(PRO, limit=60.0, policy=None)})
+    result = after({"acme": {"plan": "pro"}}, group=repriced, before=before.roster)
+    assert limits(result, repriced) == {
         "acme": (60, "monthly"),
         "lost": (60, "monthly"),
         "beta": (5, "monthly"),
     }
-    assert found.roster.customers["acme"].policy is None
+    assert result.roster.customers["acme"].policy is None
 
 
 @pytest.mark.parametrize("wrong", [{"plan": "pro", "limits": 7}, {"plan": "gold"}, "pro"])
 def test_a_plans_new_limit_also_applies_to_a_customer_with_invalid_settings(wrong: Any) -> None:
     before = after({"acme": {"plan": "pro"}}).roster
-    dearer = replace(SOLD, plans={"pro": replace(PRO, limit=60.0)})
-    found = after({"acme": wrong}, group=dearer, before=before)
-    assert (list(found.errors), limits(found, dearer)) == (["acme"], {"acme": (60, "monthly")})
+    repriced = replace(SOLD, plans={"pro": replace(PRO, limit=60.0)})
+    result = after({"acme": wrong}, group=repriced, before=before)
+    assert (list(result.errors), limits(result, repriced)) == (["acme"], {"acme": (60, "monthly")})
 
 
 @pytest.mark.parametrize("others", [{}, {"free": SOLD.plans["free"]}])
@@ -108,15 +108,15 @@ def test_a_customer_whose_plan_is_removed_keeps_its_settings(
 ) -> None:
     before = after({"acme": {"plan": "pro", "limit": 7}})
     without = replace(SOLD, plans=others)
-    found = after(
+    result = after(
         {"acme": {"plan": "pro", "limit": 7}, "new": {"plan": "pro"}},
         group=without,
         before=before.roster,
     )
-    assert limits(found, without) == {"acme": (50, "monthly")}
-    assert found.roster.customers["acme"].policy == "fast"
-    assert list(found.errors) == ["new"]
-    moved = after({"acme": {"plan": "default"}}, group=without, before=found.roster)
+    assert limits(result, without) == {"acme": (50, "monthly")}
+    assert result.roster.customers["acme"].policy == "fast"
+    assert list(result.errors) == ["new"]
+    moved = after({"acme": {"plan": "default"}}, group=without, before=result.roster)
     assert limits(moved, without) == {"acme": (20, "monthly")}
 
 
@@ -124,26 +124,26 @@ def test_a_customer_whose_plan_is_removed_keeps_its_settings(
     "own", [{"limit": 400}, {"limit_reset": "daily"}, {"policy": "fast"}, {"limit": 9000}]
 )
 def test_in_a_group_with_plans_individual_settings_are_overridden(own: dict[str, Any]) -> None:
-    found = after({"acme": own, "beta": {"plan": "free", **own}, "gamma": {}})
-    assert limits(found) == {
+    result = after({"acme": own, "beta": {"plan": "free", **own}, "gamma": {}})
+    assert limits(result) == {
         "acme": (20, "monthly"),
         "beta": (5, "monthly"),
         "gamma": (20, "monthly"),
     }
-    assert {each.policy for each in found.roster.customers.values()} == {None}
-    assert (found.overridden_by_plan, found.errors) == (("acme", "beta"), {})
+    assert {customer.policy for customer in result.roster.customers.values()} == {None}
+    assert (result.overridden_by_plan, result.errors) == (("acme", "beta"), {})
 
 
 def test_a_limit_accepted_before_the_group_had_plans_stays_until_it_is_cleared() -> None:
     settings = {"acme": {"limit": 100, "limit_reset": "never", "policy": "fast"}}
     before = after(settings, group=GROUP)
-    found = after(settings, before=before.roster)
-    assert (limits(found), found.overridden_by_plan) == ({"acme": (100, None)}, ())
-    higher = after({"acme": {"limit": 101}}, before=found.roster)
+    result = after(settings, before=before.roster)
+    assert (limits(result), result.overridden_by_plan) == ({"acme": (100, None)}, ())
+    higher = after({"acme": {"limit": 101}}, before=result.roster)
     assert (limits(higher), higher.overridden_by_plan) == ({"acme": (100, None)}, ("acme",))
-    for asked in ({"plan": "pro"}, {"limit": "default", "limit_reset": "default"}):
+    for requested in ({"plan": "pro"}, {"limit": "default", "limit_reset": "default"}):
         given_up = limits(
-            after({"acme": asked}, {"acme": {"plan": "default"}}, before=found.roster)
+            after({"acme": requested}, {"acme": {"plan": "default"}}, before=result.roster)
         )
         assert given_up == {"acme": (20, "monthly")}
 
@@ -172,10 +172,10 @@ def test_the_roster_stores_resolved_plan_settings_for_release_2_and_round_trips(
 def test_a_secondary_group_applies_only_the_customers_state() -> None:
     second = replace(GROUP, name="background", is_primary=False, key=KeySettings(limit=3.0))
     secret = {"acme": {"plan": "pro"}, "beta": {"limit": 400, "state": "suspended"}}
-    found = after(secret, group=second)
-    assert limits(found, second) == {"acme": (3, None), "beta": (3, None)}
-    assert (found.errors, found.overridden_by_plan) == ({}, ())
-    assert found.roster.customers["beta"].access is AccessState.SUSPENDED
+    result = after(secret, group=second)
+    assert limits(result, second) == {"acme": (3, None), "beta": (3, None)}
+    assert (result.errors, result.overridden_by_plan) == ({}, ())
+    assert result.roster.customers["beta"].access is AccessState.SUSPENDED
 
 
 # A raise for a while.
@@ -193,11 +193,11 @@ def raised(limit: float, until: datetime, *, group: Group = SOLD) -> SyncResult:
 
 
 def test_a_temporary_limit_increase_takes_precedence_and_expires() -> None:
-    found = raised(100, NOW + DAY)
-    assert limits(found) == {"acme": (100, "monthly")}
-    still = sync_roster(SOLD, found.roster, {}, NOW + DAY - HOUR)
+    result = raised(100, NOW + DAY)
+    assert limits(result) == {"acme": (100, "monthly")}
+    still = sync_roster(SOLD, result.roster, {}, NOW + DAY - HOUR)
     assert limits(still) == {"acme": (100, "monthly")}
-    over = sync_roster(SOLD, found.roster, {}, NOW + DAY)
+    over = sync_roster(SOLD, result.roster, {}, NOW + DAY)
     assert (limits(over), over.roster.customers["acme"].limit_increase) == (
         {"acme": (50, "monthly")},
         None,
@@ -205,9 +205,11 @@ def test_a_temporary_limit_increase_takes_precedence_and_expires() -> None:
 
 
 def test_a_temporary_limit_increase_never_lowers_a_limit() -> None:
-    found = raised(100, NOW + DAY)
-    dearer = replace(SOLD, plans={"pro": replace(PRO, limit=200.0)})
-    assert limits(sync_roster(dearer, found.roster, {}, NOW), dearer) == {"acme": (200, "monthly")}
+    result = raised(100, NOW + DAY)
+    repriced = replace(SOLD, plans={"pro": replace(PRO, limit=200.0)})
+    assert limits(sync_roster(repriced, result.roster, {}, NOW), repriced) == {
+        "acme": (200, "monthly")
+    }
     assert "already has a limit of $50" in raised(50, NOW + DAY).errors["acme"]
 
 
@@ -233,17 +235,17 @@ def test_a_temporary_limit_increase_cannot_exceed_openrouters_maximum() -> None:
 
 def test_an_invalid_limit_increase_leaves_a_customer_missing_from_the_list_unchanged() -> None:
     before = after({"acme": {"plan": "pro"}}).roster
-    found = sync_roster(
+    result = sync_roster(
         SOLD, before, {}, NOW, limit_increases={"acme": LimitIncrease(40.0, NOW + DAY)}
     )
-    assert (list(found.errors), limits(found)) == (["acme"], {"acme": (50, "monthly")})
+    assert (list(result.errors), limits(result)) == (["acme"], {"acme": (50, "monthly")})
 
 
 def test_a_temporary_limit_increase_can_be_cancelled() -> None:
-    found = sync_roster(
+    result = sync_roster(
         SOLD, raised(100, NOW + DAY).roster, {}, NOW, limit_increases={"acme": None}
     )
-    assert limits(found) == {"acme": (50, "monthly")}
+    assert limits(result) == {"acme": (50, "monthly")}
 
 
 # Too many at once wait for a person.
@@ -253,28 +255,28 @@ LOWER = replace(SOLD, plans={"pro": replace(PRO, limit=30.0)})
 
 
 def spending(amount: float) -> dict[str, SpendingReading]:
-    seen = SpendCounters(total=amount, daily=0.0, weekly=0.0, monthly=amount)
-    return {name: SpendingReading(NOW, seen, SpendCounters()) for name in MANY}
+    counters = SpendCounters(total=amount, daily=0.0, weekly=0.0, monthly=amount)
+    return {name: SpendingReading(NOW, counters, SpendCounters()) for name in MANY}
 
 
 def test_a_lower_plan_limit_that_would_stop_many_customers_awaits_release() -> None:
     before = after(MANY).roster
-    found = sync_roster(LOWER, before, MANY, NOW + HOUR)
-    assert may_lower_limits(LOWER, before, found.roster)
-    assert (found.deferred_stops, set(limits(found, LOWER).values())) == ((), {(30, "monthly")})
+    result = sync_roster(LOWER, before, MANY, NOW + HOUR)
+    assert may_lower_limits(LOWER, before, result.roster)
+    assert (result.deferred_stops, set(limits(result, LOWER).values())) == ((), {(30, "monthly")})
     for spent, waiting in ((29.0, ()), (31.0, tuple(MANY)), (51.0, ())):
-        found = sync_roster(LOWER, before, MANY, NOW + HOUR, spent=spending(spent))
-        assert found.deferred_stops == waiting, spent
-        assert set(limits(found, LOWER).values()) == {(50 if waiting else 30, "monthly")}
+        result = sync_roster(LOWER, before, MANY, NOW + HOUR, spent=spending(spent))
+        assert result.deferred_stops == waiting, spent
+        assert set(limits(result, LOWER).values()) == {(50 if waiting else 30, "monthly")}
     let_go = sync_roster(
-        LOWER, found.roster, MANY, NOW + 2 * HOUR, release_deferred=True, spent=spending(31.0)
+        LOWER, result.roster, MANY, NOW + 2 * HOUR, release_deferred=True, spent=spending(31.0)
     )
     assert set(limits(let_go, LOWER).values()) == {(30, "monthly")}
 
 
 def test_byok_spending_counts_if_the_limit_includes_it() -> None:
-    before, seen = after(MANY).roster, SpendCounters(total=20.0, monthly=20.0)
-    spent = {name: SpendingReading(NOW, seen, seen) for name in MANY}
+    before, counters = after(MANY).roster, SpendCounters(total=20.0, monthly=20.0)
+    spent = {name: SpendingReading(NOW, counters, counters) for name in MANY}
     for included, waiting in ((None, ()), (True, tuple(MANY))):
         group = replace(LOWER, key=replace(LOWER.key, include_byok_in_limit=included))
         assert sync_roster(group, before, MANY, NOW + HOUR, spent=spent).deferred_stops == waiting
@@ -282,8 +284,8 @@ def test_byok_spending_counts_if_the_limit_includes_it() -> None:
 
 def test_the_expiry_of_a_limit_increase_is_never_deferred() -> None:
     given = {name: LimitIncrease(100, NOW + DAY) for name in MANY}
-    found = sync_roster(SOLD, after(MANY).roster, MANY, NOW, limit_increases=given)
-    over = sync_roster(SOLD, found.roster, MANY, NOW + DAY, spent=spending(80.0))
+    result = sync_roster(SOLD, after(MANY).roster, MANY, NOW, limit_increases=given)
+    over = sync_roster(SOLD, result.roster, MANY, NOW + DAY, spent=spending(80.0))
     assert (over.deferred_stops, set(limits(over).values())) == ((), {(50, "monthly")})
 
 
@@ -291,17 +293,21 @@ def test_deferred_limit_reductions_do_not_block_a_suspension() -> None:
     before = after(MANY).roster
     secret = {**MANY, "c3": {"state": "suspended"}, "c4": {"state": "ended"}}
     for _ in range(2):
-        found = sync_roster(LOWER, before, secret, NOW + HOUR, spent=spending(31.0))
-        off = [name for name, each in found.roster.customers.items() if each.access != "active"]
-        assert (off, len(found.deferred_stops)) == (["c3", "c4"], len(MANY) - 2)
-        before = found.roster
+        result = sync_roster(LOWER, before, secret, NOW + HOUR, spent=spending(31.0))
+        off = [
+            name
+            for name, customer in result.roster.customers.items()
+            if customer.access != "active"
+        ]
+        assert (off, len(result.deferred_stops)) == (["c3", "c4"], len(MANY) - 2)
+        before = result.roster
 
 
 def test_a_longer_limit_period_that_would_stop_many_customers_awaits_release() -> None:
     daily = replace(SOLD, plans={"pro": replace(PRO, limit_reset="daily")})
     before = after(MANY, group=daily).roster
-    found = sync_roster(SOLD, before, MANY, NOW + HOUR)
-    assert may_lower_limits(SOLD, before, found.roster)
+    result = sync_roster(SOLD, before, MANY, NOW + HOUR)
+    assert may_lower_limits(SOLD, before, result.roster)
     for spent, waiting in ((49.0, ()), (51.0, tuple(MANY))):
-        found = sync_roster(SOLD, before, MANY, NOW + HOUR, spent=spending(spent))
-        assert found.deferred_stops == waiting, spent
+        result = sync_roster(SOLD, before, MANY, NOW + HOUR, spent=spending(spent))
+        assert result.deferred_stops == waiting, spent

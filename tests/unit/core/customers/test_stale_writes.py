@@ -48,8 +48,8 @@ def followed(roster: Roster, fields: Mapping[str, Any], group: Group = GROUP) ->
 def after(*lists: Mapping[str, Any], group: Group = GROUP) -> Roster:
     """Return the roster after some writes."""
     roster = Roster()
-    for each in lists:
-        roster = followed(roster, each, group)
+    for customer_list in lists:
+        roster = followed(roster, customer_list, group)
     return roster
 
 
@@ -106,8 +106,8 @@ def test_reverted_limits_are_detected_like_other_settings() -> None:
     suspended = lowered | {"gamma": {"state": "suspended"}}
     roster = after(first, lowered, suspended, group=PLANLESS)
     assert find_reverted_customers(roster, first) == {"acme", "gamma"}
-    mended = restore_roster_settings(roster, first, {"acme", "gamma"})
-    assert followed(roster, mended, PLANLESS).customers == roster.customers
+    restored = restore_roster_settings(roster, first, {"acme", "gamma"})
+    assert followed(roster, restored, PLANLESS).customers == roster.customers
 
 
 # --- histories -----------------------------------------------------------------------------------
@@ -142,8 +142,10 @@ class Shop:
 
     def save(self, written: List) -> None:
         before = self.rosters[-1] if self.rosters else Roster()
-        news = {name: MEMBERS[each["state"], each["plan"]] for name, each in written.items()}
-        after = Roster({**before.customers, **news})
+        changes = {
+            name: MEMBERS[settings["state"], settings["plan"]] for name, settings in written.items()
+        }
+        after = Roster({**before.customers, **changes})
         self.lists.append(dict(written))
         self.rosters.append(replace(after, write_history=extend_write_history(before, after)))
 
@@ -154,7 +156,7 @@ class Shop:
         return name
 
     def those(self, state: str) -> list[str]:
-        return [name for name, each in self.truth.items() if each["state"] == state]
+        return [name for name, settings in self.truth.items() if settings["state"] == state]
 
     def move(self, names: list[str], state: str) -> str | None:
         """Let one of some customers have another state, and return who it is."""
@@ -166,7 +168,9 @@ class Shop:
 
     def step(self, plans: Mapping[str, str]) -> str | None:
         """Let an active customer have the next of some plans."""
-        names = [each for each in self.those("active") if self.truth[each]["plan"] in plans]
+        names = [
+            customer for customer in self.those("active") if self.truth[customer]["plan"] in plans
+        ]
         if (name := self.move(names, "active")) is not None:
             self.truth[name]["plan"] = plans[self.truth[name]["plan"]]
         return name
@@ -249,9 +253,9 @@ def worth(settings: Mapping[str, Any] | None) -> float:
 def gives(before: List, written: List) -> set[str]:
     """Return who would get more."""
     return {
-        each
-        for each in written.keys() & before.keys()
-        if worth(written[each]) > worth(before[each])
+        name
+        for name in written.keys() & before.keys()
+        if worth(written[name]) > worth(before[name])
     }
 
 

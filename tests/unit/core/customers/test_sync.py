@@ -39,14 +39,14 @@ MANY = {f"c{number}": {"state": "active"} for number in range(20)}
 
 def after(*steps: dict[str, Any], group: Group = GROUP) -> SyncResult:
     """What is there after the secret held one thing after the other, an hour apart."""
-    found = SyncResult(Roster())
+    result = SyncResult(Roster())
     for number, step in enumerate(steps):
-        found = sync_roster(group, found.roster, step, NOW + number * HOUR)
-    return found
+        result = sync_roster(group, result.roster, step, NOW + number * HOUR)
+    return result
 
 
-def targets(found: SyncResult, group: Group = GROUP) -> dict[str, Target]:
-    return {each.name: each for each in group.build_targets(found.roster)}
+def targets(result: SyncResult, group: Group = GROUP) -> dict[str, Target]:
+    return {target.name: target for target in group.build_targets(result.roster)}
 
 
 def acme(*steps: Any) -> Target:
@@ -55,7 +55,9 @@ def acme(*steps: Any) -> Target:
 
 def test_the_customer_record_has_a_field_for_each_setting() -> None:
     others = {"access", "since", "stopped_at", "limit_increase", "capped", "schedules"}
-    assert [each.name for each in fields(Customer) if each.name not in others] == [*SETTING_PARSERS]
+    assert [field.name for field in fields(Customer) if field.name not in others] == [
+        *SETTING_PARSERS
+    ]
 
 
 def test_the_customer_docs_list_each_setting() -> None:
@@ -64,9 +66,9 @@ def test_the_customer_docs_list_each_setting() -> None:
 
 
 def test_a_customer_is_a_target_with_the_groups_settings() -> None:
-    found = acme({})
-    assert str(found.secret) == "secret/keys/acme/openrouter#KEY"
-    assert (found.policy, found.key, found.access) == (
+    result = acme({})
+    assert str(result.secret) == "secret/keys/acme/openrouter#KEY"
+    assert (result.policy, result.key, result.access) == (
         RotationPolicy(),
         GROUP.key,
         AccessState.ACTIVE,
@@ -76,16 +78,18 @@ def test_a_customer_is_a_target_with_the_groups_settings() -> None:
 def test_a_customer_can_override_the_groups_settings() -> None:
     own = {"state": "suspended", "limit": 15, "limit_reset": "daily", "policy": "fast"}
     for written in (own, json.dumps(own)):
-        found = acme(written)
-        assert (found.key.limit, found.key.limit_reset) == (15.0, "daily")
-        assert (found.policy, found.access) == (FAST, AccessState.SUSPENDED)
+        result = acme(written)
+        assert (result.key.limit, result.key.limit_reset) == (15.0, "daily")
+        assert (result.policy, result.access) == (FAST, AccessState.SUSPENDED)
 
 
 def test_each_id_has_a_path_and_a_marker_of_its_own() -> None:
     names = ("acme", "ACME", "acme.", "a+b@shop.example", "0", "a" * 128)
-    found = targets(after({name: {} for name in names}))
-    assert len({each.secret for each in found.values()}) == len(names)
-    for target in found:
+    targets_by_name = targets(after({name: {} for name in names}))
+    assert len({configured_target.secret for configured_target in targets_by_name.values()}) == len(
+        names
+    )
+    for target in targets_by_name:
         marker = KeyMarker("prod", "0" * 16, target, "1" * 16)
         assert parse_marker(str(marker)) == marker
 
@@ -102,8 +106,8 @@ def test_default_goes_back_to_the_group() -> None:
 
 def test_only_unlimited_lifts_a_limit() -> None:
     free = replace(GROUP, max_limit=None)
-    found = targets(after({"acme": {"limit": "unlimited"}}, group=free), free)
-    assert found["customers/acme"].key.limit == inf
+    targets_by_name = targets(after({"acme": {"limit": "unlimited"}}, group=free), free)
+    assert targets_by_name["customers/acme"].key.limit == inf
     assert "max_limit of $500" in after({"acme": {"limit": "unlimited"}}).errors["acme"]
 
 
@@ -138,35 +142,35 @@ def test_only_unlimited_lifts_a_limit() -> None:
 )
 def test_an_invalid_entry_is_reported_and_changes_nothing(name: str, value: Any) -> None:
     good = {"acme": {"limit": 50}, "other": {}}
-    found = after(good, {**good, name: value, "third": {}})
-    assert list(found.errors) == [name]
-    assert targets(found).keys() == {"customers/acme", "customers/other", "customers/third"}
-    assert targets(found)["customers/acme"].key.limit == 50
+    result = after(good, {**good, name: value, "third": {}})
+    assert list(result.errors) == [name]
+    assert targets(result).keys() == {"customers/acme", "customers/other", "customers/third"}
+    assert targets(result)["customers/acme"].key.limit == 50
 
 
 @pytest.mark.parametrize("mistake", [{"limit": 900}, {"policy": []}, {"plan": "gold"}])
 def test_an_error_in_another_setting_does_not_prevent_a_suspension(
     mistake: dict[str, Any],
 ) -> None:
-    found = after({"acme": {"limit": 50}}, {"acme": {"state": "suspended", **mistake}})
-    assert list(found.errors) == ["acme"]
-    target = targets(found)["customers/acme"]
+    result = after({"acme": {"limit": 50}}, {"acme": {"state": "suspended", **mistake}})
+    assert list(result.errors) == ["acme"]
+    target = targets(result)["customers/acme"]
     assert (target.access, target.key.limit) == (AccessState.SUSPENDED, 50)
-    resumed = sync_roster(GROUP, found.roster, {"acme": {"state": "active", **mistake}}, NOW + DAY)
+    resumed = sync_roster(GROUP, result.roster, {"acme": {"state": "active", **mistake}}, NOW + DAY)
     assert targets(resumed)["customers/acme"].access is AccessState.SUSPENDED
 
 
 def test_a_lowered_max_limit_holds_for_settings_that_were_accepted_before() -> None:
     lower = replace(GROUP, max_limit=30.0)
-    found = after({"acme": {"limit": 50}, "small": {"limit": 10}})
-    limits = {name: each.key.limit for name, each in targets(found, lower).items()}
+    result = after({"acme": {"limit": 50}, "small": {"limit": 10}})
+    limits = {name: target.key.limit for name, target in targets(result, lower).items()}
     assert limits == {"customers/acme": 30.0, "customers/small": 10.0}
 
 
 def test_a_limit_above_openrouters_maximum_is_invalid_unless_it_was_accepted_earlier() -> None:
     free = replace(GROUP, max_limit=None)
-    found = after({"acme": {"limit": 1_000_000}}, group=free)
-    assert found.errors == {"acme": 'limit must be below $1,000,000, "unlimited" or "default"'}
+    result = after({"acme": {"limit": 1_000_000}}, group=free)
+    assert result.errors == {"acme": 'limit must be below $1,000,000, "unlimited" or "default"'}
     since = NOW.isoformat()
     stored = {
         "acme": {"state": "suspended", "since": since, "limit": 5e6},
@@ -198,10 +202,10 @@ def test_max_limit_holds_for_amount_and_period_together(
     key: KeySettings, settings: dict[str, Any], sent: tuple[float, str | None]
 ) -> None:
     group = replace(GROUP, key=key)
-    found = after({"acme": settings}, group=group)
-    target = targets(found, group)["customers/acme"]
+    result = after({"acme": settings}, group=group)
+    target = targets(result, group)["customers/acme"]
     assert (target.key.limit, target.key.resolve_limit_reset(None)) == sent
-    assert decode_roster(encode_roster(found.roster)) == found.roster
+    assert decode_roster(encode_roster(result.roster)) == result.roster
 
 
 def test_a_limit_accepted_before_max_limit_covered_periods_stays_until_it_is_changed() -> None:
@@ -211,16 +215,18 @@ def test_a_limit_accepted_before_max_limit_covered_periods_stays_until_it_is_cha
         "b": {"limit": 500, "limit_reset": "daily"},
         "c": {"limit": 5},
     }
-    members = {each: {"state": "active", "since": since, **stored[each]} for each in stored}
+    members = {name: {"state": "active", "since": since, **stored[name]} for name in stored}
     before = decode_roster({"schema": 1, "members": members})
-    found = sync_roster(group, before, stored, NOW)
-    assert [each.key.limit for each in group.build_targets(found.roster)] == [None, 500, 5]
-    assert [name for name, each in found.roster.customers.items() if group.exceeds_cap(each)] == [
+    result = sync_roster(group, before, stored, NOW)
+    assert [target.key.limit for target in group.build_targets(result.roster)] == [None, 500, 5]
+    assert [
+        name for name, customer in result.roster.customers.items() if group.exceeds_cap(customer)
+    ] == [
         "a",
         "b",
     ]
-    changed = sync_roster(group, found.roster, {**stored, "b": {"limit": 400}}, NOW)
-    assert [each.key.limit for each in group.build_targets(changed.roster)] == [None, 16.12, 5]
+    changed = sync_roster(group, result.roster, {**stored, "b": {"limit": 400}}, NOW)
+    assert [target.key.limit for target in group.build_targets(changed.roster)] == [None, 16.12, 5]
 
 
 def test_max_limit_applies_to_the_unspent_part_of_a_lifetime_limit() -> None:
@@ -228,35 +234,37 @@ def test_max_limit_applies_to_the_unspent_part_of_a_lifetime_limit() -> None:
     bought = {"acme": {"limit": 1200, "limit_reset": "never"}}
     before = after({"acme": {"limit": 400, "limit_reset": "never"}}).roster
     assert "max_limit of $500" in sync_roster(GROUP, before, bought, NOW).errors["acme"]
-    found = sync_roster(GROUP, before, bought, NOW, spent=spent)
-    assert targets(found)["customers/acme"].key.limit == 1200
-    again = sync_roster(GROUP, found.roster, bought, NOW)
-    assert (again.errors, again.roster) == ({}, found.roster)
+    result = sync_roster(GROUP, before, bought, NOW, spent=spent)
+    assert targets(result)["customers/acme"].key.limit == 1200
+    again = sync_roster(GROUP, result.roster, bought, NOW)
+    assert (again.errors, again.roster) == ({}, result.roster)
     more = {"acme": {"limit": 1501, "limit_reset": "never"}}
-    assert "acme" in sync_roster(GROUP, found.roster, more, NOW, spent=spent).errors
+    assert "acme" in sync_roster(GROUP, result.roster, more, NOW, spent=spent).errors
 
 
 def test_a_secret_that_was_emptied_or_overwritten_changes_nothing() -> None:
     before = after({**MANY, "acme": {"limit": 50}})
     for left in ({}, {"new": {"state": "active"}}):
-        found = sync_roster(GROUP, before.roster, left, NOW + DAY)
-        assert found.roster.customers.items() >= before.roster.customers.items()
-        assert set(found.missing) == set(before.roster.customers)
+        result = sync_roster(GROUP, before.roster, left, NOW + DAY)
+        assert result.roster.customers.items() >= before.roster.customers.items()
+        assert set(result.missing) == set(before.roster.customers)
 
 
 def test_a_mass_stop_awaits_release() -> None:
     off = {name: {"state": "ended"} for name in MANY}
-    found = after(MANY, off)
-    assert set(found.deferred_stops) == set(MANY)
-    assert {each.access for each in targets(found).values()} == {AccessState.ACTIVE}
-    let_go = sync_roster(GROUP, found.roster, off, NOW + 2 * HOUR, release_deferred=True)
-    assert {each.access for each in targets(let_go).values()} == {AccessState.ENDED}
+    result = after(MANY, off)
+    assert set(result.deferred_stops) == set(MANY)
+    assert {target.access for target in targets(result).values()} == {AccessState.ACTIVE}
+    let_go = sync_roster(GROUP, result.roster, off, NOW + 2 * HOUR, release_deferred=True)
+    assert {target.access for target in targets(let_go).values()} == {AccessState.ENDED}
     again = sync_roster(GROUP, let_go.roster, {**off, "c0": {"state": "active"}}, NOW + 3 * HOUR)
     assert not again.deferred_stops
 
 
 def test_stops_are_counted_over_a_day() -> None:
-    few = [{**MANY, **{f"c{each}": {"state": "suspended"} for each in range(n)}} for n in range(5)]
+    few = [
+        {**MANY, **{f"c{index}": {"state": "suspended"} for index in range(n)}} for n in range(5)
+    ]
     assert not after(*few[:4]).deferred_stops
     assert after(*few).deferred_stops == ("c3",)
     later = sync_roster(GROUP, after(*few).roster, few[4], NOW + 2 * DAY)
@@ -266,20 +274,20 @@ def test_stops_are_counted_over_a_day() -> None:
 @pytest.mark.parametrize("limit", [0, 0.01, 0.99])
 def test_a_limit_near_zero_counts_as_a_stop(limit: float) -> None:
     low = {name: {"limit": limit} for name in MANY}
-    found = after(MANY, low)
-    assert set(found.deferred_stops) == set(MANY)
-    assert {each.key.limit for each in targets(found).values()} == {20.0}
+    result = after(MANY, low)
+    assert set(result.deferred_stops) == set(MANY)
+    assert {target.key.limit for target in targets(result).values()} == {20.0}
     one_by_one = [{**MANY, **dict(list(low.items())[:number])} for number in range(5)]
     assert after(*one_by_one).deferred_stops == ("c3",)
-    let_go = sync_roster(GROUP, found.roster, low, NOW + 2 * HOUR, release_deferred=True)
-    assert {each.key.limit for each in targets(let_go).values()} == {limit}
+    let_go = sync_roster(GROUP, result.roster, low, NOW + 2 * HOUR, release_deferred=True)
+    assert {target.key.limit for target in targets(let_go).values()} == {limit}
 
 
 def test_only_changes_that_stop_a_customer_are_deferred() -> None:
     free = replace(GROUP, max_limit=None)
 
     def waits(before: dict[str, Any], then: dict[str, Any]) -> bool:
-        steps = ({name: each for name in MANY} for each in (before, then))  # noqa: C420
+        steps = ({name: settings for name in MANY} for settings in (before, then))  # noqa: C420
         return bool(after(*steps, group=free).deferred_stops)
 
     assert not waits({}, {"limit": 10})
@@ -303,9 +311,9 @@ def test_explicitly_named_customers_are_never_deferred_and_do_not_count_toward_t
     named = {name: off[name] for name in ("c0", "c1", "c2", "c3", "c4")}
     three = {name: off[name] for name in ("c5", "c6", "c7")}
     stored = decode_roster(json.loads(json.dumps(encode_roster(roster))))
-    found = sync_roster(GROUP, stored, {**MANY, **named, **three}, NOW + 2 * HOUR)
-    assert not found.deferred_stops
-    assert found.roster.customers["c7"].access is AccessState.ENDED
+    result = sync_roster(GROUP, stored, {**MANY, **named, **three}, NOW + 2 * HOUR)
+    assert not result.deferred_stops
+    assert result.roster.customers["c7"].access is AccessState.ENDED
 
 
 def test_a_percentage_threshold_is_based_on_the_customers_before_the_change() -> None:
@@ -336,14 +344,14 @@ def test_suspensions_by_an_earlier_release_count_toward_the_threshold() -> None:
 def test_an_ended_customer_missing_from_the_list_is_forgotten_after_a_few_days() -> None:
     ended = after({"acme": {}}, {"acme": {"state": "ended"}})
     for days, known in ((1, True), (3, True), (5, False)):
-        found = sync_roster(GROUP, ended.roster, {}, NOW + days * DAY)
-        assert bool(found.roster.customers) == known
+        result = sync_roster(GROUP, ended.roster, {}, NOW + days * DAY)
+        assert bool(result.roster.customers) == known
 
 
 def test_a_policy_that_is_gone_from_the_configuration_does_not_count() -> None:
-    found = after({"acme": {"policy": "fast"}})
+    result = after({"acme": {"policy": "fast"}})
     without = replace(GROUP, policies={"standard": RotationPolicy()})
-    assert targets(found, without)["customers/acme"].policy == RotationPolicy()
+    assert targets(result, without)["customers/acme"].policy == RotationPolicy()
 
 
 def test_a_roster_round_trips_through_its_document() -> None:
@@ -352,7 +360,11 @@ def test_a_roster_round_trips_through_its_document() -> None:
     first = sync_roster(free, Roster(), {"acme": own, "b": {}, "c": {}}, NOW).roster
     stops = {"b": {"limit": 0}, "c": {"state": "suspended"}}
     roster = sync_roster(free, first, stops, NOW + HOUR).roster
-    assert [each.stopped_at for each in roster.customers.values()] == [None, NOW + HOUR, NOW + HOUR]
+    assert [customer.stopped_at for customer in roster.customers.values()] == [
+        None,
+        NOW + HOUR,
+        NOW + HOUR,
+    ]
     document = json.loads(json.dumps(encode_roster(roster)))
     assert decode_roster(document) == roster
 
@@ -379,16 +391,16 @@ FOR_LIFE = replace(GROUP, key=replace(GROUP.key, limit=20.0, limit_reset=None))
 
 
 def test_a_customer_can_have_a_lifetime_limit_although_the_groups_limit_resets() -> None:
-    found = acme({"limit": 5, "limit_reset": "never"})
-    assert (found.key.limit, found.key.resolve_limit_reset("monthly")) == (5.0, None)
+    result = acme({"limit": 5, "limit_reset": "never"})
+    assert (result.key.limit, result.key.resolve_limit_reset("monthly")) == (5.0, None)
 
 
 @pytest.mark.parametrize("steps", [({},), ({"limit_reset": "monthly"}, {"limit_reset": "default"})])
 def test_a_customer_follows_the_group_and_not_an_old_key(steps: tuple[Any, ...]) -> None:
-    found = after(*({"acme": step} for step in steps), group=FOR_LIFE)
-    assert targets(found, FOR_LIFE)["customers/acme"].key.resolve_limit_reset("monthly") is None
+    result = after(*({"acme": step} for step in steps), group=FOR_LIFE)
+    assert targets(result, FOR_LIFE)["customers/acme"].key.resolve_limit_reset("monthly") is None
     monthly = replace(FOR_LIFE, key=replace(FOR_LIFE.key, limit_reset="monthly"))
-    assert targets(found, monthly)["customers/acme"].key.resolve_limit_reset("daily") == "monthly"
+    assert targets(result, monthly)["customers/acme"].key.resolve_limit_reset("daily") == "monthly"
 
 
 def test_a_default_that_an_earlier_release_accepted_keeps_its_effect_until_it_changes() -> None:

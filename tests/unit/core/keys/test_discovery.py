@@ -16,13 +16,13 @@ OURS = Installation("a" * 16, "prod")
 
 
 def keys(*names: str, **other: object) -> dict[str, IssuedKey]:
-    made = (IssuedKey(name, name, disabled=False, limit=5.0) for name in names)
-    return {key.hash: key for key in made}
+    issued_keys = (IssuedKey(name, name, disabled=False, limit=5.0) for name in names)
+    return {key.hash: key for key in issued_keys}
 
 
 def named(*places: KeyLocation) -> list[str]:
-    found = propose_targets(places, keys(*(each.key_hash for each in places)), None, NOW)
-    return [each.name for each in found.targets]
+    proposal = propose_targets(places, keys(*(location.key_hash for location in places)), None, NOW)
+    return [target.name for target in proposal.targets]
 
 
 def test_a_target_name_is_the_path_without_the_common_prefix() -> None:
@@ -53,17 +53,19 @@ def test_targets_in_one_secret_are_named_after_their_fields() -> None:
 
 
 def test_names_are_valid_and_unique_for_any_path_and_in_any_order() -> None:
-    draw = random.Random(5)
+    rng = random.Random(5)
     letters = "aB/é-_.$ 漢\"'0" + "x" * 5
     for _ in range(300):
         places = [
-            KeyLocation(f"m/{''.join(draw.choices(letters, k=draw.choice((1, 3, 90))))}", draw.choice("aAb"), str(number))
-            for number in range(draw.randrange(1, 12))
+            KeyLocation(f"m/{''.join(rng.choices(letters, k=rng.choice((1, 3, 90))))}", rng.choice("aAb"), str(number))
+            for number in range(rng.randrange(1, 12))
         ]  # fmt: skip
         names = named(*places)
-        assert len(set(names)) == len({(each.secret, each.field, each.key_hash) for each in places})
-        assert [as_name(each) for each in names] == names
-        assert named(*draw.sample(places, len(places))) == names
+        assert len(set(names)) == len(
+            {(location.secret, location.field, location.key_hash) for location in places}
+        )
+        assert [as_name(name) for name in names] == names
+        assert named(*rng.sample(places, len(places))) == names
 
 
 def test_keys_of_this_installation_keep_their_target_names() -> None:
@@ -73,24 +75,26 @@ def test_keys_of_this_installation_keep_their_target_names() -> None:
     )
     customer = str(KeyMarker("prod", OURS.id, "customers/acme", "1" * 16))
     places = [
-        KeyLocation(f"secret/{number}", "KEY", each)
-        for number, each in enumerate((mine, other, customer))
+        KeyLocation(f"secret/{number}", "KEY", key_hash)
+        for number, key_hash in enumerate((mine, other, customer))
     ]
-    found = propose_targets(places, keys(mine, other, customer), OURS, NOW)
-    assert [(each.name, each.secret) for each in found.targets] == [("billing", "secret/0")]
-    told = " ".join(found.notes)
+    proposal = propose_targets(places, keys(mine, other, customer), OURS, NOW)
+    assert [(target.name, target.secret) for target in proposal.targets] == [
+        ("billing", "secret/0")
+    ]
+    notes = " ".join(proposal.notes)
     assert (
         "secret/1, field KEY has a key that another rotator installation manages (instance x)"
-        in told
+        in notes
     )
-    assert "secret/2, field KEY has the key of a customer" in told
+    assert "secret/2, field KEY has the key of a customer" in notes
 
 
 def test_disabled_expiring_and_auto_deleted_keys_get_a_note() -> None:
     def key(name: str, **other: object) -> IssuedKey:
         return IssuedKey(name, name, **{"disabled": False, "limit": 1.0, **other})  # type: ignore[arg-type]
 
-    found = propose_targets(
+    proposal = propose_targets(
         [
             KeyLocation(f"s/{name}", "K", name, deletion_time=NOW if name == "d" else None)
             for name in "abcd"
@@ -104,7 +108,7 @@ def test_disabled_expiring_and_auto_deleted_keys_get_a_note() -> None:
         None,
         NOW,
     )
-    assert found.notes == (
+    assert proposal.notes == (
         "4 of the 4 keys of your account are in the secrets that were searched.",
         "1 of them has no spending limit; set one with `key` in the configuration.",
         "a: its key is disabled, so requests are rejected: `rotator rotate a` replaces it.",
@@ -112,4 +116,4 @@ def test_disabled_expiring_and_auto_deleted_keys_get_a_note() -> None:
         "c: its key expires on 1 January 2027, and its replacements will expire too.",
         "d: Vault deletes this version on 23 December 2026 (delete_version_after).",
     )
-    assert [each.is_unlimited for each in found.targets] == [False, False, True, False]
+    assert [target.is_unlimited for target in proposal.targets] == [False, False, True, False]

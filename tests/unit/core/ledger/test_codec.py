@@ -85,9 +85,9 @@ def test_every_ledger_round_trips(book: Ledger) -> None:
 
 
 def test_values_that_decoded_ledgers_share_are_interned() -> None:
-    one, two = (decode_ledger(json.loads(json.dumps(encode_ledger(FULL)))) for _ in range(2))
-    assert one.policy is two.policy
-    assert one.secret.field is two.secret.field
+    first, two = (decode_ledger(json.loads(json.dumps(encode_ledger(FULL)))) for _ in range(2))
+    assert first.policy is two.policy
+    assert first.secret.field is two.secret.field
 
 
 def test_timestamps_are_rfc_3339_in_utc_and_durations_are_seconds() -> None:
@@ -208,8 +208,8 @@ def test_an_unknown_enum_value_means_a_newer_format(path: str) -> None:
 def test_lenient_decoding_replaces_an_unknown_enum_value_with_a_safe_one(
     path: str, taken_for: Any
 ) -> None:
-    found = decode_ledger(changed(path, "brand_new"), lenient=True)
-    assert found == decode_ledger(changed(path, taken_for))
+    decoded = decode_ledger(changed(path, "brand_new"), lenient=True)
+    assert decoded == decode_ledger(changed(path, taken_for))
 
 
 def test_lenient_decoding_rejects_an_unknown_claim_kind() -> None:
@@ -347,9 +347,9 @@ def test_a_decode_error_names_the_extra_fields_and_truncates_them_at_200_charact
 # Ledgers of the previous version.
 
 
-def of_schema_1(book: Ledger = FULL) -> dict[str, Any]:
+def of_schema_1(stored_ledger: Ledger = FULL) -> dict[str, Any]:
     """A ledger as the previous version wrote it."""
-    document = copy.deepcopy(encode_ledger(book))
+    document = copy.deepcopy(encode_ledger(stored_ledger))
     claim = document.pop("claim")
     if claim is not None:
         del claim["timeout"], claim["written_at"]
@@ -358,11 +358,13 @@ def of_schema_1(book: Ledger = FULL) -> dict[str, Any]:
     return {**document, "schema": 1, "pending": claim, "request": None, "answers": []}
 
 
-def limits_kept(book: Ledger) -> Ledger:
+def limits_kept(stored_ledger: Ledger) -> Ledger:
     """The same after an upgrade: the keys in use have the limits that they had."""
-    retiring = tuple(replace(each, limit_kept=True) for each in book.retiring)
-    served = replace(book.served, limit_kept=True) if book.served is not None else None
-    return replace(book, served=served, retiring=retiring)
+    retiring = tuple(replace(entry, limit_kept=True) for entry in stored_ledger.retiring)
+    served = (
+        replace(stored_ledger.served, limit_kept=True) if stored_ledger.served is not None else None
+    )
+    return replace(stored_ledger, served=served, retiring=retiring)
 
 
 def test_a_schema_1_ledger_is_upgraded_to_the_current_format() -> None:
@@ -372,8 +374,12 @@ def test_a_schema_1_ledger_is_upgraded_to_the_current_format() -> None:
 
 
 def test_the_request_fields_of_schema_1_are_dropped() -> None:
-    asked = {"id": "4711", "verb": "rotate", "by": "me@here"}
-    document = {**of_schema_1(), "request": asked, "answers": [{"id": "0815", "result": "done"}]}
+    request_fields = {"id": "4711", "verb": "rotate", "by": "me@here"}
+    document = {
+        **of_schema_1(),
+        "request": request_fields,
+        "answers": [{"id": "0815", "result": "done"}],
+    }
     assert decode_ledger(document) == limits_kept(FULL)
 
 
@@ -395,8 +401,8 @@ def test_a_ledger_of_schema_1_without_its_claim_field_is_rejected() -> None:
 
 @pytest.mark.parametrize("why", Reason)
 def test_the_removal_mode_of_a_schema_1_key_is_derived_from_its_reason(why: Reason) -> None:
-    book = ledger(retiring=(retiring(B, why=why),), deleted=(quarantined(C, why=why),))
-    assert decode_ledger(of_schema_1(book)) == limits_kept(book)
+    stored_ledger = ledger(retiring=(retiring(B, why=why),), deleted=(quarantined(C, why=why),))
+    assert decode_ledger(of_schema_1(stored_ledger)) == limits_kept(stored_ledger)
 
 
 @pytest.mark.parametrize(
@@ -409,9 +415,11 @@ def test_a_ledger_of_schema_1_of_another_shape_is_rejected(field: str, value: An
 
 
 def test_a_ledger_keeps_the_latest_head_of_each_recent_audit_trail() -> None:
-    book = ledger()
+    stored_ledger = ledger()
     for trail in "abcdea":
-        book = book.with_audit_head(AuditHead(trail, f"{trail}{len(book.audit_heads)}"))
-    assert book.audit_heads == tuple(
-        AuditHead(*each) for each in (("c", "c2"), ("d", "d3"), ("e", "e4"), ("a", "a4"))
+        stored_ledger = stored_ledger.with_audit_head(
+            AuditHead(trail, f"{trail}{len(stored_ledger.audit_heads)}")
+        )
+    assert stored_ledger.audit_heads == tuple(
+        AuditHead(*values) for values in (("c", "c2"), ("d", "d3"), ("e", "e4"), ("a", "a4"))
     )

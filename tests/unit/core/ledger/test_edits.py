@@ -98,11 +98,13 @@ ALL: tuple[LedgerEdit, ...] = (
 
 def test_every_edit_is_in_this_test_and_has_a_name_of_its_own() -> None:
     kinds = {
-        each for each in vars(edits).values() if isinstance(each, type) and "apply" in vars(each)
+        member
+        for member in vars(edits).values()
+        if isinstance(member, type) and "apply" in vars(member)
     }
-    assert {type(each) for each in ALL} | {edits.CreateLedger} == kinds - {LedgerEdit}
-    named = {each.audit_name: type(each) for each in ALL}
-    notes = {each.audit_name for each in ALL if isinstance(each, edits.SetFields)}
+    assert {type(edit) for edit in ALL} | {edits.CreateLedger} == kinds - {LedgerEdit}
+    named = {edit.audit_name: type(edit) for edit in ALL}
+    notes = {edit.audit_name for edit in ALL if isinstance(edit, edits.SetFields)}
     assert len(named) == len(kinds - {LedgerEdit, edits.SetFields, edits.CreateLedger}) + len(notes)
 
 
@@ -124,9 +126,9 @@ def test_a_hold_written_meanwhile_survives_every_edit_but_a_release(edit: Ledger
 
 @pytest.mark.parametrize("edit", ALL, ids=lambda edit: edit.audit_name)
 def test_only_a_recorded_delete_removes_a_key_from_the_ledger(edit: LedgerEdit) -> None:
-    book = ledger(claim=claim(), retiring=(retiring(B), retiring(C)))
-    known = edit.apply(book)
-    lost = {each for each in (A, B, C) if not known.tracks_key(each)}
+    stored_ledger = ledger(claim=claim(), retiring=(retiring(B), retiring(C)))
+    known = edit.apply(stored_ledger)
+    lost = {key_hash for key_hash in (A, B, C) if not known.tracks_key(key_hash)}
     assert lost == ({B} if isinstance(edit, edits.RecordKeyDeleted) else set())
 
 
@@ -171,31 +173,33 @@ def test_an_edit_records_a_failure_only_if_it_carries_one(
 
 
 def test_a_claim_renewal_records_a_digest_that_differs_from_the_hash() -> None:
-    book = edits.RenewClaim(5, NOW, B, C).apply(ledger(claim=claim()))
-    assert book.claim == replace(
+    stored_ledger = edits.RenewClaim(5, NOW, B, C).apply(ledger(claim=claim()))
+    assert stored_ledger.claim == replace(
         claim(), base_version=5, base_created_time=NOW, key=B, value_sha256=C
     )
 
 
 def test_restarting_the_grace_period_clears_quiet_since() -> None:
     quiet = retiring(B, quiet_since=NOW - DAY)
-    book = ledger(served=None, retiring=(quiet,))
-    afresh = retiring(B, since=NOW)
-    assert edits.PromoteKey(served(C, published_at=NOW)).apply(book).retiring == (afresh,)
-    seen = edits.RecordSecretDrift(served(), None, Reason.VALUE_MOVED, NOW, frozenset({B}))
+    stored_ledger = ledger(served=None, retiring=(quiet,))
+    restarted_entry = retiring(B, since=NOW)
+    assert edits.PromoteKey(served(C, published_at=NOW)).apply(stored_ledger).retiring == (
+        restarted_entry,
+    )
+    edit = edits.RecordSecretDrift(served(), None, Reason.VALUE_MOVED, NOW, frozenset({B}))
     restarted = retiring(B, since=NOW, first_since=quiet.since)
-    assert seen.apply(ledger(retiring=(quiet,))).retiring == (restarted,)
+    assert edit.apply(ledger(retiring=(quiet,))).retiring == (restarted,)
 
 
 def test_a_promotion_clears_the_foreign_value() -> None:
-    book = edits.PromoteKey(served(B)).apply(ledger(served=None, foreign=FOREIGN))
-    assert (book.foreign, book.served) == (None, served(B))
+    stored_ledger = edits.PromoteKey(served(B)).apply(ledger(served=None, foreign=FOREIGN))
+    assert (stored_ledger.foreign, stored_ledger.served) == (None, served(B))
 
 
 def test_a_key_that_is_served_at_its_old_path_is_left_behind() -> None:
-    book = ledger(retiring=(retiring(B, secret=OTHER_PATH), retiring(C)))
+    stored_ledger = ledger(retiring=(retiring(B, secret=OTHER_PATH), retiring(C)))
     left = retiring(B, secret=OTHER_PATH, why=Reason.LEFT_BEHIND)
-    assert set(edits.MarkLeftBehind(B).apply(book).retiring) == {left, retiring(C)}
+    assert set(edits.MarkLeftBehind(B).apply(stored_ledger).retiring) == {left, retiring(C)}
 
 
 def test_a_hold_is_set_over_an_earlier_one() -> None:
@@ -206,59 +210,67 @@ def test_a_hold_is_set_over_an_earlier_one() -> None:
 
 def test_force_retire_applies_to_a_key_that_was_manually_enabled() -> None:
     back = quarantined(B, enabled_by_hand=True)
-    book = edits.ForceRetireKeys(frozenset({B})).apply(ledger(retiring=(back, retiring(C))))
+    stored_ledger = edits.ForceRetireKeys(frozenset({B})).apply(
+        ledger(retiring=(back, retiring(C)))
+    )
     gone = quarantined(B, why=Reason.RETIRED, disabled_at=None)
-    assert set(book.retiring) == {gone, retiring(C)}
+    assert set(stored_ledger.retiring) == {gone, retiring(C)}
 
 
 def test_a_claimed_disable_or_delete_stays_with_its_key() -> None:
-    book = ledger(retiring=(retiring(B), retiring(C)))
-    book = edits.AcquireClaim(claim(ClaimKind.DISABLE)).apply(book)
-    book = edits.ReleaseClaim().apply(book)
-    book = edits.AcquireClaim(claim(ClaimKind.DELETE, key=C)).apply(book)
-    flags = {each.hash: (each.disable_claimed, each.delete_claimed) for each in book.retiring}
+    stored_ledger = ledger(retiring=(retiring(B), retiring(C)))
+    stored_ledger = edits.AcquireClaim(claim(ClaimKind.DISABLE)).apply(stored_ledger)
+    stored_ledger = edits.ReleaseClaim().apply(stored_ledger)
+    stored_ledger = edits.AcquireClaim(claim(ClaimKind.DELETE, key=C)).apply(stored_ledger)
+    flags = {
+        entry.hash: (entry.disable_claimed, entry.delete_claimed)
+        for entry in stored_ledger.retiring
+    }
     assert flags == {B: (True, False), C: (False, True)}
 
 
 def test_a_claimed_rotation_or_rollback_marks_no_key() -> None:
-    book = ledger(retiring=(retiring(B),))
+    stored_ledger = ledger(retiring=(retiring(B),))
     for kind in (ClaimKind.ROTATE, ClaimKind.ROLLBACK, ClaimKind.FENCE):
-        assert edits.AcquireClaim(claim(kind, key=B)).apply(book).retiring == book.retiring
+        assert (
+            edits.AcquireClaim(claim(kind, key=B)).apply(stored_ledger).retiring
+            == stored_ledger.retiring
+        )
 
 
 def test_a_take_over_keeps_kind_nonce_and_op_and_changes_holder_and_clock() -> None:
-    book = edits.TakeOverClaim("replica-9", NOW).apply(ledger(claim=claim()))
-    assert book.claim == replace(claim(), holder="replica-9", started_at=NOW)
+    stored_ledger = edits.TakeOverClaim("replica-9", NOW).apply(ledger(claim=claim()))
+    assert stored_ledger.claim == replace(claim(), holder="replica-9", started_at=NOW)
 
 
 def test_a_claim_renewal_keeps_the_fields_that_it_does_not_set() -> None:
     odd = claim(key=B, value_sha256=C)
-    book = edits.RenewClaim(5, NOW).apply(ledger(claim=odd))
-    assert book.claim == replace(odd, base_version=5, base_created_time=NOW)
+    stored_ledger = edits.RenewClaim(5, NOW).apply(ledger(claim=odd))
+    assert stored_ledger.claim == replace(odd, base_version=5, base_created_time=NOW)
     assert edits.RenewClaim(5, NOW).apply(ledger()) == ledger()
     assert edits.TakeOverClaim("replica-9", NOW).apply(ledger()) == ledger()
 
 
 def test_a_promotion_retires_the_old_key_from_the_publish_and_forgets_the_failure() -> None:
     new = served(B, published_at=NOW - HOUR)
-    book = ledger(failure=FAILURE, claim=claim(), served=served(disable_claimed=True))
-    book = edits.PromoteKey(new).apply(book)
-    (old,) = book.retiring
-    assert (book.served, book.failure, book.foreign) == (new, None, None)
+    stored_ledger = ledger(failure=FAILURE, claim=claim(), served=served(disable_claimed=True))
+    stored_ledger = edits.PromoteKey(new).apply(stored_ledger)
+    (old,) = stored_ledger.retiring
+    assert (stored_ledger.served, stored_ledger.failure, stored_ledger.foreign) == (new, None, None)
     assert (old.since, old.why, old.disable_claimed) == (NOW - HOUR, Reason.SUPERSEDED, True)
 
 
 def test_a_promotion_into_an_empty_field_restarts_every_old_keys_grace_period() -> None:
     """A person may have put one back, and removed it again, while nothing was remembered."""
     lost = retiring(A, why=Reason.NEVER_SERVED)
-    book = ledger(served=None, retiring=(retiring(C), lost))
-    book = edits.PromoteKey(served(B, published_at=NOW)).apply(book)
-    assert book.retiring == (retiring(C, since=NOW), lost)
+    stored_ledger = ledger(served=None, retiring=(retiring(C), lost))
+    stored_ledger = edits.PromoteKey(served(B, published_at=NOW)).apply(stored_ledger)
+    assert stored_ledger.retiring == (retiring(C, since=NOW), lost)
 
 
 def test_a_promotion_of_the_served_key_itself_retires_nothing() -> None:
-    book = edits.PromoteKey(served(due_from=NOW)).apply(ledger())
-    assert (book.retiring, book.served) == ((), served(due_from=NOW))
+    stored_ledger = edits.PromoteKey(served(due_from=NOW)).apply(ledger())
+    assert (stored_ledger.retiring, stored_ledger.served) == ((), served(due_from=NOW))
 
 
 EMERGENCY = edits.AcquireClaim(
@@ -267,50 +279,57 @@ EMERGENCY = edits.AcquireClaim(
 
 
 def test_an_emergency_marks_every_old_key_as_compromised() -> None:
-    book = ledger(retiring=(retiring(C, why=Reason.MAYBE_SERVED), quarantined(OTHER_NONCE)))
-    book = edits.PromoteKey(served(B)).apply(EMERGENCY.apply(book))
-    assert {each.why for each in book.retiring} == {Reason.COMPROMISED}
-    assert {each.hash for each in book.retiring} == {A, C, OTHER_NONCE}
+    stored_ledger = ledger(
+        retiring=(retiring(C, why=Reason.MAYBE_SERVED), quarantined(OTHER_NONCE))
+    )
+    stored_ledger = edits.PromoteKey(served(B)).apply(EMERGENCY.apply(stored_ledger))
+    assert {entry.why for entry in stored_ledger.retiring} == {Reason.COMPROMISED}
+    assert {entry.hash for entry in stored_ledger.retiring} == {A, C, OTHER_NONCE}
 
 
 def test_another_targets_emergency_marks_only_the_shared_key_as_compromised() -> None:
     elsewhere = edits.AcquireClaim(
         claim(reason=Reason.COMPROMISED_KEY), mark_compromised=edits.MarkCompromised(all_keys=False)
     )
-    book = edits.PromoteKey(served(B)).apply(elsewhere.apply(ledger(retiring=(retiring(C),))))
-    assert {each.hash: each.compromised for each in book.retiring} == {A: True, C: False}
+    stored_ledger = edits.PromoteKey(served(B)).apply(
+        elsewhere.apply(ledger(retiring=(retiring(C),)))
+    )
+    assert {entry.hash: entry.compromised for entry in stored_ledger.retiring} == {
+        A: True,
+        C: False,
+    }
 
 
 @pytest.mark.parametrize("noticed", [True, False])
 def test_an_emergency_does_not_assume_that_a_quarantined_key_is_still_disabled(
     noticed: bool,
 ) -> None:
-    book = ledger(retiring=(replace(quarantined(C), enabled_by_hand=noticed),))
-    entry = EMERGENCY.apply(book).find_retiring_key(C)
+    stored_ledger = ledger(retiring=(replace(quarantined(C), enabled_by_hand=noticed),))
+    entry = EMERGENCY.apply(stored_ledger).find_retiring_key(C)
     assert entry is not None
     assert (entry.disabled_at, entry.enabled_by_hand) == (None, False)
 
 
 def test_an_emergency_leaves_a_key_of_another_path_alone() -> None:
     left = retiring(C, why=Reason.LEFT_BEHIND, secret=OTHER_PATH)
-    book = EMERGENCY.apply(ledger(retiring=(left,)))
-    assert book.find_retiring_key(C) == left
+    stored_ledger = EMERGENCY.apply(ledger(retiring=(left,)))
+    assert stored_ledger.find_retiring_key(C) == left
 
 
 def test_retired_keys_that_are_known_already_are_left_as_they_are() -> None:
     known = retiring(B, why=Reason.SUPERSEDED)
-    book = edits.AddRetiringKeys((retiring(B, why=Reason.ORPHANED), retiring(A))).apply(
+    stored_ledger = edits.AddRetiringKeys((retiring(B, why=Reason.ORPHANED), retiring(A))).apply(
         ledger(retiring=(known,))
     )
-    assert book.retiring == (known,)  # and A is served
+    assert stored_ledger.retiring == (known,)  # and A is served
 
 
 def test_an_expired_hold_is_replaced_by_a_contested_hold() -> None:
     contested = replace(HELD, reason=Reason.CONTESTED)
-    seen = edits.RecordSecretDrift(served(B), None, Reason.PUT_ASIDE, NOW, hold=contested)
+    edit = edits.RecordSecretDrift(served(B), None, Reason.PUT_ASIDE, NOW, hold=contested)
     over = replace(HELD, until=NOW)
-    assert seen.apply(ledger(hold=over)).hold == contested
-    assert seen.apply(ledger(hold=replace(HELD, until=NOW + HOUR))).hold != contested
+    assert edit.apply(ledger(hold=over)).hold == contested
+    assert edit.apply(ledger(hold=replace(HELD, until=NOW + HOUR))).hold != contested
 
 
 def test_ending_a_claim_without_a_new_failure_keeps_the_recorded_failure() -> None:
@@ -332,25 +351,27 @@ def test_cleaning_up_after_a_failed_rotation_does_not_end_its_backoff(edit: Ledg
 
 
 def test_the_last_five_deleted_keys_are_remembered_once_each() -> None:
-    book = ledger()
+    stored_ledger = ledger()
     for name in ("1", "2", "3", "4", "5", "6", "3"):
         key = name * 64
-        book = edits.RecordKeyDeleted(key).apply(book.with_retiring_key(retiring(key)))
-    assert [each.hash[0] for each in book.deleted] == ["2", "4", "5", "6", "3"]
+        stored_ledger = edits.RecordKeyDeleted(key).apply(
+            stored_ledger.with_retiring_key(retiring(key))
+        )
+    assert [entry.hash[0] for entry in stored_ledger.deleted] == ["2", "4", "5", "6", "3"]
 
 
 def test_a_keys_spending_is_recorded_before_its_delete_and_kept_afterwards() -> None:
     spending = SpendingReading(NOW, SpendCounters(total=2.0, monthly=1.0), SpendCounters())
-    book = ledger(retiring=(quarantined(B), quarantined(C)))
+    stored_ledger = ledger(retiring=(quarantined(B), quarantined(C)))
     for key in (B, C):
         delete = claim(ClaimKind.DELETE, key=key)
-        book = edits.AcquireClaim(delete, spending).apply(book)
-        assert book.find_retiring_key(key) == quarantined(
+        stored_ledger = edits.AcquireClaim(delete, spending).apply(stored_ledger)
+        assert stored_ledger.find_retiring_key(key) == quarantined(
             key, delete_claimed=True, spending=spending
         )
-        book = edits.RecordKeyDeleted(key).apply(book)
-    assert book.deleted_spending is not None
-    assert book.deleted_spending.credits == SpendCounters(total=4.0, monthly=2.0)
+        stored_ledger = edits.RecordKeyDeleted(key).apply(stored_ledger)
+    assert stored_ledger.deleted_spending is not None
+    assert stored_ledger.deleted_spending.credits == SpendCounters(total=4.0, monthly=2.0)
 
 
 @pytest.mark.parametrize(
@@ -370,13 +391,13 @@ def test_a_keys_spending_is_recorded_before_its_delete_and_kept_afterwards() -> 
 def test_a_never_served_key_takes_a_later_reason_for_retirement(
     edit: LedgerEdit, why: Reason
 ) -> None:
-    book = edit.apply(ledger(retiring=(retiring(B, why=Reason.NEVER_SERVED),)))
-    assert book.find_retiring_key(B) == retiring(B, why=why)
+    stored_ledger = edit.apply(ledger(retiring=(retiring(B, why=Reason.NEVER_SERVED),)))
+    assert stored_ledger.find_retiring_key(B) == retiring(B, why=why)
 
 
 def test_a_never_served_key_is_not_remembered_after_its_delete() -> None:
-    book = ledger(retiring=(retiring(B, why=Reason.NEVER_SERVED),))
-    assert edits.RecordKeyDeleted(B).apply(book).deleted == ()
+    stored_ledger = ledger(retiring=(retiring(B, why=Reason.NEVER_SERVED),))
+    assert edits.RecordKeyDeleted(B).apply(stored_ledger).deleted == ()
 
 
 @pytest.mark.parametrize(
@@ -391,36 +412,36 @@ def test_a_never_served_key_is_not_remembered_after_its_delete() -> None:
     ids=lambda edit: edit.audit_name,
 )
 def test_an_edit_of_a_key_that_is_gone_changes_no_other(edit: LedgerEdit) -> None:
-    book = ledger(retiring=(retiring(B),))
-    assert edit.apply(book).retiring == book.retiring
+    stored_ledger = ledger(retiring=(retiring(B),))
+    assert edit.apply(stored_ledger).retiring == stored_ledger.retiring
 
 
 def test_a_usage_reading_is_recorded_with_its_evidence() -> None:
     read = retiring(B, last_used_at=NOW - DAY, usage=2.5, quiet_since=NOW - HOUR)
-    look = edits.record_usage_reading(read, NOW)
-    (entry,) = look.apply(ledger(retiring=(retiring(B),))).retiring
+    edit = edits.record_usage_reading(read, NOW)
+    (entry,) = edit.apply(ledger(retiring=(retiring(B),))).retiring
     assert (entry.looked_at, entry.last_used_at) == (NOW, NOW - DAY)
     assert (entry.usage, entry.quiet_since) == (2.5, NOW - HOUR)
 
 
 def test_a_disable_starts_the_quarantine_and_clears_the_manually_enabled_flag() -> None:
-    book = ledger(retiring=(quarantined(B, enabled_by_hand=True),))
-    (entry,) = edits.RecordKeyDisabled(B, NOW).apply(book).retiring
+    stored_ledger = ledger(retiring=(quarantined(B, enabled_by_hand=True),))
+    (entry,) = edits.RecordKeyDisabled(B, NOW).apply(stored_ledger).retiring
     assert (entry.disabled_at, entry.enabled_by_hand) == (NOW, False)
 
 
 def test_restarting_the_grace_period_cancels_an_immediate_removal() -> None:
-    for why in (Reason.RETIRED, Reason.NEVER_SERVED):
-        book = ledger(retiring=(quarantined(B, why=why),))
-        (entry,) = edits.RestartGrace(B, NOW).apply(book).retiring
+    for reason in (Reason.RETIRED, Reason.NEVER_SERVED):
+        stored_ledger = ledger(retiring=(quarantined(B, why=reason),))
+        (entry,) = edits.RestartGrace(B, NOW).apply(stored_ledger).retiring
         assert (entry.why, entry.since, entry.disabled_at) == (Reason.MAYBE_SERVED, NOW, None)
     (entry,) = edits.RestartGrace(B, NOW).apply(ledger(retiring=(retiring(B),))).retiring
     assert entry.why is Reason.SUPERSEDED
 
 
 def test_restarting_the_grace_period_keeps_a_compromised_key_marked_for_immediate_removal() -> None:
-    book = ledger(retiring=(quarantined(B, why=Reason.COMPROMISED),))
-    (entry,) = edits.RestartGrace(B, NOW).apply(book).retiring
+    stored_ledger = ledger(retiring=(quarantined(B, why=Reason.COMPROMISED),))
+    (entry,) = edits.RestartGrace(B, NOW).apply(stored_ledger).retiring
     assert (entry.compromised, entry.removal, entry.disabled_at) == (
         True,
         RemovalMode.AT_ONCE,
@@ -429,23 +450,29 @@ def test_restarting_the_grace_period_keeps_a_compromised_key_marked_for_immediat
 
 
 def test_clearing_the_compromised_flag_makes_an_ordinary_old_key() -> None:
-    book = ledger(retiring=(retiring(B, why=Reason.COMPROMISED),))
-    (entry,) = edits.ClearKeyCompromised(B).apply(book).retiring
+    stored_ledger = ledger(retiring=(retiring(B, why=Reason.COMPROMISED),))
+    (entry,) = edits.ClearKeyCompromised(B).apply(stored_ledger).retiring
     assert (entry.compromised, entry.removal) == (False, RemovalMode.AFTER_GRACE)
 
 
 def test_a_move_leaves_the_served_key_behind_and_forgets_what_the_old_field_held() -> None:
-    book = edits.RecordPathChange(OTHER_PATH, NOW).apply(ledger(put_back=PutBackRecord(B, NOW)))
-    (left,) = book.retiring
+    stored_ledger = edits.RecordPathChange(OTHER_PATH, NOW).apply(
+        ledger(put_back=PutBackRecord(B, NOW))
+    )
+    (left,) = stored_ledger.retiring
     assert (left.secret, left.why, left.since) == (PATH, Reason.LEFT_BEHIND, NOW)
-    assert (book.secret, book.served, book.put_back) == (OTHER_PATH, None, None)
+    assert (stored_ledger.secret, stored_ledger.served, stored_ledger.put_back) == (
+        OTHER_PATH,
+        None,
+        None,
+    )
     foreign = ledger(served=None, foreign=FOREIGN)
     assert edits.RecordPathChange(OTHER_PATH, NOW).apply(foreign).foreign is None
 
 
 def test_a_release_forgets_hold_put_back_and_failure() -> None:
-    book = ledger(hold=HELD, put_back=PutBackRecord(B, NOW), failure=FAILURE)
-    assert edits.RELEASE_HOLD.apply(book) == ledger()
+    stored_ledger = ledger(hold=HELD, put_back=PutBackRecord(B, NOW), failure=FAILURE)
+    assert edits.RELEASE_HOLD.apply(stored_ledger) == ledger()
 
 
 def test_a_served_key_keeps_its_claims_terms_and_expiry_into_retirement() -> None:
@@ -465,21 +492,26 @@ def test_a_served_key_keeps_its_claims_terms_and_expiry_into_retirement() -> Non
 def test_spending_of_a_key_that_kept_its_limit_is_separate_until_the_limit_period_resets() -> None:
     spent = SpendCounters(total=2.0, daily=2.0, weekly=2.0, monthly=2.0)
 
-    def deleted(book: Ledger, key: str, day: int, *, limit_kept: bool = False) -> Ledger:
+    def deleted(stored_ledger: Ledger, key: str, day: int, *, limit_kept: bool = False) -> Ledger:
         spending = SpendingReading(NOW + day * DAY, spent, SpendCounters())
         entry = quarantined(key, limit_kept=limit_kept, spending=spending)
-        return edits.RecordKeyDeleted(key).apply(book.with_retiring_key(entry))
+        return edits.RecordKeyDeleted(key).apply(stored_ledger.with_retiring_key(entry))
 
-    book = deleted(ledger(), B, 0, limit_kept=True)
-    book = deleted(deleted(book, C, 20, limit_kept=True), D, 22)  # June has ended, the week has not
-    assert book.deleted_spending is not None
-    assert book.uncounted is not None
-    assert (book.deleted_spending.credits.total, book.uncounted.credits.total) == (2.0, 4.0)
-    assert not any(each.limit_kept for each in book.deleted)
-    book = deleted(book, "e" * 64, 26)
-    assert book.deleted_spending is not None
-    assert book.uncounted is None
-    assert book.deleted_spending.credits == replace(spent, total=8.0, monthly=4.0)
+    stored_ledger = deleted(ledger(), B, 0, limit_kept=True)
+    stored_ledger = deleted(
+        deleted(stored_ledger, C, 20, limit_kept=True), D, 22
+    )  # June has ended, the week has not
+    assert stored_ledger.deleted_spending is not None
+    assert stored_ledger.uncounted is not None
+    assert (
+        stored_ledger.deleted_spending.credits.total,
+        stored_ledger.uncounted.credits.total,
+    ) == (2.0, 4.0)
+    assert not any(entry.limit_kept for entry in stored_ledger.deleted)
+    stored_ledger = deleted(stored_ledger, "e" * 64, 26)
+    assert stored_ledger.deleted_spending is not None
+    assert stored_ledger.uncounted is None
+    assert stored_ledger.deleted_spending.credits == replace(spent, total=8.0, monthly=4.0)
 
 
 def test_a_compromised_served_key_retires_as_compromised() -> None:
@@ -503,13 +535,13 @@ def test_a_key_displaced_during_a_suspension_is_not_assumed_to_be_disabled() -> 
 
 def test_a_drift_edit_restarts_the_grace_period_of_the_keys_that_it_names() -> None:
     edit = edits.RecordSecretDrift(served(), None, Reason.VALUE_MOVED, NOW, frozenset({B}))
-    book = edit.apply(ledger(retiring=(retiring(B, since=NOW - timedelta(days=9)),)))
-    assert [each.since for each in book.retiring] == [NOW]
+    stored_ledger = edit.apply(ledger(retiring=(retiring(B, since=NOW - timedelta(days=9)),)))
+    assert [entry.since for entry in stored_ledger.retiring] == [NOW]
 
 
 def test_adoption_restarts_a_keys_age_unless_another_key_is_served_by_then() -> None:
-    book = edits.AdoptServedKey(A, NOW).apply(ledger(served=served(A)))
-    assert book.served is not None
-    assert book.served.due_from == NOW
+    stored_ledger = edits.AdoptServedKey(A, NOW).apply(ledger(served=served(A)))
+    assert stored_ledger.served is not None
+    assert stored_ledger.served.due_from == NOW
     other = ledger(served=served(B))
     assert edits.AdoptServedKey(A, NOW).apply(other) == other

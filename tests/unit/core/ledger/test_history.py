@@ -22,8 +22,8 @@ def test_ledger_versions_yield_a_history_of_served_keys_holds_and_failures() -> 
         retiring=(old,),
         failure=FailureRecord(Reason.UNAVAILABLE, "vault: HTTP 503", NOW - HOUR, 4, NOW),
     )
-    told = build_ledger_history("billing", [first, held, now])
-    assert [(each.at, each.sentence) for each in told] == [
+    history = build_ledger_history("billing", [first, held, now])
+    assert [(entry.at, entry.sentence) for entry in history] == [
         (NOW - 9 * DAY, "rotator saw it for the first time"),
         (NOW - 8 * DAY, f"now serves {B[:12]}"),
         (NOW - 5 * DAY, "ana@ops-1 put it on hold: migration"),
@@ -31,23 +31,27 @@ def test_ledger_versions_yield_a_history_of_served_keys_holds_and_failures() -> 
         (NOW - DAY, f"key {B[:12]} disabled"),
         (NOW - HOUR, "failed: vault: HTTP 503"),
     ]
-    assert told[-2].last_used_at == NOW - 30 * HOUR
-    assert told[-1].times == 4
-    assert {each.target for each in told} == {"billing"}
+    assert history[-2].last_used_at == NOW - 30 * HOUR
+    assert history[-1].times == 4
+    assert {entry.target for entry in history} == {"billing"}
 
 
 def test_an_old_keys_entry_does_not_guess_which_key_replaced_it() -> None:
     older = retiring(C, since=NOW - 5 * DAY)
     newer = retiring(B, since=NOW - 2 * DAY)
-    book = ledger(served=served(A, published_at=NOW - 2 * DAY), retiring=(newer,), deleted=(older,))
-    told = {each.at: each.sentence for each in build_ledger_history("billing", [book])}
-    assert told[NOW - 5 * DAY] == f"key {C[:12]} is no longer served. A newer key replaced it"
-    assert told[NOW - 2 * DAY] == f"replaced: {B[:12]} -> {A[:12]}"
+    stored_ledger = ledger(
+        served=served(A, published_at=NOW - 2 * DAY), retiring=(newer,), deleted=(older,)
+    )
+    sentences = {
+        entry.at: entry.sentence for entry in build_ledger_history("billing", [stored_ledger])
+    }
+    assert sentences[NOW - 5 * DAY] == f"key {C[:12]} is no longer served. A newer key replaced it"
+    assert sentences[NOW - 2 * DAY] == f"replaced: {B[:12]} -> {A[:12]}"
 
 
 def test_the_replaced_key_is_the_one_that_retired_closest_to_the_given_time() -> None:
-    book = ledger(retiring=(retiring(B, since=NOW), retiring(C, since=NOW - DAY)))
-    assert find_key_replaced_near(book, NOW + HOUR / 60) == B
-    assert find_key_replaced_near(book, NOW + HOUR) is None
+    stored_ledger = ledger(retiring=(retiring(B, since=NOW), retiring(C, since=NOW - DAY)))
+    assert find_key_replaced_near(stored_ledger, NOW + HOUR / 60) == B
+    assert find_key_replaced_near(stored_ledger, NOW + HOUR) is None
     near = ledger(retiring=(retiring(B, since=NOW), retiring(C, since=NOW + HOUR / 60)))
     assert find_key_replaced_near(near, NOW + HOUR / 3600) == B

@@ -22,14 +22,14 @@ from tests.unit.core.strategies import ledgers
 def newer(part: Any) -> Any:
     """The same as a newer version would write it: with more in every object."""
     if isinstance(part, list):
-        return [newer(each) for each in part]
+        return [newer(item) for item in part]
     if not isinstance(part, dict):
         return part
-    return {**{name: newer(each) for name, each in part.items()}, "brand_new": {"deep": [1]}}
+    return {**{name: newer(item) for name, item in part.items()}, "brand_new": {"deep": [1]}}
 
 
-def plain(book: Ledger) -> Any:
-    return json.loads(json.dumps(encode_ledger(book)))
+def plain(stored_ledger: Ledger) -> Any:
+    return json.loads(json.dumps(encode_ledger(stored_ledger)))
 
 
 def changed(before: Ledger, after: Ledger) -> Any:
@@ -54,11 +54,13 @@ def test_unknown_fields_are_preserved_at_every_depth() -> None:
 def test_unknown_fields_of_a_key_are_dropped_when_the_key_moves() -> None:
     before = ledger(retiring=(retiring(B), quarantined(C)))
     after = edits.RecordKeyDeleted(B).apply(edits.PromoteKey(served("n" * 64)).apply(before))
-    found = changed(before, after)
-    assert "brand_new" not in found["served"]
-    told = {each["hash"]: "brand_new" in each for each in (*found["retiring"], *found["deleted"])}
-    assert told == {C: True, A: False, B: False}
-    assert decode_ledger(found, lenient=True) == after
+    merged = changed(before, after)
+    assert "brand_new" not in merged["served"]
+    has_new_field = {
+        entry["hash"]: "brand_new" in entry for entry in (*merged["retiring"], *merged["deleted"])
+    }
+    assert has_new_field == {C: True, A: False, B: False}
+    assert decode_ledger(merged, lenient=True) == after
 
 
 def test_an_unknown_enum_value_is_preserved_unless_the_field_changes() -> None:
@@ -67,8 +69,8 @@ def test_an_unknown_enum_value_is_preserved_unless_the_field_changes() -> None:
         entry["why"] = "brand_new"
     before = decode_ledger(document, lenient=True)
     after = edits.ForceRetireKeys(frozenset({C})).apply(before)
-    found = merge_preserving_unknown_fields(document, plain(before), plain(after))
-    assert [each["why"] for each in found["retiring"]] == ["brand_new", Reason.RETIRED]
+    merged = merge_preserving_unknown_fields(document, plain(before), plain(after))
+    assert [item["why"] for item in merged["retiring"]] == ["brand_new", Reason.RETIRED]
 
 
 def test_a_field_that_returns_to_its_default_is_left_out_again() -> None:
@@ -80,10 +82,10 @@ def test_a_field_that_returns_to_its_default_is_left_out_again() -> None:
 def test_a_customer_may_be_called_hash() -> None:
     """Only a text is the hash of a key."""
     before, after = {"hash": {"limit": 1}, "x": 1}, {"hash": {"limit": 2}, "x": 1}
-    found = merge_preserving_unknown_fields(
+    merged = merge_preserving_unknown_fields(
         {"hash": {"limit": 1, "new": 0}, "x": 1, "y": 2}, before, after
     )
-    assert found == {"hash": {"limit": 2, "new": 0}, "x": 1, "y": 2}
+    assert merged == {"hash": {"limit": 2, "new": 0}, "x": 1, "y": 2}
 
 
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
@@ -94,7 +96,7 @@ def test_whatever_changes_is_read_back_from_the_document(before: Ledger, after: 
         decode_ledger(document)
     assert decode_ledger(document, lenient=True) == before
     untouched = copy.deepcopy(document)
-    found = merge_preserving_unknown_fields(document, plain(before), plain(after))
-    assert decode_ledger(found, lenient=True) == after
-    assert found["brand_new"] == {"deep": [1]}
+    merged = merge_preserving_unknown_fields(document, plain(before), plain(after))
+    assert decode_ledger(merged, lenient=True) == after
+    assert merged["brand_new"] == {"deep": [1]}
     assert document == untouched

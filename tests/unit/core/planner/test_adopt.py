@@ -39,8 +39,8 @@ ADOPT = OperatorRequest(adopt=True)
 BY_HAND = served(minted_by_us=False, claimed_at=None)
 
 
-def adopting(book: Ledger, **changes: Any) -> Snapshot:
-    return snapshot(book, request=ADOPT, **changes)
+def adopting(stored_ledger: Ledger, **changes: Any) -> Snapshot:
+    return snapshot(stored_ledger, request=ADOPT, **changes)
 
 
 def of(snapshot: Snapshot) -> Plan:
@@ -49,26 +49,26 @@ def of(snapshot: Snapshot) -> Plan:
 
 def test_adopting_an_overdue_external_key_restarts_its_age_without_rotating() -> None:
     old = replace(BY_HAND, due_from=NOW - 300 * DAY)
-    chosen = of(adopting(ledger(served=old)))
-    assert the_edit(chosen, AdoptServedKey) == AdoptServedKey(A, NOW)
-    after = the_edit(chosen, AdoptServedKey).apply(ledger(served=old))
+    result = of(adopting(ledger(served=old)))
+    assert the_edit(result, AdoptServedKey) == AdoptServedKey(A, NOW)
+    after = the_edit(result, AdoptServedKey).apply(ledger(served=old))
     again = of(adopting(after))
     assert (again.reason, again.action) == (Reason.NOT_DUE, None)
 
 
 def test_a_key_waiting_for_its_first_staggered_rotation_is_adopted_too() -> None:
     old = replace(BY_HAND, due_from=NOW - 300 * DAY)
-    book = ledger(served=old, first_seen=NOW - HOUR)
-    assert the_edit(of(adopting(book)), AdoptServedKey) == AdoptServedKey(A, NOW)
+    stored_ledger = ledger(served=old, first_seen=NOW - HOUR)
+    assert the_edit(of(adopting(stored_ledger)), AdoptServedKey) == AdoptServedKey(A, NOW)
 
 
 def test_a_key_that_became_due_after_it_was_first_seen_is_adopted_too() -> None:
     old = replace(BY_HAND, due_from=NOW - 40 * DAY)
-    book = ledger(served=old)
-    when = compute_rotation_due(snapshot(book))
+    stored_ledger = ledger(served=old)
+    when = compute_rotation_due(snapshot(stored_ledger))
     assert when is not None
     assert (when.at, when.reason) == (NOW, Reason.EVERY)
-    assert the_edit(of(adopting(book)), AdoptServedKey) == AdoptServedKey(A, NOW)
+    assert the_edit(of(adopting(stored_ledger)), AdoptServedKey) == AdoptServedKey(A, NOW)
 
 
 def test_a_key_that_is_not_overdue_keeps_its_schedule() -> None:
@@ -84,13 +84,13 @@ def test_a_key_that_rotator_created_keeps_its_schedule_however_old_it_is() -> No
 def test_an_adoption_never_rotates_and_never_removes(days: int) -> None:
     strict = target(policy=policy(every=timedelta(hours=1)))
     old = replace(BY_HAND, due_from=NOW - days * DAY)
-    chosen = of(replace(adopting(ledger(served=old)), target=strict))
-    assert chosen.action is None or isinstance(chosen.action, UpdateLedger)
+    result = of(replace(adopting(ledger(served=old)), target=strict))
+    assert result.action is None or isinstance(result.action, UpdateLedger)
 
 
 def test_a_foreign_value_is_compared_with_the_account_once_more() -> None:
-    book = ledger(served=None, foreign=FOREIGN)
-    unread = adopting(book, secret=observed_secret(FOREIGN.secret_version))
+    stored_ledger = ledger(served=None, foreign=FOREIGN)
+    unread = adopting(stored_ledger, secret=observed_secret(FOREIGN.secret_version))
     assert of(unread).needs == (NeedSecretValue(),)
     read = replace(unread, secret=observed_secret(FOREIGN.secret_version, B))
     assert of(read).needs == (NeedKeyLookup(B),)
@@ -102,24 +102,24 @@ def test_a_foreign_value_is_compared_with_the_account_once_more() -> None:
 
 
 def test_a_foreign_value_that_matches_no_key_is_reported_with_both_remedies() -> None:
-    book = ledger(served=None, foreign=FOREIGN)
+    stored_ledger = ledger(served=None, foreign=FOREIGN)
     created = FOREIGN.secret_created_time
     secret = replace(observed_secret(FOREIGN.secret_version, B), created_time=created)
-    chosen = of(adopting(book, secret=secret, lookups=key_lookups(gone=(B,))))
-    (finding,) = chosen.findings
+    result = of(adopting(stored_ledger, secret=secret, lookups=key_lookups(gone=(B,))))
+    (finding,) = result.findings
     assert (finding.reason, finding.attention) == (Reason.FOREIGN_VALUE, True)
     assert "Write a key of this account to " in finding.sentence
     assert "`rotator rotate billing --overwrite-foreign`" in finding.sentence
-    assert chosen.action is None
+    assert result.action is None
 
 
 def test_two_targets_that_serve_one_key_are_reported() -> None:
-    book = ledger(served=BY_HAND)
-    twice = adopting(book, served_by_peers={A: frozenset({"search"})})
-    assert [each.reason for each in of(twice).findings] == [Reason.SERVED_TWICE]
+    stored_ledger = ledger(served=BY_HAND)
+    twice = adopting(stored_ledger, served_by_peers={A: frozenset({"search"})})
+    assert [finding.reason for finding in of(twice).findings] == [Reason.SERVED_TWICE]
 
 
 def test_where_nothing_is_served_there_is_nothing_to_adopt() -> None:
-    chosen = of(adopting(ledger(served=None), secret=observed_secret(3, value=ABSENT)))
-    assert (chosen.reason, chosen.action) == (Reason.NOTHING_TO_ADOPT, None)
-    assert chosen.findings == (Finding(Reason.NOTHING_TO_ADOPT),)
+    result = of(adopting(ledger(served=None), secret=observed_secret(3, value=ABSENT)))
+    assert (result.reason, result.action) == (Reason.NOTHING_TO_ADOPT, None)
+    assert result.findings == (Finding(Reason.NOTHING_TO_ADOPT),)

@@ -59,9 +59,9 @@ def test_the_copy_takes_over_the_served_key_and_no_work_in_progress() -> None:
 
 @pytest.mark.parametrize("key", [issued(), issued(disabled=True)], ids=["works", "disabled"])
 def test_a_borrowed_key_is_replaced_immediately_even_if_it_is_disabled(key: object) -> None:
-    chosen = plan(snapshot(BORROWED, identity=COPY, lookups=key_lookups(key)))  # type: ignore[arg-type]
-    assert chosen.reason is Reason.BORROWED
-    the_action(chosen, RotateKey)
+    result = plan(snapshot(BORROWED, identity=COPY, lookups=key_lookups(key)))  # type: ignore[arg-type]
+    assert result.reason is Reason.BORROWED
+    the_action(result, RotateKey)
 
 
 def test_a_replaced_borrowed_key_is_forgotten_and_not_retired() -> None:
@@ -72,8 +72,8 @@ def test_a_replaced_borrowed_key_is_forgotten_and_not_retired() -> None:
 
 
 def test_a_leaked_borrowed_key_is_retired_anyway() -> None:
-    book = PromoteKey(served(C)).apply(MarkCompromised().apply(BORROWED))
-    assert [each.hash for each in book.retiring] == [A]
+    stored_ledger = PromoteKey(served(C)).apply(MarkCompromised().apply(BORROWED))
+    assert [entry.hash for entry in stored_ledger.retiring] == [A]
 
 
 def test_a_borrowed_key_is_neither_limited_nor_disabled() -> None:
@@ -88,13 +88,13 @@ def test_a_borrowed_key_is_neither_limited_nor_disabled() -> None:
 
 def test_a_borrowed_key_that_is_put_back_waits_for_the_next_scheduled_rotation() -> None:
     """Otherwise each run of a pipeline that does so would have a key made."""
-    book = ledger(installation=OWN, served=served(C))
+    stored_ledger = ledger(installation=OWN, served=served(C))
     keys = key_lookups(issued(A, name=marked()), issued(C, usage=0.0))
-    observed = snapshot(book, identity=COPY, secret=observed_secret(4, A), lookups=keys)
+    observed = snapshot(stored_ledger, identity=COPY, secret=observed_secret(4, A), lookups=keys)
     followed = the_edit(plan(observed), RecordSecretDrift)
     assert followed.served is not None
     assert followed.served.borrowed
     again = snapshot(
-        followed.apply(book), identity=COPY, secret=observed_secret(4, A), lookups=keys
+        followed.apply(stored_ledger), identity=COPY, secret=observed_secret(4, A), lookups=keys
     )
     assert plan(again).action is None

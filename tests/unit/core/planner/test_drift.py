@@ -71,24 +71,33 @@ NOBODYS = h("nobody's")
 """A value that no key of the account explains."""
 
 
-def created(chosen: Plan) -> Ledger:
+def created(result: Plan) -> Ledger:
     """The first ledger, which is all that a plan records."""
-    return the_edit(chosen, CreateLedger).ledger
+    return the_edit(result, CreateLedger).ledger
 
 
 # A ledger that is lost, older, newer or unreadable.
 
 
 def test_a_lost_ledger_is_rebuilt_and_every_grace_period_restarts() -> None:
-    book = created(
+    stored_ledger = created(
         plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(issued(A))))
     )
-    assert book.served is not None
-    assert (book.served.hash, book.served.minted_by_us, book.served.due_from) == (A, True, WRITTEN)
-    assert (book.retiring, book.first_seen) == ((), NOW)
-    orphaned = snapshot(book, secret=observed_secret(3, A), listing=listing(issued(A), issued(B)))
+    assert stored_ledger.served is not None
+    assert (
+        stored_ledger.served.hash,
+        stored_ledger.served.minted_by_us,
+        stored_ledger.served.due_from,
+    ) == (A, True, WRITTEN)
+    assert (stored_ledger.retiring, stored_ledger.first_seen) == ((), NOW)
+    orphaned = snapshot(
+        stored_ledger, secret=observed_secret(3, A), listing=listing(issued(A), issued(B))
+    )
     (entry,) = after(orphaned, plan(orphaned)).retiring
-    assert compute_stage(entry, book.policy, NOW + DAY - MINUTE).stage is RetirementStage.GRACE
+    assert (
+        compute_stage(entry, stored_ledger.policy, NOW + DAY - MINUTE).stage
+        is RetirementStage.GRACE
+    )
 
 
 def test_a_lost_ledger_needs_the_value_and_then_its_key() -> None:
@@ -105,27 +114,31 @@ def test_a_deleted_ledger_is_rebuilt_like_a_lost_one() -> None:
 def test_a_first_key_begins_with_an_empty_ledger(value: object) -> None:
     secret = NO_SECRET if value is None else observed_secret(3, value=value)
     observed = without_ledger(secret=secret)
-    book = created(plan(observed))
-    assert (book.served, book.foreign) == (None, None)
-    chosen = plan(snapshot(book, secret=secret))
-    assert chosen.reason is Reason.FIRST_KEY
-    assert isinstance(chosen.action, RotateKey)
+    stored_ledger = created(plan(observed))
+    assert (stored_ledger.served, stored_ledger.foreign) == (None, None)
+    result = plan(snapshot(stored_ledger, secret=secret))
+    assert result.reason is Reason.FIRST_KEY
+    assert isinstance(result.action, RotateKey)
 
 
 def test_a_key_of_this_installation_is_recognized_whatever_target_its_name_contains() -> None:
     renamed = issued(A, name=marked(target="old-name"))
-    book = created(plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(renamed))))
-    assert book.served is not None
-    assert book.served.minted_by_us
+    stored_ledger = created(
+        plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(renamed)))
+    )
+    assert stored_ledger.served is not None
+    assert stored_ledger.served.minted_by_us
 
 
 def test_a_key_of_another_installation_is_never_removed_by_this_one() -> None:
     """Another rotator may serve it, whatever the policy says of old keys."""
     theirs = issued(A, name=marked(installation="f" * 16))
-    book = created(plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(theirs))))
-    assert book.served is not None
-    assert book.served.is_read_only
-    replaced = PromoteKey(served(B, secret_version=4)).apply(book)
+    stored_ledger = created(
+        plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(theirs)))
+    )
+    assert stored_ledger.served is not None
+    assert stored_ledger.served.is_read_only
+    replaced = PromoteKey(served(B, secret_version=4)).apply(stored_ledger)
     assert replaced.retiring == ()
 
 
@@ -134,9 +147,11 @@ def test_a_manually_created_or_copied_key_is_managed_but_not_marked_as_minted_by
     name: str,
 ) -> None:
     by_hand = issued(A, name=name)
-    book = created(plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(by_hand))))
-    assert book.served is not None
-    assert not book.served.minted_by_us
+    stored_ledger = created(
+        plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(by_hand)))
+    )
+    assert stored_ledger.served is not None
+    assert not stored_ledger.served.minted_by_us
 
 
 @pytest.mark.parametrize("trouble", [Reason.LEDGER_NEWER, Reason.LEDGER_UNREADABLE])
@@ -148,9 +163,9 @@ def test_an_unusable_ledger_stops_all_actions_on_its_target(trouble: Reason) -> 
         listing=listing(issued(B)),
         request=OperatorRequest(),
     )
-    chosen = plan(everything)
-    assert (chosen.action, chosen.needs) == (None, ())
-    assert chosen.findings == (Finding(trouble, "line 1"),)
+    result = plan(everything)
+    assert (result.action, result.needs) == (None, ())
+    assert result.findings == (Finding(trouble, "line 1"),)
 
 
 def test_a_restored_older_ledger_is_updated_to_match_the_secret() -> None:
@@ -159,18 +174,18 @@ def test_a_restored_older_ledger_is_updated_to_match_the_secret() -> None:
     observed = snapshot(
         old, secret=observed_secret(3, A), lookups=key_lookups(issued(A), issued(B))
     )
-    book = after(observed, plan(observed))
-    assert book.served is not None
-    assert book.served.hash == A
-    assert [(each.hash, each.since) for each in book.retiring] == [(B, NOW)]
+    stored_ledger = after(observed, plan(observed))
+    assert stored_ledger.served is not None
+    assert stored_ledger.served.hash == A
+    assert [(entry.hash, entry.since) for entry in stored_ledger.retiring] == [(B, NOW)]
 
 
 def test_the_value_that_was_read_overrides_the_ledger_even_at_the_same_version() -> None:
     observed = snapshot(
         ledger(retiring=(retiring(),)), secret=observed_secret(3, B), lookups=key_lookups(issued(B))
     )
-    chosen = plan(observed)
-    assert after(observed, chosen).served == replace(
+    result = plan(observed)
+    assert after(observed, result).served == replace(
         served(B, minted_at=NOW - 50 * DAY, claimed_at=None, due_from=NOW, terms=None)
     )
 
@@ -192,31 +207,31 @@ def test_the_value_is_read_if_the_version_changed(secret: ObservedSecret) -> Non
 
 
 def test_status_and_plan_report_a_changed_secret_without_reading_it() -> None:
-    chosen = plan(snapshot(secret=observed_secret(4), may_read_values=False))
-    assert (chosen.reason, chosen.needs) == (Reason.CHANGED_NOT_READ, ())
-    assert chosen.findings == (
+    result = plan(snapshot(secret=observed_secret(4), may_read_values=False))
+    assert (result.reason, result.needs) == (Reason.CHANGED_NOT_READ, ())
+    assert result.findings == (
         Finding(Reason.CHANGED_NOT_READ, "To read version 4 now, run `rotator run --once`."),
     )
 
 
 def test_status_and_plan_do_not_read_a_target_seen_for_the_first_time() -> None:
-    chosen = plan(without_ledger(may_read_values=False))
-    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.FIRST_SEEN, None, ())
+    result = plan(without_ledger(may_read_values=False))
+    assert (result.reason, result.action, result.needs) == (Reason.FIRST_SEEN, None, ())
 
 
 def test_if_only_other_fields_changed_the_served_key_stays_and_its_age_too() -> None:
     observed = snapshot(secret=observed_secret(4, A))
-    book = after(observed, plan(observed))
-    assert book.served is not None
-    assert (book.served.secret_version, book.served.due_from) == (4, WRITTEN)
-    assert book.retiring == ()
+    stored_ledger = after(observed, plan(observed))
+    assert stored_ledger.served is not None
+    assert (stored_ledger.served.secret_version, stored_ledger.served.due_from) == (4, WRITTEN)
+    assert stored_ledger.retiring == ()
 
 
 def busy(**changes: object) -> Snapshot:
     """B and C are retiring, almost done with their grace; the secret went from 3 to 6."""
     since = NOW - 3 * DAY
-    book = ledger(retiring=(retiring(B, since=since), retiring(C, since=since)))
-    return replace(snapshot(book, secret=observed_secret(6, A)), **changes)  # type: ignore[arg-type]
+    stored_ledger = ledger(retiring=(retiring(B, since=since), retiring(C, since=since)))
+    return replace(snapshot(stored_ledger, secret=observed_secret(6, A)), **changes)  # type: ignore[arg-type]
 
 
 def test_the_versions_in_between_are_read() -> None:
@@ -230,7 +245,7 @@ def test_without_retiring_keys_no_version_in_between_is_read() -> None:
 
 def fresh(observed: Snapshot) -> set[str]:
     """Which retiring keys got their grace afresh."""
-    return {each.hash for each in after(observed, plan(observed)).retiring if each.since == NOW}
+    return {entry.hash for entry in after(observed, plan(observed)).retiring if entry.since == NOW}
 
 
 def test_a_retiring_key_found_in_an_intermediate_version_restarts_its_grace_period() -> None:
@@ -249,32 +264,32 @@ def test_a_version_deleted_before_it_was_read_may_have_served_any_old_key() -> N
 
 
 def test_a_quarantined_key_that_was_served_in_between_restarts_its_quarantine() -> None:
-    book = ledger(retiring=(quarantined(B, disabled_at=NOW - 3 * DAY),))
-    observed = snapshot(book, secret=observed_secret(5, A), version_digests={4: B})
+    stored_ledger = ledger(retiring=(quarantined(B, disabled_at=NOW - 3 * DAY),))
+    observed = snapshot(stored_ledger, secret=observed_secret(5, A), version_digests={4: B})
     (entry,) = after(observed, plan(observed)).retiring
-    assert compute_stage(entry, book.policy, NOW + DAY).stage is RetirementStage.QUARANTINE
+    assert compute_stage(entry, stored_ledger.policy, NOW + DAY).stage is RetirementStage.QUARANTINE
 
 
 def test_a_never_served_key_that_was_served_in_between_gets_a_full_grace_after_all() -> None:
-    book = ledger(retiring=(retiring(B, why=Reason.NEVER_SERVED),))
-    observed = snapshot(book, secret=observed_secret(5, A), version_digests={4: B})
+    stored_ledger = ledger(retiring=(retiring(B, why=Reason.NEVER_SERVED),))
+    observed = snapshot(stored_ledger, secret=observed_secret(5, A), version_digests={4: B})
     (entry,) = after(observed, plan(observed)).retiring
-    assert compute_stage(entry, book.policy, NOW).stage is RetirementStage.GRACE
+    assert compute_stage(entry, stored_ledger.policy, NOW).stage is RetirementStage.GRACE
 
 
 def test_a_force_retired_or_compromised_key_gets_no_grace_period_from_being_served_again() -> None:
-    hurried = (retiring(B, why=Reason.RETIRED), retiring(C, why=Reason.COMPROMISED))
+    urgent_keys = (retiring(B, why=Reason.RETIRED), retiring(C, why=Reason.COMPROMISED))
     observed = snapshot(
-        ledger(retiring=hurried), secret=observed_secret(6, A), version_digests={4: B, 5: C}
+        ledger(retiring=urgent_keys), secret=observed_secret(6, A), version_digests={4: B, 5: C}
     )
-    book = after(observed, plan(observed))
-    assert [each.why for each in book.retiring] == [Reason.RETIRED, Reason.COMPROMISED]
+    stored_ledger = after(observed, plan(observed))
+    assert [entry.why for entry in stored_ledger.retiring] == [Reason.RETIRED, Reason.COMPROMISED]
 
 
 def test_a_key_served_between_two_foreign_values_restarts_its_grace_period() -> None:
-    book = ledger(served=None, foreign=FOREIGN, retiring=(retiring(B), retiring(C)))
+    stored_ledger = ledger(served=None, foreign=FOREIGN, retiring=(retiring(B), retiring(C)))
     observed = snapshot(
-        book, secret=observed_secret(5, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+        stored_ledger, secret=observed_secret(5, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
     )
     assert plan(observed).needs == (NeedSecretVersions((4,)),)
     assert fresh(replace(observed, version_digests={4: B})) == {B}
@@ -282,9 +297,9 @@ def test_a_key_served_between_two_foreign_values_restarts_its_grace_period() -> 
 
 def test_a_value_that_appears_in_an_empty_field_restarts_every_grace_period() -> None:
     """Since when it was there is not known, so the versions in between are not either."""
-    book = ledger(served=None, retiring=(retiring(B), retiring(C)))
+    stored_ledger = ledger(served=None, retiring=(retiring(B), retiring(C)))
     observed = snapshot(
-        book, secret=observed_secret(9, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+        stored_ledger, secret=observed_secret(9, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
     )
     assert fresh(observed) == {B, C}
 
@@ -292,8 +307,8 @@ def test_a_value_that_appears_in_an_empty_field_restarts_every_grace_period() ->
 def test_a_grace_begins_by_the_later_clock_so_that_a_corrected_one_does_not_cut_it_short() -> None:
     behind = NOW - 2 * DAY
     observed = busy(version_digests={4: B, 5: A})
-    book = after(observed, plan(observed, behind))
-    assert {each.hash: each.since for each in book.retiring}[B] == NOW
+    stored_ledger = after(observed, plan(observed, behind))
+    assert {entry.hash: entry.since for entry in stored_ledger.retiring}[B] == NOW
 
 
 @pytest.mark.parametrize(
@@ -305,24 +320,24 @@ def test_if_the_value_vanished_the_key_retires_and_a_first_key_follows(
     secret: ObservedSecret,
 ) -> None:
     observed = snapshot(secret=secret, version_digests={served().secret_version: A})
-    chosen = plan(observed)
-    book = after(observed, chosen)
-    assert (chosen.reason, book.served) == (Reason.WITHDRAWN, None)
-    assert [(each.hash, each.why, each.since) for each in book.retiring] == [
+    result = plan(observed)
+    stored_ledger = after(observed, result)
+    assert (result.reason, stored_ledger.served) == (Reason.WITHDRAWN, None)
+    assert [(entry.hash, entry.why, entry.since) for entry in stored_ledger.retiring] == [
         (A, Reason.WITHDRAWN, NOW)
     ]
-    again = replace(observed, observed_ledger=ObservedLedger(8, NOW, book))
+    again = replace(observed, observed_ledger=ObservedLedger(8, NOW, stored_ledger))
     assert plan(again).needs == (NeedKeyLookup(A),)
-    nexts = plan(replace(again, lookups=key_lookups(issued(A, limit=7.0, limit_remaining=2.0))))
-    assert nexts.reason is Reason.FIRST_KEY
-    assert the_action(nexts, RotateKey).new_key.limit == 2.0, (
+    next_plan = plan(replace(again, lookups=key_lookups(issued(A, limit=7.0, limit_remaining=2.0))))
+    assert next_plan.reason is Reason.FIRST_KEY
+    assert the_action(next_plan, RotateKey).new_key.limit == 2.0, (
         "a withdrawn key's limit is not lifted"
     )
 
 
 def test_if_a_foreign_value_vanished_the_target_gets_a_first_key() -> None:
-    book = ledger(served=None, foreign=FOREIGN)
-    observed = snapshot(book, secret=DELETED)
+    stored_ledger = ledger(served=None, foreign=FOREIGN)
+    observed = snapshot(stored_ledger, secret=DELETED)
     cleared = after(observed, plan(observed))
     assert cleared.foreign is None
 
@@ -332,64 +347,66 @@ def test_if_a_foreign_value_vanished_the_target_gets_a_first_key() -> None:
 
 def put_back(**changes: object) -> Snapshot:
     """A person pastes B, a retiring key, over A."""
-    book = ledger(retiring=(retiring(B), quarantined(C)))
-    return replace(snapshot(book, secret=observed_secret(4, B)), **changes)  # type: ignore[arg-type]
+    stored_ledger = ledger(retiring=(retiring(B), quarantined(C)))
+    return replace(snapshot(stored_ledger, secret=observed_secret(4, B)), **changes)  # type: ignore[arg-type]
 
 
 def test_a_key_that_is_put_back_is_served_and_the_newer_key_gets_a_full_grace_period() -> None:
     observed = put_back()
-    chosen = plan(observed)
-    book = after(observed, chosen)
-    assert chosen.reason is Reason.PUT_BACK
-    assert book.served is not None
-    assert (book.served.hash, book.served.due_from) == (B, NOW)
-    by_hash = {each.hash: each for each in book.retiring}
+    result = plan(observed)
+    stored_ledger = after(observed, result)
+    assert result.reason is Reason.PUT_BACK
+    assert stored_ledger.served is not None
+    assert (stored_ledger.served.hash, stored_ledger.served.due_from) == (B, NOW)
+    by_hash = {entry.hash: entry for entry in stored_ledger.retiring}
     assert set(by_hash) == {A, C}
     assert (by_hash[A].why, by_hash[A].since) == (Reason.PUT_ASIDE, NOW)
-    assert (book.put_back, book.hold) == (PutBackRecord(B, NOW), None)
-    nexts = plan(snapshot(book, secret=observed_secret(4, B)))
-    assert nexts.reason is Reason.NOT_DUE  # the schedule started afresh
+    assert (stored_ledger.put_back, stored_ledger.hold) == (PutBackRecord(B, NOW), None)
+    next_plan = plan(snapshot(stored_ledger, secret=observed_secret(4, B)))
+    assert next_plan.reason is Reason.NOT_DUE  # the schedule started afresh
 
 
 @pytest.mark.parametrize("before", [A, B, C], ids=["another", "the same", "a third"])
 def test_a_known_key_put_back_a_second_time_within_one_period_is_served_but_contested(
     before: str,
 ) -> None:
-    book = ledger(retiring=(retiring(B),), put_back=PutBackRecord(before, NOW - 29 * DAY))
-    observed = snapshot(book, secret=observed_secret(4, B))
+    stored_ledger = ledger(retiring=(retiring(B),), put_back=PutBackRecord(before, NOW - 29 * DAY))
+    observed = snapshot(stored_ledger, secret=observed_secret(4, B))
     held = after(observed, plan(observed))
     assert held.served is not None
     assert held.served.hash == B
-    why = "old keys were put back twice within one rotation period"
-    assert held.hold == Hold(Reason.CONTESTED, why, "rotator", NOW)
+    detail = "old keys were put back twice within one rotation period"
+    assert held.hold == Hold(Reason.CONTESTED, detail, "rotator", NOW)
     later = NOW + 300 * DAY
-    nexts = plan(snapshot(held, secret=observed_secret(4, B), vault_now=later), later)
-    assert not isinstance(nexts.action, RotateKey)
-    assert [each.reason for each in nexts.findings if each.attention] == [Reason.CONTESTED]
+    next_plan = plan(snapshot(held, secret=observed_secret(4, B), vault_now=later), later)
+    assert not isinstance(next_plan.action, RotateKey)
+    assert [finding.reason for finding in next_plan.findings if finding.attention] == [
+        Reason.CONTESTED
+    ]
 
 
 def test_a_known_key_put_back_a_second_time_a_period_later_is_not_contested() -> None:
-    book = ledger(retiring=(retiring(B),), put_back=PutBackRecord(A, NOW - 30 * DAY))
-    observed = snapshot(book, secret=observed_secret(4, B))
+    stored_ledger = ledger(retiring=(retiring(B),), put_back=PutBackRecord(A, NOW - 30 * DAY))
+    observed = snapshot(stored_ledger, secret=observed_secret(4, B))
     assert after(observed, plan(observed)).hold is None
 
 
 def test_a_contested_target_keeps_an_operators_hold() -> None:
-    book = ledger(retiring=(retiring(B),), put_back=PutBackRecord(A, NOW - DAY), hold=HELD)
-    observed = snapshot(book, secret=observed_secret(4, B))
+    stored_ledger = ledger(retiring=(retiring(B),), put_back=PutBackRecord(A, NOW - DAY), hold=HELD)
+    observed = snapshot(stored_ledger, secret=observed_secret(4, B))
     assert after(observed, plan(observed)).hold == HELD
 
 
 def test_a_disabled_key_that_is_put_back_is_enabled_immediately() -> None:
-    book = ledger(retiring=(quarantined(),))
-    observed = snapshot(book, secret=observed_secret(4, B))
+    stored_ledger = ledger(retiring=(quarantined(),))
+    observed = snapshot(stored_ledger, secret=observed_secret(4, B))
     back = after(observed, plan(observed))
     assert back.served is not None
     assert back.served.disable_claimed  # that stays with the key
     again = snapshot(back, secret=observed_secret(4, B))
     assert plan(again).needs == (NeedKeyLookup(B),)
-    chosen = plan(replace(again, lookups=key_lookups(issued(B, disabled=True))))
-    assert (chosen.action, chosen.reason, chosen.urgent) == (
+    result = plan(replace(again, lookups=key_lookups(issued(B, disabled=True))))
+    assert (result.action, result.reason, result.urgent) == (
         EnableServedKey(B),
         Reason.DISABLED_BY_US,
         True,
@@ -402,33 +419,33 @@ def test_a_compromised_key_that_is_put_back_is_replaced_immediately_and_not_enab
 ) -> None:
     entry = retiring(B, why=Reason.COMPROMISED, disable_claimed=True)
     observed = snapshot(ledger(retiring=(entry,)), secret=observed_secret(4, B))
-    told = Finding(Reason.PUT_BACK_COMPROMISED, "", B)
-    assert plan(observed).findings == (told,)
-    book = after(observed, plan(observed))
+    finding = Finding(Reason.PUT_BACK_COMPROMISED, "", B)
+    assert plan(observed).findings == (finding,)
+    stored_ledger = after(observed, plan(observed))
     again = snapshot(
-        book, secret=observed_secret(4, B), lookups=key_lookups(issued(B, disabled=off))
+        stored_ledger, secret=observed_secret(4, B), lookups=key_lookups(issued(B, disabled=off))
     )
     assert compute_rotation_due(again) == RotationDue(NOW, Reason.PUT_BACK_COMPROMISED)
     assert plan(again).needs == (NeedKeyLookup(A),)  # the key that was pushed aside is the way back
     without = replace(again, lookups={**again.lookups, **key_lookups(gone=(A,))})
-    chosen = plan(without)
-    assert (chosen.reason, chosen.urgent) == (Reason.PUT_BACK_COMPROMISED, True)
-    assert isinstance(chosen.action, RotateKey)
+    result = plan(without)
+    assert (result.reason, result.urgent) == (Reason.PUT_BACK_COMPROMISED, True)
+    assert isinstance(result.action, RotateKey)
 
 
 def test_a_compromised_key_put_back_waits_for_the_release_of_a_hold_and_is_reported() -> None:
-    book = ledger(served=served(compromised=True, disable_claimed=True), hold=HELD)
+    stored_ledger = ledger(served=served(compromised=True, disable_claimed=True), hold=HELD)
     observed = snapshot(
-        book, secret=observed_secret(3, A), lookups=key_lookups(issued(disabled=True))
+        stored_ledger, secret=observed_secret(3, A), lookups=key_lookups(issued(disabled=True))
     )
-    chosen = plan(observed)
-    assert (chosen.reason, chosen.action) == (Reason.HELD, None)
-    assert Finding(Reason.PUT_BACK_COMPROMISED, "", A) in chosen.findings
+    result = plan(observed)
+    assert (result.reason, result.action) == (Reason.HELD, None)
+    assert Finding(Reason.PUT_BACK_COMPROMISED, "", A) in result.findings
 
 
 def test_a_compromised_key_that_another_account_lacks_is_not_replaced_there() -> None:
-    book = ledger(served=served(compromised=True))
-    observed = snapshot(book, secret=observed_secret(3, A), lookups=key_lookups(gone=(A,)))
+    stored_ledger = ledger(served=served(compromised=True))
+    observed = snapshot(stored_ledger, secret=observed_secret(3, A), lookups=key_lookups(gone=(A,)))
     assert plan(observed).needs == (NeedServedKeyProbe(),)
     assert plan(replace(observed, served_key_accepted=True)).reason is Reason.WRONG_ACCOUNT
 
@@ -441,21 +458,21 @@ def test_a_key_that_was_put_back_and_then_deleted_by_a_late_call_is_replaced() -
         lookups=key_lookups(gone=(A,)),
         served_key_accepted=False,
     )
-    chosen = plan(observed)
-    assert (chosen.reason, chosen.urgent) == (Reason.GONE, True)
-    assert isinstance(chosen.action, RotateKey)
+    result = plan(observed)
+    assert (result.reason, result.urgent) == (Reason.GONE, True)
+    assert isinstance(result.action, RotateKey)
 
 
 def test_a_served_key_that_rotator_disabled_is_enabled_even_under_a_hold() -> None:
-    book = ledger(served=served(disable_claimed=True), hold=HELD)
-    observed = snapshot(book, listing=listing(issued(A, disabled=True)))
+    stored_ledger = ledger(served=served(disable_claimed=True), hold=HELD)
+    observed = snapshot(stored_ledger, listing=listing(issued(A, disabled=True)))
     assert plan(observed).action == EnableServedKey(A)
 
 
 def test_a_key_that_rotator_disabled_is_not_enabled_if_the_secret_has_changed() -> None:
-    book = ledger(served=served(disable_claimed=True), retiring=(retiring(B),))
+    stored_ledger = ledger(served=served(disable_claimed=True), retiring=(retiring(B),))
     observed = snapshot(
-        book, secret=observed_secret(4, B), lookups=key_lookups(issued(A, disabled=True))
+        stored_ledger, secret=observed_secret(4, B), lookups=key_lookups(issued(A, disabled=True))
     )
     assert isinstance(plan(observed).action, UpdateLedger)
 
@@ -463,11 +480,15 @@ def test_a_key_that_rotator_disabled_is_not_enabled_if_the_secret_has_changed() 
 def test_an_unknown_key_of_the_account_written_over_the_served_key_becomes_served() -> None:
     by_hand = issued(C, name="by hand", created_at=NOW - 400 * DAY)
     observed = snapshot(secret=observed_secret(4, C), lookups=key_lookups(by_hand, issued(A)))
-    chosen = plan(observed)
-    book = after(observed, chosen)
-    assert book.served is not None
-    assert (book.served.hash, book.served.minted_by_us, book.served.due_from) == (C, False, NOW)
-    assert [(each.hash, each.why) for each in book.retiring] == [(A, Reason.SUPERSEDED)]
+    result = plan(observed)
+    stored_ledger = after(observed, result)
+    assert stored_ledger.served is not None
+    assert (
+        stored_ledger.served.hash,
+        stored_ledger.served.minted_by_us,
+        stored_ledger.served.due_from,
+    ) == (C, False, NOW)
+    assert [(entry.hash, entry.why) for entry in stored_ledger.retiring] == [(A, Reason.SUPERSEDED)]
 
 
 @pytest.mark.parametrize(
@@ -481,9 +502,9 @@ def test_an_own_key_that_the_ledger_never_created_makes_lifetime_spending_unknow
     observed = snapshot(
         ledger(whole_life=True), secret=observed_secret(4, C), lookups=key_lookups(key, issued(A))
     )
-    book = after(observed, plan(observed))
-    assert book.served is not None
-    assert (book.served.hash, book.whole_life) == (C, whole)
+    stored_ledger = after(observed, plan(observed))
+    assert stored_ledger.served is not None
+    assert (stored_ledger.served.hash, stored_ledger.whole_life) == (C, whole)
 
 
 def test_a_changed_value_that_the_ledger_does_not_know_is_looked_up() -> None:
@@ -495,11 +516,13 @@ def test_a_changed_value_that_the_ledger_does_not_know_is_looked_up() -> None:
 
 def test_a_value_that_no_key_explains_is_foreign_and_the_former_key_retires() -> None:
     observed = snapshot(secret=observed_secret(4, NOBODYS), lookups=key_lookups(gone=(NOBODYS,)))
-    chosen = plan(observed)
-    book = after(observed, chosen)
-    assert chosen.reason is Reason.FOREIGN_VALUE
-    assert (book.served, book.foreign is not None) == (None, True)
-    assert [(each.hash, each.why) for each in book.retiring] == [(A, Reason.FOREIGN_REPLACED)]
+    result = plan(observed)
+    stored_ledger = after(observed, result)
+    assert result.reason is Reason.FOREIGN_VALUE
+    assert (stored_ledger.served, stored_ledger.foreign is not None) == (None, True)
+    assert [(entry.hash, entry.why) for entry in stored_ledger.retiring] == [
+        (A, Reason.FOREIGN_REPLACED)
+    ]
 
 
 @pytest.mark.parametrize(("spent", "kept"), [(9.0, False), (15.0, True)])
@@ -508,11 +531,11 @@ def test_a_limit_that_a_key_has_spent_already_waits_until_the_key_is_replaced(
 ) -> None:
     key = issued(A, name="by hand", credits=SpendCounters(total=spent, monthly=spent))
     limited = target(key=KeySettings(limit=10.0, limit_reset="monthly"))
-    book = created(
+    stored_ledger = created(
         plan(without_ledger(target=limited, secret=observed_secret(3, A), lookups=key_lookups(key)))
     )
-    assert book.served is not None
-    assert book.served.limit_kept is kept
+    assert stored_ledger.served is not None
+    assert stored_ledger.served.limit_kept is kept
 
 
 def test_a_foreign_value_in_a_new_target_is_recorded_as_foreign() -> None:
@@ -528,12 +551,14 @@ def test_a_foreign_value_is_never_overwritten_whatever_is_due_and_nothing_is_rem
     days: int,
 ) -> None:
     old = (retiring(B), quarantined(C, disabled_at=NOW - 900 * DAY))
-    book = ledger(served=None, foreign=FOREIGN, retiring=old)
+    stored_ledger = ledger(served=None, foreign=FOREIGN, retiring=old)
     keys = (issued(B), issued(C, disabled=True))
-    observed = snapshot(book, lookups=key_lookups(*keys), vault_now=NOW + days * DAY)
-    chosen = plan(observed, NOW + days * DAY)
-    assert (chosen.action, chosen.needs) == (None, ())
-    assert Reason.FOREIGN_VALUE in {each.reason for each in chosen.findings if each.attention}
+    observed = snapshot(stored_ledger, lookups=key_lookups(*keys), vault_now=NOW + days * DAY)
+    result = plan(observed, NOW + days * DAY)
+    assert (result.action, result.needs) == (None, ())
+    assert Reason.FOREIGN_VALUE in {
+        finding.reason for finding in result.findings if finding.attention
+    }
 
 
 @pytest.mark.parametrize(
@@ -543,24 +568,24 @@ def test_a_foreign_value_is_never_overwritten_whatever_is_due_and_nothing_is_rem
 def test_a_request_without_overwrite_foreign_does_not_replace_a_foreign_value(
     demand: OperatorRequest,
 ) -> None:
-    book = ledger(served=None, foreign=FOREIGN)
-    assert plan(snapshot(book, request=demand)).action is None
+    stored_ledger = ledger(served=None, foreign=FOREIGN)
+    assert plan(snapshot(stored_ledger, request=demand)).action is None
 
 
 @pytest.mark.parametrize("compromised", [True, False])
 def test_overwrite_foreign_replaces_a_foreign_value(compromised: bool) -> None:
-    book = ledger(served=None, foreign=FOREIGN, retiring=(retiring(A),))
-    demand = OperatorRequest(compromised=compromised, overwrite_foreign=True)
-    chosen = plan(snapshot(book, request=demand, lookups=key_lookups(issued(A))))
-    assert isinstance(chosen.action, RotateKey)
+    stored_ledger = ledger(served=None, foreign=FOREIGN, retiring=(retiring(A),))
+    request = OperatorRequest(compromised=compromised, overwrite_foreign=True)
+    result = plan(snapshot(stored_ledger, request=request, lookups=key_lookups(issued(A))))
+    assert isinstance(result.action, RotateKey)
     expected = Reason.COMPROMISED if compromised else Reason.OVERWRITE_FOREIGN
-    assert chosen.reason is expected
+    assert result.reason is expected
 
 
 def test_a_changed_foreign_value_keeps_the_time_when_it_was_first_seen() -> None:
-    book = ledger(served=None, foreign=FOREIGN)
+    stored_ledger = ledger(served=None, foreign=FOREIGN)
     observed = snapshot(
-        book, secret=observed_secret(4, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+        stored_ledger, secret=observed_secret(4, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
     )
     now_foreign = after(observed, plan(observed)).foreign
     assert now_foreign is not None
@@ -568,9 +593,9 @@ def test_a_changed_foreign_value_keeps_the_time_when_it_was_first_seen() -> None
 
 
 def test_a_foreign_value_is_compared_with_each_listing_until_a_key_explains_it() -> None:
-    book = ledger(served=None, foreign=FOREIGN)
+    stored_ledger = ledger(served=None, foreign=FOREIGN)
     observed = snapshot(
-        book, secret=observed_secret(3, C), listing=listing(issued(C, name="by hand"))
+        stored_ledger, secret=observed_secret(3, C), listing=listing(issued(C, name="by hand"))
     )
     explained = after(observed, plan(observed))
     assert explained.served is not None
@@ -581,23 +606,23 @@ def test_a_foreign_value_is_compared_with_each_listing_until_a_key_explains_it()
 
 
 def test_a_foreign_value_replaced_by_a_known_key_counts_as_put_back() -> None:
-    book = ledger(served=None, foreign=FOREIGN, retiring=(retiring(A),))
-    observed = snapshot(book, secret=observed_secret(4, A))
-    chosen = plan(observed)
-    assert chosen.reason is Reason.PUT_BACK
-    assert isinstance(the_edit(chosen, RecordSecretDrift), RecordSecretDrift)
+    stored_ledger = ledger(served=None, foreign=FOREIGN, retiring=(retiring(A),))
+    observed = snapshot(stored_ledger, secret=observed_secret(4, A))
+    result = plan(observed)
+    assert result.reason is Reason.PUT_BACK
+    assert isinstance(the_edit(result, RecordSecretDrift), RecordSecretDrift)
 
 
 # Dead keys.
 
 
-def dead(why: Reason, **changes: object) -> Snapshot:
+def dead(reason: Reason, **changes: object) -> Snapshot:
     """The served key is dead for a reason, as a GET said, and it is refused itself."""
     seen_as = {
         Reason.GONE: key_lookups(gone=(A,)),
         Reason.EXPIRED: key_lookups(issued(A, expires_at=NOW)),
         Reason.DISABLED: key_lookups(issued(A, disabled=True)),
-    }[why]
+    }[reason]
     rotating = target(policy=policy(on_disabled=OnDisabledAction.ROTATE))
     base = snapshot(
         target=rotating, secret=observed_secret(3, A), lookups=seen_as, served_key_accepted=False
@@ -610,9 +635,9 @@ DEATHS = pytest.mark.parametrize("why", [Reason.GONE, Reason.EXPIRED, Reason.DIS
 
 @DEATHS
 def test_an_invalid_served_key_is_replaced_immediately(why: Reason) -> None:
-    chosen = plan(dead(why))
-    assert (chosen.reason, chosen.urgent) == (why, True)
-    assert isinstance(chosen.action, RotateKey)
+    result = plan(dead(why))
+    assert (result.reason, result.urgent) == (why, True)
+    assert isinstance(result.action, RotateKey)
 
 
 @DEATHS
@@ -625,36 +650,36 @@ def test_a_key_counts_as_invalid_only_if_a_probe_with_the_key_is_rejected_too(wh
 
 @DEATHS
 def test_if_the_key_still_works_the_management_key_belongs_to_another_account(why: Reason) -> None:
-    chosen = plan(dead(why, served_key_accepted=True))
-    assert (chosen.reason, chosen.action) == (Reason.WRONG_ACCOUNT, None)
-    assert chosen.findings == (Finding(Reason.WRONG_ACCOUNT, "", A),)
-    assert chosen.findings[0].attention
+    result = plan(dead(why, served_key_accepted=True))
+    assert (result.reason, result.action) == (Reason.WRONG_ACCOUNT, None)
+    assert result.findings == (Finding(Reason.WRONG_ACCOUNT, "", A),)
+    assert result.findings[0].attention
 
 
 @DEATHS
 def test_no_request_rotates_a_key_into_the_wrong_account(why: Reason) -> None:
-    demand = OperatorRequest(compromised=True)
-    assert plan(dead(why, served_key_accepted=True, request=demand)).action is None
+    request = OperatorRequest(compromised=True)
+    assert plan(dead(why, served_key_accepted=True, request=request)).action is None
 
 
 @DEATHS
 def test_too_many_invalid_keys_stop_all_rotations(why: Reason) -> None:
-    chosen = plan(dead(why, invalid_peer_key_count=3))
-    assert (chosen.reason, chosen.action) == (Reason.TOO_MANY_DEAD, None)
+    result = plan(dead(why, invalid_peer_key_count=3))
+    assert (result.reason, result.action) == (Reason.TOO_MANY_DEAD, None)
     crowd = Finding(
         Reason.TOO_MANY_DEAD,
         "4 keys are invalid, and `daemon.max_dead` allows 3. Check the OpenRouter account. To replace this key anyway, run `rotator rotate billing`.",
     )
-    assert crowd in chosen.findings
-    assert chosen.findings[0].attention
+    assert crowd in result.findings
+    assert result.findings[0].attention
     assert plan(dead(why, invalid_peer_key_count=2)).action
 
 
 def test_a_manually_disabled_served_key_is_left_alone_by_default() -> None:
-    chosen = plan(dead(Reason.DISABLED, target=target()), NOW + 300 * DAY)
-    assert (chosen.reason, chosen.action) == (Reason.DISABLED_BY_HAND, None)
+    result = plan(dead(Reason.DISABLED, target=target()), NOW + 300 * DAY)
+    assert (result.reason, result.action) == (Reason.DISABLED_BY_HAND, None)
     detail = "To replace it, run `rotator rotate billing`. If it did not leak, you can enable it at OpenRouter instead."
-    assert chosen.findings[0] == Finding(Reason.DISABLED_BY_HAND, detail, A)
+    assert result.findings[0] == Finding(Reason.DISABLED_BY_HAND, detail, A)
 
 
 @pytest.mark.parametrize(
@@ -681,9 +706,9 @@ def test_only_a_named_or_emergency_rotation_replaces_a_manually_disabled_key(
 def test_an_emergency_replaces_an_invalid_key_despite_a_hold(why: Reason) -> None:
     held = ObservedLedger(7, NOW - HOUR, ledger(hold=HELD))
     observed = dead(why, observed_ledger=held, request=OperatorRequest(compromised=True))
-    chosen = plan(observed)
-    assert chosen.reason is Reason.COMPROMISED
-    assert isinstance(chosen.action, RotateKey)
+    result = plan(observed)
+    assert result.reason is Reason.COMPROMISED
+    assert isinstance(result.action, RotateKey)
 
 
 def test_an_invalid_key_of_a_held_target_waits_for_a_named_rotation() -> None:
@@ -716,72 +741,78 @@ def test_while_the_served_key_is_in_doubt_no_old_key_is_disabled_or_deleted(
     trouble: Reason,
 ) -> None:
     old = (retiring(B), quarantined(C, disabled_at=NOW - 9 * DAY))
-    book = ObservedLedger(7, NOW - HOUR, ledger(retiring=old))
-    found = key_lookups(issued(A, disabled=True), issued(B), issued(C, disabled=True))
+    observed_ledger = ObservedLedger(7, NOW - HOUR, ledger(retiring=old))
+    lookups = key_lookups(issued(A, disabled=True), issued(B), issued(C, disabled=True))
     observed = dead(
         Reason.DISABLED,
         target=target(),
-        observed_ledger=book,
-        lookups=found,
+        observed_ledger=observed_ledger,
+        lookups=lookups,
         served_key_accepted=trouble is Reason.WRONG_ACCOUNT,
         invalid_peer_key_count=3 if trouble is Reason.TOO_MANY_DEAD else 0,
     )
-    chosen = plan(observed)
-    assert (chosen.reason, chosen.action) == (trouble, None)
+    result = plan(observed)
+    assert (result.reason, result.action) == (trouble, None)
 
 
 def test_while_the_served_key_is_in_doubt_an_operator_may_still_retire_an_old_one() -> None:
-    book = ObservedLedger(7, NOW - HOUR, ledger(retiring=(retiring(B, why=Reason.RETIRED),)))
-    found = key_lookups(issued(A, disabled=True), issued(B))
-    observed = dead(Reason.DISABLED, target=target(), observed_ledger=book, lookups=found)
+    observed_ledger = ObservedLedger(
+        7, NOW - HOUR, ledger(retiring=(retiring(B, why=Reason.RETIRED),))
+    )
+    lookups = key_lookups(issued(A, disabled=True), issued(B))
+    observed = dead(
+        Reason.DISABLED, target=target(), observed_ledger=observed_ledger, lookups=lookups
+    )
     assert isinstance(plan(observed).action, DisableOldKey)
 
 
 def test_a_path_changed_and_changed_back_takes_the_left_behind_key_again() -> None:
     left = retiring(A, why=Reason.LEFT_BEHIND)
-    book = ledger(secret=OTHER_PATH, served=served(B), retiring=(left,))
-    observed = snapshot(book, secret=observed_secret(3, A))
+    stored_ledger = ledger(secret=OTHER_PATH, served=served(B), retiring=(left,))
+    observed = snapshot(stored_ledger, secret=observed_secret(3, A))
     home = after(observed, plan(observed))
     assert (home.secret, home.served) == (PATH, None)
     again = snapshot(home, secret=observed_secret(3, A))
     back = after(again, plan(again))
     assert back.served is not None
     assert back.served.hash == A
-    assert [(each.hash, each.why, each.secret) for each in back.retiring] == [
+    assert [(entry.hash, entry.why, entry.secret) for entry in back.retiring] == [
         (B, Reason.LEFT_BEHIND, OTHER_PATH)
     ]
 
 
 def test_a_claim_of_any_kind_is_recovered_before_secret_drift_is_handled() -> None:
     for kind in ClaimKind:
-        book = ledger(claim=claim(kind), retiring=(retiring(B),))
-        chosen = plan(snapshot(book, secret=observed_secret(5, C)))
-        assert chosen.reason is Reason.CLAIM_EXPIRED
+        stored_ledger = ledger(claim=claim(kind), retiring=(retiring(B),))
+        result = plan(snapshot(stored_ledger, secret=observed_secret(5, C)))
+        assert result.reason is Reason.CLAIM_EXPIRED
 
 
 def test_a_change_of_the_served_key_keeps_other_abandoned_nonces() -> None:
-    book = ledger(abandoned=(NONCE,))
+    stored_ledger = ledger(abandoned=(NONCE,))
     by_hand = issued(C, name="by hand")
-    observed = snapshot(book, secret=observed_secret(4, C), lookups=key_lookups(by_hand))
+    observed = snapshot(stored_ledger, secret=observed_secret(4, C), lookups=key_lookups(by_hand))
     assert after(observed, plan(observed)).abandoned == (NONCE,)
 
 
 def test_a_key_that_says_it_was_made_in_the_future_is_due_a_period_from_now() -> None:
     future = issued(A, created_at=NOW + 3650 * DAY)
-    book = created(plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(future))))
-    assert book.served is not None
-    assert (book.served.minted_at, book.served.due_from) == (NOW, NOW)
+    stored_ledger = created(
+        plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(future)))
+    )
+    assert stored_ledger.served is not None
+    assert (stored_ledger.served.minted_at, stored_ledger.served.due_from) == (NOW, NOW)
 
 
 def test_a_deleted_key_put_back_is_the_served_one_among_several_that_were_deleted() -> None:
-    book = ledger(deleted=(quarantined(C), quarantined(B)))
-    observed = snapshot(book, secret=observed_secret(4, B), lookups=key_lookups(gone=(B,)))
-    chosen = plan(observed)
-    assert chosen.reason is Reason.PUT_BACK
-    back = after(observed, chosen).served
+    stored_ledger = ledger(deleted=(quarantined(C), quarantined(B)))
+    observed = snapshot(stored_ledger, secret=observed_secret(4, B), lookups=key_lookups(gone=(B,)))
+    result = plan(observed)
+    assert result.reason is Reason.PUT_BACK
+    back = after(observed, result).served
     assert back is not None
     assert back.hash == B
-    nobodys = snapshot(
-        book, secret=observed_secret(4, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+    unrecognized = snapshot(
+        stored_ledger, secret=observed_secret(4, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
     )
-    assert plan(nobodys).reason is Reason.FOREIGN_VALUE
+    assert plan(unrecognized).reason is Reason.FOREIGN_VALUE

@@ -41,10 +41,10 @@ def ending(after: timedelta, **changes: Any) -> Ledger:
     return ledger(served=served(expires_at=WRITTEN + after, minted_by_us=False, **changes))
 
 
-def looked_at(book: Ledger, **changes: Any) -> Snapshot:
-    assert book.served is not None
-    key = issued(A, expires_at=book.served.expires_at)
-    return snapshot(book, **{"lookups": key_lookups(key), **changes})
+def looked_at(stored_ledger: Ledger, **changes: Any) -> Snapshot:
+    assert stored_ledger.served is not None
+    key = issued(A, expires_at=stored_ledger.served.expires_at)
+    return snapshot(stored_ledger, **{"lookups": key_lookups(key), **changes})
 
 
 def until(day: datetime, **changes: Any) -> Target:
@@ -55,9 +55,9 @@ def test_a_keys_expiry_is_recorded_when_the_ledger_is_created() -> None:
     ends = NOW + 2 * DAY
     key = issued(A, name="contractor", expires_at=ends)
     first = without_ledger(secret=observed_secret(digest=A), lookups=key_lookups(key))
-    book = the_edit(plan(first), CreateLedger).ledger
-    assert book.served is not None
-    assert (book.served.expires_at, book.served.lifetime_kept) == (ends, True)
+    stored_ledger = the_edit(plan(first), CreateLedger).ledger
+    assert stored_ledger.served is not None
+    assert (stored_ledger.served.expires_at, stored_ledger.served.lifetime_kept) == (ends, True)
 
 
 @pytest.mark.parametrize(
@@ -112,23 +112,23 @@ def test_access_that_has_ended_stays_ended_and_is_reported(
     observed = looked_at(ledger(served=key, first_seen=NOW))
     if gone:
         observed = replace(observed, lookups={A: KeyLookupResult(None)})
-    chosen = plan(observed)
-    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.ACCESS_OVER, None, ())
-    assert chosen.findings[0].attention
-    assert build_target_status(observed, chosen).state is TargetState.REFUSED
+    result = plan(observed)
+    assert (result.reason, result.action, result.needs) == (Reason.ACCESS_OVER, None, ())
+    assert result.findings[0].attention
+    assert build_target_status(observed, result).state is TargetState.REFUSED
     for compromised in (False, True):
-        demand = OperatorRequest(
+        request = OperatorRequest(
             names_target=True, compromised=compromised, baseline=RequestBaseline(A)
         )
-        the_action(plan(replace(observed, request=demand)), RotateKey)
+        the_action(plan(replace(observed, request=request)), RotateKey)
     assert plan(replace(observed, target=until(NOW + 9 * DAY))).reason is not Reason.ACCESS_OVER
 
 
 def test_a_key_that_expired_while_rotator_was_down_is_replaced_immediately() -> None:
     dead = looked_at(ending(19 * DAY), secret=observed_secret(digest=A), served_key_accepted=False)
-    chosen = plan(dead)
-    assert chosen.reason is Reason.EXPIRED
-    assert the_action(chosen, RotateKey).new_key.expires_at == NOW + 19 * DAY
+    result = plan(dead)
+    assert result.reason is Reason.EXPIRED
+    assert the_action(result, RotateKey).new_key.expires_at == NOW + 19 * DAY
 
 
 @pytest.mark.parametrize("lifetime", [None, 60 * DAY])
@@ -141,12 +141,12 @@ def test_no_key_lives_longer_than_access(lifetime: timedelta | None) -> None:
 def test_a_key_that_expires_when_access_ends_is_not_replaced_early() -> None:
     ends = NOW + DAY
     observed = looked_at(ledger(served=served(expires_at=ends)), target=until(ends))
-    chosen = plan(observed)
-    assert chosen.action is None
-    assert chosen.wake_at == ends + timedelta(seconds=1)
-    assert [each.reason for each in chosen.findings] == [Reason.TEMPORARY]
-    told = build_target_status(observed, chosen)
-    assert (told.state, told.next_due) == (TargetState.OK, None)
+    result = plan(observed)
+    assert result.action is None
+    assert result.wake_at == ends + timedelta(seconds=1)
+    assert [finding.reason for finding in result.findings] == [Reason.TEMPORARY]
+    status = build_target_status(observed, result)
+    assert (status.state, status.next_due) == (TargetState.OK, None)
 
 
 def test_a_clock_that_leapt_ahead_ends_no_access() -> None:

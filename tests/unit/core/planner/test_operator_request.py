@@ -40,10 +40,10 @@ def test_a_request_keeps_its_first_baseline() -> None:
 
 
 def test_a_rotation_that_was_already_in_progress_does_not_fulfill_the_request() -> None:
-    asked = OperatorRequest().with_baseline(ledger(claim=claim(started_at=WRITTEN)))
-    assert asked.baseline == RequestBaseline(A, WRITTEN)
-    assert not asked.is_rotation_done(ledger(served=served(B, claimed_at=WRITTEN)))
-    assert asked.is_rotation_done(ledger(served=served(B, claimed_at=NOW)))
+    request = OperatorRequest().with_baseline(ledger(claim=claim(started_at=WRITTEN)))
+    assert request.baseline == RequestBaseline(A, WRITTEN)
+    assert not request.is_rotation_done(ledger(served=served(B, claimed_at=WRITTEN)))
+    assert request.is_rotation_done(ledger(served=served(B, claimed_at=NOW)))
     assert OperatorRequest().with_baseline(
         ledger(claim=claim(ClaimKind.DISABLE))
     ).baseline == RequestBaseline(A)
@@ -52,25 +52,27 @@ def test_a_rotation_that_was_already_in_progress_does_not_fulfill_the_request() 
 
 def test_a_key_that_was_not_in_vault_yet_cannot_be_the_one_that_leaked() -> None:
     under_way = ledger(claim=claim(started_at=WRITTEN))
-    asked = OperatorRequest(compromised=True).with_baseline(under_way, 3, WRITTEN)
-    assert asked.is_rotation_done(ledger(served=served(B, claimed_at=WRITTEN)))
+    request = OperatorRequest(compromised=True).with_baseline(under_way, 3, WRITTEN)
+    assert request.is_rotation_done(ledger(served=served(B, claimed_at=WRITTEN)))
 
 
 def test_an_emergency_waits_for_another_that_began_since_unless_a_key_is_named() -> None:
-    asked = OperatorRequest(compromised=True, preempts_claim=True)
+    request = OperatorRequest(compromised=True, preempts_claim=True)
     emergency = claim(reason=Reason.COMPROMISED)
-    assert not asked.with_baseline(ledger()).can_preempt(emergency, "me")
-    assert asked.with_baseline(ledger()).can_preempt(emergency, emergency.holder)
-    assert asked.with_baseline(ledger()).can_preempt(claim(), "me")
-    assert asked.with_baseline(ledger(claim=emergency)).can_preempt(emergency, "me"), (
+    assert not request.with_baseline(ledger()).can_preempt(emergency, "me")
+    assert request.with_baseline(ledger()).can_preempt(emergency, emergency.holder)
+    assert request.with_baseline(ledger()).can_preempt(claim(), "me")
+    assert request.with_baseline(ledger(claim=emergency)).can_preempt(emergency, "me"), (
         "it may be dead"
     )
-    assert replace(asked, single_key=True, baseline=RequestBaseline(A)).can_preempt(emergency, "me")
+    assert replace(request, single_key=True, baseline=RequestBaseline(A)).can_preempt(
+        emergency, "me"
+    )
 
 
 def test_any_other_key_fulfills_a_request_about_one_leaked_key() -> None:
-    asked = OperatorRequest(compromised=True, single_key=True, baseline=RequestBaseline(A))
-    assert not asked.is_rotation_done(ledger(served=served(A)))
-    assert not asked.is_rotation_done(ledger(served=None))
+    request = OperatorRequest(compromised=True, single_key=True, baseline=RequestBaseline(A))
+    assert not request.is_rotation_done(ledger(served=served(A)))
+    assert not request.is_rotation_done(ledger(served=None))
     by_hand = served(B, minted_by_us=False, claimed_at=None)
-    assert asked.is_rotation_done(ledger(served=by_hand, retiring=(retiring(A),)))
+    assert request.is_rotation_done(ledger(served=by_hand, retiring=(retiring(A),)))

@@ -25,10 +25,10 @@ from tests.unit.core.strategies import snapshots
 
 
 def every_snapshot_has_a_plan_that_breaks_no_promise(snapshot: Snapshot) -> None:
-    chosen = plan_target(snapshot)
-    assert isinstance(chosen.reason, Reason)
-    assert not (chosen.needs and chosen.action is not None)
-    assert plan_target(snapshot) == chosen  # nothing is drawn
+    plan = plan_target(snapshot)
+    assert isinstance(plan.reason, Reason)
+    assert not (plan.needs and plan.action is not None)
+    assert plan_target(snapshot) == plan  # nothing is drawn
 
 
 def only_what_was_not_observed_is_asked_for(snapshot: Snapshot) -> None:
@@ -50,11 +50,11 @@ def only_what_was_not_observed_is_asked_for(snapshot: Snapshot) -> None:
 
 
 def where_no_value_may_be_read_none_is_asked_for(snapshot: Snapshot) -> None:
-    chosen = plan_target(snapshot)
+    plan = plan_target(snapshot)
     if not snapshot.may_read_values:
         assert not any(
             isinstance(n, NeedSecretValue | NeedSecretVersions | NeedServedKeyProbe)
-            for n in chosen.needs
+            for n in plan.needs
         )
 
 
@@ -77,17 +77,17 @@ def nothing_is_written_to_a_secret_in_a_plan_that_may_not_read_it(snapshot: Snap
 
 def a_ledger_that_cannot_be_used_stays_as_it_is(snapshot: Snapshot) -> None:
     if snapshot.observed_ledger.error is not None:
-        chosen = plan_target(snapshot)
-        assert (chosen.action, chosen.needs) == (None, ())
-        assert chosen.findings[0].attention
+        plan = plan_target(snapshot)
+        assert (plan.action, plan.needs) == (None, ())
+        assert plan.findings[0].attention
 
 
 def a_plan_without_a_change_that_waits_says_until_when_in_the_future(
     snapshot: Snapshot,
 ) -> None:
-    chosen = plan_target(snapshot)
-    if chosen.action is None and not chosen.needs and chosen.wake_at is not None:
-        assert chosen.wake_at > NOW
+    plan = plan_target(snapshot)
+    if plan.action is None and not plan.needs and plan.wake_at is not None:
+        assert plan.wake_at > NOW
 
 
 def what_a_plan_records_can_be_applied_and_applied_again(snapshot: Snapshot) -> None:
@@ -95,10 +95,10 @@ def what_a_plan_records_can_be_applied_and_applied_again(snapshot: Snapshot) -> 
     if isinstance(edit, CreateLedger):
         assert snapshot.observed_ledger.ledger is None
     elif edit is not None:
-        book = edit.apply(snapshot.ledger)
-        hashes = [each.hash for each in book.retiring]
+        ledger = edit.apply(snapshot.ledger)
+        hashes = [entry.hash for entry in ledger.retiring]
         assert len(hashes) == len(set(hashes))
-        assert edit.apply(book) == book  # applied twice is applied once
+        assert edit.apply(ledger) == ledger  # applied twice is applied once
 
 
 @settings(max_examples=1000 if FULL else 200, suppress_health_check=list(HealthCheck))

@@ -109,16 +109,16 @@ class Life:
     def disturb(self, event: Event) -> None:
         """Do what the event says, where it can be done."""
         world, key = self.world, self.one(event.which)
-        seen = key in world.last_served  # nobody has the value of a key that was never served
+        was_served = key in world.last_served  # nobody has the value of a key that was never served
         match event.what:
             case "die":
                 world.writes_left = event.which
             case "die rotating":
                 world.request = OperatorRequest()
                 world.writes_left = event.which
-            case "paste back" if key is not None and seen:
+            case "paste back" if key is not None and was_served:
                 world.write_secret(key)
-            case "busy hands" if key is not None and seen and world.live:
+            case "busy hands" if key is not None and was_served and world.live:
                 before = world.value
                 for digest in (key, *[before] * event.which * 4):
                     world.write_secret(digest)
@@ -127,9 +127,11 @@ class Life:
             case "paste foreign":
                 world.write_secret(h("nobody's"))
             case "paste by hand":
-                made = h(f"by hand {event.which}")
-                world.keys[made] = IssuedKey(made, "by hand", disabled=False, created_at=world.now)
-                world.write_secret(made)
+                key_hash = h(f"by hand {event.which}")
+                world.keys[key_hash] = IssuedKey(
+                    key_hash, "by hand", disabled=False, created_at=world.now
+                )
+                world.write_secret(key_hash)
             case "write other field" if world.live:
                 world.write_secret(world.value)
             case "remove field" if world.live:
@@ -176,20 +178,20 @@ class Life:
             case "release" if world.ledger is not None:
                 world.record(edits.RELEASE_HOLD)
             case "retire" if world.ledger is not None:
-                hashes = frozenset(each.hash for each in world.ledger.retiring)
+                hashes = frozenset(entry.hash for entry in world.ledger.retiring)
                 world.record(edits.ForceRetireKeys(hashes))
             case _:
                 pass
 
 
-def lived(story: list[Event]) -> World:
+def lived(sequence: list[Event]) -> World:
     """The world after a story, with time for every claim to expire and a last resync."""
-    life = Life()
-    life.happen(Event("nothing", timedelta(), 0, listing=False))
-    for event in story:
-        life.happen(event)
-    life.happen(Event("nothing", HOUR, 0, listing=True))
-    return life.world
+    simulation = Life()
+    simulation.happen(Event("nothing", timedelta(), 0, listing=False))
+    for event in sequence:
+        simulation.happen(event)
+    simulation.happen(Event("nothing", HOUR, 0, listing=True))
+    return simulation.world
 
 
 calm = settings(max_examples=60, suppress_health_check=list(HealthCheck))
@@ -202,13 +204,13 @@ def test_after_any_events_the_planner_converges_and_the_ledger_matches_the_secre
 ) -> None:
     world = lived(story)
     assert world.run(listing=True).action is None
-    book = world.ledger
-    assert book is not None
-    assert book.claim is None
-    if book.served is not None:
-        assert book.served.value_sha256 == world.value
+    ledger = world.ledger
+    assert ledger is not None
+    assert ledger.claim is None
+    if ledger.served is not None:
+        assert ledger.served.value_sha256 == world.value
     elif world.value is not None:
-        assert book.foreign is not None
+        assert ledger.foreign is not None
 
 
 @calm

@@ -96,8 +96,8 @@ NOT_OURS = issued(A, name="by hand")
 
 def claimed(kind: ClaimKind, **changes: object) -> Snapshot:
     """A target on which a claim of a kind about B has expired; B is retiring."""
-    book = ledger(claim=claim(kind), retiring=(retiring(),))
-    return replace(snapshot(book), **changes)  # type: ignore[arg-type]
+    stored_ledger = ledger(claim=claim(kind), retiring=(retiring(),))
+    return replace(snapshot(stored_ledger), **changes)  # type: ignore[arg-type]
 
 
 # When a claim is dead, by which clock, and what is asked for first.
@@ -105,9 +105,9 @@ def claimed(kind: ClaimKind, **changes: object) -> Snapshot:
 
 def test_while_a_live_claim_stands_nothing_is_done_until_it_expires() -> None:
     seen_ledger = ObservedLedger(7, NOW - MINUTE, ROTATING)
-    chosen = plan(snapshot(observed_ledger=seen_ledger, secret=observed_secret(4)))
-    assert chosen.reason is Reason.CLAIMED
-    assert (chosen.action, chosen.needs) == (None, ())
+    result = plan(snapshot(observed_ledger=seen_ledger, secret=observed_secret(4)))
+    assert result.reason is Reason.CLAIMED
+    assert (result.action, result.needs) == (None, ())
     rollback = ObservedLedger(7, NOW - MINUTE, ledger(claim=claim(ClaimKind.ROLLBACK)))
     assert plan(snapshot(observed_ledger=rollback)).findings == (
         Finding(
@@ -116,15 +116,15 @@ def test_while_a_live_claim_stands_nothing_is_done_until_it_expires() -> None:
             B,
         ),
     )
-    assert chosen.wake_at is not None
-    assert 4 * MINUTE <= chosen.wake_at - NOW <= 5 * MINUTE
+    assert result.wake_at is not None
+    assert 4 * MINUTE <= result.wake_at - NOW <= 5 * MINUTE
 
 
 @pytest.mark.parametrize("holder", ["replica-2", "replica-1"])
 def test_even_our_own_live_claim_is_left_alone_after_a_restart(holder: str) -> None:
-    book = ledger(claim=claim(holder=holder))
-    chosen = plan(snapshot(observed_ledger=ObservedLedger(7, NOW - MINUTE, book)))
-    assert chosen.reason is Reason.CLAIMED
+    stored_ledger = ledger(claim=claim(holder=holder))
+    result = plan(snapshot(observed_ledger=ObservedLedger(7, NOW - MINUTE, stored_ledger)))
+    assert result.reason is Reason.CLAIMED
 
 
 def test_a_claim_expires_by_vaults_clock_and_not_the_local_clock() -> None:
@@ -135,9 +135,9 @@ def test_a_claim_expires_by_vaults_clock_and_not_the_local_clock() -> None:
 
 
 def test_a_served_key_that_rotator_disabled_is_enabled_despite_a_live_claim() -> None:
-    book = ledger(claim=claim(ClaimKind.DISABLE), served=served(disable_claimed=True))
+    stored_ledger = ledger(claim=claim(ClaimKind.DISABLE), served=served(disable_claimed=True))
     observed = snapshot(
-        observed_ledger=ObservedLedger(7, NOW, book),
+        observed_ledger=ObservedLedger(7, NOW, stored_ledger),
         lookups=key_lookups(issued(A, disabled=True)),
         secret=observed_secret(3, A),
     )
@@ -145,8 +145,8 @@ def test_a_served_key_that_rotator_disabled_is_enabled_despite_a_live_claim() ->
 
 
 def test_an_unknown_workspace_is_reported_for_the_targets_that_use_it() -> None:
-    book = ledger(served=served(workspace="work-1"))
-    observed = snapshot(book, unknown_workspaces=frozenset({"work-1", "work-2"}))
+    stored_ledger = ledger(served=served(workspace="work-1"))
+    observed = snapshot(stored_ledger, unknown_workspaces=frozenset({"work-1", "work-2"}))
     (finding,) = plan(observed).findings
     assert finding == Finding(Reason.WORKSPACE_UNKNOWN, "Workspace: work-1.")
     assert plan(replace(observed, request=OperatorRequest())).findings == ()
@@ -158,13 +158,13 @@ def test_a_rotation_claim_is_recovered_only_after_the_secret_was_read() -> None:
 
 
 def test_without_read_access_an_expired_claim_is_only_reported() -> None:
-    chosen = plan(snapshot(ROTATING, may_read_values=False))
-    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.CLAIM_EXPIRED, None, ())
-    assert chosen.findings == (
+    result = plan(snapshot(ROTATING, may_read_values=False))
+    assert (result.reason, result.action, result.needs) == (Reason.CLAIM_EXPIRED, None, ())
+    assert result.findings == (
         Finding(Reason.CLAIM_EXPIRED, "Process replica-2 held the claim (rotate)."),
     )
-    told = plan(claimed(ClaimKind.DISABLE, may_read_values=False)).findings
-    assert told == (
+    findings = plan(claimed(ClaimKind.DISABLE, may_read_values=False)).findings
+    assert findings == (
         Finding(Reason.CLAIM_EXPIRED, "Process replica-2 held the claim (disable).", B),
     )
 
@@ -176,11 +176,11 @@ def test_an_abandoned_key_may_have_been_served_if_the_secret_changed() -> None:
     """If a later listing has the key, it gets a grace period and its quarantine."""
     rotating = ledger(served=None, claim=claim())
     observed = snapshot(rotating, secret=observed_secret(5, value=ABSENT), listing=listing())
-    chosen = plan(observed)
-    assert the_action(chosen, RecoverClaim).fence
-    book = after(observed, chosen)
-    assert (book.claim, book.abandoned) == (None, (f"?{NONCE}",))
-    late = snapshot(book, secret=observed_secret(6, value=ABSENT), listing=listing(NEW))
+    result = plan(observed)
+    assert the_action(result, RecoverClaim).fence
+    stored_ledger = after(observed, result)
+    assert (stored_ledger.claim, stored_ledger.abandoned) == (None, (f"?{NONCE}",))
+    late = snapshot(stored_ledger, secret=observed_secret(6, value=ABSENT), listing=listing(NEW))
     (entry,) = the_edit(plan(late), AddRetiringKeys).keys
     assert (entry.why, entry.never_served, entry.removal) == (
         Reason.ORPHANED,
@@ -204,9 +204,9 @@ def test_a_key_of_another_nonce_target_or_installation_is_not_the_claims(
     marker = marked(nonce, target=key_target)
     if installation:
         marker = marked(nonce, installation=installation)
-    found = listing(SERVED, issued(C, name=marker))
-    chosen = plan(snapshot(ROTATING, secret=observed_secret(3, A), listing=found))
-    assert the_edit(chosen, AbandonAttempt).key is None
+    key_listing = listing(SERVED, issued(C, name=marker))
+    result = plan(snapshot(ROTATING, secret=observed_secret(3, A), listing=key_listing))
+    assert the_edit(result, AbandonAttempt).key is None
 
 
 @pytest.mark.parametrize("secret", [NO_SECRET, DELETED], ids=["never one", "deleted"])
@@ -214,20 +214,20 @@ def test_a_rotation_claim_without_a_key_or_a_live_version_is_released_without_a_
     secret: object,
 ) -> None:
     observed = replace(snapshot(ROTATING, listing=listing(SERVED)), secret=secret)  # type: ignore[arg-type]
-    chosen = plan(observed)
-    assert not the_action(chosen, RecoverClaim).fence
-    assert isinstance(the_edit(chosen, ReleaseClaim), ReleaseClaim)
-    assert after(observed, chosen).abandoned == (f"?{NONCE}",)
+    result = plan(observed)
+    assert not the_action(result, RecoverClaim).fence
+    assert isinstance(the_edit(result, ReleaseClaim), ReleaseClaim)
+    assert after(observed, result).abandoned == (f"?{NONCE}",)
 
 
 def test_the_last_twenty_abandoned_nonces_are_kept_and_each_once() -> None:
     old = tuple(f"{number:016x}" for number in range(20))
-    book = ledger(claim=claim(nonce=old[5]), abandoned=old)
-    observed = snapshot(book, secret=observed_secret(3, A), listing=listing(SERVED))
+    stored_ledger = ledger(claim=claim(nonce=old[5]), abandoned=old)
+    observed = snapshot(stored_ledger, secret=observed_secret(3, A), listing=listing(SERVED))
     kept = after(observed, plan(observed)).abandoned
     assert kept == (*old[:5], *old[6:], old[5])
-    book = ledger(claim=claim(), abandoned=old)
-    observed = snapshot(book, secret=observed_secret(3, A), listing=listing(SERVED))
+    stored_ledger = ledger(claim=claim(), abandoned=old)
+    observed = snapshot(stored_ledger, secret=observed_secret(3, A), listing=listing(SERVED))
     assert after(observed, plan(observed)).abandoned == (*old[1:], NONCE)
 
 
@@ -237,14 +237,14 @@ def test_a_claim_is_recovered_without_a_probe_if_the_secret_has_no_value(
 ) -> None:
     secret = DELETED if value is None else observed_secret(3, value=value)
     observed = snapshot(ROTATING, secret=secret, listing=listing(), lookups=key_lookups(gone=(A,)))
-    chosen = plan(observed)
-    assert isinstance(chosen.action, RecoverClaim)
+    result = plan(observed)
+    assert isinstance(result.action, RecoverClaim)
 
 
 def test_a_rotation_claim_is_released_if_another_own_key_is_served() -> None:
-    found = listing(issued(B, name=marked("b2" * 8)))
-    chosen = plan(snapshot(ROTATING, secret=observed_secret(4, B), listing=found))
-    assert isinstance(the_edit(chosen, ReleaseClaim), ReleaseClaim)
+    key_listing = listing(issued(B, name=marked("b2" * 8)))
+    result = plan(snapshot(ROTATING, secret=observed_secret(4, B), listing=key_listing))
+    assert isinstance(the_edit(result, ReleaseClaim), ReleaseClaim)
 
 
 # A key that was made and is served.
@@ -252,29 +252,39 @@ def test_a_rotation_claim_is_released_if_another_own_key_is_served() -> None:
 
 def test_a_crash_between_publish_and_promote_is_recovered_by_promoting() -> None:
     observed = snapshot(ROTATING, secret=observed_secret(4, B), listing=listing(NEW))
-    chosen = plan(observed)
-    assert not the_action(chosen, RecoverClaim).fence
-    book = after(observed, chosen)
-    assert book.served is not None
-    assert (book.served.hash, book.served.minted_by_us, book.claim) == (B, True, None)
-    assert (book.served.claimed_at, book.served.due_from) == (NOW - HOUR, NOW - MINUTE)
-    assert (book.served.secret_version, book.served.published_at) == (4, NOW - MINUTE)
-    assert [(each.hash, each.since, each.why) for each in book.retiring] == [
+    result = plan(observed)
+    assert not the_action(result, RecoverClaim).fence
+    stored_ledger = after(observed, result)
+    assert stored_ledger.served is not None
+    assert (stored_ledger.served.hash, stored_ledger.served.minted_by_us, stored_ledger.claim) == (
+        B,
+        True,
+        None,
+    )
+    assert (stored_ledger.served.claimed_at, stored_ledger.served.due_from) == (
+        NOW - HOUR,
+        NOW - MINUTE,
+    )
+    assert (stored_ledger.served.secret_version, stored_ledger.served.published_at) == (
+        4,
+        NOW - MINUTE,
+    )
+    assert [(entry.hash, entry.since, entry.why) for entry in stored_ledger.retiring] == [
         (A, NOW - MINUTE, Reason.SUPERSEDED)
     ]
 
 
 def test_a_promoted_key_with_unknown_limits_is_recorded_without_terms() -> None:
-    untold = replace(NEW, limits_known=False)
-    observed = snapshot(ROTATING, secret=observed_secret(4, B), listing=listing(untold))
+    unknown_limits = replace(NEW, limits_known=False)
+    observed = snapshot(ROTATING, secret=observed_secret(4, B), listing=listing(unknown_limits))
     promoted = after(observed, plan(observed)).served
     assert promoted is not None
     assert promoted.terms is None
 
 
 def test_an_old_key_served_between_publish_and_recovery_restarts_its_grace_period() -> None:
-    book = ledger(claim=claim(), retiring=(retiring(C, since=NOW - 9 * DAY),))
-    observed = snapshot(book, secret=observed_secret(6, B), listing=listing(NEW))
+    stored_ledger = ledger(claim=claim(), retiring=(retiring(C, since=NOW - 9 * DAY),))
+    observed = snapshot(stored_ledger, secret=observed_secret(6, B), listing=listing(NEW))
     promoted = after(observed, plan(observed))
     again = snapshot(promoted, secret=observed_secret(6, B))
     assert plan(again).needs == (NeedSecretVersions((4, 5)),)
@@ -285,8 +295,8 @@ def test_an_old_key_served_between_publish_and_recovery_restarts_its_grace_perio
 
 
 def test_a_crash_between_publish_and_promote_of_a_first_key_is_recovered_by_promoting() -> None:
-    book = ledger(served=None, claim=claim(base_version=0, base_created_time=None))
-    observed = snapshot(book, secret=observed_secret(1, B), listing=listing(NEW))
+    stored_ledger = ledger(served=None, claim=claim(base_version=0, base_created_time=None))
+    observed = snapshot(stored_ledger, secret=observed_secret(1, B), listing=listing(NEW))
     after_it = after(observed, plan(observed))
     assert after_it.served is not None
     assert (after_it.served.hash, after_it.retiring) == (B, ())
@@ -296,10 +306,10 @@ def test_a_recovered_emergency_rotation_marks_all_old_keys_as_compromised() -> N
     emergency = edits.AcquireClaim(
         claim(reason=Reason.COMPROMISED), mark_compromised=edits.MarkCompromised()
     )
-    book = emergency.apply(ledger(retiring=(retiring(C),)))
-    observed = snapshot(book, secret=observed_secret(4, B), listing=listing(NEW))
+    stored_ledger = emergency.apply(ledger(retiring=(retiring(C),)))
+    observed = snapshot(stored_ledger, secret=observed_secret(4, B), listing=listing(NEW))
     promoted = after(observed, plan(observed))
-    assert {each.hash: each.why for each in promoted.retiring} == {
+    assert {entry.hash: entry.why for entry in promoted.retiring} == {
         A: Reason.COMPROMISED,
         C: Reason.COMPROMISED,
     }
@@ -307,9 +317,9 @@ def test_a_recovered_emergency_rotation_marks_all_old_keys_as_compromised() -> N
 
 def test_a_key_whose_digest_differs_from_its_hash_is_identified_through_the_claim() -> None:
     digest = h("the odd plaintext of B")
-    book = ledger(claim=claim(key=B, value_sha256=digest))
+    stored_ledger = ledger(claim=claim(key=B, value_sha256=digest))
     nameless = issued(B, name="renamed")
-    observed = snapshot(book, secret=observed_secret(4, digest), listing=listing(nameless))
+    observed = snapshot(stored_ledger, secret=observed_secret(4, digest), listing=listing(nameless))
     promoted = after(observed, plan(observed)).served
     assert promoted is not None
     assert (promoted.hash, promoted.value_sha256, promoted.minted_by_us) == (B, digest, True)
@@ -417,20 +427,23 @@ def test_a_lost_attempt_is_remembered_as_one_more_failure(observed: Snapshot) ->
 
 def test_a_key_that_was_made_and_never_served_is_found_by_the_next_listing() -> None:
     observed = snapshot(ROTATING, secret=observed_secret(3, A))
-    chosen = plan(observed)
-    assert the_action(chosen, RecoverClaim).fence
-    book = after(observed, chosen)
-    assert (book.claim, book.abandoned) == (None, (NONCE,))
-    listed = snapshot(book, secret=observed_secret(3, A), listing=listing(SERVED, NEW))
+    result = plan(observed)
+    assert the_action(result, RecoverClaim).fence
+    stored_ledger = after(observed, result)
+    assert (stored_ledger.claim, stored_ledger.abandoned) == (None, (NONCE,))
+    listed = snapshot(stored_ledger, secret=observed_secret(3, A), listing=listing(SERVED, NEW))
     assert the_edit(plan(listed), AddRetiringKeys).keys[0].why is Reason.NEVER_SERVED
 
 
 def test_an_abandoned_key_is_found_even_if_its_target_was_removed_from_the_configuration() -> None:
-    book = ledger(abandoned=(NONCE,))
+    stored_ledger = ledger(abandoned=(NONCE,))
     gone = snapshot(
-        book, secret=observed_secret(4, A), listing=listing(NEW), target=target(is_configured=False)
+        stored_ledger,
+        secret=observed_secret(4, A),
+        listing=listing(NEW),
+        target=target(is_configured=False),
     )
-    assert [each.hash for each in the_edit(plan(gone), AddRetiringKeys).keys] == [B]
+    assert [entry.hash for entry in the_edit(plan(gone), AddRetiringKeys).keys] == [B]
 
 
 def test_a_lost_key_is_disabled_and_deleted_without_a_grace() -> None:
@@ -449,15 +462,17 @@ def test_a_lost_key_is_disabled_and_deleted_without_a_grace() -> None:
 EMERGENCY = OperatorRequest(names_target=False, compromised=True, preempts_claim=True)
 
 
-def hurried(book: Ledger = ROTATING, **changes: Any) -> Snapshot:
+def hurried(stored_ledger: Ledger = ROTATING, **changes: Any) -> Snapshot:
     """A target with a claim written just now, whose key leaked."""
-    return snapshot(observed_ledger=ObservedLedger(7, NOW, book), request=EMERGENCY, **changes)
+    return snapshot(
+        observed_ledger=ObservedLedger(7, NOW, stored_ledger), request=EMERGENCY, **changes
+    )
 
 
 def test_a_key_that_an_emergency_abandoned_is_found_later_and_retired() -> None:
     observed = hurried(secret=observed_secret(3, A))
-    book = after(observed, plan(observed))
-    listed = snapshot(book, secret=observed_secret(3, A), listing=listing(SERVED, NEW))
+    stored_ledger = after(observed, plan(observed))
+    listed = snapshot(stored_ledger, secret=observed_secret(3, A), listing=listing(SERVED, NEW))
     assert after(listed, plan(listed)).find_retiring_key(B) == build_retiring_key(
         NEW, PATH, since=NOW, why=Reason.NEVER_SERVED
     )
@@ -467,39 +482,43 @@ def test_an_emergency_does_not_abandon_a_key_that_is_served_by_now() -> None:
     observed = hurried(secret=observed_secret(4, B))
     assert plan(observed).needs == (NeedKeyLookup(B),)
     published = replace(observed, lookups=key_lookups(NEW))
-    book = after(published, plan(published))
-    assert book.served is not None
-    assert (book.served.hash, book.served.claimed_at, book.claim) == (B, NOW - HOUR, None)
+    stored_ledger = after(published, plan(published))
+    assert stored_ledger.served is not None
+    assert (stored_ledger.served.hash, stored_ledger.served.claimed_at, stored_ledger.claim) == (
+        B,
+        NOW - HOUR,
+        None,
+    )
     strange = replace(observed, lookups=key_lookups(issued(B, name="by hand")))
     assert isinstance(the_edit(plan(strange), AbandonAttempt), AbandonAttempt)
 
 
 def test_an_emergency_finds_a_served_key_whose_digest_is_not_its_hash() -> None:
-    book = ledger(claim=claim(key=B, value_sha256=C))
-    observed = hurried(book, secret=observed_secret(4, C))
+    stored_ledger = ledger(claim=claim(key=B, value_sha256=C))
+    observed = hurried(stored_ledger, secret=observed_secret(4, C))
     assert plan(observed).needs == (NeedKeyLookup(B),)
     promoted = the_edit(plan(replace(observed, lookups=key_lookups(NEW))), PromoteKey)
     assert (promoted.served.hash, promoted.served.value_sha256) == (B, C)
 
 
 def test_an_emergency_without_a_live_version_has_nothing_to_fence() -> None:
-    chosen = plan(hurried(secret=DELETED))
-    assert not the_action(chosen, RecoverClaim).fence
-    assert isinstance(the_edit(chosen, ReleaseClaim), ReleaseClaim)
+    result = plan(hurried(secret=DELETED))
+    assert not the_action(result, RecoverClaim).fence
+    assert isinstance(the_edit(result, ReleaseClaim), ReleaseClaim)
 
 
 @pytest.mark.parametrize("kind", [ClaimKind.DISABLE, ClaimKind.DELETE, ClaimKind.FENCE])
 def test_an_emergency_recovers_a_disable_delete_or_fence_claim_immediately(kind: ClaimKind) -> None:
-    book = ledger(claim=claim(kind), retiring=(retiring(),))
-    observed = hurried(book, secret=observed_secret(3, A), lookups=key_lookups(issued(B)))
+    stored_ledger = ledger(claim=claim(kind), retiring=(retiring(),))
+    observed = hurried(stored_ledger, secret=observed_secret(3, A), lookups=key_lookups(issued(B)))
     assert isinstance(plan(observed).action, RecoverClaim)
 
 
 def test_an_emergency_waits_for_the_end_of_a_rollback() -> None:
     """Its late "enable" could revive the leaked key."""
-    book = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(retiring(),))
-    chosen = plan(hurried(book, secret=observed_secret(3, A)))
-    assert (chosen.reason, chosen.action) == (Reason.CLAIMED, None)
+    stored_ledger = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(retiring(),))
+    result = plan(hurried(stored_ledger, secret=observed_secret(3, A)))
+    assert (result.reason, result.action) == (Reason.CLAIMED, None)
 
 
 # A rollback that was claimed.
@@ -511,10 +530,14 @@ def test_a_claimed_rollback_reads_the_secret_first() -> None:
 
 def test_a_claimed_rollback_whose_key_is_served_is_promoted_and_the_schedule_restarts() -> None:
     observed = claimed(ClaimKind.ROLLBACK, secret=observed_secret(4, B))
-    book = after(observed, plan(observed))
-    assert book.served is not None
-    assert (book.served.hash, book.served.due_from, book.claim) == (B, NOW, None)
-    (newer,) = book.retiring
+    stored_ledger = after(observed, plan(observed))
+    assert stored_ledger.served is not None
+    assert (stored_ledger.served.hash, stored_ledger.served.due_from, stored_ledger.claim) == (
+        B,
+        NOW,
+        None,
+    )
+    (newer,) = stored_ledger.retiring
     assert (newer.hash, newer.why, newer.since) == (A, Reason.PUT_ASIDE, NOW - MINUTE)
 
 
@@ -522,11 +545,11 @@ def test_a_claimed_rollback_whose_key_is_not_served_is_fenced_and_its_key_gets_a
     None
 ):
     old = retiring(since=NOW - 5 * DAY, disabled_at=NOW - DAY, disable_claimed=True)
-    book = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(old,))
-    observed = snapshot(book, secret=observed_secret(3, A))
-    chosen = plan(observed)
-    assert the_action(chosen, RecoverClaim).fence
-    settled = after(observed, chosen)
+    stored_ledger = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(old,))
+    observed = snapshot(stored_ledger, secret=observed_secret(3, A))
+    result = plan(observed)
+    assert the_action(result, RecoverClaim).fence
+    settled = after(observed, result)
     (entry,) = settled.retiring
     assert compute_stage(entry, settled.policy, NOW + DAY - MINUTE).stage is RetirementStage.GRACE
     assert compute_stage(entry, settled.policy, NOW + DAY).stage is RetirementStage.LOOK
@@ -535,16 +558,16 @@ def test_a_claimed_rollback_whose_key_is_not_served_is_fenced_and_its_key_gets_a
 
 
 def test_a_claimed_rollback_without_a_live_version_is_not_fenced() -> None:
-    chosen = plan(claimed(ClaimKind.ROLLBACK, secret=DELETED))
-    assert not the_action(chosen, RecoverClaim).fence
-    assert isinstance(the_edit(chosen, RestartGrace), RestartGrace)
+    result = plan(claimed(ClaimKind.ROLLBACK, secret=DELETED))
+    assert not the_action(result, RecoverClaim).fence
+    assert isinstance(the_edit(result, RestartGrace), RestartGrace)
 
 
 def test_a_claimed_rollback_of_a_key_that_no_entry_knows_is_dropped_behind_a_fence() -> None:
-    book = ledger(claim=claim(ClaimKind.ROLLBACK))
-    chosen = plan(snapshot(book, secret=observed_secret(3, A)))
-    assert the_action(chosen, RecoverClaim).fence
-    assert isinstance(the_edit(chosen, ReleaseClaim), ReleaseClaim)
+    stored_ledger = ledger(claim=claim(ClaimKind.ROLLBACK))
+    result = plan(snapshot(stored_ledger, secret=observed_secret(3, A)))
+    assert the_action(result, RecoverClaim).fence
+    assert isinstance(the_edit(result, ReleaseClaim), ReleaseClaim)
 
 
 # A disable or delete that was claimed.
@@ -562,17 +585,19 @@ def test_a_removal_claim_is_released_and_the_next_lookup_shows_its_outcome(
     )
     assert plan(observed).action == EnableServedKey(A)
     off = claimed(kind, lookups=key_lookups(issued(B, disabled=True)), secret=observed_secret(3, A))
-    book = after(off, plan(off))
-    assert book.claim is None
-    noted = replace(off, observed_ledger=ObservedLedger(8, NOW, book))
+    stored_ledger = after(off, plan(off))
+    assert stored_ledger.claim is None
+    noted = replace(off, observed_ledger=ObservedLedger(8, NOW, stored_ledger))
     entry = after(noted, plan(noted)).find_retiring_key(B)
     assert entry is not None
     assert entry.disabled_at == NOW
 
 
 def test_a_recovered_rollback_to_a_compromised_key_keeps_the_key_compromised() -> None:
-    book = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(retiring(why=Reason.COMPROMISED),))
-    observed = snapshot(book, secret=observed_secret(4, B))
+    stored_ledger = ledger(
+        claim=claim(ClaimKind.ROLLBACK), retiring=(retiring(why=Reason.COMPROMISED),)
+    )
+    observed = snapshot(stored_ledger, secret=observed_secret(4, B))
     now_served = after(observed, plan(observed)).served
     assert now_served is not None
     assert (now_served.hash, now_served.compromised) == (B, True)
@@ -599,8 +624,8 @@ def test_a_missing_key_is_dropped_after_a_removal_claim_once_another_key_is_foun
     kind: ClaimKind,
 ) -> None:
     observed = claimed(kind, secret=observed_secret(3, A), lookups=key_lookups(gone=(B,)))
-    chosen = plan(observed)
-    dropped = after(observed, chosen)
+    result = plan(observed)
+    dropped = after(observed, result)
     assert dropped.claim is None
     again = snapshot(
         dropped, secret=observed_secret(3, A), lookups=key_lookups(issued(A), gone=(B,))
@@ -619,11 +644,11 @@ def late(key_hash: str = B, nonce: str = NONCE, **changes: object) -> object:
 
 
 def test_a_key_that_appears_late_with_an_abandoned_nonce_retires_without_a_grace_period() -> None:
-    book = ledger(abandoned=(NONCE,))
-    observed = snapshot(book, secret=observed_secret(3, A), listing=listing(NEW))
-    chosen = plan(observed)
-    assert isinstance(chosen.action, UpdateLedger)
-    (entry,) = after(observed, chosen).retiring
+    stored_ledger = ledger(abandoned=(NONCE,))
+    observed = snapshot(stored_ledger, secret=observed_secret(3, A), listing=listing(NEW))
+    result = plan(observed)
+    assert isinstance(result.action, UpdateLedger)
+    (entry,) = after(observed, result).retiring
     assert (entry.hash, entry.why) == (B, Reason.NEVER_SERVED)
 
 
@@ -633,11 +658,13 @@ def test_a_key_that_appears_late_is_handled_only_after_the_secret_is_read() -> N
 
 
 def test_a_key_that_appears_late_and_is_served_has_its_nonce_cleared() -> None:
-    book = ledger(abandoned=(OTHER_NONCE, NONCE))
-    observed = snapshot(book, secret=observed_secret(4, B), listing=listing(NEW, issued(A)))
-    chosen = plan(observed)
-    assert isinstance(the_edit(chosen, RecordSecretDrift), RecordSecretDrift)
-    follows = after(observed, chosen)
+    stored_ledger = ledger(abandoned=(OTHER_NONCE, NONCE))
+    observed = snapshot(
+        stored_ledger, secret=observed_secret(4, B), listing=listing(NEW, issued(A))
+    )
+    result = plan(observed)
+    assert isinstance(the_edit(result, RecordSecretDrift), RecordSecretDrift)
+    follows = after(observed, result)
     assert follows.served is not None
     assert (follows.served.hash, follows.served.minted_by_us) == (B, True)
     assert follows.abandoned == (OTHER_NONCE,)
@@ -646,24 +673,27 @@ def test_a_key_that_appears_late_and_is_served_has_its_nonce_cleared() -> None:
 def test_a_marked_key_in_no_ledger_is_fenced_and_retires_with_a_full_grace() -> None:
     keys = listing(NEW, issued(C, name=marked(OTHER_NONCE)))
     observed = replace(with_ledger(CALM, first_seen=NOW - HOUR), listing=keys)
-    chosen = plan(observed)
-    made = the_action(chosen, FenceSecret).claim
-    assert made.kind is ClaimKind.FENCE
-    assert (made.base_version, made.base_created_time) == (3, WRITTEN)
-    book = after(observed, chosen)
-    assert [(each.hash, each.why, each.since) for each in book.retiring] == [
+    result = plan(observed)
+    fence_claim = the_action(result, FenceSecret).claim
+    assert fence_claim.kind is ClaimKind.FENCE
+    assert (fence_claim.base_version, fence_claim.base_created_time) == (3, WRITTEN)
+    stored_ledger = after(observed, result)
+    assert [(entry.hash, entry.why, entry.since) for entry in stored_ledger.retiring] == [
         (B, Reason.ORPHANED, NOW),
         (C, Reason.ORPHANED, NOW),
     ]
-    assert compute_stage(book.retiring[0], book.policy, NOW).stage is RetirementStage.GRACE
+    assert (
+        compute_stage(stored_ledger.retiring[0], stored_ledger.policy, NOW).stage
+        is RetirementStage.GRACE
+    )
 
 
 def test_an_orphan_without_a_live_version_retires_without_a_fence() -> None:
-    book = ledger(served=None, first_seen=NOW - HOUR)
-    observed = snapshot(book, secret=NO_SECRET, listing=listing(NEW))
-    chosen = plan(observed)
-    assert isinstance(chosen.action, UpdateLedger)
-    assert the_edit(chosen, AddRetiringKeys).keys[0].why is Reason.ORPHANED
+    stored_ledger = ledger(served=None, first_seen=NOW - HOUR)
+    observed = snapshot(stored_ledger, secret=NO_SECRET, listing=listing(NEW))
+    result = plan(observed)
+    assert isinstance(result.action, UpdateLedger)
+    assert the_edit(result, AddRetiringKeys).keys[0].why is Reason.ORPHANED
 
 
 def test_an_orphan_that_is_disabled_already_still_waits_its_quarantine() -> None:
@@ -693,8 +723,8 @@ def test_a_listing_begun_before_the_ledger_was_read_makes_no_orphan() -> None:
 )
 def test_foreign_keys_are_never_touched(key: object) -> None:
     observed = replace(CALM, listing=listing(key, issued(A)))  # type: ignore[arg-type]
-    chosen = plan(observed)
-    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.NOT_DUE, None, ())
+    result = plan(observed)
+    assert (result.reason, result.action, result.needs) == (Reason.NOT_DUE, None, ())
 
 
 def test_a_marked_key_that_another_target_serves_is_no_orphan() -> None:
@@ -703,14 +733,16 @@ def test_a_marked_key_that_another_target_serves_is_no_orphan() -> None:
 
 
 def test_a_key_in_the_ledger_is_no_orphan() -> None:
-    book = ledger(retiring=(quarantined(),))
-    observed = snapshot(book, secret=observed_secret(3, A), listing=listing(NEW, issued(A)))
+    stored_ledger = ledger(retiring=(quarantined(),))
+    observed = snapshot(
+        stored_ledger, secret=observed_secret(3, A), listing=listing(NEW, issued(A))
+    )
     assert plan(observed).action is None
 
 
 def test_without_read_access_no_orphans_are_searched_for() -> None:
-    chosen = plan(snapshot(listing=listing(NEW, issued(A)), may_read_values=False))
-    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.NOT_DUE, None, ())
+    result = plan(snapshot(listing=listing(NEW, issued(A)), may_read_values=False))
+    assert (result.reason, result.action, result.needs) == (Reason.NOT_DUE, None, ())
 
 
 def test_an_orphan_of_a_removed_target_is_left_alone() -> None:
@@ -719,9 +751,9 @@ def test_an_orphan_of_a_removed_target_is_left_alone() -> None:
 
 
 def test_an_orphan_is_retired_even_while_the_value_is_foreign() -> None:
-    book = ledger(served=None, foreign=FOREIGN, first_seen=NOW - HOUR)
+    stored_ledger = ledger(served=None, foreign=FOREIGN, first_seen=NOW - HOUR)
     observed = snapshot(
-        book,
+        stored_ledger,
         secret=observed_secret(3, h("nobody's")),
         listing=listing(NEW),
         lookups=key_lookups(gone=(h("nobody's"),)),
@@ -733,10 +765,10 @@ def test_an_orphan_is_retired_even_while_the_value_is_foreign() -> None:
 
 
 def test_the_served_key_of_a_removed_target_is_left_alone_and_reported() -> None:
-    book = ledger(served=served(due_from=NOW - 900 * DAY))
-    chosen = plan(snapshot(book, target=target(is_configured=False)))
-    assert (chosen.action, chosen.needs) == (None, ())
-    assert chosen.findings == (Finding(Reason.LEFT_BEHIND, "", A, is_expected=True),)
+    stored_ledger = ledger(served=served(due_from=NOW - 900 * DAY))
+    result = plan(snapshot(stored_ledger, target=target(is_configured=False)))
+    assert (result.action, result.needs) == (None, ())
+    assert result.findings == (Finding(Reason.LEFT_BEHIND, "", A, is_expected=True),)
 
 
 def test_old_keys_of_a_removed_target_retire_by_the_durations_in_the_ledger() -> None:
@@ -755,8 +787,8 @@ def test_a_removed_target_whose_ledger_is_gone_gets_no_new_one() -> None:
     observed = snapshot(
         observed_ledger=ObservedLedger(9, NOW, None), target=target(is_configured=False)
     )
-    chosen = plan(observed)
-    assert (chosen.action, chosen.needs) == (None, ())
+    result = plan(observed)
+    assert (result.action, result.needs) == (None, ())
 
 
 @pytest.mark.parametrize("place", [OTHER_PATH, replace(PATH, field="OTHER")], ids=["path", "field"])
@@ -765,27 +797,31 @@ def test_a_new_path_or_field_starts_as_a_first_key_and_the_old_one_is_left_behin
 ) -> None:
     elsewhere = target(secret=place)
     observed = snapshot(ledger(retiring=(retiring(),)), target=elsewhere, secret=NO_SECRET)
-    chosen = plan(observed)
-    book = after(observed, chosen)
-    assert (chosen.reason, book.served, book.secret) == (Reason.MOVED, None, place)
-    by_hash = {each.hash: each for each in book.retiring}
+    result = plan(observed)
+    stored_ledger = after(observed, result)
+    assert (result.reason, stored_ledger.served, stored_ledger.secret) == (
+        Reason.MOVED,
+        None,
+        place,
+    )
+    by_hash = {entry.hash: entry for entry in stored_ledger.retiring}
     assert (by_hash[A].why, by_hash[A].secret) == (Reason.LEFT_BEHIND, PATH)
     assert by_hash[B].secret == PATH
-    moved = replace(observed, observed_ledger=ObservedLedger(8, NOW, book))
+    moved = replace(observed, observed_ledger=ObservedLedger(8, NOW, stored_ledger))
     assert plan(moved).needs == (NeedKeyLookup(A),), "its cap goes along"
-    nexts = plan(replace(moved, lookups=key_lookups(issued(A))))
-    assert nexts.reason is Reason.FIRST_KEY
-    assert isinstance(nexts.action, RotateKey)
+    next_plan = plan(replace(moved, lookups=key_lookups(issued(A))))
+    assert next_plan.reason is Reason.FIRST_KEY
+    assert isinstance(next_plan.action, RotateKey)
 
 
 def test_a_key_left_behind_is_reported_and_never_removed() -> None:
     left = retiring(why=Reason.LEFT_BEHIND, since=NOW - 900 * DAY, secret=OTHER_PATH)
     observed = snapshot(ledger(retiring=(left,)), lookups=key_lookups(issued(B)))
-    chosen = plan(observed)
-    assert chosen.action is None
-    (found,) = chosen.findings
-    assert (found.reason, found.key, found.attention) == (Reason.LEFT_BEHIND, B, True)
-    assert f"remove it from {OTHER_PATH}, then run `rotator retire" in found.detail
+    result = plan(observed)
+    assert result.action is None
+    (finding,) = result.findings
+    assert (finding.reason, finding.key, finding.attention) == (Reason.LEFT_BEHIND, B, True)
+    assert f"remove it from {OTHER_PATH}, then run `rotator retire" in finding.detail
 
 
 def test_a_listing_is_enough_to_recover_a_removal_claim() -> None:
@@ -795,7 +831,7 @@ def test_a_listing_is_enough_to_recover_a_removal_claim() -> None:
 
 
 def test_a_recovered_promotion_takes_the_key_out_of_retiring() -> None:
-    book = ledger(claim=claim(), retiring=(retiring(B, why=Reason.MAYBE_SERVED),))
-    observed = snapshot(book, secret=observed_secret(4, B), listing=listing(NEW))
+    stored_ledger = ledger(claim=claim(), retiring=(retiring(B, why=Reason.MAYBE_SERVED),))
+    observed = snapshot(stored_ledger, secret=observed_secret(4, B), listing=listing(NEW))
     promoted = the_edit(plan(observed), PromoteKey)
-    assert [each.hash for each in promoted.apply(book).retiring] == [A]
+    assert [entry.hash for entry in promoted.apply(stored_ledger).retiring] == [A]

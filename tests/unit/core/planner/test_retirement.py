@@ -112,17 +112,17 @@ def used(minutes: int = 1, key_hash: str = B, **changes: Any) -> dict[str, Any]:
 
 def test_grace_counts_from_the_publish_and_gives_consumers_time() -> None:
     waiting = old(retiring(since=NOW - DAY + SECOND))
-    chosen = plan(waiting)
-    assert (chosen.action, chosen.needs) == (None, ())
-    assert chosen.wake_at == NOW + 2 * SECOND  # one later, for Vault's whole seconds
+    result = plan(waiting)
+    assert (result.action, result.needs) == (None, ())
+    assert result.wake_at == NOW + 2 * SECOND  # one later, for Vault's whole seconds
     assert isinstance(plan(old(retiring(since=NOW - DAY))).action, DisableOldKey)
 
 
 def test_the_end_of_a_grace_period_is_evaluated_with_the_earlier_clock() -> None:
     for vault, local in ((NOW - MINUTE, NOW), (NOW, NOW - MINUTE)):
-        chosen = plan(old(retiring(since=NOW - DAY), vault_now=vault), local)
-        assert (chosen.action, chosen.needs) == (None, ())
-        assert chosen.wake_at == local + MINUTE + SECOND
+        result = plan(old(retiring(since=NOW - DAY), vault_now=vault), local)
+        assert (result.action, result.needs) == (None, ())
+        assert result.wake_at == local + MINUTE + SECOND
 
 
 def test_each_old_key_has_its_own_timers() -> None:
@@ -132,8 +132,8 @@ def test_each_old_key_has_its_own_timers() -> None:
         retiring(D, since=NOW - DAY),
     )
     observed = old(*entries, lookups=key_lookups(issued(D)))
-    chosen = plan(observed)
-    assert the_action(chosen, DisableOldKey).claim.key == D
+    result = plan(observed)
+    assert the_action(result, DisableOldKey).claim.key == D
     assert plan(old(*entries[:2])).wake_at == NOW + DAY + SECOND  # the earliest
 
 
@@ -145,9 +145,9 @@ def test_one_plan_removes_at_most_one_key() -> None:
 def test_a_blocked_old_key_does_not_delay_the_next_one() -> None:
     blocked = retiring(B, since=NOW - 20 * DAY, looked_at=NOW - MINUTE, last_used_at=NOW - MINUTE)
     observed = old(blocked, retiring(C), lookups=key_lookups(issued(C)))
-    chosen = plan(observed)
-    assert the_action(chosen, DisableOldKey).claim.key == C
-    assert still_used(NOW - MINUTE) in chosen.findings
+    result = plan(observed)
+    assert the_action(result, DisableOldKey).claim.key == C
+    assert still_used(NOW - MINUTE) in result.findings
 
 
 # Drained?
@@ -163,12 +163,12 @@ def test_a_disable_needs_a_lookup_from_the_current_reconcile() -> None:
 
 
 def test_a_key_last_used_long_enough_ago_is_disabled_under_a_claim() -> None:
-    chosen = plan(old(retiring()))
-    change = the_action(chosen, DisableOldKey)
+    result = plan(old(retiring()))
+    change = the_action(result, DisableOldKey)
     claim = change.claim
     assert (claim.kind, claim.key, claim.base_version) == (ClaimKind.DISABLE, B, 3)
     assert (claim.timeout, change.secret) == (SETTINGS.claim_timeout, PATH)
-    assert chosen.reason is Reason.DRAINED
+    assert result.reason is Reason.DRAINED
 
 
 @pytest.mark.parametrize("minutes", [59, 60])
@@ -191,9 +191,9 @@ def test_a_key_used_after_its_grace_period_needs_a_longer_silence(
     accepts = target(policy=policy(evidence=evidence))
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - hours * HOUR, usage=1.0)
     entry = replace(entry, quiet_since=NOW - hours * HOUR)
-    found = key_lookups(issued(B, last_used_at=NOW - hours * HOUR))
-    chosen = plan(old(entry, target=accepts, lookups=found))
-    assert isinstance(chosen.action, DisableOldKey) is quiet
+    lookups = key_lookups(issued(B, last_used_at=NOW - hours * HOUR))
+    result = plan(old(entry, target=accepts, lookups=lookups))
+    assert isinstance(result.action, DisableOldKey) is quiet
 
 
 @pytest.mark.parametrize("evidence", list(DrainEvidence))
@@ -213,8 +213,8 @@ def test_use_within_the_grace_period_does_not_block_retirement(evidence: DrainEv
 
 
 def test_a_key_without_usage_evidence_is_not_considered_quiet() -> None:
-    chosen = plan(old(retiring(), lookups=key_lookups(issued(B, last_used_at=None))))
-    assert the_edit(chosen, SetFields).key == B
+    result = plan(old(retiring(), lookups=key_lookups(issued(B, last_used_at=None))))
+    assert the_edit(result, SetFields).key == B
 
 
 @pytest.mark.parametrize(
@@ -224,14 +224,17 @@ def test_an_unused_key_that_rotator_created_is_quiet(minutes: int, ours: bool, q
     """Else a service that was never put to use would keep its old keys for ever."""
     since = NOW - POLICY.grace - minutes * MINUTE
     entry = retiring(since=since, minted_by_us=ours)
-    found = key_lookups(issued(B, last_used_at=None, never_used=True, usage=0.0))
-    assert isinstance(plan(old(entry, lookups=found)).action, DisableOldKey) is quiet
+    lookups = key_lookups(issued(B, last_used_at=None, never_used=True, usage=0.0))
+    assert isinstance(plan(old(entry, lookups=lookups)).action, DisableOldKey) is quiet
 
 
 def test_a_never_served_key_is_not_removed_if_its_name_lacks_the_marker() -> None:
     entry = retiring(removal=RemovalMode.AT_ONCE, never_served=True, why=Reason.NEVER_SERVED)
-    chosen = plan(old(entry, lookups=key_lookups(issued(B, name="payroll"))))
-    assert (chosen.action, [each.reason for each in chosen.findings]) == (None, [Reason.NOT_OURS])
+    result = plan(old(entry, lookups=key_lookups(issued(B, name="payroll"))))
+    assert (result.action, [finding.reason for finding in result.findings]) == (
+        None,
+        [Reason.NOT_OURS],
+    )
 
 
 @pytest.mark.parametrize("disabled_at", [None, NOW - MINUTE])
@@ -243,11 +246,14 @@ def test_an_abandoned_key_that_was_used_is_treated_as_an_ordinary_old_key(
     entry = replace(given_up, disabled_at=disabled_at)
     key = issued(B, last_used_at=NOW - HOUR, disabled=disabled_at is not None)
     edit = the_edit(plan(old(entry, lookups=key_lookups(key))), SetFields)
-    found = edit.apply(ledger(retiring=(entry,))).find_retiring_key(B)
-    assert found is not None
-    assert (found.why, found.removal) == (Reason.MAYBE_SERVED, RemovalMode.AFTER_GRACE)
-    assert not found.never_served
-    assert found.disabled_at == disabled_at
+    updated_entry = edit.apply(ledger(retiring=(entry,))).find_retiring_key(B)
+    assert updated_entry is not None
+    assert (updated_entry.why, updated_entry.removal) == (
+        Reason.MAYBE_SERVED,
+        RemovalMode.AFTER_GRACE,
+    )
+    assert not updated_entry.never_served
+    assert updated_entry.disabled_at == disabled_at
 
 
 @pytest.mark.parametrize(("minutes", "quiet"), [(60, True), (59, False), (-60, False)])
@@ -256,21 +262,21 @@ def test_a_key_cannot_have_been_used_after_it_expired(minutes: int, quiet: bool)
     ended = NOW - minutes * MINUTE
     for used_at in (None, ended - SECOND):
         key = issued(B, last_used_at=used_at, expires_at=ended)
-        chosen = plan(old(retiring(), lookups=key_lookups(key)))
-        assert isinstance(chosen.action, DisableOldKey) is quiet
+        result = plan(old(retiring(), lookups=key_lookups(key)))
+        assert isinstance(result.action, DisableOldKey) is quiet
 
 
 def test_an_inconclusive_lookup_is_recorded_and_the_next_one_is_delayed() -> None:
     observed = old(retiring(), **used(10))
-    chosen = plan(observed)
-    book = after(observed, chosen)
-    (entry,) = book.retiring
+    result = plan(observed)
+    stored_ledger = after(observed, result)
+    (entry,) = stored_ledger.retiring
     assert (entry.looked_at, entry.last_used_at) == (NOW, NOW - 10 * MINUTE)
-    again = plan(snapshot(book))
+    again = plan(snapshot(stored_ledger))
     assert (again.action, again.needs) == (None, ())
     later = NOW - 10 * MINUTE + SILENCE  # when it can be quiet at the earliest
     assert again.wake_at == later + SECOND
-    assert plan(snapshot(book, vault_now=later), later).needs == (NeedKeyLookup(B),)
+    assert plan(snapshot(stored_ledger, vault_now=later), later).needs == (NeedKeyLookup(B),)
 
 
 def test_a_local_clock_that_is_ahead_does_not_delay_the_next_lookup() -> None:
@@ -282,8 +288,8 @@ def test_a_local_clock_that_is_ahead_does_not_delay_the_next_lookup() -> None:
 
 def test_a_key_without_evidence_is_looked_up_at_most_every_half_of_quiet_for() -> None:
     observed = old(retiring(), lookups=key_lookups(issued(B, last_used_at=None)))
-    book = after(observed, plan(observed))
-    assert plan(snapshot(book)).wake_at == NOW + 30 * MINUTE + SECOND
+    stored_ledger = after(observed, plan(observed))
+    assert plan(snapshot(stored_ledger)).wake_at == NOW + 30 * MINUTE + SECOND
 
 
 def test_unchanged_spend_counters_are_not_evidence_by_default() -> None:
@@ -308,9 +314,9 @@ def test_unchanged_spend_counters_are_evidence_if_the_policy_accepts_them(
 ) -> None:
     accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - 5 * HOUR, quiet_since=quiet_since)
-    found = key_lookups(issued(B, last_used_at=None, usage=usage))
-    chosen = plan(old(entry, target=accepts, lookups=found))
-    assert isinstance(chosen.action, DisableOldKey) is quiet
+    lookups = key_lookups(issued(B, last_used_at=None, usage=usage))
+    result = plan(old(entry, target=accepts, lookups=lookups))
+    assert isinstance(result.action, DisableOldKey) is quiet
 
 
 def test_a_changed_spend_counter_restarts_the_wait() -> None:
@@ -327,8 +333,8 @@ def test_a_changed_spend_counter_restarts_the_wait() -> None:
 def test_unchanged_spending_alone_counts_only_after_the_grace(hours: int, quiet: bool) -> None:
     accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(since=NOW - DAY - hours * HOUR)
-    chosen = plan(old(entry, target=accepts, lookups=key_lookups(issued(B, last_used_at=None))))
-    assert isinstance(chosen.action, DisableOldKey) is quiet
+    result = plan(old(entry, target=accepts, lookups=key_lookups(issued(B, last_used_at=None))))
+    assert isinstance(result.action, DisableOldKey) is quiet
 
 
 @pytest.mark.parametrize(
@@ -342,17 +348,17 @@ def test_unchanged_spending_alone_counts_only_after_the_grace(hours: int, quiet:
 )
 def test_a_drain_that_an_earlier_release_began_waits_for_two_equal_readings(stored: Any) -> None:
     observed = old(retiring(since=NOW - 3 * DAY, **stored))
-    book = after(observed, plan(observed))
-    (entry,) = book.retiring
-    assert (entry.disabled_at, book.claim, entry.usage) == (None, None, 1.0)
+    stored_ledger = after(observed, plan(observed))
+    (entry,) = stored_ledger.retiring
+    assert (entry.disabled_at, stored_ledger.claim, entry.usage) == (None, None, 1.0)
     for at, quiet in ((NOW + 23 * HOUR, False), (NOW + SILENCE, True)):
-        chosen = plan(snapshot(book, lookups=observed.lookups, vault_now=at), at)
-        assert isinstance(chosen.action, DisableOldKey) is quiet
+        result = plan(snapshot(stored_ledger, lookups=observed.lookups, vault_now=at), at)
+        assert isinstance(result.action, DisableOldKey) is quiet
 
 
 def test_a_key_whose_spending_is_not_reported_is_blocked_at_the_deadline() -> None:
-    chosen = plan(old(retiring(since=NOW - 8 * DAY), lookups=key_lookups(issued(B, usage=None))))
-    assert (type(chosen.action), chosen.reason) == (UpdateLedger, Reason.BLOCKED)
+    result = plan(old(retiring(since=NOW - 8 * DAY), lookups=key_lookups(issued(B, usage=None))))
+    assert (type(result.action), result.reason) == (UpdateLedger, Reason.BLOCKED)
 
 
 def test_a_key_without_a_last_use_is_blocked_once_its_spending_has_stopped() -> None:
@@ -365,9 +371,9 @@ def test_a_key_without_a_last_use_is_blocked_once_its_spending_has_stopped() -> 
 def test_quiet_since_is_recorded_with_the_later_clock() -> None:
     accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - 26 * HOUR, usage=1.0)
-    look = key_lookups(issued(B, last_used_at=None, usage=2.0))
+    lookups = key_lookups(issued(B, last_used_at=None, usage=2.0))
     for vault_now, since in ((NOW + 4 * MINUTE, NOW + 4 * MINUTE), (NOW - 4 * MINUTE, NOW)):
-        observed = old(entry, target=accepts, lookups=look, vault_now=vault_now)
+        observed = old(entry, target=accepts, lookups=lookups, vault_now=vault_now)
         assert the_edit(plan(observed), SetFields).values["quiet_since"] == since
 
 
@@ -381,14 +387,14 @@ def late(**changes: Any) -> Snapshot:
 
 def test_a_busy_key_is_waited_for_up_to_the_deadline() -> None:
     observed = old(retiring(since=NOW - 8 * DAY + SECOND), **used())
-    chosen = plan(observed)
-    assert (chosen.reason, chosen.findings) == (Reason.STILL_USED, ())
+    result = plan(observed)
+    assert (result.reason, result.findings) == (Reason.STILL_USED, ())
 
 
 def test_after_the_deadline_keep_blocks_the_target_and_says_so() -> None:
-    chosen = plan(late())
-    assert isinstance(chosen.action, UpdateLedger)
-    assert chosen.findings == (still_used(),)
+    result = plan(late())
+    assert isinstance(result.action, UpdateLedger)
+    assert result.findings == (still_used(),)
 
 
 def test_a_blocked_key_that_goes_quiet_is_disabled_after_all() -> None:
@@ -398,24 +404,24 @@ def test_a_blocked_key_that_goes_quiet_is_disabled_after_all() -> None:
 
 def test_a_blocked_key_is_reported_between_its_lookups() -> None:
     blocked = retiring(since=NOW - 80 * DAY, looked_at=NOW - MINUTE, last_used_at=NOW - 2 * MINUTE)
-    chosen = plan(old(blocked, lookups={}))
-    assert (chosen.action, chosen.wake_at) == (None, NOW - MINUTE + SILENCE + SECOND)
-    assert chosen.findings == (still_used(NOW - 2 * MINUTE),)
+    result = plan(old(blocked, lookups={}))
+    assert (result.action, result.wake_at) == (None, NOW - MINUTE + SILENCE + SECOND)
+    assert result.findings == (still_used(NOW - 2 * MINUTE),)
 
 
 THEN_DISABLE = target(policy=policy(then=DeadlineAction.DISABLE))
 
 
 def test_after_the_deadline_disable_disables_a_key_in_use() -> None:
-    chosen = plan(replace(late(), target=THEN_DISABLE))
-    assert chosen.reason is Reason.DEADLINE
-    assert isinstance(chosen.action, DisableOldKey)
+    result = plan(replace(late(), target=THEN_DISABLE))
+    assert result.reason is Reason.DEADLINE
+    assert isinstance(result.action, DisableOldKey)
 
 
 def test_an_old_key_that_rotator_did_not_create_is_disabled_only_with_evidence() -> None:
-    chosen = plan(replace(late(minted_by_us=False), target=THEN_DISABLE))
-    assert isinstance(chosen.action, UpdateLedger)
-    assert chosen.findings == (still_used(),)
+    result = plan(replace(late(minted_by_us=False), target=THEN_DISABLE))
+    assert isinstance(result.action, UpdateLedger)
+    assert result.findings == (still_used(),)
     quiet = old(retiring(since=NOW - 8 * DAY, minted_by_us=False), target=THEN_DISABLE)
     assert isinstance(plan(quiet).action, DisableOldKey)
 
@@ -441,10 +447,10 @@ def test_a_lookup_is_due_at_the_deadline_if_the_policy_disables_keys_then() -> N
 
 def test_windows_gate_the_disable_of_an_old_key() -> None:
     closed = target(policy=policy(windows=(RotationWindow(frozenset({6}), 0, 60),)))
-    chosen = plan(old(retiring(), target=closed, lookups={}))
-    assert (chosen.action, chosen.needs) == (None, ())
-    assert chosen.wake_at is not None
-    assert chosen.wake_at - NOW == timedelta(days=3, hours=12, seconds=1)  # Sunday, midnight
+    result = plan(old(retiring(), target=closed, lookups={}))
+    assert (result.action, result.needs) == (None, ())
+    assert result.wake_at is not None
+    assert result.wake_at - NOW == timedelta(days=3, hours=12, seconds=1)  # Sunday, midnight
 
 
 def test_blackouts_gate_the_disable_and_windows_do_not_gate_the_delete() -> None:
@@ -480,7 +486,7 @@ STOPS: list[tuple[str, dict[str, Any], dict[str, Any], Reason]] = [
 @pytest.mark.parametrize("why", [Reason.SUPERSEDED, Reason.RETIRED])
 @pytest.mark.parametrize("stage", ["disable", "delete"])
 @pytest.mark.parametrize(
-    ("book", "world", "reason"), [each[1:] for each in STOPS], ids=[each[0] for each in STOPS]
+    ("book", "world", "reason"), [case[1:] for case in STOPS], ids=[case[0] for case in STOPS]
 )
 def test_nothing_is_disabled_or_deleted_while_a_blocker_applies(
     book: dict[str, Any], world: dict[str, Any], reason: Reason, stage: str, why: Reason
@@ -492,13 +498,13 @@ def test_nothing_is_disabled_or_deleted_while_a_blocker_applies(
         ledger(retiring=(entry,), **book),
         lookups=key_lookups(issued(B, disabled=stage == "delete")),
     )
-    chosen = plan(replace(observed, **world))
-    assert (chosen.action, chosen.needs) == (None, ())
-    assert reason in {each.reason for each in chosen.findings}
+    result = plan(replace(observed, **world))
+    assert (result.action, result.needs) == (None, ())
+    assert reason in {finding.reason for finding in result.findings}
 
 
 @pytest.mark.parametrize(
-    ("book", "world", "reason"), [each[1:] for each in STOPS], ids=[each[0] for each in STOPS]
+    ("book", "world", "reason"), [case[1:] for case in STOPS], ids=[case[0] for case in STOPS]
 )
 def test_a_leaked_key_stays_enabled_only_while_a_target_serves_it(
     book: dict[str, Any], world: dict[str, Any], reason: Reason
@@ -530,10 +536,10 @@ def test_a_blocked_removal_is_reported_with_details() -> None:
 
 def test_nothing_is_disabled_while_there_is_no_live_version() -> None:
     """Here even the first key waits, for the target is held."""
-    book = ledger(served=None, hold=HELD, retiring=(retiring(why=Reason.RETIRED),))
-    chosen = plan(snapshot(book, secret=DELETED, lookups=key_lookups(issued(B))))
-    assert chosen.action is None
-    assert Reason.NO_LIVE_VERSION in {each.reason for each in chosen.findings}
+    stored_ledger = ledger(served=None, hold=HELD, retiring=(retiring(why=Reason.RETIRED),))
+    result = plan(snapshot(stored_ledger, secret=DELETED, lookups=key_lookups(issued(B))))
+    assert result.action is None
+    assert Reason.NO_LIVE_VERSION in {finding.reason for finding in result.findings}
 
 
 def test_a_clock_skew_of_five_minutes_is_tolerated() -> None:
@@ -548,14 +554,16 @@ def test_a_hold_stops_disable_and_delete_but_not_what_an_operator_retired() -> N
         assert plan(snapshot(held, lookups=key_lookups(key))).action is None
     lost = ledger(retiring=(retiring(why=Reason.NEVER_SERVED),), hold=HELD)
     assert plan(snapshot(lost, lookups=key_lookups(issued(B)))).action is None
-    asked = ledger(retiring=(retiring(why=Reason.RETIRED),), hold=HELD, failure=FAILURE)
-    assert isinstance(plan(snapshot(asked, lookups=key_lookups(issued(B)))).action, DisableOldKey)
+    retired_ledger = ledger(retiring=(retiring(why=Reason.RETIRED),), hold=HELD, failure=FAILURE)
+    assert isinstance(
+        plan(snapshot(retired_ledger, lookups=key_lookups(issued(B)))).action, DisableOldKey
+    )
 
 
 def test_a_failure_backs_off_the_removal_of_old_keys_too() -> None:
     failed = ledger(retiring=(retiring(),), failure=FAILURE)
-    chosen = plan(snapshot(failed, lookups=key_lookups(issued(B))))
-    assert (chosen.action, chosen.wake_at) == (None, FAILURE.next_try)
+    result = plan(snapshot(failed, lookups=key_lookups(issued(B))))
+    assert (result.action, result.wake_at) == (None, FAILURE.next_try)
 
 
 def test_a_key_that_is_served_as_well_as_retiring_is_left_alone() -> None:
@@ -574,14 +582,14 @@ def test_a_key_that_is_already_disabled_starts_its_quarantine_when_that_is_obser
 def test_quarantine_counts_from_the_actual_disable() -> None:
     entry = quarantined(since=NOW - 90 * DAY, disabled_at=NOW - 3 * DAY + SECOND)
     observed = old(entry, lookups=key_lookups(issued(B, disabled=True)))
-    chosen = plan(observed)
-    assert (chosen.action, chosen.wake_at) == (None, NOW + 2 * SECOND)
+    result = plan(observed)
+    assert (result.action, result.wake_at) == (None, NOW + 2 * SECOND)
     over = replace(entry, disabled_at=NOW - 3 * DAY)
-    chosen = plan(old(over, lookups=key_lookups(issued(B, disabled=True))))
-    change = the_action(chosen, DeleteOldKey)
+    result = plan(old(over, lookups=key_lookups(issued(B, disabled=True))))
+    change = the_action(result, DeleteOldKey)
     assert (change.claim.kind, change.claim.key) == (ClaimKind.DELETE, B)
     assert change.secret == PATH
-    assert chosen.reason is Reason.QUARANTINE_OVER
+    assert result.reason is Reason.QUARANTINE_OVER
 
 
 def test_a_delete_needs_a_lookup_from_the_current_reconcile() -> None:
@@ -591,25 +599,27 @@ def test_a_delete_needs_a_lookup_from_the_current_reconcile() -> None:
 
 def test_a_key_manually_enabled_in_quarantine_is_reported_and_not_deleted() -> None:
     observed = old(quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY))
-    chosen = plan(observed)
-    assert the_edit(chosen, SetFields) == mark_manually_enabled(B)
-    book = after(observed, chosen)
-    again = plan(snapshot(book, lookups=key_lookups(issued(B))), NOW + 900 * DAY)
+    result = plan(observed)
+    assert the_edit(result, SetFields) == mark_manually_enabled(B)
+    stored_ledger = after(observed, result)
+    again = plan(snapshot(stored_ledger, lookups=key_lookups(issued(B))), NOW + 900 * DAY)
     assert again.action is None
     assert Finding(Reason.ENABLED_BY_HAND, f"To disable it again, {RETIRE}.", B) in again.findings
 
 
 def test_a_manually_enabled_key_can_be_force_retired() -> None:
     back = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY, enabled_by_hand=True)
-    book = ForceRetireKeys(frozenset({B})).apply(ledger(retiring=(back, quarantined(C))))
-    assert isinstance(plan(snapshot(book, lookups=key_lookups(issued(B)))).action, DisableOldKey)
-    untouched = book.find_retiring_key(C)
+    stored_ledger = ForceRetireKeys(frozenset({B})).apply(ledger(retiring=(back, quarantined(C))))
+    assert isinstance(
+        plan(snapshot(stored_ledger, lookups=key_lookups(issued(B)))).action, DisableOldKey
+    )
+    untouched = stored_ledger.find_retiring_key(C)
     assert untouched == quarantined(C)
 
 
 def test_force_retiring_a_quarantined_key_does_not_shorten_its_quarantine() -> None:
-    book = ForceRetireKeys(frozenset({B})).apply(ledger(retiring=(quarantined(),)))
-    (entry,) = book.retiring
+    stored_ledger = ForceRetireKeys(frozenset({B})).apply(ledger(retiring=(quarantined(),)))
+    (entry,) = stored_ledger.retiring
     assert compute_stage(entry, POLICY, NOW).stage is RetirementStage.QUARANTINE
 
 
@@ -627,10 +637,10 @@ def test_the_served_key_is_looked_up_first_to_confirm_the_account() -> None:
 
 def test_no_deletion_is_recorded_if_no_known_key_exists() -> None:
     entries = (retiring(B, terms=TERMS), retiring(C, terms=TERMS))
-    book = ledger(served=None, retiring=entries)
-    observed = snapshot(book, secret=DELETED, lookups=key_lookups(gone=(A, B, C)))
-    chosen = plan(observed)
-    assert chosen.reason is Reason.FIRST_KEY  # additions first; and nothing was removed
+    stored_ledger = ledger(served=None, retiring=entries)
+    observed = snapshot(stored_ledger, secret=DELETED, lookups=key_lookups(gone=(A, B, C)))
+    result = plan(observed)
+    assert result.reason is Reason.FIRST_KEY  # additions first; and nothing was removed
     held = replace(observed.ledger, hold=HELD)
     gone = plan(snapshot(held, lookups=key_lookups(gone=(A, B, C))))
     assert not isinstance(edit_of(gone.action), RecordKeyDeleted)
@@ -638,8 +648,10 @@ def test_no_deletion_is_recorded_if_no_known_key_exists() -> None:
 
 def gone_alone(**changes: Any) -> Plan:
     """B is gone, and nothing is served; its target is let go, so no first key comes."""
-    book = ledger(served=None, retiring=(retiring(),))
-    base = snapshot(book, target=target(is_configured=False), lookups=key_lookups(gone=(B,)))
+    stored_ledger = ledger(served=None, retiring=(retiring(),))
+    base = snapshot(
+        stored_ledger, target=target(is_configured=False), lookups=key_lookups(gone=(B,))
+    )
     return plan(replace(base, **changes))
 
 
@@ -648,33 +660,37 @@ def test_a_key_of_another_target_can_confirm_the_account() -> None:
 
 
 def test_another_missing_key_does_not_confirm_the_account() -> None:
-    book = ledger(served=None, retiring=(retiring(B), retiring(C)))
-    observed = snapshot(book, target=target(is_configured=False), lookups=key_lookups(gone=(B, C)))
-    chosen = plan(observed)
-    assert chosen.action is None
-    assert {each.reason for each in chosen.findings} == {Reason.WRONG_ACCOUNT}
+    stored_ledger = ledger(served=None, retiring=(retiring(B), retiring(C)))
+    observed = snapshot(
+        stored_ledger, target=target(is_configured=False), lookups=key_lookups(gone=(B, C))
+    )
+    result = plan(observed)
+    assert result.action is None
+    assert {finding.reason for finding in result.findings} == {Reason.WRONG_ACCOUNT}
 
 
 def test_without_any_other_key_the_account_may_be_the_wrong_one() -> None:
-    chosen = gone_alone()
-    assert chosen.action is None
-    assert chosen.findings[-1] == Finding(Reason.WRONG_ACCOUNT, "", B)
+    result = gone_alone()
+    assert result.action is None
+    assert result.findings[-1] == Finding(Reason.WRONG_ACCOUNT, "", B)
 
 
 @pytest.mark.parametrize("others", [0, 1, 2, 3, 4])
 def test_up_to_three_other_keys_are_looked_up_starting_with_the_served_key(others: int) -> None:
     """More would be as many calls as there are old keys."""
     names = [h(f"old {number}") for number in range(others)]
-    book = ledger(retiring=(retiring(B), *(retiring(each, since=NOW) for each in names)))
-    base = snapshot(book, target=target(is_configured=False))
-    asked: list[str] = []
-    while needs := plan(replace(base, lookups=key_lookups(gone=(B, *asked)))).needs:
+    stored_ledger = ledger(
+        retiring=(retiring(B), *(retiring(key_hash, since=NOW) for key_hash in names))
+    )
+    base = snapshot(stored_ledger, target=target(is_configured=False))
+    requested: list[str] = []
+    while needs := plan(replace(base, lookups=key_lookups(gone=(B, *requested)))).needs:
         (need,) = needs
         assert isinstance(need, NeedKeyLookup)
-        asked.append(need.key)
-    assert asked == [A, *names][:3]
-    chosen = plan(replace(base, lookups=key_lookups(gone=(B, *asked))))
-    assert chosen.findings[1:] == (Finding(Reason.WRONG_ACCOUNT, "", B),)
+        requested.append(need.key)
+    assert requested == [A, *names][:3]
+    result = plan(replace(base, lookups=key_lookups(gone=(B, *requested))))
+    assert result.findings[1:] == (Finding(Reason.WRONG_ACCOUNT, "", B),)
 
 
 # Keys of another path.
@@ -789,8 +805,8 @@ def test_a_keys_stage_is_computed_from_its_ledger_entry_alone(
 def test_a_keys_stage_takes_a_fresh_lookup_into_account(
     given: RetirementPolicy, now: datetime, hours: int, place: RetirementProgress
 ) -> None:
-    look = issued(B, last_used_at=now - hours * HOUR)
-    assert compute_stage(retiring(since=NOW - DAY), given, now, look) == place
+    lookup = issued(B, last_used_at=now - hours * HOUR)
+    assert compute_stage(retiring(since=NOW - DAY), given, now, lookup) == place
 
 
 def test_a_last_use_in_the_future_does_not_delay_the_next_lookup_for_years() -> None:
@@ -802,9 +818,9 @@ def test_a_last_use_in_the_future_does_not_delay_the_next_lookup_for_years() -> 
 
 def test_an_old_key_that_a_removed_target_serves_again_is_left_behind() -> None:
     entry = quarantined(B, since=NOW - 95 * DAY, disabled_at=NOW - 90 * DAY)
-    book = ledger(served=None, retiring=(entry,))
+    stored_ledger = ledger(served=None, retiring=(entry,))
     observed = snapshot(
-        book,
+        stored_ledger,
         target=target(is_configured=False),
         lookups=key_lookups(issued(B, disabled=True)),
         secret=observed_secret(digest=entry.value_sha256),
@@ -815,10 +831,12 @@ def test_an_old_key_that_a_removed_target_serves_again_is_left_behind() -> None:
 def test_an_incidental_lookup_is_recorded_only_if_a_reading_is_due() -> None:
     """Else a target whose customer has left asks for the key and notes it again, for ever."""
     held = {B: (UnmanagedRef(SecretRef("secret/other", "KEY")),)}
-    book = ledger(served=None, retiring=(LOOKED,), paused=Deactivation(Reason.ENDED, NOW - DAY))
-    known = key_lookups(issued(B, last_used_at=NOW))
-    seen = snapshot(
-        book, target=target(access=AccessState.ENDED), lookups=known, unmanaged_refs=held
+    stored_ledger = ledger(
+        served=None, retiring=(LOOKED,), paused=Deactivation(Reason.ENDED, NOW - DAY)
     )
-    seen = replace(seen, secret=replace(seen.secret, value=ObservedValue(None)))
-    assert plan(seen).action is None
+    known = key_lookups(issued(B, last_used_at=NOW))
+    observed = snapshot(
+        stored_ledger, target=target(access=AccessState.ENDED), lookups=known, unmanaged_refs=held
+    )
+    observed = replace(observed, secret=replace(observed.secret, value=ObservedValue(None)))
+    assert plan(observed).action is None

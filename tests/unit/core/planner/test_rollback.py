@@ -68,12 +68,12 @@ def wanted(*entries: RetiringKey, book: dict[str, Any] | None = None, **changes:
     return snapshot(ledger(retiring=entries, **(book or {})), **{**base, **changes})
 
 
-def refused(chosen: Plan) -> Finding:
+def refused(result: Plan) -> Finding:
     """The one finding of a plan that changes nothing."""
-    assert chosen.action is None
-    assert chosen.needs == ()
-    (finding,) = chosen.findings
-    assert finding.reason is chosen.reason
+    assert result.action is None
+    assert result.needs == ()
+    (finding,) = result.findings
+    assert finding.reason is result.reason
     return finding
 
 
@@ -82,8 +82,8 @@ def refused(chosen: Plan) -> Finding:
 
 def choice(*entries: RetiringKey, **changes: Any) -> str | Reason:
     """The chosen key's hash, or why there is none."""
-    chosen = choose_rollback_key(snapshot(ledger(retiring=entries, **changes)))
-    return chosen.reason if isinstance(chosen, Finding) else chosen.hash
+    selection = choose_rollback_key(snapshot(ledger(retiring=entries, **changes)))
+    return selection.reason if isinstance(selection, Finding) else selection.hash
 
 
 def test_the_key_that_was_served_last_is_chosen() -> None:
@@ -134,9 +134,9 @@ def test_a_never_served_compromised_or_left_behind_key_is_not_chosen(
 
 
 def test_the_rejection_says_that_a_compromised_key_must_be_named() -> None:
-    chosen = choose_rollback_key(snapshot(ledger(retiring=(retiring(why=Reason.COMPROMISED),))))
-    assert isinstance(chosen, Finding)
-    assert "To roll back to a compromised key, name it by its hash" in chosen.sentence
+    selection = choose_rollback_key(snapshot(ledger(retiring=(retiring(why=Reason.COMPROMISED),))))
+    assert isinstance(selection, Finding)
+    assert "To roll back to a compromised key, name it by its hash" in selection.sentence
 
 
 def test_a_key_of_another_path_is_not_chosen() -> None:
@@ -156,10 +156,10 @@ def test_a_key_whose_delete_was_claimed_is_chosen_so_that_the_rejection_names_it
 
 
 def test_the_key_is_restored_from_its_secret_version_under_a_rollback_claim() -> None:
-    chosen = plan(wanted())
-    assert chosen.reason is Reason.ROLLED_BACK
-    assert chosen.urgent
-    change = the_action(chosen, RollBackKey)
+    result = plan(wanted())
+    assert result.reason is Reason.ROLLED_BACK
+    assert result.urgent
+    change = the_action(result, RollBackKey)
     assert (change.version, change.enable) == (2, False)
     assert (change.claim.kind, change.claim.key) == (ClaimKind.ROLLBACK, B)
     assert (change.claim.reason, change.claim.base_version) == (Reason.ROLLED_BACK, 3)
@@ -167,25 +167,25 @@ def test_the_key_is_restored_from_its_secret_version_under_a_rollback_claim() ->
 
 
 def test_a_disabled_key_is_enabled_under_the_claim() -> None:
-    chosen = plan(wanted(quarantined(), lookups=key_lookups(issued(B, disabled=True))))
-    assert the_action(chosen, RollBackKey).enable
+    result = plan(wanted(quarantined(), lookups=key_lookups(issued(B, disabled=True))))
+    assert the_action(result, RollBackKey).enable
 
 
 def test_a_key_that_rotator_did_not_disable_is_restored_only_if_it_is_named() -> None:
     off = retiring(disabled_at=NOW - HOUR)
-    found = {"lookups": key_lookups(issued(B, disabled=True))}
+    overrides = {"lookups": key_lookups(issued(B, disabled=True))}
     finding = refused(
         plan(
             wanted(
                 off,
-                **found,
+                **overrides,
                 request=OperatorRequest(rollback=RollbackSelection(B, is_auto_selected=True)),
             )
         )
     )
     assert finding.reason is Reason.OLD_KEY_REFUSED
     assert f"`rotator rollback billing {B[:12]}`" in finding.detail
-    assert the_action(plan(wanted(off, **found)), RollBackKey).enable
+    assert the_action(plan(wanted(off, **overrides)), RollBackKey).enable
 
 
 def test_the_key_is_looked_up_before_any_version_is_read() -> None:
@@ -195,16 +195,16 @@ def test_the_key_is_looked_up_before_any_version_is_read() -> None:
 
 def test_the_newest_version_that_holds_the_value_is_taken() -> None:
     secret = observed_secret(9)
-    book = {"served": served(secret_version=9, secret_created_time=secret.created_time)}
+    ledger_changes = {"served": served(secret_version=9, secret_created_time=secret.created_time)}
     versions = {8: A, 7: None, 6: B, 5: B}
-    chosen = plan(wanted(secret=secret, version_digests=versions, book=book))
-    assert the_action(chosen, RollBackKey).version == 6
+    result = plan(wanted(secret=secret, version_digests=versions, book=ledger_changes))
+    assert the_action(result, RollBackKey).version == 6
 
 
 def test_versions_are_read_in_small_batches_up_to_a_limit() -> None:
     secret = observed_secret(500)
-    book = {"served": served(secret_version=500, secret_created_time=secret.created_time)}
-    base = wanted(secret=secret, version_digests={}, book=book)
+    ledger_changes = {"served": served(secret_version=500, secret_created_time=secret.created_time)}
+    base = wanted(secret=secret, version_digests={}, book=ledger_changes)
     read: dict[int, str | None] = {}
     rounds = 0
     while needs := plan(replace(base, version_digests=dict(read))).needs:
@@ -230,8 +230,8 @@ def test_where_the_field_was_emptied_an_older_key_can_fill_it() -> None:
     entry = retiring(why=Reason.WITHDRAWN)
     assert plan(wanted(entry, book={"served": None})).needs == (NeedSecretValue(),)
     emptied = replace(observed_secret(3), value=ABSENT)
-    chosen = plan(wanted(entry, book={"served": None}, secret=emptied))
-    assert isinstance(chosen.action, RollBackKey)
+    result = plan(wanted(entry, book={"served": None}, secret=emptied))
+    assert isinstance(result.action, RollBackKey)
 
 
 @pytest.mark.parametrize("book", [{"hold": HELD}, {"failure": FAILURE}])
@@ -241,8 +241,8 @@ def test_neither_a_hold_nor_a_backoff_blocks_a_rollback(book: dict[str, Any]) ->
 
 def test_a_rollback_precedes_a_due_rotation_and_any_removal() -> None:
     overdue = served(due_from=NOW - 90 * DAY)
-    chosen = plan(wanted(retiring(), retiring(C, why=Reason.RETIRED), book={"served": overdue}))
-    assert isinstance(chosen.action, RollBackKey)
+    result = plan(wanted(retiring(), retiring(C, why=Reason.RETIRED), book={"served": overdue}))
+    assert isinstance(result.action, RollBackKey)
 
 
 def test_nothing_is_left_to_do_if_the_key_is_already_served() -> None:
@@ -251,14 +251,14 @@ def test_nothing_is_left_to_do_if_the_key_is_already_served() -> None:
         request=BACK_TO_B,
         lookups=key_lookups(issued(B)),
     )
-    chosen = plan(there)
-    assert (chosen.reason, chosen.action, chosen.findings) == (Reason.ROLLED_BACK, None, ())
+    result = plan(there)
+    assert (result.reason, result.action, result.findings) == (Reason.ROLLED_BACK, None, ())
 
 
 def test_a_rollback_without_a_selected_key_starts_no_other_action() -> None:
     overdue = served(due_from=NOW - 90 * DAY)
-    chosen = plan(wanted(request=SETTLE, book={"served": overdue}))
-    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.NOT_DUE, None, ())
+    result = plan(wanted(request=SETTLE, book={"served": overdue}))
+    assert (result.reason, result.action, result.needs) == (Reason.NOT_DUE, None, ())
 
 
 def test_an_out_of_band_change_is_handled_first() -> None:
@@ -280,15 +280,15 @@ def test_a_claim_of_another_process_is_waited_for() -> None:
         wanted(),
         observed_ledger=ObservedLedger(7, NOW, ledger(retiring=(retiring(),), claim=claim())),
     )
-    chosen = plan(busy)
-    assert chosen.reason is Reason.CLAIMED
-    assert chosen.wake_at is not None
+    result = plan(busy)
+    assert result.reason is Reason.CLAIMED
+    assert result.wake_at is not None
 
 
 def test_an_expired_claim_is_recovered_first() -> None:
-    chosen = plan(wanted(book={"claim": claim()}))
-    assert chosen.reason is Reason.CLAIM_EXPIRED
-    assert isinstance(chosen.needs[0], NeedSecretValue)
+    result = plan(wanted(book={"claim": claim()}))
+    assert result.reason is Reason.CLAIM_EXPIRED
+    assert isinstance(result.needs[0], NeedSecretValue)
 
 
 def test_a_key_for_which_a_delete_was_ever_claimed_is_rejected() -> None:
@@ -390,45 +390,47 @@ def test_where_no_key_can_be_chosen_the_rejection_says_what_can_be_done() -> Non
 # What it leaves behind.
 
 
-def promoted(book: Ledger) -> Ledger:
+def promoted(stored_ledger: Ledger) -> Ledger:
     """The ledger once B is served again at version 4."""
-    base = wanted(*book.retiring)
-    entry = book.find_retiring_key(B)
+    base = wanted(*stored_ledger.retiring)
+    entry = stored_ledger.find_retiring_key(B)
     assert entry is not None
     again = replace(build_restored_key(base, entry), secret_version=4, published_at=NOW - MINUTE)
-    return PromoteKey(again, Reason.PUT_ASIDE).apply(book)
+    return PromoteKey(again, Reason.PUT_ASIDE).apply(stored_ledger)
 
 
 def test_the_schedule_restarts_and_the_newer_key_gets_a_full_grace_period() -> None:
     pending = claim(ClaimKind.ROLLBACK)
-    book = promoted(ledger(retiring=(quarantined(), retiring(C)), claim=pending))
-    assert book.served is not None
-    assert (book.served.hash, book.served.due_from) == (B, NOW)
-    assert book.served.disable_claimed
-    newer = book.find_retiring_key(A)
+    stored_ledger = promoted(ledger(retiring=(quarantined(), retiring(C)), claim=pending))
+    assert stored_ledger.served is not None
+    assert (stored_ledger.served.hash, stored_ledger.served.due_from) == (B, NOW)
+    assert stored_ledger.served.disable_claimed
+    newer = stored_ledger.find_retiring_key(A)
     assert newer is not None
     assert (newer.why, newer.since, newer.disabled_at) == (
         Reason.PUT_ASIDE,
         NOW - MINUTE,
         None,
     )
-    assert [entry.hash for entry in book.retiring] == [C, A]
-    assert (book.claim, book.put_back, book.hold) == (None, None, None)
+    assert [entry.hash for entry in stored_ledger.retiring] == [C, A]
+    assert (stored_ledger.claim, stored_ledger.put_back, stored_ledger.hold) == (None, None, None)
 
 
 def test_an_interrupted_rollback_restarts_its_keys_retirement() -> None:
     was = quarantined(enabled_by_hand=True, quiet_since=NOW - DAY)
-    book = ledger(retiring=(was,), claim=claim(ClaimKind.ROLLBACK))
-    chosen = plan(snapshot(book, secret=observed_secret(3, A)))
-    assert the_action(chosen, RecoverClaim).fence
-    edit = the_edit(chosen, RestartGrace)
-    entry = replace(edit, failure=FAILURE).apply(book).find_retiring_key(B)
+    stored_ledger = ledger(retiring=(was,), claim=claim(ClaimKind.ROLLBACK))
+    result = plan(snapshot(stored_ledger, secret=observed_secret(3, A)))
+    assert the_action(result, RecoverClaim).fence
+    edit = the_edit(result, RestartGrace)
+    entry = replace(edit, failure=FAILURE).apply(stored_ledger).find_retiring_key(B)
     assert entry is not None
     assert (entry.since, entry.disabled_at) == (NOW, None)
     assert (entry.enabled_by_hand, entry.quiet_since) == (False, None)
     assert entry.disable_claimed
-    assert replace(edit, failure=FAILURE).apply(book).failure == FAILURE
-    assert edit.apply(replace(book, failure=FAILURE)).failure == FAILURE, "none is forgotten"
+    assert replace(edit, failure=FAILURE).apply(stored_ledger).failure == FAILURE
+    assert edit.apply(replace(stored_ledger, failure=FAILURE)).failure == FAILURE, (
+        "none is forgotten"
+    )
 
 
 def test_the_rollback_claim_is_based_on_the_observed_version() -> None:

@@ -69,9 +69,9 @@ def due(**changes: Any) -> Snapshot:
 
 
 def test_a_key_that_reached_its_age_is_rotated_under_a_claim() -> None:
-    chosen = plan(due())
-    assert (chosen.reason, chosen.urgent) == (Reason.EVERY, False)
-    claim = the_action(chosen, RotateKey).claim
+    result = plan(due())
+    assert (result.reason, result.urgent) == (Reason.EVERY, False)
+    claim = the_action(result, RotateKey).claim
     assert (claim.kind, claim.nonce) == (ClaimKind.ROTATE, DRAWN_NONCE)
     assert (claim.base_version, claim.base_created_time) == (3, WRITTEN)
     assert claim.timeout == SETTINGS.claim_timeout
@@ -82,10 +82,10 @@ def test_a_due_key_is_looked_up_by_its_hash_without_a_listing() -> None:
 
 
 def test_a_key_that_is_not_due_costs_nothing_and_says_when_it_will_be() -> None:
-    chosen = plan(snapshot())
-    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.NOT_DUE, None, ())
+    result = plan(snapshot())
+    assert (result.reason, result.action, result.needs) == (Reason.NOT_DUE, None, ())
     # One second later than due, for Vault's whole seconds.
-    assert chosen.wake_at == WRITTEN + 30 * DAY + timedelta(seconds=1)
+    assert result.wake_at == WRITTEN + 30 * DAY + timedelta(seconds=1)
 
 
 def test_a_local_clock_that_leapt_ahead_starts_no_storm() -> None:
@@ -95,10 +95,10 @@ def test_a_local_clock_that_leapt_ahead_starts_no_storm() -> None:
 
 def test_targets_first_seen_overdue_are_spread_over_adopt_over() -> None:
     adopted = ledger(served=served(due_from=NOW - 300 * DAY, claimed_at=None), first_seen=NOW)
-    chosen = plan(snapshot(adopted))
-    assert (chosen.reason, chosen.action) == (Reason.NOT_DUE, None)
-    assert chosen.wake_at is not None
-    assert NOW < chosen.wake_at < NOW + 7 * DAY
+    result = plan(snapshot(adopted))
+    assert (result.reason, result.action) == (Reason.NOT_DUE, None)
+    assert result.wake_at is not None
+    assert NOW < result.wake_at < NOW + 7 * DAY
     later = NOW + 7 * DAY
     observed = snapshot(adopted, vault_now=later, lookups=key_lookups(issued(A)))
     assert plan(observed, later).reason is Reason.ADOPTED
@@ -106,51 +106,51 @@ def test_targets_first_seen_overdue_are_spread_over_adopt_over() -> None:
 
 def test_a_key_that_rotator_rotated_does_not_count_as_adopted_whatever_first_seen_says() -> None:
     # The clock was a day ahead when the target was first seen, or a day behind ever since.
-    made = NOW - 30 * DAY
-    own = served(due_from=made, claimed_at=made)
+    created_at = NOW - 30 * DAY
+    own = served(due_from=created_at, claimed_at=created_at)
     observed = snapshot(ledger(served=own, first_seen=NOW + DAY), lookups=key_lookups(issued(A)))
     assert plan(observed).reason is Reason.EVERY
 
 
 def test_a_key_expires_by_vaults_clock_where_this_machines_is_behind() -> None:
-    book = ledger(served=served(expires_at=NOW + 8 * DAY))
-    observed = snapshot(book, lookups=key_lookups(issued(A)))
+    stored_ledger = ledger(served=served(expires_at=NOW + 8 * DAY))
+    observed = snapshot(stored_ledger, lookups=key_lookups(issued(A)))
     assert plan(observed, NOW - 2 * DAY).reason is Reason.EXPIRING
 
 
 def test_a_local_clock_that_leapt_ahead_makes_no_key_expire() -> None:
-    book = ledger(served=served(expires_at=NOW + 9 * DAY))
-    observed = snapshot(book, lookups=key_lookups(issued(A)))
-    chosen = plan(observed, NOW + 2 * DAY)
-    assert (chosen.reason, chosen.action) == (Reason.NOT_DUE, None)
-    assert chosen.wake_at == NOW + 3 * DAY + timedelta(seconds=1)
+    stored_ledger = ledger(served=served(expires_at=NOW + 9 * DAY))
+    observed = snapshot(stored_ledger, lookups=key_lookups(issued(A)))
+    result = plan(observed, NOW + 2 * DAY)
+    assert (result.reason, result.action) == (Reason.NOT_DUE, None)
+    assert result.wake_at == NOW + 3 * DAY + timedelta(seconds=1)
 
 
 def test_an_expiring_key_overrides_windows_and_blackouts() -> None:
     today = Blackout(NOW.date(), NOW.date())
     closed = policy(blackouts=(today,), windows=(RotationWindow(frozenset({6}), 0, 60),))
     ends = NOW + 8 * DAY - timedelta(seconds=1)
-    book = ledger(served=served(expires_at=ends))
-    observed = snapshot(book, target=target(policy=closed), lookups=key_lookups(issued(A)))
-    chosen = plan(observed)
-    assert chosen.reason is Reason.EXPIRING
-    assert chosen.action
+    stored_ledger = ledger(served=served(expires_at=ends))
+    observed = snapshot(stored_ledger, target=target(policy=closed), lookups=key_lookups(issued(A)))
+    result = plan(observed)
+    assert result.reason is Reason.EXPIRING
+    assert result.action
 
 
 def test_a_key_becomes_due_when_only_grace_period_and_deadline_remain_before_its_expiry() -> None:
-    book = ledger(served=served(expires_at=NOW + 8 * DAY + HOUR))
-    chosen = plan(snapshot(book))
-    assert (chosen.action, chosen.wake_at) == (None, NOW + HOUR + timedelta(seconds=1))
+    stored_ledger = ledger(served=served(expires_at=NOW + 8 * DAY + HOUR))
+    result = plan(snapshot(stored_ledger))
+    assert (result.action, result.wake_at) == (None, NOW + HOUR + timedelta(seconds=1))
 
 
 def test_an_expiry_far_off_changes_nothing() -> None:
-    book = ledger(served=served(expires_at=NOW + 300 * DAY))
-    assert plan(snapshot(book)) == plan(snapshot())
+    stored_ledger = ledger(served=served(expires_at=NOW + 300 * DAY))
+    assert plan(snapshot(stored_ledger)) == plan(snapshot())
 
 
 def test_an_expiry_counts_where_the_schedule_is_later() -> None:
-    book = ledger(served=served(expires_at=NOW + 8 * DAY))
-    observed = snapshot(book, lookups=key_lookups(issued(A)))
+    stored_ledger = ledger(served=served(expires_at=NOW + 8 * DAY))
+    observed = snapshot(stored_ledger, lookups=key_lookups(issued(A)))
     assert plan(observed).reason is Reason.EXPIRING
 
 
@@ -160,8 +160,8 @@ def test_an_expiry_is_the_reason_once_its_time_has_come_however_long_the_key_was
         (8 * DAY - HOUR, Reason.EXPIRING, True),
     ):
         due_now = served(due_from=NOW - 60 * DAY, expires_at=NOW + left)
-        chosen = plan(snapshot(ledger(served=due_now), lookups=key_lookups(issued(A))))
-        assert (chosen.reason, chosen.urgent) == (reason, urgent)
+        result = plan(snapshot(ledger(served=due_now), lookups=key_lookups(issued(A))))
+        assert (result.reason, result.urgent) == (reason, urgent)
 
 
 @pytest.mark.parametrize("gate", ["window", "blackout"])
@@ -171,10 +171,10 @@ def test_windows_and_blackouts_gate_the_start_of_a_rotation(gate: str) -> None:
         if gate == "window"
         else policy(blackouts=(Blackout(NOW.date(), NOW.date()),))
     )
-    chosen = plan(due(target=target(policy=closed)))
-    assert (chosen.action, chosen.needs) == (None, ())
-    assert chosen.wake_at is not None
-    assert chosen.wake_at > NOW
+    result = plan(due(target=target(policy=closed)))
+    assert (result.action, result.needs) == (None, ())
+    assert result.wake_at is not None
+    assert result.wake_at > NOW
 
 
 def test_max_age_overrides_windows_and_not_blackouts() -> None:
@@ -189,9 +189,9 @@ def test_max_age_overrides_windows_and_not_blackouts() -> None:
 def test_a_first_key_is_created_immediately_regardless_of_windows(secret: Any) -> None:
     closed = policy(windows=(RotationWindow(frozenset({6}), 0, 60),))
     observed = snapshot(ledger(served=None), target=target(policy=closed), secret=secret)
-    chosen = plan(observed)
-    assert chosen.reason is Reason.FIRST_KEY
-    assert the_action(chosen, RotateKey).claim.base_version == secret.version
+    result = plan(observed)
+    assert result.reason is Reason.FIRST_KEY
+    assert the_action(result, RotateKey).claim.base_version == secret.version
 
 
 def test_a_removed_target_is_not_rotated() -> None:
@@ -202,9 +202,9 @@ def test_a_removed_target_is_not_rotated() -> None:
 
 
 def test_a_request_rotates_regardless_of_the_schedule() -> None:
-    chosen = plan(snapshot(request=OperatorRequest(), lookups=key_lookups(issued(A))))
-    assert chosen.reason is Reason.REQUESTED
-    assert isinstance(chosen.action, RotateKey)
+    result = plan(snapshot(request=OperatorRequest(), lookups=key_lookups(issued(A))))
+    assert result.reason is Reason.REQUESTED
+    assert isinstance(result.action, RotateKey)
 
 
 @pytest.mark.parametrize("before", [RequestBaseline(), RequestBaseline(B), RequestBaseline(B, NOW)])
@@ -223,9 +223,11 @@ def test_a_request_is_not_fulfilled_by_a_key_that_was_already_served_or_being_cr
 
 
 def test_a_request_replaces_an_adopted_key_that_has_no_claim_time() -> None:
-    book = ledger(served=served(claimed_at=None))
+    stored_ledger = ledger(served=served(claimed_at=None))
     observed = snapshot(
-        book, request=OperatorRequest(baseline=RequestBaseline(B)), lookups=key_lookups(issued(A))
+        stored_ledger,
+        request=OperatorRequest(baseline=RequestBaseline(B)),
+        lookups=key_lookups(issued(A)),
     )
     assert plan(observed).reason is Reason.REQUESTED
 
@@ -235,17 +237,17 @@ def test_an_emergency_ignores_windows_blackouts_and_holds() -> None:
         windows=(RotationWindow(frozenset({6}), 0, 60),),
         blackouts=(Blackout(NOW.date(), NOW.date()),),
     )
-    book = ledger(hold=HELD, failure=FAILURE, retiring=(retiring(B),))
-    demand = OperatorRequest(names_target=False, compromised=True)
+    stored_ledger = ledger(hold=HELD, failure=FAILURE, retiring=(retiring(B),))
+    request = OperatorRequest(names_target=False, compromised=True)
     observed = snapshot(
-        book,
+        stored_ledger,
         target=target(policy=closed),
-        request=demand,
+        request=request,
         lookups=key_lookups(issued(A), issued(B)),
     )
-    chosen = plan(observed)
-    assert (chosen.reason, chosen.urgent) == (Reason.COMPROMISED, True)
-    assert the_action(chosen, RotateKey).claim.reason is Reason.COMPROMISED
+    result = plan(observed)
+    assert (result.reason, result.urgent) == (Reason.COMPROMISED, True)
+    assert the_action(result, RotateKey).claim.reason is Reason.COMPROMISED
 
 
 @pytest.mark.parametrize(
@@ -260,23 +262,26 @@ def test_an_emergency_ignores_windows_blackouts_and_holds() -> None:
 def test_a_first_emergency_attempt_has_a_short_claim_timeout(
     demand: OperatorRequest, failure: Any, timeout: Any
 ) -> None:
-    chosen = plan(snapshot(ledger(failure=failure), request=demand, lookups=key_lookups(issued(A))))
-    assert the_action(chosen, RotateKey).claim.timeout == timeout
+    result = plan(snapshot(ledger(failure=failure), request=demand, lookups=key_lookups(issued(A))))
+    assert the_action(result, RotateKey).claim.timeout == timeout
 
 
 def test_compromised_old_keys_are_disabled_urgently_once_the_new_key_is_served() -> None:
     """The plan that replaces a compromised key disables nothing; the next ones do."""
-    doomed = tuple(
-        retiring(each, why=Reason.COMPROMISED, since=NOW, minted_by_us=each != B) for each in (A, B)
+    compromised_keys = tuple(
+        retiring(key_hash, why=Reason.COMPROMISED, since=NOW, minted_by_us=key_hash != B)
+        for key_hash in (A, B)
     )
-    book = ledger(served=served("f" * 64), retiring=doomed, hold=HELD, failure=FAILURE)
+    stored_ledger = ledger(
+        served=served("f" * 64), retiring=compromised_keys, hold=HELD, failure=FAILURE
+    )
     closed = policy(windows=(RotationWindow(frozenset({6}), 0, 60),))
     observed = snapshot(
-        book, target=target(policy=closed), lookups=key_lookups(issued(A), issued(B))
+        stored_ledger, target=target(policy=closed), lookups=key_lookups(issued(A), issued(B))
     )
-    chosen = plan(observed)
-    assert isinstance(chosen.action, DisableOldKey)
-    assert chosen.urgent
+    result = plan(observed)
+    assert isinstance(result.action, DisableOldKey)
+    assert result.urgent
 
 
 # What keeps a due rotation from starting.
@@ -285,9 +290,9 @@ def test_compromised_old_keys_are_disabled_urgently_once_the_new_key_is_served()
 def test_a_hold_stops_scheduled_rotation_and_max_age_too() -> None:
     held = replace(DUE, hold=HELD)
     aged = target(policy=policy(max_age=30 * DAY))
-    chosen = plan(due(observed_ledger=ObservedLedger(7, NOW, held), target=aged))
-    assert (chosen.reason, chosen.action) == (Reason.HELD, None)
-    assert chosen.findings == (
+    result = plan(due(observed_ledger=ObservedLedger(7, NOW, held), target=aged))
+    assert (result.reason, result.action) == (Reason.HELD, None)
+    assert result.findings == (
         Finding(Reason.HELD, "By ops: audit week (run `rotator release billing` to end the hold)."),
     )
 
@@ -305,9 +310,9 @@ def test_only_a_rotate_that_names_it_passes_a_hold(named: bool, passes: bool) ->
 def test_a_failure_with_nothing_left_to_retry_is_cleared_when_its_backoff_ends() -> None:
     failed = replace(ledger(), failure=replace(FAILURE, next_try=NOW))
     observed = snapshot(failed)
-    chosen = plan(observed)
-    assert chosen.reason is Reason.FAILURE_OVER
-    assert after(observed, chosen).failure is None
+    result = plan(observed)
+    assert result.reason is Reason.FAILURE_OVER
+    assert after(observed, result).failure is None
     waiting = replace(ledger(), failure=FAILURE)
     assert plan(snapshot(waiting)).action is None
     assert plan(snapshot(failed, may_read_values=False)).action is None
@@ -315,12 +320,12 @@ def test_a_failure_with_nothing_left_to_retry_is_cleared_when_its_backoff_ends()
 
 def test_a_failure_backs_off_and_says_when_it_is_tried_again() -> None:
     failed = replace(DUE, failure=FAILURE)
-    chosen = plan(due(observed_ledger=ObservedLedger(7, NOW, failed)))
-    assert (chosen.reason, chosen.action) == (Reason.BACKING_OFF, None)
-    assert chosen.wake_at == FAILURE.next_try
-    assert chosen.findings == (Finding(Reason.BACKING_OFF, "no answer"),)
-    asked = due(observed_ledger=ObservedLedger(7, NOW, failed), request=OperatorRequest())
-    assert plan(asked).action
+    result = plan(due(observed_ledger=ObservedLedger(7, NOW, failed)))
+    assert (result.reason, result.action) == (Reason.BACKING_OFF, None)
+    assert result.wake_at == FAILURE.next_try
+    assert result.findings == (Finding(Reason.BACKING_OFF, "no answer"),)
+    observed = due(observed_ledger=ObservedLedger(7, NOW, failed), request=OperatorRequest())
+    assert plan(observed).action
     assert plan(
         due(observed_ledger=ObservedLedger(7, NOW, failed), vault_now=FAILURE.next_try),
         FAILURE.next_try,
@@ -331,39 +336,39 @@ def test_a_failure_stays_while_something_else_keeps_it_from_being_tried_again() 
     """And that stop, unlike a back-off, ends at no time of its own."""
     overdue = served(due_from=NOW - 40 * DAY)
     for failure in (FAILURE, replace(FAILURE, next_try=NOW - HOUR)):
-        chosen = plan(snapshot(ledger(served=overdue, failure=failure, hold=HELD)))
-        assert (chosen.reason, chosen.action, chosen.wake_at) == (Reason.HELD, None, None)
+        result = plan(snapshot(ledger(served=overdue, failure=failure, hold=HELD)))
+        assert (result.reason, result.action, result.wake_at) == (Reason.HELD, None, None)
 
 
 @pytest.mark.parametrize("demand", [None, OperatorRequest(names_target=False)], ids=["due", "all"])
 def test_two_targets_that_serve_the_same_key_are_reported_and_not_rotated(demand: Any) -> None:
-    chosen = plan(due(served_by_peers={A: frozenset({"payroll"})}, request=demand))
-    assert (chosen.reason, chosen.action) == (Reason.SERVED_TWICE, None)
-    assert chosen.findings[0].reason is Reason.SERVED_TWICE
-    assert "payroll" in chosen.findings[0].sentence
+    result = plan(due(served_by_peers={A: frozenset({"payroll"})}, request=demand))
+    assert (result.reason, result.action) == (Reason.SERVED_TWICE, None)
+    assert result.findings[0].reason is Reason.SERVED_TWICE
+    assert "payroll" in result.findings[0].sentence
 
 
 def test_a_shared_key_is_replaced_before_it_expires() -> None:
     ends = served(expires_at=NOW + HOUR, minted_at=NOW - 30 * DAY)
-    chosen = plan(snapshot(ledger(served=ends), served_by_peers={A: frozenset({"payroll"})}))
-    assert (chosen.reason, chosen.needs) == (Reason.EXPIRING, (NeedKeyLookup(A),))
+    result = plan(snapshot(ledger(served=ends), served_by_peers={A: frozenset({"payroll"})}))
+    assert (result.reason, result.needs) == (Reason.EXPIRING, (NeedKeyLookup(A),))
 
 
 def test_a_named_rotation_gives_a_target_with_a_shared_key_its_own_key() -> None:
-    chosen = plan(due(served_by_peers={A: frozenset({"payroll"})}, request=OperatorRequest()))
-    assert isinstance(chosen.action, RotateKey)
+    result = plan(due(served_by_peers={A: frozenset({"payroll"})}, request=OperatorRequest()))
+    assert isinstance(result.action, RotateKey)
 
 
 def test_a_compromised_key_is_replaced_though_another_target_serves_it_too() -> None:
-    chosen = plan(
+    result = plan(
         due(served_by_peers={A: frozenset({"payroll"})}, request=OperatorRequest(compromised=True))
     )
-    assert isinstance(chosen.action, RotateKey)
+    assert isinstance(result.action, RotateKey)
 
 
 def test_two_targets_that_serve_the_same_key_are_reported_before_they_are_due() -> None:
-    chosen = plan(snapshot(served_by_peers={A: frozenset({"payroll"})}))
-    assert [each.reason for each in chosen.findings] == [Reason.SERVED_TWICE]
+    result = plan(snapshot(served_by_peers={A: frozenset({"payroll"})}))
+    assert [finding.reason for finding in result.findings] == [Reason.SERVED_TWICE]
 
 
 def test_a_blocked_target_goes_on_rotating() -> None:
@@ -379,8 +384,8 @@ def test_several_predecessors_do_not_keep_the_next_rotation_from_starting() -> N
 
 
 def test_foreign_findings_are_shown_while_nothing_is_due() -> None:
-    book = ledger(served=None, foreign=FOREIGN)
-    (finding,) = plan(snapshot(book)).findings
+    stored_ledger = ledger(served=None, foreign=FOREIGN)
+    (finding,) = plan(snapshot(stored_ledger)).findings
     assert (finding.reason, finding.attention) == (Reason.FOREIGN_VALUE, True)
     assert str(PATH) in finding.sentence
 
@@ -390,8 +395,8 @@ def test_foreign_findings_are_shown_while_nothing_is_due() -> None:
 
 def asked(settings: KeySettings, old: Any, **changes: Any) -> NewKeySpec | None:
     """The order for a replacement of A, which was looked at."""
-    book = ledger(served=served(**changes))
-    return build_new_key_spec(snapshot(book, target=target(key=settings)), old)
+    stored_ledger = ledger(served=served(**changes))
+    return build_new_key_spec(snapshot(stored_ledger, target=target(key=settings)), old)
 
 
 def order(settings: KeySettings, old: Any, **changes: Any) -> NewKeySpec:
@@ -515,14 +520,14 @@ def test_a_first_key_takes_what_the_configuration_says_alone() -> None:
 
 
 def test_no_key_is_created_if_the_limit_is_unknown_and_that_is_reported() -> None:
-    chosen = plan(due(lookups=key_lookups(issued(A, limits_known=False))))
-    assert (chosen.reason, chosen.action) == (Reason.LIMIT_UNKNOWN, None)
-    assert chosen.findings == (Finding(Reason.LIMIT_UNKNOWN),)
+    result = plan(due(lookups=key_lookups(issued(A, limits_known=False))))
+    assert (result.reason, result.action) == (Reason.LIMIT_UNKNOWN, None)
+    assert result.findings == (Finding(Reason.LIMIT_UNKNOWN),)
 
 
 def test_the_claim_names_the_workspace_in_which_the_key_will_be_found() -> None:
-    chosen = plan(due(lookups=key_lookups(issued(A, workspace_id="work-1"))))
-    change = the_action(chosen, RotateKey)
+    result = plan(due(lookups=key_lookups(issued(A, workspace_id="work-1"))))
+    change = the_action(result, RotateKey)
     assert (change.claim.workspace, change.new_key.workspace_id) == ("work-1", "work-1")
 
 
@@ -550,7 +555,7 @@ ORDER = NewKeySpec(
 
 def answer(**changes: Any) -> IssuedKey:
     """What OpenRouter says of a key that was made as ordered, but for the changes."""
-    made = issued(
+    new_key = issued(
         A,
         limit=ORDER.limit,
         limit_reset="daily",
@@ -559,7 +564,7 @@ def answer(**changes: Any) -> IssuedKey:
         workspace_id="work-1",
         creator_user_id="user-1",
     )
-    return replace(made, **changes)
+    return replace(new_key, **changes)
 
 
 @pytest.mark.parametrize(

@@ -48,15 +48,15 @@ def test_a_version_changes_with_its_number_its_creation_time_or_its_value() -> N
 
 
 def test_a_foreign_values_version_changes_with_its_number() -> None:
-    book = ledger(served=None, foreign=FOREIGN)
-    assert not snapshot(book).has_version_changed()
-    assert snapshot(book, secret=observed_secret(4)).has_version_changed()
+    stored_ledger = ledger(served=None, foreign=FOREIGN)
+    assert not snapshot(stored_ledger).has_version_changed()
+    assert snapshot(stored_ledger, secret=observed_secret(4)).has_version_changed()
 
 
 def test_any_live_version_is_a_change_if_the_ledger_records_none() -> None:
-    book = ledger(served=None)
-    assert snapshot(book).has_version_changed()
-    assert not snapshot(book, secret=DELETED).has_version_changed()
+    stored_ledger = ledger(served=None)
+    assert snapshot(stored_ledger).has_version_changed()
+    assert not snapshot(stored_ledger, secret=DELETED).has_version_changed()
 
 
 def test_waits_begin_by_the_later_clock_and_end_by_the_earlier() -> None:
@@ -85,13 +85,13 @@ def test_a_marker_counts_for_this_installation_and_target_only() -> None:
 def test_a_target_is_in_each_workspace_that_its_configuration_or_ledger_names() -> None:
     billing = target(key=KeySettings(workspace_id="configured"))
     assert without_ledger(target=billing).list_workspaces() == {"configured"}
-    book = ledger(
+    stored_ledger = ledger(
         served=served(workspace="served"),
         retiring=(retiring(workspace="old"), retiring(workspace=None)),
         claim=claim(workspace="claimed"),
     )
     named = {"configured", "served", "old", "claimed"}
-    assert snapshot(book, target=billing).list_workspaces() == named
+    assert snapshot(stored_ledger, target=billing).list_workspaces() == named
     assert snapshot(ledger(served=None)).list_workspaces() == frozenset()
 
 
@@ -100,14 +100,14 @@ def test_a_target_is_in_each_workspace_that_its_configuration_or_ledger_names() 
 
 def claimed(written: datetime, kind: ClaimKind = ClaimKind.ROTATE, **changes: Any) -> Snapshot:
     """A target with a claim, whose ledger was written at some time."""
-    book = ledger(claim=claim(kind, **changes))
-    return snapshot(observed_ledger=ObservedLedger(7, written, book))
+    stored_ledger = ledger(claim=claim(kind, **changes))
+    return snapshot(observed_ledger=ObservedLedger(7, written, stored_ledger))
 
 
 def test_a_claim_expires_by_its_own_timeout_and_not_the_configured_one() -> None:
-    patient = claimed(NOW - 5 * MINUTE, timeout=HOUR)
-    assert patient.observed_ledger.claim_expires_at() == NOW + 55 * MINUTE
-    assert not patient.is_claim_recoverable()
+    long_claim = claimed(NOW - 5 * MINUTE, timeout=HOUR)
+    assert long_claim.observed_ledger.claim_expires_at() == NOW + 55 * MINUTE
+    assert not long_claim.is_claim_recoverable()
     assert claimed(NOW - 5 * MINUTE).is_claim_recoverable()
     assert not claimed(NOW - 5 * MINUTE + SECOND).is_claim_recoverable()
 
@@ -122,8 +122,8 @@ def test_an_edit_by_another_process_does_not_extend_a_claim() -> None:
 @pytest.mark.parametrize("kind", ClaimKind)
 def test_an_emergency_preempts_every_claim_except_a_rollback(kind: ClaimKind) -> None:
     young = claimed(NOW, kind)
-    for demand in (OperatorRequest(), OperatorRequest(compromised=True)):
-        assert not replace(young, request=demand).is_claim_recoverable()
+    for request in (OperatorRequest(), OperatorRequest(compromised=True)):
+        assert not replace(young, request=request).is_claim_recoverable()
     emergency = replace(young, request=OperatorRequest(compromised=True, preempts_claim=True))
     assert emergency.is_claim_recoverable() is (kind is not ClaimKind.ROLLBACK)
     assert (plan(emergency).reason is Reason.CLAIMED) is (kind is ClaimKind.ROLLBACK)

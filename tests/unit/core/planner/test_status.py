@@ -46,18 +46,18 @@ SECOND = timedelta(seconds=1)
 SUSPENDED = Deactivation(Reason.SUSPENDED, NOW)
 
 
-def shown(seen: Snapshot) -> TargetStatus:
+def shown(observed: Snapshot) -> TargetStatus:
     """The view that a command has now."""
-    return build_target_status(seen, plan(seen))
+    return build_target_status(observed, plan(observed))
 
 
 def test_an_idle_target_is_ok_and_shows_its_next_rotation() -> None:
-    seen = shown(snapshot())
-    assert (seen.state, seen.served is not None) == (TargetState.OK, True)
-    assert seen.due_why is Reason.EVERY
-    assert seen.next_due is not None
-    assert seen.next_due > NOW
-    assert seen.consumer_impact == "The served key keeps working."
+    status = shown(snapshot())
+    assert (status.state, status.served is not None) == (TargetState.OK, True)
+    assert status.due_why is Reason.EVERY
+    assert status.next_due is not None
+    assert status.next_due > NOW
+    assert status.consumer_impact == "The served key keeps working."
 
 
 @pytest.mark.parametrize(
@@ -88,9 +88,9 @@ def test_the_state_is_the_most_severe_one_that_applies(seen: Snapshot, state: Ta
 @given(snapshots())
 def test_a_state_that_needs_attention_has_a_matching_finding(seen: Snapshot) -> None:
     """Else a command ends with 3, and no message, metric or check says why."""
-    found = shown(seen)
-    if found.state in ATTENTION_STATES:
-        assert found.state in {each.state for each in found.findings}
+    status = shown(seen)
+    if status.state in ATTENTION_STATES:
+        assert status.state in {finding.state for finding in status.findings}
 
 
 def test_a_key_is_overdue_once_it_is_older_than_the_policy_allows_and_not_before() -> None:
@@ -110,9 +110,9 @@ def test_a_key_that_is_still_used_after_the_deadline_blocks_where_it_is_not_to_b
 ):
     strict = RetirementPolicy.from_policy(policy(then=DeadlineAction.KEEP))
     old = retiring(since=NOW - 20 * DAY, looked_at=NOW, last_used_at=NOW)
-    seen = shown(snapshot(ledger(retiring=(old,), policy=strict)))
-    assert seen.state is TargetState.BLOCKED
-    (entry,) = seen.retiring
+    status = shown(snapshot(ledger(retiring=(old,), policy=strict)))
+    assert status.state is TargetState.BLOCKED
+    (entry,) = status.retiring
     assert (entry.progress.stage, entry.progress.why) == (RetirementStage.BLOCKED, Reason.BLOCKED)
 
 
@@ -127,18 +127,20 @@ def test_an_old_key_is_shown_with_its_stage_and_its_times() -> None:
 def test_all_that_is_remembered_of_a_target_is_shown() -> None:
     ends = NOW + 300 * DAY
     old = quarantined(minted_at=NOW - 60 * DAY, since=NOW - 5 * DAY)
-    book = ledger(
+    stored_ledger = ledger(
         served=served(expires_at=ends, minted_by_us=False, minted_at=NOW - 30 * DAY),
         retiring=(old,),
         hold=HELD,
         claim=claim(),
         failure=FAILURE,
     )
-    seen = snapshot(book, target=target(policy=policy(max_age=90 * DAY)), vault_now=NOW - HOUR)
-    assert shown(seen) == TargetStatus(
-        target=seen.target,
+    observed = snapshot(
+        stored_ledger, target=target(policy=policy(max_age=90 * DAY)), vault_now=NOW - HOUR
+    )
+    assert shown(observed) == TargetStatus(
+        target=observed.target,
         state=TargetState.FAILING,
-        ledger=book,
+        ledger=stored_ledger,
         next_due=NOW + 10 * DAY + HOUR,  # by the clock that is behind
         due_why=Reason.EVERY,
         max_age_at=WRITTEN + 90 * DAY,
@@ -160,15 +162,15 @@ def test_all_that_is_remembered_of_a_target_is_shown() -> None:
         limit=None,
         consumer_impact=f"The served key keeps working until {format_timestamp(ends)}, when it expires.",
         failure=FAILURE,
-        findings=plan(seen).findings,
+        findings=plan(observed).findings,
         observed_at=NOW,
     )
 
 
 def test_a_change_in_progress_is_shown_with_its_end() -> None:
-    seen = shown(snapshot(ledger(claim=claim()), vault_now=NOW - HOUR))
-    assert seen.state is TargetState.CHANGING
-    assert seen.claim_expires_at == NOW - HOUR + SETTINGS.claim_timeout
+    status = shown(snapshot(ledger(claim=claim()), vault_now=NOW - HOUR))
+    assert status.state is TargetState.CHANGING
+    assert status.claim_expires_at == NOW - HOUR + SETTINGS.claim_timeout
 
 
 @pytest.mark.parametrize(
@@ -228,7 +230,7 @@ def test_the_impact_on_applications_is_stated_in_one_sentence(seen: Snapshot, sa
 def test_an_overdue_finding_mentions_the_policys_windows() -> None:
     old = ledger(served=served(due_from=NOW - 90 * DAY))
     night = policy(windows=(RotationWindow(frozenset(range(7)), 120, 240),))
-    (found,) = check_overdue(snapshot(old, target=target(policy=night)))
-    assert "within the policy's `windows` (UTC)" in found.sentence
-    (found,) = check_overdue(snapshot(old))
-    assert "windows" not in found.sentence
+    (finding,) = check_overdue(snapshot(old, target=target(policy=night)))
+    assert "within the policy's `windows` (UTC)" in finding.sentence
+    (finding,) = check_overdue(snapshot(old))
+    assert "windows" not in finding.sentence

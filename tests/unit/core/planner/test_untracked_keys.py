@@ -43,20 +43,20 @@ FOUND = listing(issued(A), STRANGE)
 NOTED = ledger(unexplained=(C,))
 
 
-def observed(book: Ledger | None = None, **changes: object) -> Snapshot:
-    base = snapshot(book, secret=observed_secret(3, A), listing=FOUND)
+def observed(stored_ledger: Ledger | None = None, **changes: object) -> Snapshot:
+    base = snapshot(stored_ledger, secret=observed_secret(3, A), listing=FOUND)
     return replace(base, **changes)  # type: ignore[arg-type]
 
 
 def test_an_untracked_key_is_recorded_and_reported_but_not_changed() -> None:
-    chosen = plan(observed())
-    assert the_edit(chosen, SetFields).values == {"unexplained": (C,)}
-    book = after(observed(), chosen)
-    again = plan(observed(book))
+    result = plan(observed())
+    assert the_edit(result, SetFields).values == {"unexplained": (C,)}
+    stored_ledger = after(observed(), result)
+    again = plan(observed(stored_ledger))
     assert again.action is None
-    (found,) = again.findings
-    assert (found.reason, found.key, found.attention) == (Reason.UNEXPLAINED_KEY, C, True)
-    assert "`rotator adopt --all`" in found.detail
+    (finding,) = again.findings
+    assert (finding.reason, finding.key, finding.attention) == (Reason.UNEXPLAINED_KEY, C, True)
+    assert "`rotator adopt --all`" in finding.detail
 
 
 @pytest.mark.parametrize(
@@ -72,9 +72,9 @@ def test_an_untracked_key_is_recorded_and_reported_but_not_changed() -> None:
 def test_a_key_that_the_ledger_explains_is_not_reported_as_unexplained(
     changes: dict[str, object],
 ) -> None:
-    book = replace(ledger(), **changes)  # type: ignore[arg-type]
-    chosen = plan(observed(book))
-    assert chosen.reason in (Reason.ORPHANED, Reason.NEVER_SERVED)
+    stored_ledger = replace(ledger(), **changes)  # type: ignore[arg-type]
+    result = plan(observed(stored_ledger))
+    assert result.reason in (Reason.ORPHANED, Reason.NEVER_SERVED)
 
 
 @pytest.mark.parametrize("changes", [{"disabled": True}, {"expires_at": NOW - HOUR}])
@@ -99,10 +99,10 @@ def test_adopting_all_keys_needs_no_fresh_listing_per_target() -> None:
 def test_only_force_retired_old_keys_are_removed_while_a_key_is_unexplained() -> None:
     off = key_lookups(issued(B, disabled=True))
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 9 * DAY)
-    for entry, asked in ((retiring(), key_lookups(issued(B))), (over, off)):
-        assert plan(snapshot(ledger(retiring=(entry,)), lookups=asked)).action is not None
-        book = replace(NOTED, retiring=(entry,))
-        assert plan(snapshot(book, lookups=asked)).action is None
+    for entry, lookups in ((retiring(), key_lookups(issued(B))), (over, off)):
+        assert plan(snapshot(ledger(retiring=(entry,)), lookups=lookups)).action is not None
+        stored_ledger = replace(NOTED, retiring=(entry,))
+        assert plan(snapshot(stored_ledger, lookups=lookups)).action is None
     retired = replace(NOTED, retiring=(retiring(why=Reason.RETIRED),))
     assert isinstance(plan(snapshot(retired, lookups=key_lookups(issued(B)))).action, DisableOldKey)
 
@@ -112,31 +112,35 @@ def test_old_keys_also_stay_if_the_targets_access_has_ended() -> None:
     off = key_lookups(issued(A, disabled=True), issued(B, disabled=True))
     ended = target(access=AccessState.ENDED)
     paused = Deactivation(Reason.ENDED, NOW - HOUR)
-    book = replace(NOTED, served=served(disable_claimed=True), retiring=(over,), paused=paused)
-    chosen = plan(snapshot(book, lookups=off, target=ended))
-    assert chosen.action is None
-    assert Reason.UNEXPLAINED_KEY in [each.reason for each in chosen.findings]
+    stored_ledger = replace(
+        NOTED, served=served(disable_claimed=True), retiring=(over,), paused=paused
+    )
+    result = plan(snapshot(stored_ledger, lookups=off, target=ended))
+    assert result.action is None
+    assert Reason.UNEXPLAINED_KEY in [finding.reason for finding in result.findings]
 
 
 def test_an_adopted_untracked_key_becomes_an_old_key_with_a_full_grace_period() -> None:
     ours = replace(IDENTITY, adopted_until=NOW)
-    chosen = plan(observed(NOTED, identity=ours))
-    assert isinstance(chosen.action, FenceSecret)
-    (entry,) = the_edit(chosen, AddRetiringKeys).keys
+    result = plan(observed(NOTED, identity=ours))
+    assert isinstance(result.action, FenceSecret)
+    (entry,) = the_edit(result, AddRetiringKeys).keys
     assert (entry.hash, entry.why, entry.since) == (C, Reason.ORPHANED, NOW)
-    book = replace(after(observed(), chosen), unexplained=(C,))
-    assert the_edit(plan(observed(book, identity=ours)), SetFields).values == {"unexplained": ()}
+    stored_ledger = replace(after(observed(), result), unexplained=(C,))
+    assert the_edit(plan(observed(stored_ledger, identity=ours)), SetFields).values == {
+        "unexplained": ()
+    }
 
 
 def test_untracked_keys_from_before_a_copy_diverged_are_treated_as_orphans() -> None:
     for left_at, reason in ((NOW, Reason.ORPHANED), (NOW - 2 * DAY, Reason.UNEXPLAINED_KEY)):
-        chosen = plan(observed(listing=replace(FOUND, copy_diverged_at=left_at)))
-        assert chosen.reason is reason
+        result = plan(observed(listing=replace(FOUND, copy_diverged_at=left_at)))
+        assert result.reason is reason
 
 
 def test_status_and_plan_report_it_before_a_daemon_has_seen_it() -> None:
-    (found,) = plan(observed(secret=observed_secret(), may_read_values=False)).findings
-    assert (found.reason, found.key) == (Reason.UNEXPLAINED_KEY, C)
+    (finding,) = plan(observed(secret=observed_secret(), may_read_values=False)).findings
+    assert (finding.reason, finding.key) == (Reason.UNEXPLAINED_KEY, C)
 
 
 def test_status_and_plan_do_not_report_a_key_that_a_daemon_is_creating() -> None:

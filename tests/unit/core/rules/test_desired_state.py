@@ -39,10 +39,11 @@ OFF = snapshot(
 )
 
 
-def heard(told: Snapshot, key: ServedKey | RetiringKey) -> Snapshot:
+def heard(observed: Snapshot, key: ServedKey | RetiringKey) -> Snapshot:
     """Return what is seen once the ledger of another target says something of a key."""
     return replace(
-        told, peer_entries={key.hash: (PeerEntry(target(name="search"), key, told.ledger.policy),)}
+        observed,
+        peer_entries={key.hash: (PeerEntry(target(name="search"), key, observed.ledger.policy),)},
     )
 
 
@@ -71,7 +72,7 @@ def heard(told: Snapshot, key: ServedKey | RetiringKey) -> Snapshot:
     ],
 )
 def test_a_key_is_compromised_if_any_source_says_so(told: Snapshot, leaked: set[str]) -> None:
-    assert {each for each in (A, B) if is_compromised(told, each)} == leaked
+    assert {key_hash for key_hash in (A, B) if is_compromised(told, key_hash)} == leaked
 
 
 def test_the_stored_table_of_desired_states_is_current() -> None:
@@ -83,8 +84,8 @@ def test_the_stored_table_of_desired_states_is_current() -> None:
 
 def test_after_an_emergency_the_new_key_has_not_leaked() -> None:
     new = served(C, claimed_at=NOW)
-    demand = OperatorRequest(compromised=True, baseline=RequestBaseline(A))
-    assert not is_compromised(snapshot(ledger(served=new), request=demand), C)
+    request = OperatorRequest(compromised=True, baseline=RequestBaseline(A))
+    assert not is_compromised(snapshot(ledger(served=new), request=request), C)
 
 
 def test_rotator_enables_a_key_that_it_disabled_unless_it_leaked_or_is_suspended() -> None:

@@ -117,8 +117,8 @@ def test_max_age_does_not_override_a_blackout() -> None:
     policy = RotationPolicy(
         every=33 * DAY, max_age=34 * DAY, windows=(OFFICE,), blackouts=(blackout,)
     )
-    found = due(policy)
-    assert found == RotationDue(at("2026-07-11T00:00+00:00"), Reason.MAX_AGE)
+    due_time = due(policy)
+    assert due_time == RotationDue(at("2026-07-11T00:00+00:00"), Reason.MAX_AGE)
 
 
 def test_max_age_reached_before_a_blackout_waits_for_its_end() -> None:
@@ -141,16 +141,16 @@ def test_an_old_key_is_disabled_by_the_same_windows_and_blackouts() -> None:
 
 
 def test_a_target_first_seen_overdue_is_staggered_over_the_adoption_period() -> None:
-    seen = MADE + 100 * DAY
-    found = due(RotationPolicy(), seen, first_seen=seen)
-    assert found.reason is Reason.ADOPTED
-    assert found.at == seen + compute_stable_jitter("billing-api", WEEK)
-    assert seen < found.at < seen + WEEK
+    first_seen = MADE + 100 * DAY
+    due_time = due(RotationPolicy(), first_seen, first_seen=first_seen)
+    assert due_time.reason is Reason.ADOPTED
+    assert due_time.at == first_seen + compute_stable_jitter("billing-api", WEEK)
+    assert first_seen < due_time.at < first_seen + WEEK
 
 
 def test_a_target_first_seen_in_time_is_due_by_its_schedule() -> None:
-    seen = MADE + 29 * DAY
-    assert due(RotationPolicy(), seen, first_seen=seen).at == MADE + 30 * DAY
+    first_seen = MADE + 29 * DAY
+    assert due(RotationPolicy(), first_seen, first_seen=first_seen).at == MADE + 30 * DAY
     just = MADE + 30 * DAY - timedelta(microseconds=1)
     assert due(RotationPolicy(), just, first_seen=just).reason is Reason.EVERY
     late = MADE + 30 * DAY
@@ -158,9 +158,9 @@ def test_a_target_first_seen_in_time_is_due_by_its_schedule() -> None:
 
 
 def test_the_adoption_ends_with_the_first_key_of_our_own() -> None:
-    seen = MADE - DAY
-    found = due(RotationPolicy(), MADE, first_seen=seen, due_from=MADE)
-    assert found.reason is Reason.EVERY
+    first_seen = MADE - DAY
+    due_time = due(RotationPolicy(), MADE, first_seen=first_seen, due_from=MADE)
+    assert due_time.reason is Reason.EVERY
 
 
 @pytest.mark.parametrize(
@@ -172,24 +172,24 @@ def test_the_adoption_ends_with_the_first_key_of_our_own() -> None:
     ],
 )
 def test_adoption_spreads_cron_and_even_max_age(policy: RotationPolicy) -> None:
-    seen = MADE + 100 * DAY
-    dues = [due(policy, seen, name=f"t{n}", first_seen=seen) for n in range(200)]
-    assert {each.reason for each in dues} == {Reason.ADOPTED}
+    first_seen = MADE + 100 * DAY
+    dues = [due(policy, first_seen, name=f"t{n}", first_seen=first_seen) for n in range(200)]
+    assert {due_time.reason for due_time in dues} == {Reason.ADOPTED}
     for day in range(7):
-        ends = [seen + day * DAY, seen + (day + 1) * DAY]
-        assert 10 < sum(ends[0] <= each.at < ends[1] for each in dues) < 50
+        ends = [first_seen + day * DAY, first_seen + (day + 1) * DAY]
+        assert 10 < sum(ends[0] <= due_time.at < ends[1] for due_time in dues) < 50
 
 
 def test_an_adopted_target_waits_for_a_window_although_it_is_past_max_age() -> None:
     policy = RotationPolicy(max_age=45 * DAY, windows=(RotationWindow(frozenset({5}), 0, 60),))
-    seen = MADE + 100 * DAY
-    found = due(policy, seen, first_seen=seen)
-    assert found.reason is Reason.ADOPTED
-    assert is_window_open(policy, found.at)
+    first_seen = MADE + 100 * DAY
+    due_time = due(policy, first_seen, first_seen=first_seen)
+    assert due_time.reason is Reason.ADOPTED
+    assert is_window_open(policy, due_time.at)
     # Only when that window was missed does the greatest age pass over windows again.
-    late = found.at + 2 * HOUR
-    assert due(policy, late, first_seen=seen).reason is Reason.MAX_AGE
-    assert due(policy, late, first_seen=seen).at <= late
+    late = due_time.at + 2 * HOUR
+    assert due(policy, late, first_seen=first_seen).reason is Reason.MAX_AGE
+    assert due(policy, late, first_seen=first_seen).at <= late
 
 
 # --- cron -------------------------------------------------------------------------------------
@@ -236,11 +236,11 @@ def test_cron_on_the_days_on_which_the_clock_changes(
     zone: ZoneInfo, expression: str, day: str, expected: list[str]
 ) -> None:
     policy = cron(expression, zone)
-    found = []
+    due_times = []
     moment = at(f"{day}T00:00+00:00") - timedelta(microseconds=1)
     while (moment := find_next_cron_time(policy, moment)) < at(f"{day}T00:00+00:00") + DAY:
-        found.append(moment.strftime("%H:%M"))
-    assert found == expected
+        due_times.append(moment.strftime("%H:%M"))
+    assert due_times == expected
 
 
 def test_a_search_that_begins_in_the_repeated_hour_never_goes_back() -> None:
@@ -251,9 +251,11 @@ def test_a_search_that_begins_in_the_repeated_hour_never_goes_back() -> None:
 
 def test_jitter_is_added_to_a_cron_time() -> None:
     policy = cron("0 3 1 * *", jitter=6 * HOUR)
-    found = due(policy)
-    assert found.reason is Reason.CRON
-    assert found.at == at("2026-07-01T01:00+00:00") + compute_stable_jitter("billing-api", 6 * HOUR)
+    due_time = due(policy)
+    assert due_time.reason is Reason.CRON
+    assert due_time.at == at("2026-07-01T01:00+00:00") + compute_stable_jitter(
+        "billing-api", 6 * HOUR
+    )
 
 
 def test_a_cron_time_is_skipped_while_the_served_key_is_young() -> None:
@@ -395,22 +397,22 @@ def test_a_due_time_is_within_a_window_and_is_due_when_it_arrives(
     policy: RotationPolicy, now: datetime, age: int, seen: int
 ) -> None:
     due_from, first_seen = now - age * DAY, now - seen * DAY
-    found = due(policy, now, due_from=due_from, first_seen=first_seen)
-    gates = replace(policy, windows=()) if found.reason is Reason.MAX_AGE else policy
-    assert is_window_open(gates, found.at)
-    if found.at <= now:
+    due_time = due(policy, now, due_from=due_from, first_seen=first_seen)
+    gates = replace(policy, windows=()) if due_time.reason is Reason.MAX_AGE else policy
+    assert is_window_open(gates, due_time.at)
+    if due_time.at <= now:
         assert is_window_open(gates, now)
     else:
-        later = due(policy, found.at, due_from=due_from, first_seen=first_seen)
-        assert later.at <= found.at, "what was announced is due when its time comes"
+        later = due(policy, due_time.at, due_from=due_from, first_seen=first_seen)
+        assert later.at <= due_time.at, "what was announced is due when its time comes"
 
 
 @given(POLICIES, NOW)
 def test_a_key_of_our_own_is_replaced_within_the_longest_gap(
     policy: RotationPolicy, made: datetime
 ) -> None:
-    found = due(policy, made, due_from=made, first_seen=made - DAY)
-    assert made < found.at <= made + compute_max_rotation_interval(policy)
+    due_time = due(policy, made, due_from=made, first_seen=made - DAY)
+    assert made < due_time.at <= made + compute_max_rotation_interval(policy)
 
 
 def test_the_sample_of_a_cron_expression_is_ascending() -> None:

@@ -195,8 +195,8 @@ def test_windows_that_no_day_has_are_an_error(days: frozenset[int]) -> None:
 def test_a_wall_time_maps_to_the_first_instant_that_reaches_it(
     zone: ZoneInfo, day: date, minutes: int, expected: str
 ) -> None:
-    found = wall_time_to_utc(zone, day, minutes)
-    assert (found, found.tzinfo) == (datetime.fromisoformat(expected), UTC)
+    instant = wall_time_to_utc(zone, day, minutes)
+    assert (instant, instant.tzinfo) == (datetime.fromisoformat(expected), UTC)
 
 
 @pytest.mark.usefixtures("_machine_in")
@@ -255,8 +255,8 @@ def test_a_weekly_window_in_the_missing_hour_opens_a_week_later() -> None:
 @pytest.mark.parametrize("zone", [ZoneInfo("Pacific/Honolulu"), ZoneInfo("Pacific/Kiritimati")])
 def test_days_are_those_of_the_policys_zone_whatever_the_machines_own(zone: ZoneInfo) -> None:
     night = policy(NIGHT, zone=zone)
-    for each in ("2026-07-01T03:00", "2026-07-01T22:00"):
-        assert is_window_open(night, wall(zone, each))
+    for local_time in ("2026-07-01T03:00", "2026-07-01T22:00"):
+        assert is_window_open(night, wall(zone, local_time))
     daily = policy(
         RotationWindow(DAILY, 540, 1020),
         zone=zone,
@@ -341,10 +341,10 @@ def by_definition(given_policy: RotationPolicy, at: datetime) -> bool:
     zone = given_policy.timezone
     today = at.astimezone(zone).date()
     if any(
-        wall_time_to_utc(zone, each.first)
+        wall_time_to_utc(zone, blackout.first)
         <= at
-        < wall_time_to_utc(zone, each.last + timedelta(days=1))
-        for each in given_policy.blackouts
+        < wall_time_to_utc(zone, blackout.last + timedelta(days=1))
+        for blackout in given_policy.blackouts
     ):
         return False
     for day in (today - timedelta(days=1), today):

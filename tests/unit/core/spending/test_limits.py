@@ -64,20 +64,20 @@ def seen(
     listed: timedelta = MINUTE,
 ) -> Snapshot:
     """What a listing shows a minute after it was made."""
-    found = listing(*keys, at=now - listed)
+    key_listing = listing(*keys, at=now - listed)
     aim = target(key=settings)
-    return snapshot(book, target=aim, listing=found, now=now, vault_now=now)
+    return snapshot(book, target=aim, listing=key_listing, now=now, vault_now=now)
 
 
 def changes(observed: Snapshot) -> dict[str, float | None]:
     """By key, the limits that are set one after the other."""
     assert observed.listing is not None
-    found: dict[str, float | None] = {}
-    while (chosen := plan_limits(observed)) is not None:
-        change = chosen.action
+    limits: dict[str, float | None] = {}
+    while (result := plan_limits(observed)) is not None:
+        change = result.action
         assert isinstance(change, SetKeyLimit)
-        assert change.key not in found, "set twice"
-        found[change.key] = change.limit.amount
+        assert change.key not in limits, "set twice"
+        limits[change.key] = change.limit.amount
         limit = change.limit
         keys = dict(observed.listing.keys)
         keys[change.key] = replace(
@@ -87,7 +87,7 @@ def changes(observed: Snapshot) -> dict[str, float | None]:
             include_byok_in_limit=limit.include_byok,
         )
         observed = replace(observed, listing=replace(observed.listing, keys=keys))
-    return found
+    return limits
 
 
 def test_every_enabled_key_has_the_full_limit_until_the_target_has_spent_it() -> None:
@@ -101,37 +101,41 @@ def test_once_the_limit_is_spent_each_key_is_capped_at_its_current_spending() ->
 
 
 def test_a_single_key_that_spent_it_needs_no_change_now_or_later() -> None:
-    book = ledger()
-    assert changes(seen(key(A, 20.01), book=book)) == {}
-    assert changes(seen(key(A, 20.01), book=book, now=FIRST + MINUTE)) == {}
+    stored_ledger = ledger()
+    assert changes(seen(key(A, 20.01), book=stored_ledger)) == {}
+    assert changes(seen(key(A, 20.01), book=stored_ledger, now=FIRST + MINUTE)) == {}
 
 
 def test_what_disabled_and_deleted_keys_spent_counts() -> None:
-    book = ledger(
+    stored_ledger = ledger(
         retiring=(quarantined(B),),
         deleted_spending=SpendingReading(
             NOW - DAY, SpendCounters(50.0, 0.0, 1.0, 3.0), SpendCounters()
         ),
     )
-    assert changes(seen(key(A, 9.0), key(B, 8.0, disabled=True), book=book)) == {A: 9.0}
+    assert changes(seen(key(A, 9.0), key(B, 8.0, disabled=True), book=stored_ledger)) == {A: 9.0}
     in_may = SpendingReading(NOW - 20 * DAY, SpendCounters(50.0, 0.0, 1.0, 3.0), SpendCounters())
-    older = replace(book, deleted_spending=in_may)
+    older = replace(stored_ledger, deleted_spending=in_may)
     assert changes(seen(key(A, 9.0), key(B, 8.0, disabled=True), book=older)) == {}
 
 
 def test_what_a_deleted_key_spent_counts_once_though_it_is_put_back_and_others_go() -> None:
     spent = SpendingReading(NOW - HOUR, SpendCounters(*[8.0] * 4), SpendCounters(*[0.0] * 4))
     nothing = replace(spent, credits=SpendCounters(*[0.0] * 4))
-    book = ledger(retiring=(retiring(B, delete_claimed=True, spending=spent), quarantined(C)))
-    book = edits.RecordKeyDeleted(B).apply(replace(book, whole_life=True))
-    book = replace(book, retiring=(*book.retiring, retiring(B, delete_claimed=True)))
+    stored_ledger = ledger(
+        retiring=(retiring(B, delete_claimed=True, spending=spent), quarantined(C))
+    )
+    stored_ledger = edits.RecordKeyDeleted(B).apply(replace(stored_ledger, whole_life=True))
+    stored_ledger = replace(
+        stored_ledger, retiring=(*stored_ledger.retiring, retiring(B, delete_claimed=True))
+    )
     for gone in (edits.RecordKeyDeleted(C, nothing), edits.RecordKeyDeleted(B, spent)):
-        book = gone.apply(book)
+        stored_ledger = gone.apply(stored_ledger)
         budget = get_enforced_budget(
-            replace(seen(key(A, 11.0), book=book), last_spending={B: spent})
+            replace(seen(key(A, 11.0), book=stored_ledger), last_spending={B: spent})
         )
         assert budget is not None
-        assert (budget.total_spent, book.whole_life) == (19.0, True)
+        assert (budget.total_spent, stored_ledger.whole_life) == (19.0, True)
 
 
 @pytest.mark.parametrize("minutes", [0, 1, 14])
@@ -176,9 +180,9 @@ def test_a_limit_above_openrouters_maximum_stays_on_a_key_but_is_never_requested
 
 def test_the_limit_period_and_byok_setting_also_come_from_the_target() -> None:
     daily = replace(MONTHLY, limit_reset="daily", include_byok_in_limit=True)
-    chosen = plan_limits(seen(key(A, 1.0), book=ledger(), settings=daily))
-    assert chosen is not None
-    assert chosen.action == SetKeyLimit(A, KeyLimit(20.0, "daily", include_byok=True))
+    result = plan_limits(seen(key(A, 1.0), book=ledger(), settings=daily))
+    assert result is not None
+    assert result.action == SetKeyLimit(A, KeyLimit(20.0, "daily", include_byok=True))
 
 
 def test_byok_spending_counts_if_the_limit_includes_it() -> None:
@@ -186,7 +190,7 @@ def test_byok_spending_counts_if_the_limit_includes_it() -> None:
     keys = (key(A, 6.0, byok=byok), key(B, 7.0))
     assert changes(seen(*keys)) == {}
     counting = replace(MONTHLY, include_byok_in_limit=True)
-    both = (replace(each, include_byok_in_limit=True) for each in keys)
+    both = (replace(issued_key, include_byok_in_limit=True) for issued_key in keys)
     assert changes(seen(*both, settings=counting)) == {A: 15.0, B: 7.0}
 
 
@@ -198,9 +202,9 @@ def test_without_figures_no_limit_is_raised() -> None:
 
 def test_a_key_missing_from_the_listing_is_looked_up_before_a_limit_changes() -> None:
     observed = seen(key(A, 12.0, 12.0))
-    chosen = plan_limits(observed)
-    assert chosen is not None
-    assert chosen.needs == (NeedKeyLookup(B),)
+    result = plan_limits(observed)
+    assert result is not None
+    assert result.needs == (NeedKeyLookup(B),)
     assert plan_limits(replace(observed, lookups=key_lookups(key(B, 8.0, 8.0)))) is None
     gone = plan_limits(replace(observed, lookups=key_lookups(gone=(B,))))
     assert gone is not None
@@ -289,13 +293,13 @@ def test_capping_a_key_is_urgent_and_restoring_its_limit_is_not() -> None:
 
 def planned(observed: Snapshot) -> Plan:
     """What is planned once people were warned."""
-    chosen = plan(observed, observed.now)
-    while isinstance(chosen.action, UpdateLedger) and isinstance(
-        chosen.action.edit, edits.RecordLimitWarning
+    result = plan(observed, observed.now)
+    while isinstance(result.action, UpdateLedger) and isinstance(
+        result.action.edit, edits.RecordLimitWarning
     ):
-        observed = preview_ledger_update(observed, chosen.action)
-        chosen = plan(observed, observed.now)
-    return chosen
+        observed = preview_ledger_update(observed, result.action)
+        result = plan(observed, observed.now)
+    return result
 
 
 OFF = replace(MONTHLY, over_limit=OverLimitAction.DISABLE)
@@ -319,8 +323,8 @@ def test_a_key_is_disabled_over_its_limit_only_if_configured_and_confirmed_by_a_
 
 
 def test_an_old_key_in_its_grace_period_is_capped_and_not_disabled() -> None:
-    book = replace(SPENT, retiring=(retiring(B, since=NOW - MINUTE),))
-    observed = seen(key(A, 12.0, disabled=True), key(B, 8.0), book=book, settings=OFF)
+    stored_ledger = replace(SPENT, retiring=(retiring(B, since=NOW - MINUTE),))
+    observed = seen(key(A, 12.0, disabled=True), key(B, 8.0), book=stored_ledger, settings=OFF)
     change = the_action(planned(observed), SetKeyLimit)
     assert (change.key, change.limit.amount) == (B, 8.0)
 
@@ -345,10 +349,10 @@ def test_a_key_is_enabled_again_as_soon_as_the_target_may_spend(
 
 def test_a_key_over_its_limit_stays_disabled_even_if_a_listing_is_incomplete() -> None:
     observed = seen(key(A, 12.0, disabled=True), book=SPENT, settings=OFF)
-    asked = key_lookups(key(A, 20.0, disabled=True))
+    lookups = key_lookups(key(A, 20.0, disabled=True))
     for seen_now in (None, listing()):
-        chosen = planned(replace(observed, listing=seen_now, lookups=asked))
-        assert (chosen.reason, chosen.action) == (Reason.OVER_LIMIT, None)
+        result = planned(replace(observed, listing=seen_now, lookups=lookups))
+        assert (result.reason, result.action) == (Reason.OVER_LIMIT, None)
     missing = replace(SPENT, retiring=(quarantined(B),))
     observed = seen(key(A, 12.0, disabled=True), book=missing, settings=OFF)
     assert planned(observed).reason is Reason.OVER_LIMIT
@@ -380,15 +384,15 @@ def test_a_key_that_keeps_its_limit_is_left_as_it_is_and_counts_for_nothing() ->
 def test_the_successor_of_a_key_with_a_kept_limit_gets_the_full_limit_unless_it_was_lifetime(
     settings: KeySettings, old: IssuedKey, limit: float
 ) -> None:
-    book = ledger(served=served(limit_kept=True))
+    stored_ledger = ledger(served=served(limit_kept=True))
     new = build_new_key_spec(
-        snapshot(book, target=target(key=settings), lookups=key_lookups(old)), old
+        snapshot(stored_ledger, target=target(key=settings), lookups=key_lookups(old)), old
     )
     assert new is not None
     assert new.limit == limit
 
 
 def test_a_pending_limit_change_does_not_hide_a_hold() -> None:
-    found = planned(seen(key(A, 5.0, limit=10.0), book=ledger(hold=HELD)))
-    assert isinstance(found.action, SetKeyLimit)
-    assert [each.reason for each in found.findings] == [Reason.HELD]
+    result = planned(seen(key(A, 5.0, limit=10.0), book=ledger(hold=HELD)))
+    assert isinstance(result.action, SetKeyLimit)
+    assert [finding.reason for finding in result.findings] == [Reason.HELD]

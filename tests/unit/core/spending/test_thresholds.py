@@ -37,7 +37,7 @@ SETTINGS = KeySettings(limit=20.0, limit_reset="monthly")
 
 def warned(
     spent: float,
-    book: Ledger | None = None,
+    stored_ledger: Ledger | None = None,
     *,
     now: datetime = NOW,
     key: IssuedKey | None = None,
@@ -45,51 +45,51 @@ def warned(
 ) -> LimitWarning | None:
     """The warning that is planned once the served key has spent so much this month."""
     figures = SpendCounters(total=spent, daily=spent, weekly=spent, monthly=spent)
-    seen = snapshot(
-        book or ledger(whole_life=True),
+    observed = snapshot(
+        stored_ledger or ledger(whole_life=True),
         target=target(key=replace(SETTINGS, **settings)),
         listing=replace(listing(replace(key or issued(A), credits=figures)), started_at=now),
         now=now,
         vault_now=now,
     )
-    chosen = plan_limit_warning(seen)
-    return the_edit(chosen, edits.RecordLimitWarning).warning if chosen is not None else None
+    result = plan_limit_warning(observed)
+    return the_edit(result, edits.RecordLimitWarning).warning if result is not None else None
 
 
 @pytest.mark.parametrize(
     ("spent", "share"), [(9.99, None), (10, 50), (14.99, 50), (15, 75), (18, 90), (20, 100), (25, 100)]
 )  # fmt: skip
 def test_the_highest_threshold_that_was_passed_is_reported(spent: float, share: int | None) -> None:
-    found = warned(spent)
-    assert (found.share if found is not None else None) == share
+    warning = warned(spent)
+    assert (warning.share if warning is not None else None) == share
 
 
 def test_a_warning_is_not_repeated_and_a_higher_one_comes() -> None:
     first = warned(15.5)
     assert first == LimitWarning(75, 15.5, 20.0, "monthly", JUNE)
-    book = edits.RecordLimitWarning(first).apply(ledger())
-    assert warned(17.9, book) is None
-    again = warned(18.0, book)
+    stored_ledger = edits.RecordLimitWarning(first).apply(ledger())
+    assert warned(17.9, stored_ledger) is None
+    again = warned(18.0, stored_ledger)
     assert again is not None
     assert again.share == 90
 
 
 def test_warnings_start_again_after_a_reset_or_a_limit_change() -> None:
-    book = ledger(warned=LimitWarning(100, 20.0, 20.0, "monthly", JUNE))
-    assert warned(20.0, book) is None
-    july = warned(10.0, book, now=NOW + timedelta(days=30))
+    stored_ledger = ledger(warned=LimitWarning(100, 20.0, 20.0, "monthly", JUNE))
+    assert warned(20.0, stored_ledger) is None
+    july = warned(10.0, stored_ledger, now=NOW + timedelta(days=30))
     assert july is not None
     assert july.share == 50
-    higher = warned(20.0, book, limit=40.0)
+    higher = warned(20.0, stored_ledger, limit=40.0)
     assert higher is not None
     assert higher.share == 50
 
 
 def test_what_deleted_keys_spent_counts() -> None:
     gone = SpendingReading(NOW, SpendCounters(total=9.0, monthly=9.0), SpendCounters())
-    found = warned(1.0, ledger(deleted_spending=gone))
-    assert found is not None
-    assert found.spent == 10.0
+    warning = warned(1.0, ledger(deleted_spending=gone))
+    assert warning is not None
+    assert warning.spent == 10.0
 
 
 @pytest.mark.parametrize(("own", "share"), [(None, None), (20.0, 75), (100.0, None)])
@@ -97,9 +97,9 @@ def test_a_key_that_keeps_its_own_limit_is_measured_against_that_limit(
     own: float | None, share: int | None
 ) -> None:
     gone = SpendingReading(NOW, SpendCounters(total=9.0, monthly=9.0), SpendCounters())
-    book = ledger(served=served(limit_kept=True), deleted_spending=gone)
-    found = warned(15.0, book, key=issued(A, limit=own, limit_reset="monthly"))
-    assert (found.share if found is not None else None) == share
+    stored_ledger = ledger(served=served(limit_kept=True), deleted_spending=gone)
+    warning = warned(15.0, stored_ledger, key=issued(A, limit=own, limit_reset="monthly"))
+    assert (warning.share if warning is not None else None) == share
 
 
 @pytest.mark.parametrize("limit", [None, float("inf"), 0.0])
@@ -108,35 +108,37 @@ def test_without_a_limit_there_is_nothing_to_warn_of(limit: float | None) -> Non
 
 
 def test_a_lifetime_limit_warning_is_not_repeated() -> None:
-    book = ledger(whole_life=True)
-    first = warned(10.0, book, limit_reset=None)
+    stored_ledger = ledger(whole_life=True)
+    first = warned(10.0, stored_ledger, limit_reset=None)
     assert first == LimitWarning(50, 10.0, 20.0, None, None)
-    assert warned(10.0, edits.RecordLimitWarning(first).apply(book), limit_reset=None) is None
+    assert (
+        warned(10.0, edits.RecordLimitWarning(first).apply(stored_ledger), limit_reset=None) is None
+    )
 
 
 def test_the_state_is_over_limit_while_the_limit_is_exhausted() -> None:
-    told = LimitWarning(100, 20.0, 20.0, "monthly", JUNE)
+    warning = LimitWarning(100, 20.0, 20.0, "monthly", JUNE)
 
-    def state(seen: Snapshot) -> TargetState:
-        return build_target_status(seen, plan(seen, seen.now)).state
+    def state(observed: Snapshot) -> TargetState:
+        return build_target_status(observed, plan(observed, observed.now)).state
 
-    spent = snapshot(ledger(warned=told), target=target(key=SETTINGS))
+    spent = snapshot(ledger(warned=warning), target=target(key=SETTINGS))
     assert state(spent) is TargetState.OVER_LIMIT
     assert state(replace(spent, target=target(key=replace(SETTINGS, limit=30.0)))) is TargetState.OK
     july = NOW + timedelta(days=21)
     later = with_ledger(spent, served=served(due_from=NOW))
     assert state(replace(later, now=july, vault_now=july)) is TargetState.OK
-    near = with_ledger(spent, warned=replace(told, share=90))
+    near = with_ledger(spent, warned=replace(warning, share=90))
     assert state(near) is TargetState.OK
 
 
 def test_a_warning_that_is_due_hides_nothing_from_status() -> None:
     spent = issued(A, credits=SpendCounters(total=19.0, monthly=19.0))
-    seen = snapshot(
+    observed = snapshot(
         ledger(hold=HELD),
         target=target(key=SETTINGS),
         listing=replace(listing(replace(spent, limit=20.0, limit_reset="monthly")), started_at=NOW),
     )
-    assert the_edit(plan(seen), edits.RecordLimitWarning).warning.share == 90
-    looked = replace(seen, may_read_values=False)
+    assert the_edit(plan(observed), edits.RecordLimitWarning).warning.share == 90
+    looked = replace(observed, may_read_values=False)
     assert build_target_status(looked, plan(looked)).state is TargetState.HELD

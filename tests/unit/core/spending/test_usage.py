@@ -18,16 +18,16 @@ from tests.unit.core.builders import NOW, A, B, issued, ledger, retiring, served
 def test_a_fraction_of_a_cent_hides_nothing_that_was_spent_today(spent: float) -> None:
     ledgers = {"app": ledger(served=served(A))}
     before, after = (
-        issued(A, usage=each, credits=SpendCounters(each, each, each, each))
-        for each in (0.0, spent)
+        issued(A, usage=amount, credits=SpendCounters(amount, amount, amount, amount))
+        for amount in (0.0, spent)
     )
     first = advance_usage(None, NOW, {A: before}, ledgers, {})
     second = advance_usage(first, NOW + timedelta(minutes=1), {A: after}, ledgers, {})
     for minute in (2, 3, 4):  # other processes read what was written down
         stored = UsageSnapshot.from_json(second.to_json())
         second = advance_usage(stored, NOW + timedelta(minutes=minute), {A: after}, ledgers, {})
-    found = second.get_target_spending("app").credits
-    assert astuple(found) == pytest.approx((spent,) * 4, abs=1e-9)
+    credits_spent = second.get_target_spending("app").credits
+    assert astuple(credits_spent) == pytest.approx((spent,) * 4, abs=1e-9)
 
 
 def test_merging_an_older_snapshot_does_not_count_a_forgotten_key_again() -> None:
@@ -66,11 +66,11 @@ def test_usage_snapshots_are_compatible_with_a_release_that_rounds_to_four_decim
     rounded = [0, *[round(spent, 4)] * 3, 0.0, 0.0, 0.0]
     assert document["targets"]["app"][:7] == document["keys"][A[:16]][2:9] == rounded
     document["targets"]["app"], document["keys"][A[:16]][2:] = rounded, rounded
-    books = books_after(UsageSnapshot.from_json(document), 1, spent)
-    assert astuple(books.get_target_spending("app").credits) == pytest.approx(
+    usage = books_after(UsageSnapshot.from_json(document), 1, spent)
+    assert astuple(usage.get_target_spending("app").credits) == pytest.approx(
         (spent,) * 4, abs=1e-9
     )
-    assert books.find_undercounted_targets(NOW) == frozenset()
+    assert usage.find_undercounted_targets(NOW) == frozenset()
 
 
 @pytest.mark.parametrize(
@@ -108,8 +108,8 @@ def test_the_first_snapshot_counts_a_deleted_key_that_two_targets_shared_once():
         return ledger(deleted=(key,), deleted_spending=spent)
 
     ledgers = {"left": deleted_with(3.0, by_us=False), "stayed": deleted_with(10.0, by_us=True)}
-    books = advance_usage(None, NOW, {}, ledgers, {})
-    assert {name: books.get_target_spending(name).credits.monthly for name in ledgers} == {
+    usage = advance_usage(None, NOW, {}, ledgers, {})
+    assert {name: usage.get_target_spending(name).credits.monthly for name in ledgers} == {
         "left": 3.0,
         "stayed": 7.0,
     }

@@ -34,10 +34,10 @@ NOW, LEAKED = OperatorRequest(), OperatorRequest(compromised=True)
 def adopted(*places: Attachment) -> EngineHarness:
     """Return a target whose key a person made and attached to some things; rotator knows the key."""
     harness = EngineHarness()
-    made = harness.account.make(NewKeySpec("made long ago", limit=50.0, limit_reset="daily"))
-    harness.account.lists = {each: frozenset() for each in LISTS}
-    put(harness, made.key.hash, *places)
-    harness.vault.put(PATH, {"OTHER": "stays", FIELD: made.secret.reveal()})
+    created = harness.account.make(NewKeySpec("made long ago", limit=50.0, limit_reset="daily"))
+    harness.account.lists = {kind: frozenset() for kind in LISTS}
+    put(harness, created.key.hash, *places)
+    harness.vault.put(PATH, {"OTHER": "stays", FIELD: created.secret.reveal()})
     harness.run()
     return harness
 
@@ -45,13 +45,15 @@ def adopted(*places: Attachment) -> EngineHarness:
 def put(harness: EngineHarness, key: str, *places: Attachment) -> None:
     """Let a person attach a key to some things, and to no others."""
     take_out(harness, key)
-    for each in places:
-        if each.kind.is_allowlist:
-            harness.account.lists[each] |= {key}
-        elif each.kind.is_policy:
-            harness.account.policies[each] = harness.account.policies.get(each, frozenset()) | {key}
+    for attachment in places:
+        if attachment.kind.is_allowlist:
+            harness.account.lists[attachment] |= {key}
+        elif attachment.kind.is_policy:
+            harness.account.policies[attachment] = harness.account.policies.get(
+                attachment, frozenset()
+            ) | {key}
         else:
-            harness.account.guardrails[key] = each.id
+            harness.account.guardrails[key] = attachment.id
 
 
 def take_out(harness: EngineHarness, key: str) -> None:
@@ -63,17 +65,19 @@ def take_out(harness: EngineHarness, key: str) -> None:
 
 
 def served(harness: EngineHarness) -> str:
-    found = harness.served_hash()
-    assert found is not None
-    return found
+    key_hash = harness.served_hash()
+    assert key_hash is not None
+    return key_hash
 
 
 def attached(harness: EngineHarness, key: str | None = None) -> set[Attachment]:
     """Return what a key is attached to, or else the served one."""
     key, guardrails = key or served(harness), harness.account.guardrails
-    found = {Attachment(AttachmentKind.GUARDRAIL, guardrails[key])} if key in guardrails else set()
-    found |= harness.account.policies_of(key)
-    return found | {place for place, listed in harness.account.lists.items() if key in listed}
+    attachments = (
+        {Attachment(AttachmentKind.GUARDRAIL, guardrails[key])} if key in guardrails else set()
+    )
+    attachments |= harness.account.policies_of(key)
+    return attachments | {place for place, listed in harness.account.lists.items() if key in listed}
 
 
 def leak(harness: EngineHarness) -> None:
@@ -84,8 +88,14 @@ def leak(harness: EngineHarness) -> None:
 
 def findings(harness: EngineHarness) -> set[Reason]:
     """Return what `status` says of the target, in a process of its own."""
-    seen = observe(harness.another("status").context, harness.targets[0], may_read_values=False)
-    return {each.reason for each in plan_target(seen.snapshot).findings if each.attention}
+    observation = observe(
+        harness.another("status").context, harness.targets[0], may_read_values=False
+    )
+    return {
+        finding.reason
+        for finding in plan_target(observation.snapshot).findings
+        if finding.attention
+    }
 
 
 READS = (*(f"{kind}s" for kind in LISTABLE_KINDS), "policies", "assignment")
@@ -124,23 +134,25 @@ def test_a_new_key_that_cannot_be_attached_is_abandoned_and_the_old_key_stays() 
     assert ledger is not None
     assert ledger.failure is not None
     assert ledger.failure.reason is Reason.NOT_GUARDED
-    why, now = ledger.failure.detail, harness.clock.now()
-    assert harness.context.rate_limiter.create_backoff_until(why, "another", now), (
+    detail, now = ledger.failure.detail, harness.clock.now()
+    assert harness.context.rate_limiter.create_backoff_until(detail, "another", now), (
         "one tries for all"
     )
     harness.live(4 * HOUR)
-    assert not any(harness.account.accepts(each) for each in harness.account.keys if each != old)
+    assert not any(
+        harness.account.accepts(key_hash) for key_hash in harness.account.keys if key_hash != old
+    )
 
 
 def test_a_leaked_key_is_replaced_immediately_and_the_new_key_is_attached_later() -> None:
     harness = adopted(*ALL)
     harness.run(demand=NOW)
-    old, began = served(harness), harness.clock.monotonic()
+    old, started = served(harness), harness.clock.monotonic()
     fail(harness, *READS, "attach")
     leak(harness)
     assert served(harness) != old
     assert not harness.account.accepts(old)
-    assert harness.clock.monotonic() - began < 5.0
+    assert harness.clock.monotonic() - started < 5.0
     assert attached(harness) == set()
     assert Reason.UNGUARDED in findings(harness)
     harness.live(HOUR)
@@ -185,16 +197,16 @@ def note(times: dict[str, float], harness: EngineHarness, key: str) -> None:
 
 def test_a_hanging_service_costs_an_emergency_three_seconds_and_no_other_call() -> None:
     took, others = list[float](), list[list[str]]()
-    about = {"audit.append", *(f"openrouter.{each}" for each in (*READS, "attach"))}
+    about = {"audit.append", *(f"openrouter.{call}" for call in (*READS, "attach"))}
     for hangs in (False, True):
         harness = rotated()
-        harness.account.hangs, began = hangs, harness.clock.monotonic()
+        harness.account.hangs, started = hangs, harness.clock.monotonic()
         old, before = served(harness), len(harness.faults.calls)
         off = dict[str, float]()
         harness.account.on_disable = partial(note, off, harness)
         leak(harness)
-        took.append(off[old] - began)
-        others.append([each for each in harness.faults.calls[before:] if each not in about])
+        took.append(off[old] - started)
+        others.append([call for call in harness.faults.calls[before:] if call not in about])
     assert others[0] == others[1]
     assert took[1] - took[0] <= EMERGENCY_WAIT_SECONDS
 
@@ -206,12 +218,12 @@ def test_an_attachment_outage_does_not_block_the_rotation_of_a_key_without_attac
     harness = adopted()
     harness.run(demand=NOW)
     harness.live(3 * HOUR)
-    old, began, harness.account.hangs = served(harness), harness.clock.monotonic(), hangs
+    old, started, harness.account.hangs = served(harness), harness.clock.monotonic(), hangs
     if not hangs:
         fail(harness, *READS)
     harness.run(demand=NOW)
     assert served(harness) != old
-    assert harness.clock.monotonic() - began < 15.0
+    assert harness.clock.monotonic() - started < 15.0
     put(harness, served(harness), *ALL)
     harness.account.hangs, harness.faults.choose = False, lambda *_: None
     harness.run(demand=NOW)
@@ -325,11 +337,11 @@ def test_the_first_attachment_of_an_account_is_not_missed() -> None:
 def test_attachments_cached_before_a_key_existed_do_not_apply_to_it() -> None:
     harness = adopted()
     harness.run(demand=NOW)
-    made = harness.account.make(NewKeySpec("pasted", limit=5.0))
-    put(harness, made.key.hash, *ALL)
-    harness.vault.put(PATH, {"OTHER": "stays", FIELD: made.secret.reveal()})
+    created = harness.account.make(NewKeySpec("pasted", limit=5.0))
+    put(harness, created.key.hash, *ALL)
+    harness.vault.put(PATH, {"OTHER": "stays", FIELD: created.secret.reveal()})
     harness.run(demand=NOW)
-    assert served(harness) != made.key.hash
+    assert served(harness) != created.key.hash
     assert attached(harness) == ALL
 
 
@@ -357,8 +369,8 @@ def test_attachments_that_an_operator_added_or_removed_stay_that_way() -> None:
     assert attached(harness) == LISTS, (
         "while the old key is on a list, the new one belongs there, too"
     )
-    for each in (old, served(harness)):
-        take_out(harness, each)
+    for key_hash in (old, served(harness)):
+        take_out(harness, key_hash)
     harness.live(3 * HOUR)
     harness.run(demand=NOW)
     assert attached(harness) == set()
@@ -375,7 +387,7 @@ def test_an_old_key_is_removed_from_its_allowlists_when_it_is_disabled() -> None
         harness.live(12 * HOUR)
     on_lists = set().union(*harness.account.lists.values())
     assert served(harness) in on_lists
-    assert all(harness.account.accepts(each) for each in on_lists)
+    assert all(harness.account.accepts(key_hash) for key_hash in on_lists)
 
 
 def test_an_old_key_that_is_pasted_back_gets_its_attachments_again() -> None:
@@ -431,7 +443,7 @@ def test_a_changed_guardrail_setting_is_applied_to_the_served_key_once(old: str,
     assert attached(harness) == wanted
     configured(old, harness)
     assert attached(harness) == ({replace(GUARDRAIL, id=old)} if old else set()), "and back"
-    assert not [each for _, each in harness.trail.lines if each.name == "target.attention"]
+    assert not [event for _, event in harness.trail.lines if event.name == "target.attention"]
 
 
 def test_a_key_keeps_its_guardrail_while_the_setting_is_absent() -> None:

@@ -62,11 +62,11 @@ class Process:
             settings=PlannerSettings(CLAIM_TIMEOUT, timedelta(days=7), 3),
             rate_limiter=RateLimiter(clock, 6000),
             new_id=lambda: f"{name}{next(draws):015x}",
-            refresh_target=lambda each: each,
+            refresh_target=lambda unchanged: unchanged,
             fleet=Fleet.for_targets(self.targets),
         )
-        made = self.issuer.create(NewKeySpec("made by hand", limit=5.0, limit_reset="daily"))
-        self.vault.put(PATH, {FIELD: made.secret.reveal()})
+        created = self.issuer.create(NewKeySpec("made by hand", limit=5.0, limit_reset="daily"))
+        self.vault.put(PATH, {FIELD: created.secret.reveal()})
 
     def run(self, demand: OperatorRequest | None = None) -> None:
         resync(self.context, self.targets, get_request=lambda _: demand)
@@ -83,17 +83,17 @@ def test_concurrent_rotations_leave_every_served_key_on_the_allowlist_and_never_
     clock, lists, change = Clock(), list[Any](), OpenRouterAccount.change_list
 
     def noted(*call: Any) -> dict[str, Any]:
-        answer = change(*call)
-        lists.append(answer["data"][ALLOWLIST_FIELDS[path]])
-        return answer
+        result = change(*call)
+        lists.append(result["data"][ALLOWLIST_FIELDS[path]])
+        return result
 
     monkeypatch.setattr(OpenRouterAccount, "change_list", noted)
     with Sandbox(with_vault=False, now=clock.now) as sandbox:
         processes = [Process(sandbox, clock, f"{number:x}") for number in range(PROCESSES)]
         theirs = [processes[0].issuer.create(NewKeySpec("of a person")).key.hash for _ in range(2)]
-        first = [each.served() for each in processes]
+        first = [process.served() for process in processes]
         place = sandbox.account.add_list(path, theirs[0], *first)
-        begin, done = Barrier(PROCESSES), Event()
+        begin, finished = Barrier(PROCESSES), Event()
 
         def rotate(process: Process) -> None:
             process.run()
@@ -103,27 +103,27 @@ def test_concurrent_rotations_leave_every_served_key_on_the_allowlist_and_never_
 
         def edit() -> None:
             """Save a page of the console again and again that was loaded a moment ago."""
-            while not done.is_set():
+            while not finished.is_set():
                 shown = {*(sandbox.account.listed_in(path, place) or ())}
-                done.wait(0.02)
+                finished.wait(0.02)
                 body = {ALLOWLIST_FIELDS[path]: sorted(shown ^ {theirs[1]})}
                 sandbox.account.change_list(path, f"Bearer {sandbox.management_key}", place, body)
 
         with ThreadPoolExecutor(PROCESSES + 1) as pool:
-            person = pool.submit(edit)
+            edit_future = pool.submit(edit)
             try:
                 list(pool.map(rotate, processes))
             finally:
-                done.set()
-            person.result()
+                finished.set()
+            edit_future.result()
         clock.ahead += timedelta(minutes=10)
-        for each in processes:
-            each.run()
+        for process in processes:
+            process.run()
         listed = sandbox.account.listed_in(path, place) or []
-        for each in processes:
-            each.issuer.close()
+        for process in processes:
+            process.issuer.close()
 
-    served = {each.served() for each in processes}
+    served = {replica.served() for replica in processes}
     assert served.isdisjoint(first)
     assert {theirs[0], *served} <= {*listed}
     assert all(lists)

@@ -33,7 +33,7 @@ def turn(harness: EngineHarness, access: AccessState) -> None:
 
 
 def working(harness: EngineHarness) -> set[str]:
-    return {each for each in harness.account.keys if harness.account.accepts(each)}
+    return {key_hash for key_hash in harness.account.keys if harness.account.accepts(key_hash)}
 
 
 def test_a_suspended_target_has_no_working_key_and_resumes_with_the_same_key() -> None:
@@ -99,17 +99,19 @@ def test_ending_access_waits_for_the_rate_limiter_but_suspending_does_not(
     access: AccessState, seconds: int
 ) -> None:
     """Else a thousand trials that end at one midnight would take all places of the next half hour."""
-    others = (target(each, path=f"secret/{each}") for each in ("two", "three"))
+    others = (target(name, path=f"secret/{name}") for name in ("two", "three"))
     harness = EngineHarness(targets=(target(), *others))
     harness.run(full=True)
     harness.process.context = replace(
         harness.context, rate_limiter=RateLimiter(harness.clock, writes_per_minute=30)
     )
-    harness.targets = tuple(replace(each, access=access) for each in harness.targets)
-    began = harness.clock.monotonic()
+    harness.targets = tuple(
+        replace(configured_target, access=access) for configured_target in harness.targets
+    )
+    started = harness.clock.monotonic()
     harness.run(full=True)
     assert not working(harness)
-    assert harness.clock.monotonic() - began == pytest.approx(seconds)
+    assert harness.clock.monotonic() - started == pytest.approx(seconds)
 
 
 def test_after_the_quarantine_nothing_is_left_of_a_target_that_ended() -> None:
@@ -133,7 +135,9 @@ def test_ending_a_target_writes_no_field_that_an_earlier_release_rejects() -> No
     turn(harness, AccessState.ENDED)
     harness.live(POLICY.quarantine + timedelta(minutes=1))
     assert not harness.account.keys
-    assert not [each for each in harness.vault.paths[LEDGER] if "vacant" in (each.data or {})]
+    assert not [
+        version for version in harness.vault.paths[LEDGER] if "vacant" in (version.data or {})
+    ]
 
 
 def test_a_customer_who_resumes_at_the_last_moment_keeps_the_field() -> None:
@@ -185,9 +189,11 @@ def test_a_key_that_an_active_target_serves_stays_enabled_when_its_peer_is_suspe
     harness.targets = (replace(first, access=AccessState.SUSPENDED), two)
     report = reconcile(harness.another().context, harness.targets[0])
     assert report.plan is not None
-    assert Reason.STILL_SERVED in {each.reason for each in report.plan.findings}
+    assert Reason.STILL_SERVED in {finding.reason for finding in report.plan.findings}
     own = {
-        each for each in working(harness) if harness.account.keys[each].name.split("/")[3] == "app"
+        key_hash
+        for key_hash in working(harness)
+        if harness.account.keys[key_hash].name.split("/")[3] == "app"
     }
     assert own == {harness.served_hash()}, "its old key is off"
 
@@ -219,8 +225,8 @@ def test_a_rotation_request_for_a_suspended_target_reports_the_suspension() -> N
     harness = EngineHarness()
     harness.run(full=True)
     turn(harness, AccessState.SUSPENDED)
-    for demand in (OperatorRequest(), OperatorRequest(compromised=True)):
-        outcome = rotate_key(operation(harness.context, harness.targets[0]), demand)
+    for request in (OperatorRequest(), OperatorRequest(compromised=True)):
+        outcome = rotate_key(operation(harness.context, harness.targets[0]), request)
         assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.SUSPENDED)
     assert not working(harness)
 
@@ -232,12 +238,12 @@ def test_a_single_trouble_at_any_call_leaves_no_working_key_and_the_way_back(
 ) -> None:
     """Suspended or ended for a while, and active again, with one trouble at each call in turn."""
 
-    def life(trouble: int | None = None) -> list[str]:
+    def life(fault_at: int | None = None) -> list[str]:
         harness = EngineHarness()
         harness.live(ROTATED)
         before = len(harness.faults.calls)
-        if trouble is not None:
-            harness.faults.plan[before + trouble] = kind
+        if fault_at is not None:
+            harness.faults.plan[before + fault_at] = kind
         turn(harness, access)
         harness.live(timedelta(hours=1))
         if working(harness):
@@ -263,10 +269,10 @@ def test_a_key_that_leaks_during_a_suspension_never_works_again() -> None:
     assert len(leaked) == 2
     turn(harness, AccessState.SUSPENDED)
     harness.run()
-    said = rotate_key(
+    outcome = rotate_key(
         operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True)
     )
-    assert said.reason is Reason.SUSPENDED
+    assert outcome.reason is Reason.SUSPENDED
     turn(harness, AccessState.ACTIVE)
     harness.run()
     assert working(harness) == {harness.served_hash()}
@@ -350,14 +356,19 @@ def test_a_key_disabled_manually_days_after_a_suspension_stays_disabled() -> Non
     harness.run(full=True)
     assert not working(harness)
     assert Reason.DISABLED_BY_HAND in {
-        each.reason for plan in [harness.reports["app"].plan] if plan for each in plan.findings
+        finding.reason
+        for plan in [harness.reports["app"].plan]
+        if plan
+        for finding in plan.findings
     }
 
 
 def test_a_manually_enabled_old_key_is_deleted_after_a_suspension() -> None:
     harness = EngineHarness()
     harness.live(ROTATED + POLICY.grace + timedelta(hours=1))
-    (old,) = (each for each in harness.account.keys if not harness.account.accepts(each))
+    (old,) = (
+        key_hash for key_hash in harness.account.keys if not harness.account.accepts(key_hash)
+    )
     harness.excused.add(old)
     harness.account.change(old, disabled=False)
     harness.live(POLICY.quarantine)

@@ -131,11 +131,11 @@ def test_a_key_that_cannot_get_a_policy_is_not_published() -> None:
 @pytest.mark.parametrize("calls", [READS, ("policies",), ("assignment",), ("attach",)])
 def test_an_emergency_does_not_wait_and_the_policy_follows(calls: tuple[str, ...]) -> None:
     harness = adopted(BUDGET)
-    old, began = served(harness), harness.clock.monotonic()
+    old, started = served(harness), harness.clock.monotonic()
     fail(harness, *calls)
     leak(harness)
     assert not harness.account.accepts(old)
-    assert harness.clock.monotonic() - began <= EMERGENCY_WAIT_SECONDS
+    assert harness.clock.monotonic() - started <= EMERGENCY_WAIT_SECONDS
     assert attached(harness) == set()
     assert Reason.UNGUARDED in findings(harness)
     harness.process.boot()

@@ -44,44 +44,44 @@ class Heard:
         self.calls.append((event, facts["key"]))
 
 
-def harness_with(heard: Heard) -> EngineHarness:
+def harness_with(hooks: Heard) -> EngineHarness:
     harness = EngineHarness()
-    harness.process.context = replace(harness.context, hooks=heard)
+    harness.process.context = replace(harness.context, hooks=hooks)
     return harness
 
 
 def published(harness: EngineHarness) -> list[str | None]:
     """Return the keys that were published, in order."""
     events = harness.trail.events("secret.publish")
-    return [each.key_hash for each in events if each.result is not None]
+    return [event.key_hash for event in events if event.result is not None]
 
 
 def test_hooks_run_once_for_each_new_key_and_before_each_old_key_is_disabled() -> None:
-    heard = Heard()
-    harness = harness_with(heard)
+    hooks = Heard()
+    harness = harness_with(hooks)
     harness.live(LIFE)
     harness.come_to_rest()
-    news = [key for event, key in heard.calls if event is HookEvent.PUBLISHED]
-    assert news == published(harness)
-    assert len(news) > 2
-    gone = [key for event, key in heard.calls if event is HookEvent.BEFORE_DISABLE]
-    assert gone == news[: len(gone)]
+    published_keys = [key for event, key in hooks.calls if event is HookEvent.PUBLISHED]
+    assert published_keys == published(harness)
+    assert len(published_keys) > 2
+    gone = [key for event, key in hooks.calls if event is HookEvent.BEFORE_DISABLE]
+    assert gone == published_keys[: len(gone)]
     assert gone
 
 
 @pytest.mark.parametrize("event", HookEvent)
 def test_an_old_key_stays_until_the_hook_succeeds(event: HookEvent) -> None:
-    heard = Heard(fail=frozenset({event}))
-    harness = harness_with(heard)
+    hooks = Heard(fail=frozenset({event}))
+    harness = harness_with(hooks)
     harness.live(LIFE)
-    assert all(harness.account.accepts(each or "") for each in published(harness))
+    assert all(harness.account.accepts(key_hash or "") for key_hash in published(harness))
     ledger = harness.ledger()
     assert ledger is not None
     assert ledger.failure is not None
     assert ledger.failure.reason is Reason.HOOK_FAILED
-    heard.fail = frozenset()
+    hooks.fail = frozenset()
     harness.come_to_rest()
-    assert heard.calls
+    assert hooks.calls
 
 
 def test_a_manual_rotation_reports_a_failed_hook() -> None:
@@ -99,8 +99,8 @@ def test_the_plan_says_that_a_failed_hook_runs_again() -> None:
     harness.run()
     harness.clock.advance(timedelta(minutes=1))
     snapshot = observe(harness.context, harness.targets[0], may_read_values=False).snapshot
-    chosen = plan_target(snapshot)
-    row = StatusRow(build_target_status(snapshot, chosen), chosen)
+    plan = plan_target(snapshot)
+    row = StatusRow(build_target_status(snapshot, plan), plan)
     assert describe_next_step(row) == "run the hooks (not_announced)"
 
 
@@ -115,8 +115,8 @@ def test_a_hook_that_always_fails_does_not_stop_rotations() -> None:
 
 
 def test_a_leaked_key_does_not_wait_for_a_hook() -> None:
-    heard = Heard(fail=frozenset(HookEvent))
-    harness = harness_with(heard)
+    hooks = Heard(fail=frozenset(HookEvent))
+    harness = harness_with(hooks)
     harness.run(full=True)
     leaked = harness.served_hash() or ""
     harness.excused.add(leaked)
@@ -130,12 +130,12 @@ def test_a_leaked_key_does_not_wait_for_a_hook() -> None:
 def test_a_new_hook_does_not_run_for_keys_that_were_already_published() -> None:
     harness = EngineHarness()
     harness.run(full=True)
-    heard = Heard()
-    harness.process.context = replace(harness.context, hooks=heard)
+    hooks = Heard()
+    harness.process.context = replace(harness.context, hooks=hooks)
     harness.live(POLICY.grace)
-    assert not heard.calls
+    assert not hooks.calls
     assert (
         rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest()).new
         == harness.served_hash()
     )
-    assert heard.calls == [(HookEvent.PUBLISHED, harness.served_hash())]
+    assert hooks.calls == [(HookEvent.PUBLISHED, harness.served_hash())]

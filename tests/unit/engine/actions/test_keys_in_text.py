@@ -44,17 +44,19 @@ def test_a_key_embedded_in_text_is_adopted_and_only_the_key_is_replaced(
 ) -> None:
     harness = EngineHarness((target(key=KeySettings()),))
     limit = KeyLimit(50.0, "monthly", include_byok=False)
-    made = harness.account.make(NewKeySpec("by hand", limit=limit.amount, limit_reset=limit.reset))
-    _put(harness, _filled(form, made.secret.reveal()))
+    created = harness.account.make(
+        NewKeySpec("by hand", limit=limit.amount, limit_reset=limit.reset)
+    )
+    _put(harness, _filled(form, created.secret.reveal()))
     harness.run(full=True)
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
-    assert book.served.hash == made.key.hash
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert ledger.served.hash == created.key.hash
     harness.live(timedelta(days=2))
     served = harness.served_hash()
-    assert served not in (None, made.key.hash)
-    assert made.key.hash in harness.account.deleted
+    assert served not in (None, created.key.hash)
+    assert created.key.hash in harness.account.deleted
     assert limit.matches_key(harness.account.keys[served or ""])
     assert _value(harness) == _filled(form, extract_key(_value(harness)))
     harness.check_at_rest()
@@ -94,9 +96,9 @@ def test_a_text_with_a_key_of_another_account_stays_foreign_and_only_the_key_is_
     _put(harness, f"KEY=sk-or-v1-{'f' * 64}")
     harness.excused.add(harness.served_hash() or "")
     harness.run(full=True)
-    book = harness.ledger()
-    assert book is not None
-    assert book.foreign is not None
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.foreign is not None
     harness.live(timedelta(days=1))
     assert _value(harness) == f"KEY=sk-or-v1-{'f' * 64}"
     harness.run(demand=OperatorRequest(overwrite_foreign=True))
@@ -113,10 +115,10 @@ def test_an_old_key_is_not_disabled_while_the_text_contains_it_next_to_another_k
     _put(harness, f"A={old}\nB={_value(harness)}")
     harness.excused.add(harness.served_hash() or "")
     harness.live(timedelta(days=2))
-    book = harness.ledger()
-    assert book is not None
-    assert book.foreign is not None
-    assert book.foreign.several
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.foreign is not None
+    assert ledger.foreign.several
     assert all(map(harness.account.accepts, harness.account.keys))
     assert harness.account.deleted == []
     assert harness.reports["app"].plan is not None

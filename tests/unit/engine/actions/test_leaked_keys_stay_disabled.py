@@ -48,7 +48,8 @@ def value_in(harness: EngineHarness) -> str:
 def let(harness: EngineHarness, name: str, access: AccessState) -> None:
     """Suspend or resume a target, and let the daemon see it."""
     harness.targets = tuple(
-        replace(each, access=access) if each.name == name else each for each in harness.targets
+        replace(target, access=access) if target.name == name else target
+        for target in harness.targets
     )
     harness.run(full=True)
 
@@ -100,8 +101,10 @@ def test_a_leaked_key_stays_disabled_when_a_suspended_target_that_shares_it_resu
 
 def test_a_default_rollback_does_not_choose_a_key_that_leaked_from_another_target() -> None:
     harness, leaked = sharing()
-    for number, each in enumerate(harness.targets):
-        rotate_key(operation(harness.another(f"cli{number}").context, each), OperatorRequest())
+    for number, configured_target in enumerate(harness.targets):
+        rotate_key(
+            operation(harness.another(f"cli{number}").context, configured_target), OperatorRequest()
+        )
     harness.excused.update(harness.account.keys)
     harness.live(1.5 * HOUR)
     assert not harness.account.accepts(leaked), "nobody used it any more"
@@ -230,8 +233,10 @@ def test_an_old_key_keeps_the_grace_of_the_target_that_served_it_last() -> None:
 def leaked_from_search() -> tuple[EngineHarness, str]:
     """Return a life in which a former key of both targets leaked, as a person said for search."""
     harness, leaked = sharing()
-    for number, each in enumerate(harness.targets):
-        rotate_key(operation(harness.another(f"cli{number}").context, each), OperatorRequest())
+    for number, configured_target in enumerate(harness.targets):
+        rotate_key(
+            operation(harness.another(f"cli{number}").context, configured_target), OperatorRequest()
+        )
     harness.excused.update(harness.account.keys)
     rotate_key(
         operation(harness.another("emergency").context, harness.targets[1]),
@@ -243,8 +248,8 @@ def leaked_from_search() -> tuple[EngineHarness, str]:
 def test_an_emergency_marks_the_key_as_compromised_in_every_ledger_that_tracks_it() -> None:
     harness, leaked = leaked_from_search()
     for name in ("app", "search"):
-        book = harness.ledger(name)
-        entry = book.find_retiring_key(leaked) if book is not None else None
+        ledger = harness.ledger(name)
+        entry = ledger.find_retiring_key(leaked) if ledger is not None else None
         assert entry is not None
         assert entry.compromised
 
@@ -293,13 +298,13 @@ def test_an_emergency_for_a_suspended_target_also_marks_the_key_in_peer_ledgers(
     harness.run(demand=OperatorRequest())
     harness.live(timedelta(minutes=10))
     let(harness, "search", AccessState.SUSPENDED)
-    done = rotate_key(
+    outcome = rotate_key(
         operation(harness.another("cli").context, harness.targets[1]),
         OperatorRequest(compromised=True),
     )
-    assert done.reason is Reason.SUSPENDED
-    book = harness.ledger()
-    entry = book.find_retiring_key(leaked) if book is not None else None
+    assert outcome.reason is Reason.SUSPENDED
+    ledger = harness.ledger()
+    entry = ledger.find_retiring_key(leaked) if ledger is not None else None
     assert entry is not None
     assert entry.compromised
 
@@ -314,10 +319,10 @@ def test_an_emergency_marks_the_served_key_of_a_suspended_peer_as_compromised() 
         operation(harness.another("cli").context, harness.targets[1]),
         OperatorRequest(compromised=True),
     )
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
-    assert book.served.compromised
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert ledger.served.compromised
 
 
 def test_a_rollback_clears_the_compromised_flag_in_ledgers_of_other_configurations() -> None:

@@ -40,14 +40,16 @@ TARGETS = tuple(
     for reset, limit in LIMITS.items()
     for mood in ("busy", "calm")
 )
-WANTS = {each.name: PER_HOUR if "busy" in each.name else 0.1 for each in TARGETS}
+WANTS = {target.name: PER_HOUR if "busy" in target.name else 0.1 for target in TARGETS}
 DAYS = 365 if FULL else 34
 
 
 def overspent(year: Year) -> float:
     """By how much a target ever spent more than its limit allows at most."""
     return max(
-        spent - (each.key.limit or 0.0) for each in TARGETS for spent in year.windows(each).values()
+        spent - (target.key.limit or 0.0)
+        for target in TARGETS
+        for spent in year.windows(target).values()
     )
 
 
@@ -59,10 +61,10 @@ def test_a_target_can_spend_its_limit_and_barely_more_despite_rotations_and_cras
     bound = PER_HOUR * ((year.longest_poll_gap + UNSURE) / timedelta(hours=1))
     assert 0 < overspent(year) <= bound
     assert {"openrouter.limit", "openrouter.delete", "openrouter.create"} <= set(year.crashes)
-    for each in TARGETS:  # and what it may spend, it can
-        full = [spent for _, spent in sorted(year.windows(each).items())][1:-1]
-        if "busy" in each.name:
-            assert all(spent >= (each.key.limit or 0.0) - bound for spent in full)
+    for configured_target in TARGETS:  # and what it may spend, it can
+        full = [spent for _, spent in sorted(year.windows(configured_target).items())][1:-1]
+        if "busy" in configured_target.name:
+            assert all(spent >= (configured_target.key.limit or 0.0) - bound for spent in full)
 
 
 def test_without_limit_corrections_rotations_let_a_target_overspend(
@@ -77,10 +79,10 @@ def test_without_limit_corrections_rotations_let_a_target_overspend(
 
 def test_spending_just_before_a_create_is_deducted_at_the_next_listing() -> None:
     """No look is newer than the create itself, so the new key begins with the whole limit."""
-    life = next(each for each in TARGETS if each.name == "life-busy")
-    year = Year((life,), {life.name: 0.0})
+    lifetime_target = next(target for target in TARGETS if target.name == "life-busy")
+    year = Year((lifetime_target,), {lifetime_target.name: 0.0})
     year.live(year.now + timedelta(hours=2))
-    first = year.harness.served_hash(life.secret.path)
+    first = year.harness.served_hash(lifetime_target.secret.path)
     assert first is not None
 
     def spend(_service: str, name: str, _acts: bool) -> None:
@@ -89,7 +91,7 @@ def test_spending_just_before_a_create_is_deducted_at_the_next_listing() -> None
 
     year.daemon.faults.choose = spend
     year.live(year.now + timedelta(hours=1), rotate=1.0)
-    second = year.harness.served_hash(life.secret.path)
+    second = year.harness.served_hash(lifetime_target.secret.path)
     assert second not in (None, first)
     assert year.account._keys[second].limit == 500.0
     year.live(year.now + timedelta(hours=1))
@@ -100,10 +102,14 @@ def test_spending_just_before_a_create_is_deducted_at_the_next_listing() -> None
 def test_limits_are_changed_as_rarely_as_the_performance_page_states() -> None:
     monthly = KeySettings(limit=300.0, limit_reset="monthly")
     targets = tuple(
-        target(f"t{each}", path=f"secret/t{each}", policy=RotationPolicy(), key=monthly)
-        for each in range(5)
+        target(f"t{index}", path=f"secret/t{index}", policy=RotationPolicy(), key=monthly)
+        for index in range(5)
     )
-    year = Year(targets, {each.name: 0.1 for each in targets} | {"t1": 0.8}, seed=5)
+    year = Year(
+        targets,
+        {configured_target.name: 0.1 for configured_target in targets} | {"t1": 0.8},
+        seed=5,
+    )
     year.live(year.now + timedelta(days=62))
     assert year.limits_set() / len(targets) / 2 <= 0.2
 
@@ -138,7 +144,8 @@ def test_a_rejected_limit_update_does_not_block_rotations() -> None:
 def test_a_key_over_its_limit_is_disabled_within_one_poll_and_enabled_after_the_reset() -> None:
     """And never otherwise, whatever the figures say around a reset, and whoever dies."""
     targets = tuple(
-        replace(each, key=replace(each.key, over_limit=OverLimitAction.DISABLE)) for each in TARGETS
+        replace(target, key=replace(target.key, over_limit=OverLimitAction.DISABLE))
+        for target in TARGETS
     )
     year = Year(targets, WANTS, crash_rate=0.005)
     since: dict[str, datetime] = {}
@@ -146,25 +153,29 @@ def test_a_key_over_its_limit_is_disabled_within_one_poll_and_enabled_after_the_
     waits: dict[bool, list[timedelta]] = {True: [], False: []}
 
     def looked() -> None:
-        for each in targets:
-            served = year.harness.served_hash(each.secret.path)
-            began = get_limit_period_start(each.key.resolve_limit_reset(None), year.now)
-            spent = year.windows(each).get(began, 0.0)
-            over = spent >= (each.key.limit or 0.0) - 1e-9
+        for configured_target in targets:
+            served = year.harness.served_hash(configured_target.secret.path)
+            period_start = get_limit_period_start(
+                configured_target.key.resolve_limit_reset(None), year.now
+            )
+            spent = year.windows(configured_target).get(period_start, 0.0)
+            over = spent >= (configured_target.key.limit or 0.0) - 1e-9
             off = served is not None and year.account._keys[served].disabled
-            assert over or not off or each.name in was_off, f"{each.name} is off for no reason"
-            (was_off.add if off else was_off.discard)(each.name)
+            assert over or not off or configured_target.name in was_off, (
+                f"{configured_target.name} is off for no reason"
+            )
+            (was_off.add if off else was_off.discard)(configured_target.name)
             if off is over:
-                since.pop(each.name, None)
+                since.pop(configured_target.name, None)
                 continue
-            wrong_since = since.setdefault(each.name, year.now)
+            wrong_since = since.setdefault(configured_target.name, year.now)
             waits[off].append(year.now - wrong_since)
 
     year.on_poll = looked
     year.live(year.now + timedelta(days=DAYS), rotate=0.01)
     assert max(waits[True], default=timedelta()) <= year.longest_poll_gap, "on again"
     assert max(waits[False], default=timedelta()) <= year.longest_poll_gap + UNSURE, "off"
-    states = {each.reason for _, each in year.harness.trail.lines if each.name == "key.disable"}
+    states = {event.reason for _, event in year.harness.trail.lines if event.name == "key.disable"}
     assert Reason.OVER_LIMIT in states
 
 
@@ -195,18 +206,21 @@ def test_two_rotators_with_different_limits_do_not_keep_overwriting_each_other()
     assert served is not None
     servers = [
         (
-            replace(each, refresh_target=lambda target: target),
+            replace(server_context, refresh_target=lambda target: target),
             replace(TARGETS[0], key=KeySettings(limit=limit, limit_reset="daily")),
         )
-        for each, limit in ((year.daemon.context, 50.0), (Daemon(harness, "rival").context, 80.0))
+        for server_context, limit in (
+            (year.daemon.context, 50.0),
+            (Daemon(harness, "rival").context, 80.0),
+        )
     ]
     before = year.limits_set()
     for _ in range(60):
-        for context, each in servers:
+        for context, configured_target in servers:
             harness.clock.advance(timedelta(seconds=30))
-            observation = observe(context, each)
+            observation = observe(context, configured_target)
             satisfy_needs(context, observation, (NeedKeyListing(),))
-            reconcile(context, each, observation=observation)
+            reconcile(context, configured_target, observation=observation)
     assert year.account._keys[served].limit == 80.0
     assert year.limits_set() - before <= 8
     ledger = harness.ledger(name)
@@ -221,15 +235,17 @@ def test_a_daily_limit_that_two_keys_have_exhausted_resets_at_midnight() -> None
     refused: list[datetime] = []
     year.on_rejection = lambda _: refused.append(year.now)
     year.live(year.now + timedelta(days=20), rotate=0.05)
-    assert any(each.hour > 12 for each in refused), "its limit is spent by noon"
-    assert not [each for each in refused if each.hour == 0 and 10 <= each.minute < 30]
+    assert any(timestamp.hour > 12 for timestamp in refused), "its limit is spent by noon"
+    assert not [
+        timestamp for timestamp in refused if timestamp.hour == 0 and 10 <= timestamp.minute < 30
+    ]
 
 
 @pytest.mark.parametrize("leaked", [False, True])
 def test_a_limit_that_two_keys_have_exhausted_is_not_restored_by_a_third_key(
     *, leaked: bool
 ) -> None:
-    monthly = next(each for each in TARGETS if each.name == "monthly-calm")
+    monthly = next(target for target in TARGETS if target.name == "monthly-calm")
     year = Year((monthly,), {monthly.name: 0.0})
 
     def served() -> str:

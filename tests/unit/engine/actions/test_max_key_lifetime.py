@@ -18,10 +18,13 @@ DAY = timedelta(days=1)
 def test_an_application_has_a_working_key_for_months_with_few_rotations(
     days: int, most: int
 ) -> None:
-    harness, life = EngineHarness((target(policy=RotationPolicy(), key=KeySettings()),)), days * DAY
-    harness.account.max_lifetime = life
-    made = harness.account.make(NewKeySpec("by hand", expires_at=harness.clock.now() + life))
-    harness.vault.put(PATH, {"OTHER": "stays", FIELD: made.secret.reveal()})
+    harness, lifetime = (
+        EngineHarness((target(policy=RotationPolicy(), key=KeySettings()),)),
+        days * DAY,
+    )
+    harness.account.max_lifetime = lifetime
+    created = harness.account.make(NewKeySpec("by hand", expires_at=harness.clock.now() + lifetime))
+    harness.vault.put(PATH, {"OTHER": "stays", FIELD: created.secret.reveal()})
     for _ in range(min(240, 24 * days)):
         harness.run(full=True)
         assert harness.account.accepts(harness.served_hash() or "")

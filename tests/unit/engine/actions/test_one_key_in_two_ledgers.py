@@ -19,8 +19,8 @@ from tests.unit.engine.harness import EngineHarness, operation
 def off_for_both() -> tuple[EngineHarness, str]:
     """Return a life in which a former key of two targets is in quarantine."""
     harness, key = sharing()
-    for number, each in enumerate(harness.targets):
-        rotate_key(operation(harness.another(f"cli{number}").context, each), OperatorRequest())
+    for number, target in enumerate(harness.targets):
+        rotate_key(operation(harness.another(f"cli{number}").context, target), OperatorRequest())
     harness.excused.update(harness.account.keys)
     harness.live(2.5 * HOUR)
     assert not harness.account.accepts(key)
@@ -70,8 +70,8 @@ def test_a_key_that_another_target_is_just_disabling_is_not_deleted() -> None:
 def test_a_rollback_waits_while_another_target_removes_the_key(call: str) -> None:
     harness, key = sharing()
     app, search = harness.targets
-    for number, each in enumerate(harness.targets):
-        rotate_key(operation(harness.another(f"cli{number}").context, each), OperatorRequest())
+    for number, target in enumerate(harness.targets):
+        rotate_key(operation(harness.another(f"cli{number}").context, target), OperatorRequest())
     removing, verdicts = harness.another("daemon"), []
     removing.faults.choose = nth(call, 1, Kind.SLOW)
     removing.faults.sleep = lambda _: verdicts.append(

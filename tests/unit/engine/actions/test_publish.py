@@ -38,11 +38,11 @@ def test_a_conflict_with_our_own_write_is_a_success(monkeypatch: pytest.MonkeyPa
     report = harness.run()
     assert report.failure is None
     assert harness.served_hash() not in (None, first)
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
-    assert book.served.hash == harness.served_hash()
-    assert [each.why for each in book.retiring] == [Reason.SUPERSEDED]
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert ledger.served.hash == harness.served_hash()
+    assert [entry.why for entry in ledger.retiring] == [Reason.SUPERSEDED]
 
 
 def test_a_concurrent_write_to_another_field_causes_one_retry(
@@ -87,10 +87,10 @@ def test_a_concurrent_write_to_our_field_is_kept_and_the_new_key_is_abandoned(
     assert report.failure is not None
     assert report.failure.reason is Reason.FIELD_CHANGED
     assert report.failure.detail == f"{PATH}#{FIELD} was changed while its key was being replaced"
-    book = harness.ledger()
-    assert book is not None
-    assert book.foreign is not None
-    assert [each.why for each in book.retiring if each.why is Reason.NEVER_SERVED]
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.foreign is not None
+    assert [entry.why for entry in ledger.retiring if entry.why is Reason.NEVER_SERVED]
 
 
 @pytest.mark.parametrize("call", ["vault.write", "vault.read"])
@@ -102,7 +102,7 @@ def test_a_definite_rejection_by_vault_abandons_the_new_key_immediately(call: st
     harness.clock.advance(timedelta(hours=12))
     refused: list[str] = []
 
-    def choose(service: str, name: str, acts: bool) -> Kind | None:
+    def choose(service: str, name: str, is_write: bool) -> Kind | None:
         minted = "openrouter.create" in harness.faults.calls[-12:]
         if f"{service}.{name}" == call and minted and not refused:
             refused.append(call)
@@ -112,11 +112,11 @@ def test_a_definite_rejection_by_vault_abandons_the_new_key_immediately(call: st
     harness.faults.choose = choose
     harness.run()
     assert refused
-    book = harness.ledger()
-    assert book is not None
-    assert (book.claim, book.retiring) == (None, ())
-    assert book.failure is not None
-    assert book.failure.reason is Reason.REFUSED
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert (ledger.claim, ledger.retiring) == (None, ())
+    assert ledger.failure is not None
+    assert ledger.failure.reason is Reason.REFUSED
     assert harness.served_hash() == old
     assert harness.account.minted == 2
     assert len(harness.account.deleted) == 1
@@ -153,19 +153,23 @@ def plaintext(number: int) -> Secret:
 
 
 def just_before(
-    harness: EngineHarness, call: str, deed: Callable[[], object], *, after: str
+    harness: EngineHarness, call: str, action: Callable[[], object], *, after: str
 ) -> list[str]:
     """Let somebody do something once, just before a call that follows another one."""
-    before_each, begins, done = harness.faults.before_each, len(harness.faults.calls), list[str]()
+    before_each, begins, triggered = (
+        harness.faults.before_each,
+        len(harness.faults.calls),
+        list[str](),
+    )
 
-    def before(service: str, name: str, acts: bool) -> None:
-        if f"{service}.{name}" == call and after in harness.faults.calls[begins:] and not done:
-            done.append(call)
-            deed()
-        before_each(service, name, acts)
+    def before(service: str, name: str, is_write: bool) -> None:
+        if f"{service}.{name}" == call and after in harness.faults.calls[begins:] and not triggered:
+            triggered.append(call)
+            action()
+        before_each(service, name, is_write)
 
     harness.faults.before_each = before
-    return done
+    return triggered
 
 
 def test_a_new_key_that_fails_verification_is_abandoned_and_audited() -> None:
@@ -187,28 +191,28 @@ def test_a_key_that_differs_from_the_request_is_abandoned_before_it_is_published
     harness = due_harness()
     old = harness.served_hash()
 
-    def instead(service: str, name: str, acts: bool, effect: Callable[[], object]) -> object:
-        del service, acts
-        done = effect()
+    def instead(service: str, name: str, is_write: bool, effect: Callable[[], object]) -> object:
+        del service, is_write
+        result = effect()
         if name == "create":
-            assert isinstance(done, MintedKey)
-            del harness.account.keys[done.key.hash]
-            harness.account.keys["f" * 64] = replace(done.key, hash="f" * 64, limit=5000.0)
-            return MintedKey(harness.account.keys["f" * 64], done.secret)
-        return done
+            assert isinstance(result, MintedKey)
+            del harness.account.keys[result.key.hash]
+            harness.account.keys["f" * 64] = replace(result.key, hash="f" * 64, limit=5000.0)
+            return MintedKey(harness.account.keys["f" * 64], result.secret)
+        return result
 
     harness.faults.intercept = instead
     harness.faults.choose = nth("openrouter.disable", 1, Kind.DIE_BEFORE)
     harness.run()
-    book = harness.ledger()
-    assert book is not None
-    assert book.failure is not None
-    assert book.failure.reason is Reason.NOT_AS_ORDERED
-    assert book.failure.detail == "requested limit $50/day, got $5,000/day"
-    (entry,) = book.retiring
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.failure is not None
+    assert ledger.failure.reason is Reason.NOT_AS_ORDERED
+    assert ledger.failure.detail == "requested limit $50/day, got $5,000/day"
+    (entry,) = ledger.retiring
     assert (entry.hash, entry.why) == ("f" * 64, Reason.NEVER_SERVED)
     assert entry.value_sha256 == plaintext(2).sha256()
-    noted = [each for each in harness.trail.events("key.verify") if each.key_hash == entry.hash]
+    noted = [event for event in harness.trail.events("key.verify") if event.key_hash == entry.hash]
     assert noted == [], "it is not even tried"
     assert harness.served_hash() == old
 
@@ -217,10 +221,10 @@ def test_a_create_response_that_describes_an_unrelated_key_does_not_harm_that_ke
     harness = due_harness()
     old, theirs = harness.served_hash(), harness.account.make(NewKeySpec("payroll, made by hand"))
 
-    def instead(service: str, name: str, acts: bool, effect: Callable[[], object]) -> object:
-        del service, acts
-        done = effect()
-        return replace(done, key=theirs.key) if isinstance(done, MintedKey) else done
+    def instead(service: str, name: str, is_write: bool, effect: Callable[[], object]) -> object:
+        del service, is_write
+        result = effect()
+        return replace(result, key=theirs.key) if isinstance(result, MintedKey) else result
 
     harness.faults.intercept = instead
     report = harness.run()
@@ -244,11 +248,11 @@ def test_a_non_string_value_written_during_a_rotation_is_not_overwritten() -> No
     harness = EngineHarness()
     odd = {"OTHER": "stays", FIELD: 4711}
     harness.excused.add(hashlib.sha256(b"4711").hexdigest())
-    done = just_before(
+    triggered = just_before(
         harness, "vault.read", lambda: harness.vault.put(PATH, odd), after="openrouter.create"
     )
     report = harness.run()
-    assert done
+    assert triggered
     assert report.failure is not None
     assert report.failure.reason is Reason.FIELD_CHANGED
     assert harness.vault.current(PATH) == odd
@@ -262,10 +266,10 @@ def test_a_claim_is_rebased_on_a_version_written_concurrently_before_the_publish
     )
     harness.faults.choose = nth("vault.write", 1, Kind.DIE_BEFORE)
     harness.run()
-    book, now = harness.ledger(), harness.context.secrets.metadata(PATH)
-    assert book is not None
-    assert book.claim is not None
-    assert book.claim.is_based_on(now.version, now.created_time)
+    ledger, now = harness.ledger(), harness.context.secrets.metadata(PATH)
+    assert ledger is not None
+    assert ledger.claim is not None
+    assert ledger.claim.is_based_on(now.version, now.created_time)
 
 
 @pytest.mark.parametrize("dies", [False, True], ids=["lives", "dies before it promotes"])
@@ -279,27 +283,27 @@ def test_an_old_key_briefly_restored_during_a_rotation_gets_a_new_grace_period(
     harness.clock.advance(timedelta(minutes=50))
 
     def put_back_and_away() -> None:
-        for each in (value, served):
-            harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: each})
+        for stored_value in (value, served):
+            harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: stored_value})
 
-    began = harness.clock.now()
-    done = just_before(harness, "vault.read", put_back_and_away, after="openrouter.create")
+    started = harness.clock.now()
+    triggered = just_before(harness, "vault.read", put_back_and_away, after="openrouter.create")
     if dies:
         harness.faults.choose = nth("vault.write_ledger", 3, Kind.DIE_BEFORE)
     harness.run(demand=OperatorRequest())
-    assert done
+    assert triggered
     if dies:
         harness.clock.advance(2 * CLAIM_TIMEOUT)
     harness.run()
     harness.run()
     assert harness.served_hash() == plaintext(3).sha256()
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
-    assert book.served.hash == harness.served_hash()
-    entry = book.find_retiring_key(old)
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert ledger.served.hash == harness.served_hash()
+    entry = ledger.find_retiring_key(old)
     assert entry is not None
-    assert entry.since >= began
+    assert entry.since >= started
 
 
 def test_a_successful_publish_with_a_lost_response_is_read_back_and_then_confirmed() -> None:
@@ -319,16 +323,16 @@ def test_the_new_key_retires_if_a_lost_publish_response_is_followed_by_another_v
         harness.excused.add(harness.served_hash() or "")
 
     harness.faults.choose = nth("vault.write", 1, Kind.UNSETTLED)
-    done = just_before(harness, "vault.read", overwrite, after="vault.write")
+    triggered = just_before(harness, "vault.read", overwrite, after="vault.write")
     report = harness.run()
-    assert done
+    assert triggered
     assert report.failure is not None
     assert report.failure.reason is Reason.FIELD_CHANGED
-    book = harness.ledger()
-    assert book is not None
-    assert book.claim is None
-    whys = {each.hash: each.why for each in book.retiring}
-    assert whys[plaintext(2).sha256()] is Reason.MAYBE_SERVED
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.claim is None
+    reasons = {entry.hash: entry.why for entry in ledger.retiring}
+    assert reasons[plaintext(2).sha256()] is Reason.MAYBE_SERVED
 
 
 @pytest.mark.parametrize("written_again", [True, False])
@@ -362,20 +366,20 @@ def test_the_ledger_records_every_detail_of_a_promoted_key() -> None:
         limit=5.0, limit_reset="weekly", expires_in=timedelta(days=30), workspace_id="w1"
     )
     harness = EngineHarness((target(key=settings),))
-    began = harness.clock.now()
+    started = harness.clock.now()
     harness.run()
-    book, now = harness.ledger(), harness.context.secrets.metadata(PATH)
-    assert book is not None
+    ledger, now = harness.ledger(), harness.context.secrets.metadata(PATH)
+    assert ledger is not None
     (key,) = harness.account.keys.values()
-    assert book.served == ServedKey(
+    assert ledger.served == ServedKey(
         hash=plaintext(1).sha256(),
         value_sha256=plaintext(1).sha256(),
         minted_by_us=True,
         workspace="w1",
-        minted_at=began,
-        claimed_at=began,
-        published_at=now.created_time or began,
-        due_from=began,
+        minted_at=started,
+        claimed_at=started,
+        published_at=now.created_time or started,
+        due_from=started,
         secret_version=now.version,
         secret_created_time=now.created_time,
         expires_at=key.expires_at,
@@ -400,12 +404,12 @@ def test_fields_missing_from_the_create_response_are_recorded_as_requested() -> 
     harness = EngineHarness((target(key=settings),))
     silent(harness, expires_at=None, workspace_id=None)
     harness.run()
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
     (key,) = harness.account.keys.values()
     assert key.expires_at is not None
-    assert (book.served.expires_at, book.served.workspace) == (key.expires_at, "w1")
+    assert (ledger.served.expires_at, ledger.served.workspace) == (key.expires_at, "w1")
 
 
 @pytest.mark.parametrize(
@@ -445,8 +449,8 @@ def test_a_limit_that_openrouter_rounds_down_to_cents_is_accepted() -> None:
     harness.account.make = lambda new: make(replace(new, limit=454.54))  # type: ignore[method-assign]
     harness.clock.advance(timedelta(hours=12))
     assert harness.run().failure is None
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
-    assert book.served.hash == harness.served_hash() != old
-    assert book.served.terms == KeyTerms(454.54, None, False, None)
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert ledger.served.hash == harness.served_hash() != old
+    assert ledger.served.terms == KeyTerms(454.54, None, False, None)

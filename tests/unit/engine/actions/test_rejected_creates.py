@@ -24,15 +24,15 @@ class Account:
         self.harness = EngineHarness(
             targets=tuple(target(name, path=f"secret/{name}") for name in names)
         )
-        for each in self.harness.targets:
-            self.harness.vault.put(each.secret.path, {"OTHER": "stays"})
+        for configured_target in self.harness.targets:
+            self.harness.vault.put(configured_target.secret.path, {"OTHER": "stays"})
         self.wakes: dict[str, datetime | None] = dict.fromkeys(names, self.harness.clock.now())
         self.refused: dict[str, str] = dict.fromkeys(names, NO_CREDIT)
         self.tries: list[str] = []
         self.harness.account.on_make = self._make
 
     def _make(self, new: NewKeySpec) -> None:
-        name = next(each for each in self.wakes if f"/{each}/" in new.name)
+        name = next(target_name for target_name in self.wakes if f"/{target_name}/" in new.name)
         self.tries.append(name)
         if name in self.refused:
             raise RejectedError("openrouter", "create key", self.refused[name], status=402)
@@ -41,20 +41,22 @@ class Account:
         """Look at each target when it asks for it."""
         ends = self.harness.clock.now() + until
         while self.harness.clock.now() < ends:
-            for each in self.harness.targets:
-                wake = self.wakes[each.name]
+            for configured_target in self.harness.targets:
+                wake = self.wakes[configured_target.name]
                 if wake is not None and wake <= self.harness.clock.now():
-                    self.look(each)
+                    self.look(configured_target)
             self.harness.clock.advance(MINUTE / 4)
 
-    def look(self, each: Target) -> None:
-        self.wakes[each.name] = reconcile(self.harness.context, each).wake_at
+    def look(self, configured_target: Target) -> None:
+        self.wakes[configured_target.name] = reconcile(
+            self.harness.context, configured_target
+        ).wake_at
 
     def without_key(self) -> set[str]:
         return {
-            each.name
-            for each in self.harness.targets
-            if not self.harness.served_hash(each.secret.path)
+            target.name
+            for target in self.harness.targets
+            if not self.harness.served_hash(target.secret.path)
         }
 
 

@@ -45,12 +45,12 @@ class Upgraded(Year):
         self.old: list[str] = []
         for entry, usd in zip((LEDGER["served"], *LEDGER["retiring"]), spent, strict=True):
             body = {"name": "x", "limit": limit, "limit_reset": limit and "monthly"}
-            made = self.account.create_key(f"Bearer {self.management_key}", body)
-            self.old.append(made["data"]["hash"])
+            created = self.account.create_key(f"Bearer {self.management_key}", body)
+            self.old.append(created["data"]["hash"])
             self.account.spend(self.old[-1], usd)
             text = text.replace(entry["hash"], self.old[-1])
             if entry is LEDGER["served"]:
-                self.harness.vault.put(PATH, {"OTHER": "stays", FIELD: made["key"]})
+                self.harness.vault.put(PATH, {"OTHER": "stays", FIELD: created["key"]})
         self.harness.vault.put(f"state/targets/{aim.name}", json.loads(text))
 
     def had(self) -> float:
@@ -71,46 +71,48 @@ class Upgraded(Year):
 def test_no_application_is_rejected_after_the_upgrade_or_the_following_rotations(
     limit: float | None, spent: tuple[float, ...]
 ) -> None:
-    life = Upgraded(limit, spent)
-    life.live(MONTH_ENDS)
-    assert life.had() == life.wanted()
-    assert life.limits_set() == 0
-    assert all(life.account._keys[each].deleted for each in life.old)
+    installation = Upgraded(limit, spent)
+    installation.live(MONTH_ENDS)
+    assert installation.had() == installation.wanted()
+    assert installation.limits_set() == 0
+    assert all(installation.account._keys[key_hash].deleted for key_hash in installation.old)
 
 
 def test_from_the_next_rotation_on_the_target_has_its_limit() -> None:
-    life = Upgraded(None, per_hour=1.0)
-    life.live(AT + timedelta(days=2))
-    before = life.had()
-    assert before == life.wanted()
-    life.live(MONTH_ENDS)
-    keys = (each for each in life.account.all_keys() if not each["management"])
-    later = sum(each["usage"] for each in keys if each["hash"] not in life.old)
-    assert 10.0 <= later <= 10.0 + 1.0 * life.longest_poll_gap / timedelta(hours=1)
+    installation = Upgraded(None, per_hour=1.0)
+    installation.live(AT + timedelta(days=2))
+    before = installation.had()
+    assert before == installation.wanted()
+    installation.live(MONTH_ENDS)
+    keys = (key for key in installation.account.all_keys() if not key["management"])
+    later = sum(key["usage"] for key in keys if key["hash"] not in installation.old)
+    assert 10.0 <= later <= 10.0 + 1.0 * installation.longest_poll_gap / timedelta(hours=1)
 
 
 def test_a_release_1_key_is_not_disabled_for_exceeding_the_configured_limit() -> None:
-    life = Upgraded(None, over_limit=OverLimitAction.DISABLE)
-    life.live(AT + timedelta(days=2))
-    assert life.account.works(life.old[0])
-    assert life.had() == life.wanted()
+    installation = Upgraded(None, over_limit=OverLimitAction.DISABLE)
+    installation.live(AT + timedelta(days=2))
+    assert installation.account.works(installation.old[0])
+    assert installation.had() == installation.wanted()
 
 
 def test_a_release_1_key_triggers_a_warning_before_it_exhausts_its_own_limit() -> None:
-    life = Upgraded(10.0, (6.0, 7.0, 0.0))
-    life.live(AT + timedelta(days=1))
-    found = life.harness.ledger()
-    assert found is not None
-    assert found.warned is not None
-    assert (found.warned.share, found.warned.limit) == (50, 10.0)
+    installation = Upgraded(10.0, (6.0, 7.0, 0.0))
+    installation.live(AT + timedelta(days=1))
+    ledger = installation.harness.ledger()
+    assert ledger is not None
+    assert ledger.warned is not None
+    assert (ledger.warned.share, ledger.warned.limit) == (50, 10.0)
 
 
 def test_the_spending_of_a_release_1_key_is_in_the_reports() -> None:
-    life = Upgraded(None)
-    life.live(MONTH_ENDS)
-    keys = {each.hash: each for each in life.daemon.context.issuer.list_keys(None)}
-    found, _ = collect_current_usage(life.daemon.context, [TARGET], keys, life.now, threads=1)
-    assert found.targets["app"].credits.monthly == pytest.approx(15.0 + life.had())
+    installation = Upgraded(None)
+    installation.live(MONTH_ENDS)
+    keys = {key.hash: key for key in installation.daemon.context.issuer.list_keys(None)}
+    usage, _ = collect_current_usage(
+        installation.daemon.context, [TARGET], keys, installation.now, threads=1
+    )
+    assert usage.targets["app"].credits.monthly == pytest.approx(15.0 + installation.had())
 
 
 def test_a_month_later_the_ledger_has_no_migration_fields_left() -> None:

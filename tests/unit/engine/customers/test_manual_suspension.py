@@ -120,8 +120,8 @@ def test_a_key_that_another_process_creates_during_a_suspension_is_disabled() ->
     rival.faults.choose = nth("vault.write_ledger", 1, Kind.DIE_AFTER)
     before = harness.faults.before_each
 
-    def each(service: str, name: str, acts: bool) -> None:
-        before(service, name, acts)
+    def each(service: str, name: str, is_write: bool) -> None:
+        before(service, name, is_write)
         if name == "create" and not suspended(harness):
             with pytest.raises(ProcessDeath):
                 suspend_customer(operation(rival.context, harness.targets[0]))
@@ -153,12 +153,12 @@ def test_a_crash_while_updating_the_customer_list_affects_no_other_customer(
 ) -> None:
     harness = EngineHarness()
     harness.vault.put("secret/shop", LIST)
-    person, daemon = (
+    operator, daemon = (
         CustomerRegistry([SHOP], writable=True),
         CustomerRegistry([SHOP], writable=True),
     )
-    for each in (person, daemon):
-        each.sync(own_faults(harness)[0])
+    for registry in (operator, daemon):
+        registry.sync(own_faults(harness)[0])
     harness.targets = tuple(daemon.targets())
     harness.run()
     (first, _), before = harness.targets, working(harness)
@@ -166,7 +166,7 @@ def test_a_crash_while_updating_the_customer_list_affects_no_other_customer(
     context, faults = own_faults(harness)
     faults.plan[number] = kind
     with pytest.raises(ProcessDeath):
-        person.write_settings(
+        operator.write_settings(
             context, SHOP, {"app": {"state": "suspended"}}, bypass_stop_limit=True
         )
     for groups in (
@@ -183,8 +183,8 @@ def test_a_key_disabled_during_a_vault_outage_works_again_after_the_suspension()
     harness = customer()
     served, until = harness.served_hash() or "", harness.clock.now() + timedelta(seconds=10)
 
-    def away(service: str, name: str, acts: bool) -> Kind | None:
-        del name, acts
+    def away(service: str, name: str, is_write: bool) -> Kind | None:
+        del name, is_write
         return Kind.ERROR if service == "vault" and harness.clock.now() < until else None
 
     harness.faults.choose, harness.faults.before_each = away, lambda *_: None  # it needs no claim

@@ -27,12 +27,12 @@ def test_a_process_without_plans_applies_a_changed_plan_limit_and_its_release() 
     assert limits(before) == {50.0}
     spent(context, 55.0)
     for price in (60.0, 52.0):
-        dearer = replace(SHOP, plans={"pro": CustomerPlan(limit=price, limit_reset="monthly")})
-        today.configure([dearer])
+        repriced = replace(SHOP, plans={"pro": CustomerPlan(limit=price, limit_reset="monthly")})
+        today.configure([repriced])
         today.sync(context)
         before.sync(context)
         assert limits(today) == limits(before) == {60.0}
-    assert today.release_deferred_stops(context, dearer)
+    assert today.release_deferred_stops(context, repriced)
     today.sync(context)
     before.sync(context)
     assert limits(today) == limits(before) == {52.0}
@@ -47,8 +47,8 @@ def spend_today(context: Context, amount: float) -> None:
     for name in CUSTOMERS:
         marker = KeyMarker("prod", context.identity.installation, f"shop/{name}", "0" * 16)
         key = issuer.account.make(NewKeySpec(str(marker))).key
-        seen = SpendCounters(total=amount, daily=amount, weekly=amount, monthly=amount)
-        issuer.account.change(key.hash, credits=seen)
+        counters = SpendCounters(total=amount, daily=amount, weekly=amount, monthly=amount)
+        issuer.account.change(key.hash, credits=counters)
 
 
 @pytest.mark.parametrize("reset", ["daily", "monthly"])

@@ -24,16 +24,16 @@ CUSTOMERS = {f"c{number}": {"plan": "pro"} for number in range(10)}
 
 
 def limits(groups: CustomerRegistry) -> set[float | None]:
-    return {each.key.limit for each in groups.targets()}
+    return {target.key.limit for target in groups.targets()}
 
 
 def spent(context: Context, amount: float) -> None:
     """Write down what each customer of the shop has spent this month."""
-    seen = SpendingReading(
+    reading = SpendingReading(
         context.clock.now(), SpendCounters(total=amount, monthly=amount), SpendCounters()
     )
-    books = UsageSnapshot(context.clock.now(), {f"shop/{name}": seen for name in CUSTOMERS})
-    context.ledgers.write(spend_document_name(CURRENT_REPORT_NAME), books.to_json(), 0)
+    usage = UsageSnapshot(context.clock.now(), {f"shop/{name}": reading for name in CUSTOMERS})
+    context.ledgers.write(spend_document_name(CURRENT_REPORT_NAME), usage.to_json(), 0)
 
 
 def test_every_process_sees_a_limit_increase_and_its_end() -> None:
@@ -42,18 +42,18 @@ def test_every_process_sees_a_limit_increase_and_its_end() -> None:
         [CustomerRegistry([SHOP], writable=True) for _ in range(2)],
     )
     vault.put("secret/shop", {"acme": {"plan": "pro"}})
-    for each in processes:
-        each.sync(context)
+    for process in processes:
+        process.sync(context)
     until = context.clock.now() + DAY
     processes[0].write_settings(
         context, SHOP, {"acme": {}}, {"acme": LimitIncrease(100.0, until)}, bypass_stop_limit=True
     )
-    assert [each.sync(context) for each in processes] == [True, True]
-    assert [limits(each) for each in processes] == [{100.0}, {100.0}]
-    assert not any(each.sync(context) for each in processes)
+    assert [registry.sync(context) for registry in processes] == [True, True]
+    assert [limits(registry) for registry in processes] == [{100.0}, {100.0}]
+    assert not any(registry.sync(context) for registry in processes)
     context.clock.sleep(DAY.total_seconds())
-    assert [each.sync(context) for each in processes] == [True, True]
-    assert [limits(each) for each in processes] == [{50.0}, {50.0}]
+    assert [registry.sync(context) for registry in processes] == [True, True]
+    assert [limits(registry) for registry in processes] == [{50.0}, {50.0}]
 
 
 def test_a_new_plan_limit_is_applied_unless_it_would_stop_customers_without_a_release() -> None:
@@ -90,17 +90,17 @@ def test_two_groups_that_share_a_list_suspend_and_end_customers_together() -> No
     vault.put("secret/shop", {**CUSTOMERS, "acme": {"plan": "pro"}})
     groups.sync(context)
     both = ("shop/acme", "background/acme")
-    assert [by_name(groups)[each].key.limit for each in both] == [50.0, 3.0]
+    assert [by_name(groups)[name].key.limit for name in both] == [50.0, 3.0]
     groups.write_settings(context, SHOP, {"acme": {"state": "suspended"}}, bypass_stop_limit=True)
     groups.sync(context)
-    assert {by_name(groups)[each].access for each in both} == {AccessState.SUSPENDED}
+    assert {by_name(groups)[target].access for target in both} == {AccessState.SUSPENDED}
 
     vault.put("secret/shop", {name: {"state": "ended"} for name in CUSTOMERS})
     groups.sync(context)
     assert len([note for note in groups.warnings() if "exceeds `max_ended`" in note]) == 2
     assert set(groups.release_deferred_stops(context, SHOP)) == set(CUSTOMERS)
     groups.sync(context)
-    assert {each.access for name, each in by_name(groups).items() if name not in both} == {
+    assert {target.access for name, target in by_name(groups).items() if name not in both} == {
         AccessState.ENDED
     }
 
@@ -110,16 +110,16 @@ def test_limit_increases_that_do_not_fit_in_the_roster_are_rejected() -> None:
     (vault, context) = opened()
     groups = CustomerRegistry([replace(SHOP, plans={})], writable=True)
     settings = {"limit": 10.5, "limit_reset": "monthly", "policy": "standard"}
-    vault.put("secret/shop", {f"customer-{each}": settings for each in range(9000)})
+    vault.put("secret/shop", {f"customer-{index}": settings for index in range(9000)})
     groups.sync(context)
-    chosen = [each.partition("/")[2] for each in by_name(groups)][:800]
+    names = [name.partition("/")[2] for name in by_name(groups)][:800]
     given = LimitIncrease(100.0, context.clock.now() + DAY)
     with pytest.raises(CustomerValidationError, match="the customer list is full"):
         groups.write_settings(
             context,
             SHOP,
-            {each: {} for each in chosen},
-            dict.fromkeys(chosen, given),
+            {name: {} for name in names},
+            dict.fromkeys(names, given),
             bypass_stop_limit=True,
         )
 
@@ -135,8 +135,8 @@ def test_when_all_plans_are_removed_the_warning_explains_how_to_set_a_limit_agai
     assert note.endswith("`rotator customer set acme --plan default`")
     with pytest.raises(CustomerValidationError, match="add --plan default"):
         groups.write_settings(context, without, {"acme": {"limit": 30}}, bypass_stop_limit=True)
-    asked = {"plan": "default", "limit": 30}
-    groups.write_settings(context, without, {"acme": asked}, bypass_stop_limit=True)
+    requested = {"plan": "default", "limit": 30}
+    groups.write_settings(context, without, {"acme": requested}, bypass_stop_limit=True)
     groups.sync(context)
     assert limits(groups) == {30.0}
 
@@ -154,7 +154,7 @@ def test_a_limit_increase_applies_only_in_the_customers_current_list() -> None:
             context, shop, {name: {} for name in raises}, raises, bypass_stop_limit=True
         )
     groups.sync(context)
-    assert {name: each.key.limit for name, each in by_name(groups).items()} == {
+    assert {name: target.key.limit for name, target in by_name(groups).items()} == {
         "shop/acme": 50.0,
         "shop/beta": 100.0,
     }
@@ -170,7 +170,10 @@ def test_a_process_with_a_wrong_clock_does_not_end_a_limit_increase() -> None:
     given = LimitIncrease(100.0, context.clock.now() + DAY)
     groups.write_settings(context, SHOP, {"acme": {}}, {"acme": given}, bypass_stop_limit=True)
     ahead = replace(context, clock=FakeClock(context.clock.now() + 2 * DAY))
-    for each, process in ((ahead, CustomerRegistry([SHOP], writable=True)), (context, groups)):
-        assert process.sync(each)
+    for process_context, process in (
+        (ahead, CustomerRegistry([SHOP], writable=True)),
+        (context, groups),
+    ):
+        assert process.sync(process_context)
         assert limits(process) == {100.0}
-        assert not process.sync(each)
+        assert not process.sync(process_context)

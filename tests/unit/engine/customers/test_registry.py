@@ -43,7 +43,7 @@ def opened() -> tuple[FakeVault, Context]:
 
 
 def by_name(groups: CustomerRegistry) -> dict[str, Target]:
-    return {each.name: each for each in groups.targets()}
+    return {target.name: target for target in groups.targets()}
 
 
 def test_refreshing_one_customer_does_not_hide_a_change_to_another_from_the_next_sync() -> None:
@@ -61,17 +61,19 @@ def test_refreshing_one_customer_does_not_hide_a_change_to_another_from_the_next
 def test_an_unreadable_group_does_not_block_other_groups() -> None:
     (vault, context), broken, shop = opened(), group("broken"), group("shop")
     groups = CustomerRegistry([broken, shop], writable=True)
-    for each in ("broken", "shop"):
-        vault.put(f"secret/{each}", {"acme": {}})
+    for group_name in ("broken", "shop"):
+        vault.put(f"secret/{group_name}", {"acme": {}})
     groups.sync(context)
     name = roster_document_name(broken, "secret/broken")
     context.ledgers.write(name, {"schema": 99}, context.ledgers.read(name).version)
-    for each in ("broken", "shop"):
-        vault.put(f"secret/{each}", {"acme": {"state": "suspended"}})
+    for group_name in ("broken", "shop"):
+        vault.put(f"secret/{group_name}", {"acme": {"state": "suspended"}})
     with pytest.raises(ServiceError, match="a newer rotator wrote it"):
         groups.sync(context)
-    found = {each.name: each.access for each in groups.targets()}
-    assert found == {"broken/acme": AccessState.ACTIVE, "shop/acme": AccessState.SUSPENDED}
+    access_by_name = {
+        configured_target.name: configured_target.access for configured_target in groups.targets()
+    }
+    assert access_by_name == {"broken/acme": AccessState.ACTIVE, "shop/acme": AccessState.SUSPENDED}
     target = by_name(groups)["shop/acme"]
     assert groups.refresh_target(context, target) == target
 
@@ -85,12 +87,14 @@ def test_a_customer_who_moved_to_another_list_gets_the_settings_from_that_list()
     vault.put("secret/two", {"acme": {"limit": 5}})
     vault.put("secret/one", {"beta": {}})
     groups.sync(context)
-    found = by_name(groups)
-    assert found["shop/acme"].key.limit == 5
+    targets_by_name = by_name(groups)
+    assert targets_by_name["shop/acme"].key.limit == 5
     groups.write_settings(context, shop, {"acme": {"state": "suspended"}})
     groups.sync(context)
     assert by_name(groups)["shop/acme"].access is AccessState.SUSPENDED
-    assert groups.refresh_target(context, found["shop/acme"]).access is AccessState.SUSPENDED
+    assert (
+        groups.refresh_target(context, targets_by_name["shop/acme"]).access is AccessState.SUSPENDED
+    )
     assert vault.current("secret/one") == {"beta": {}}
 
 
@@ -119,10 +123,14 @@ def test_roster_fields_from_a_newer_rotator_are_preserved() -> None:
     vault.put(path, {**written, "seen": {"version": 7}})
     vault.put("secret/shop", {"acme": {"limit": 5}, "beta": {}, "new": {}})
     groups.sync(context)
-    found = vault.current(path) or {}
-    assert found["members"]["acme"]["limit"] == 5
-    assert [each.get("region") for each in found["members"].values()] == ["eu", "eu", None]
-    assert found["seen"] == {"version": 7}
+    document = vault.current(path) or {}
+    assert document["members"]["acme"]["limit"] == 5
+    assert [settings.get("region") for settings in document["members"].values()] == [
+        "eu",
+        "eu",
+        None,
+    ]
+    assert document["seen"] == {"version": 7}
 
 
 @pytest.mark.parametrize("newer", [{"state": "on_trial"}, {"limit_reset": "yearly"}])
@@ -145,7 +153,7 @@ def test_a_group_with_settings_that_only_a_newer_rotator_knows_is_left_alone(
 
 def _customers(number: int) -> dict[str, dict[str, object]]:
     settings = {"limit": 20, "limit_reset": "monthly", "policy": "standard"}
-    return {f"customer-{each:05}": {**settings} for each in range(number)}
+    return {f"customer-{index:05}": {**settings} for index in range(number)}
 
 
 @pytest.mark.parametrize(
@@ -166,9 +174,9 @@ def test_customers_that_do_not_fit_in_the_roster_do_not_block_the_others(
         many[name]["state"] = "suspended"
     vault.put("secret/shop", many)  # Vault takes this, but not all that the roster says of them
     groups.sync(context)
-    found = by_name(groups)
-    assert known < len(found) < asked
-    assert sum(each.access is AccessState.SUSPENDED for each in found.values()) == 900
+    targets_by_name = by_name(groups)
+    assert known < len(targets_by_name) < asked
+    assert sum(target.access is AccessState.SUSPENDED for target in targets_by_name.values()) == 900
     assert any("add another secret to the group's `members`" in note for note in groups.warnings())
 
 
@@ -199,7 +207,7 @@ def test_more_customers_than_vault_can_store_are_rejected_before_any_change(
 
 def test_a_field_is_not_emptied_once_another_group_has_the_customer() -> None:
     (vault, context), place = opened(), "secret/keys/{member}"
-    old, new = (replace(group(each), secret=place) for each in ("old", "new"))
+    old, new = (replace(group(name), secret=place) for name in ("old", "new"))
     groups = CustomerRegistry([old, new], writable=True)
     vault.put("secret/old", {"acme": {"state": "ended"}})
     vault.put("secret/new", {})
@@ -220,12 +228,12 @@ def test_a_field_is_not_emptied_once_another_group_has_the_customer() -> None:
 def test_a_process_that_syncs_at_any_step_of_a_limit_increase_sees_the_increase() -> None:
     (vault, context), shop = opened(), replace(group("shop"), key=KeySettings(limit=20.0))
     vault.put("secret/shop", {"acme": {}})
-    daemon, person = (
+    daemon, operator = (
         CustomerRegistry([shop], writable=True),
         CustomerRegistry([shop], writable=True),
     )
     daemon.sync(context)
-    person.sync(context)
+    operator.sync(context)
     looking = threading.Lock()
 
     def looks(_: str) -> None:
@@ -235,7 +243,7 @@ def test_a_process_that_syncs_at_any_step_of_a_limit_increase_sees_the_increase(
 
     vault.on_write = looks
     given = LimitIncrease(100.0, vault.now() + timedelta(days=3))
-    assert not person.write_settings(
+    assert not operator.write_settings(
         context, shop, {"acme": {}}, {"acme": given}, bypass_stop_limit=True
     )
     known = by_name(daemon)["shop/acme"]

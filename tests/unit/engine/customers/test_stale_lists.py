@@ -41,22 +41,22 @@ class Company:
 
     def follow(self, *lists: dict[str, Any]) -> CustomerRegistry:
         """Write lists one after the other, and let a new process follow each."""
-        for each in lists:
-            groups = self.follow_once(each)
+        for customer_list in lists:
+            groups = self.follow_once(customer_list)
         return groups
 
     def follow_once(self, *lists: dict[str, Any]) -> CustomerRegistry:
         """Write lists one after the other, and let a new process follow all of them in one look."""
-        for each in lists:
-            self.vault.put(LIST, each)
+        for customer_list in lists:
+            self.vault.put(LIST, customer_list)
         groups = CustomerRegistry([SHOP], writable=True)
         groups.sync(self.context)
         return groups
 
 
 def off(groups: CustomerRegistry) -> set[str]:
-    found = by_name(groups).items()
-    return {name for name, each in found if each.access is not AccessState.ACTIVE}
+    named_targets = by_name(groups).items()
+    return {name for name, target in named_targets if target.access is not AccessState.ACTIVE}
 
 
 @pytest.fixture
@@ -100,7 +100,7 @@ def test_a_stale_list_among_other_writes_is_repaired(
 ) -> None:
     groups = company.follow_once(*lists)
     assert company.vault.current(LIST) == right
-    assert off(groups) == {f"shop/{name}" for name, each in right.items() if each == OFF}
+    assert off(groups) == {f"shop/{name}" for name, settings in right.items() if settings == OFF}
     assert any("outdated copy" in note for note in groups.warnings())
     before = len(company.vault.paths[LIST])
     company.follow_once()

@@ -83,78 +83,90 @@ class Till(Shop):
         self.groups.configure([self.group])
         self.again: list[tuple[datetime, str]] = []
         self.secret = {}
-        for each in self.customers.values():
-            self.pay(each, "signs up")
+        for customer in self.customers.values():
+            self.pay(customer, "signs up")
         self.write(*self.customers.values())
 
     def change(self, what: str) -> None:
         """Customers decide here, not the shop."""
 
     def spent(self, name: str, since: date = date.min) -> float:
-        return sum(each for day, each in self.year.spent[f"shop/{name}"].items() if day >= since)
+        return sum(
+            amount for day, amount in self.year.spent[f"shop/{name}"].items() if day >= since
+        )
 
-    def left(self, each: Customer) -> float:
+    def left(self, customer: Customer) -> float:
         """Return what a customer can still spend of what was paid for."""
         now = self.year.now
-        if each.ends is not None and each.ends <= now:
+        if customer.ends is not None and customer.ends <= now:
             return 0.0
-        if (plan := each.plan_at(now)) == "credit":
-            return each.credit - self.spent(each.name)
-        return PRICES[plan] - self.spent(each.name, get_limit_period_start("monthly", now).date())
+        if (plan := customer.plan_at(now)) == "credit":
+            return customer.credit - self.spent(customer.name)
+        return PRICES[plan] - self.spent(
+            customer.name, get_limit_period_start("monthly", now).date()
+        )
 
-    def pay(self, each: Customer, what: str) -> None:
+    def pay(self, customer: Customer, what: str) -> None:
         """Let something happen. What is true by then must be written now, and is once more later."""
         now, rng = self.year.now, self.rng
         month = get_limit_period_start("monthly", get_limit_period_start("monthly", now) + 32 * DAY)
-        each.plan, each.then = (
-            each.plan_at(now),
-            each.then if each.then and each.then[0] > now else None,
+        customer.plan, customer.then = (
+            customer.plan_at(now),
+            customer.then if customer.then and customer.then[0] > now else None,
         )
         if what == "tries":
-            each.plan, each.then = "pro", None
-            each.ends = datetime.combine((now + 14 * DAY).date(), time(), UTC)
+            customer.plan, customer.then = "pro", None
+            customer.ends = datetime.combine((now + 14 * DAY).date(), time(), UTC)
         elif what == "upgrades":
-            each.plan, each.then, each.ends = "pro", None, None
+            customer.plan, customer.then, customer.ends = "pro", None, None
         elif what == "downgrades":
-            each.then = month, "free"
+            customer.then = month, "free"
         elif what == "cancels":
-            each.ends = month
+            customer.ends = month
         elif what == "buys credit from the next month on":
-            each.then, each.ends, each.credit = (month, "credit"), None, 0.0
+            customer.then, customer.ends, customer.credit = (month, "credit"), None, 0.0
         elif what == "buys credit":
-            if each.plan != "credit":
-                each.credit = self.spent(each.name)
-            each.plan, each.then, each.ends = "credit", None, None
-            each.credit += 20.0
+            if customer.plan != "credit":
+                customer.credit = self.spent(customer.name)
+            customer.plan, customer.then, customer.ends = "credit", None, None
+            customer.credit += 20.0
         elif what == "renews":
-            each.plan, each.then, each.ends = "credit", None, None
-            each.credit = self.spent(each.name) + PRICES["pro"]
-        each.changed = now
+            customer.plan, customer.then, customer.ends = "credit", None, None
+            customer.credit = self.spent(customer.name) + PRICES["pro"]
+        customer.changed = now
         self.done[what] += 1
-        self.again.append((now + rng.uniform(0, 3) * DAY, each.name))
+        self.again.append((now + rng.uniform(0, 3) * DAY, customer.name))
 
     def write(self, *customers: Customer) -> None:
-        self.secret.update({each.name: each.settings() for each in customers})
+        self.secret.update({customer.name: customer.settings() for customer in customers})
         self.year.harness.vault.put("secret/shop", self.secret)
         self.follow()
 
     def day(self) -> None:
         """Let a day begin: with months that renew, what somebody decides, and events that come again."""
         now = self.year.now
-        for each in self.customers.values():
-            if each.renews == now.day and each.plan_at(now) == "credit" and each.ends is None:
-                self.pay(each, "renews")
-        self.write(*(each for each in self.customers.values() if each.changed == now))
-        for each in self.rng.sample([*self.customers.values()], max(2, len(self.customers) // 250)):
-            plan = each.plan_at(now)
-            if each.ends is not None and each.ends <= now:
+        for customer in self.customers.values():
+            if (
+                customer.renews == now.day
+                and customer.plan_at(now) == "credit"
+                and customer.ends is None
+            ):
+                self.pay(customer, "renews")
+        self.write(
+            *(candidate for candidate in self.customers.values() if candidate.changed == now)
+        )
+        for customer in self.rng.sample(
+            [*self.customers.values()], max(2, len(self.customers) // 250)
+        ):
+            plan = customer.plan_at(now)
+            if customer.ends is not None and customer.ends <= now:
                 plan = "free"  # they come back
-            what = self.rng.choice(DECISIONS[plan])
-            if what == "renews":
-                each.renews = self.rng.randint(2, 28)
-            if each.renews is None or what == "renews":
-                self.pay(each, what)
-                self.write(each)
+            decision = self.rng.choice(DECISIONS[plan])
+            if decision == "renews":
+                customer.renews = self.rng.randint(2, 28)
+            if customer.renews is None or decision == "renews":
+                self.pay(customer, decision)
+                self.write(customer)
         self.write(*(self.customers[name] for at, name in self.again if at <= now))
         self.again = [(at, name) for at, name in self.again if at > now]
 
@@ -171,23 +183,23 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
     def who(target: Target) -> Customer:
         return shop.customers[target.name.partition("/")[2]]
 
-    def is_followed(each: Customer) -> bool:
+    def is_followed(customer: Customer) -> bool:
         """Tell whether rotator has looked twice since something changed: what was paid, or the month."""
         midnight = get_limit_period_start("daily", year.now)
-        return year.now - each.changed > 2 * LATE and year.now - midnight > SOON
+        return year.now - customer.changed > 2 * LATE and year.now - midnight > SOON
 
     def refused(target: Target) -> None:
-        each = who(target)
+        customer = who(target)
         count["refused"] += 1
-        if shop.left(each) > FASTEST and is_followed(each):
-            wrong.append(f"{year.now} {each} is refused, with {shop.left(each):.2f} left")
+        if shop.left(customer) > FASTEST and is_followed(customer):
+            wrong.append(f"{year.now} {customer} is refused, with {shop.left(customer):.2f} left")
 
     def spends(target: Target, amount: float) -> None:
-        each = who(target)
-        over = -shop.left(each)
+        customer = who(target)
+        over = -shop.left(customer)
         bound = FASTEST * ((year.longest_poll_gap + UNSURE) / timedelta(hours=1))
-        if over > bound and is_followed(each):
-            wrong.append(f"{year.now} {each} spends {amount:.2f}, {over:.2f} too much")
+        if over > bound and is_followed(customer):
+            wrong.append(f"{year.now} {customer} spends {amount:.2f}, {over:.2f} too much")
 
     year.on_rejection, year.on_spend, year.on_poll = refused, spends, shop.follow
     started = year.now
@@ -197,7 +209,7 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
     print(shop.done, count, year.longest_poll_gap, year.crashes)
     assert not wrong, wrong[:5]
     assert count["refused"]
-    assert all(shop.done[each] for some in DECISIONS.values() for each in some)
+    assert all(shop.done[decision] for some in DECISIONS.values() for decision in some)
 
 
 @pytest.mark.full
@@ -232,7 +244,7 @@ def test_a_thousand_changes_at_one_midnight_take_a_thousand_calls_and_need_no_re
 
     def calls() -> int:
         lines = year.harness.trail.lines[before:]
-        return sum(each.name.startswith("key.") for _, each in lines) // 2  # intent and outcome
+        return sum(event.name.startswith("key.") for _, event in lines) // 2  # intent and outcome
 
     year.live(month + timedelta(minutes=10))
     assert calls() == len(names)
@@ -245,16 +257,16 @@ def test_a_thousand_changes_at_one_midnight_take_a_thousand_calls_and_need_no_re
 def test_a_customer_who_returns_after_months_can_spend_exactly_the_new_credit() -> None:
     """The sum is more than `max_limit`, and the books have forgotten them by then."""
     shop = Till(seed=1, customers=2)
-    year, each = shop.year, shop.customers["p0"]
-    each.plan, each.credit, year.wants["shop/p0"] = "credit", 280.0, 20.0
-    shop.write(each)
+    year, customer = shop.year, shop.customers["p0"]
+    customer.plan, customer.credit, year.wants["shop/p0"] = "credit", 280.0, 20.0
+    shop.write(customer)
     year.live(year.now + 2 * DAY)
-    each.ends = get_limit_period_start("daily", year.now)
-    shop.write(each)
+    customer.ends = get_limit_period_start("daily", year.now)
+    shop.write(customer)
     year.live(year.now + 2 * DAY)
     year.harness.clock.advance(100 * DAY)
     year.live(year.now + DAY)
-    each.ends, each.credit = None, 330.0
-    shop.write(each)
+    customer.ends, customer.credit = None, 330.0
+    shop.write(customer)
     year.live(year.now + DAY)
     assert shop.spent("p0") == pytest.approx(330.0)

@@ -84,8 +84,10 @@ class Shop:
         name, rng = self.rng.choice(CUSTOMERS), self.rng
         self.done[what] += 1
         if what == "replace_list":
-            chosen = rng.sample(CUSTOMERS, 8)
-            self.secret = {each: {"plan": rng.choice([*self.group.plans])} for each in chosen}
+            names = rng.sample(CUSTOMERS, 8)
+            self.secret = {
+                customer: {"plan": rng.choice([*self.group.plans])} for customer in names
+            }
         elif what == "choose_plan":
             self.secret[name] = {"plan": rng.choice([*self.group.plans, "default"])}
         elif what == "own_limit":
@@ -103,8 +105,8 @@ class Shop:
                 self.done["refused"] += 1
         elif what == "sale":
             plans = {
-                each: replace(plan, limit=(plan.limit or 0.0) / 10)
-                for each, plan in self.group.plans.items()
+                plan_name: replace(plan, limit=(plan.limit or 0.0) / 10)
+                for plan_name, plan in self.group.plans.items()
             }
             self.sell(plans)
         else:
@@ -137,11 +139,11 @@ def test_no_customer_overspends_the_effective_limit_however_plans_change() -> No
 
     def spends(target: Target, amount: float) -> None:
         """Add up what goes beyond the limit that counts. Of a lowered one, the rest was allowed before."""
-        began = get_limit_period_start(target.key.resolve_limit_reset(None), year.now)
+        period_start = get_limit_period_start(target.key.resolve_limit_reset(None), year.now)
         days = year.spent[target.name].items()
-        spent = sum(each for day, each in days if day >= began.date())
+        spent = sum(daily_amount for day, daily_amount in days if day >= period_start.date())
         beyond = spent - (target.key.limit or 0.0)
-        over[target.name, target.key, began] += min(amount, max(0.0, beyond))
+        over[target.name, target.key, period_start] += min(amount, max(0.0, beyond))
 
     year.on_spend = spends
     changes = [
@@ -162,5 +164,5 @@ def test_no_customer_overspends_the_effective_limit_however_plans_change() -> No
     assert (
         0 < max(over.values()) <= PER_HOUR * ((year.longest_poll_gap + UNSURE) / timedelta(hours=1))
     )
-    assert all(shop.done[each] for each in changes)
+    assert all(shop.done[change] for change in changes)
     assert shop.done["release"] > 1

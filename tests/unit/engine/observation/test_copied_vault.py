@@ -55,7 +55,7 @@ def rotated(harness: EngineHarness) -> str:
 def told(harness: EngineHarness) -> list[str | None]:
     """The keys of which people were told that nobody knows who made them."""
     events = harness.trail.events(TargetAttention.name)
-    return [each.key_hash for each in events if each.reason == Reason.UNEXPLAINED_KEY]
+    return [event.key_hash for event in events if event.reason == Reason.UNEXPLAINED_KEY]
 
 
 def test_a_copy_of_vault_leaves_the_key_alone_that_the_original_serves() -> None:
@@ -82,7 +82,7 @@ def test_neither_the_copy_nor_the_original_removes_old_keys_while_both_create_ke
         for harness in (production, staging):
             harness.run(full=True)
             harness.run()
-    assert all(production.account.accepts(each) for each in (old, ours, theirs))
+    assert all(production.account.accepts(key_hash) for key_hash in (old, ours, theirs))
     assert (told(production), told(staging)) == ([theirs], [ours])
 
 
@@ -139,6 +139,6 @@ def test_a_key_from_a_delayed_abandoned_create_is_an_orphan_and_not_untracked() 
     harness.vault.put(PATH, value)  # somebody writes it again, so the new key may have been served
     harness.live(10 * HOUR)
     assert told(harness) == []
-    book = harness.ledger()
-    assert book is not None
-    assert [each.why for each in book.retiring] == [Reason.ORPHANED]
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert [entry.why for entry in ledger.retiring] == [Reason.ORPHANED]

@@ -39,9 +39,9 @@ def _retired(harness: EngineHarness, key_hash: str) -> RetiringKey:
     )
 
 
-def _forge(harness: EngineHarness, book: Ledger) -> None:
+def _forge(harness: EngineHarness, ledger: Ledger) -> None:
     """Write a ledger past the program."""
-    document = json.loads(json.dumps(encode_ledger(book)))
+    document = json.loads(json.dumps(encode_ledger(ledger)))
     harness.vault.put(FakeLedgers.prefix + ledger_document_name("app"), document)
 
 
@@ -49,14 +49,14 @@ def _forge(harness: EngineHarness, book: Ledger) -> None:
 def test_a_served_key_that_its_ledger_calls_retired_is_not_disabled(lie: str) -> None:
     harness = EngineHarness()
     harness.run()
-    served, book = harness.served_hash(), harness.ledger()
+    served, ledger = harness.served_hash(), harness.ledger()
     assert served is not None
-    assert book is not None
-    assert book.served is not None
+    assert ledger is not None
+    assert ledger.served is not None
     decoy = harness.account.make(NewKeySpec("a decoy")).key.hash
     harness.vault.put("secret/elsewhere", {FIELD: "no key"})
     entry = LIES[lie](_retired(harness, served))
-    told = replace(book.served, hash=decoy, value_sha256=decoy)
-    _forge(harness, replace(book, served=told, retiring=(entry,)))
+    forged = replace(ledger.served, hash=decoy, value_sha256=decoy)
+    _forge(harness, replace(ledger, served=forged, retiring=(entry,)))
     harness.run(full=True)
     assert harness.account.accepts(served)

@@ -23,8 +23,8 @@ def losing(choose: Callable[[int], Kind]) -> Context:
     """A process whose writes of ledgers, counted from 1, are answered by nothing."""
     harness, writes = EngineHarness(), list[str]()
 
-    def lost(service: str, name: str, acts: bool) -> Kind | None:
-        del service, acts
+    def lost(service: str, name: str, is_write: bool) -> Kind | None:
+        del service, is_write
         if name != "write_ledger":
             return None
         writes.append(name)
@@ -44,8 +44,8 @@ def test_creating_the_id_fails_if_several_writes_have_no_effect() -> None:
 
 def test_an_id_from_the_last_write_is_found_although_its_response_was_lost() -> None:
     context = losing(lambda write: Kind.UNSETTLED if write == 3 else Kind.NO_EFFECT_LOST)
-    found = open_installation(context, WANTED)
-    assert found == read_installation(context.ledgers) == Installation(ID, "prod")
+    installation = open_installation(context, WANTED)
+    assert installation == read_installation(context.ledgers) == Installation(ID, "prod")
 
 
 @pytest.mark.parametrize("schema", [True, "1", None, 1.0])

@@ -30,21 +30,24 @@ class Watcher:
     def __init__(self, harness: EngineHarness) -> None:
         self.harness = harness
         self.reports: dict[str, ReconcileReport] = {
-            each.target.name: each for each in resync(harness.context, harness.targets).reports
+            report.target.name: report
+            for report in resync(harness.context, harness.targets).reports
         }
 
     def snapshots(self) -> list[Snapshot]:
-        return [each.snapshot for each in self.reports.values() if each.snapshot is not None]
+        return [report.snapshot for report in self.reports.values() if report.snapshot is not None]
 
     def watch(self) -> tuple[str, ...]:
         """Return the targets with news, after a look at each."""
         context = self.harness.context
-        account, news = poll_key_listing(context, self.snapshots())
-        for each in self.harness.targets:
-            if each.name in news:
-                observation = observe_with_listing(context, each, None, account)
-                self.reports[each.name] = reconcile(context, each, observation=observation)
-        return news
+        account, changed_targets = poll_key_listing(context, self.snapshots())
+        for configured_target in self.harness.targets:
+            if configured_target.name in changed_targets:
+                observation = observe_with_listing(context, configured_target, None, account)
+                self.reports[configured_target.name] = reconcile(
+                    context, configured_target, observation=observation
+                )
+        return changed_targets
 
 
 def test_working_and_unmanaged_keys_trigger_no_reconcile() -> None:
@@ -141,11 +144,11 @@ def test_when_many_keys_become_invalid_none_is_replaced_and_each_is_reconciled_o
     harness = EngineHarness((target(), *others))
     watcher = Watcher(harness)
     minted = harness.account.minted
-    for each in list(harness.account.keys):
-        harness.excused.add(each)
-        harness.account.set_disabled(each, disabled=True)
+    for key_hash in list(harness.account.keys):
+        harness.excused.add(key_hash)
+        harness.account.set_disabled(key_hash, disabled=True)
     assert len(watcher.watch()) == 6
-    reasons = {each.plan.reason for each in watcher.reports.values() if each.plan is not None}
+    reasons = {report.plan.reason for report in watcher.reports.values() if report.plan is not None}
     assert reasons == {Reason.TOO_MANY_DEAD}
     assert harness.account.minted == minted
     harness.clock.advance(timedelta(minutes=1))
@@ -156,7 +159,7 @@ def test_a_key_that_was_wrongly_recorded_as_deleted_triggers_a_reconcile() -> No
     """OpenRouter may answer 404 for a key that it has, and then the key works on unseen."""
     harness = EngineHarness()
     harness.live(timedelta(hours=12, minutes=5))
-    old = next(each for each in harness.account.keys if each != harness.served_hash())
+    old = next(key_hash for key_hash in harness.account.keys if key_hash != harness.served_hash())
     watcher = Watcher(harness)
     report = watcher.reports["app"]
     assert report.snapshot is not None

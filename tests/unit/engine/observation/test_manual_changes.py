@@ -40,12 +40,12 @@ def test_an_old_value_pasted_back_in_its_grace_is_served_and_the_newer_key_retir
     newer = harness.served_hash()
     _paste(harness, old)
     harness.run()
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
-    assert book.served.hash == old_hash
-    assert book.served.due_from == harness.clock.now()
-    assert [each.hash for each in book.retiring] == [newer]
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert ledger.served.hash == old_hash
+    assert ledger.served.due_from == harness.clock.now()
+    assert [entry.hash for entry in ledger.retiring] == [newer]
     harness.live(timedelta(hours=8))
     assert harness.served_hash() == old_hash
     assert newer in harness.account.deleted
@@ -97,7 +97,7 @@ def _deleted(harness: EngineHarness) -> tuple[str, str]:
 
 def _enabled(harness: EngineHarness) -> list[str | None]:
     """The hashes of the keys that were enabled, as the trail tells."""
-    return [each.key_hash for each in harness.trail.events(KeyEnable.name)]
+    return [event.key_hash for event in harness.trail.events(KeyEnable.name)]
 
 
 def test_a_compromised_key_pasted_back_is_immediately_replaced_by_the_key_it_displaced() -> None:
@@ -106,13 +106,13 @@ def test_a_compromised_key_pasted_back_is_immediately_replaced_by_the_key_it_dis
     second = harness.served_hash()
     _paste(harness, old)
     harness.run(full=True)
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
-    assert book.served.hash == harness.served_hash() == second
-    assert {each.hash: each.why for each in book.retiring} == {old_hash: Reason.COMPROMISED}
-    told = [each.reason for each in harness.trail.events(TargetAttention.name)]
-    assert told == [Reason.PUT_BACK_COMPROMISED]
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert ledger.served.hash == harness.served_hash() == second
+    assert {entry.hash: entry.why for entry in ledger.retiring} == {old_hash: Reason.COMPROMISED}
+    reasons = [event.reason for event in harness.trail.events(TargetAttention.name)]
+    assert reasons == [Reason.PUT_BACK_COMPROMISED]
     harness.live(timedelta(hours=9))
     assert _enabled(harness) == []
     harness.check_at_rest()
@@ -130,25 +130,25 @@ def test_an_invalid_key_that_is_written_repeatedly_is_rolled_back_each_time(end:
         assert harness.served_hash() == good
         harness.clock.advance(timedelta(minutes=15))
     assert (harness.account.minted, harness.account.accepts(old_hash)) == (minted, False)
-    book = harness.ledger()
-    assert book is not None
-    assert book.hold is not None
-    assert book.hold.reason is Reason.CONTESTED
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.hold is not None
+    assert ledger.hold.reason is Reason.CONTESTED
 
 
 def test_invalid_keys_restored_into_many_targets_do_not_count_as_an_outage() -> None:
     """A pipeline restores the old values of eight targets at once; `max_dead` allows three."""
-    targets = tuple(target(f"t{each}", path=f"secret/t{each}") for each in range(8))
+    targets = tuple(target(f"t{index}", path=f"secret/t{index}") for index in range(8))
     harness = EngineHarness(targets=targets)
-    paths = [each.secret.path for each in targets]
+    paths = [configured_target.secret.path for configured_target in targets]
     for path in paths:
         harness.vault.put(path, {"OTHER": "stays"})
     harness.run()
     old = {path: harness.vault.current(path) for path in paths}
     gone = {path: harness.served_hash(path) for path in paths}
     harness.live(timedelta(days=2))
-    assert not any(harness.account.accepts(each or "") for each in gone.values())
-    harness.excused.update(each for each in gone.values() if each is not None)
+    assert not any(harness.account.accepts(key_hash or "") for key_hash in gone.values())
+    harness.excused.update(key_hash for key_hash in gone.values() if key_hash is not None)
     for path in paths:
         harness.vault.put(path, old[path] or {})
     harness.run(full=True)
@@ -178,7 +178,7 @@ def test_a_second_paste_back_within_a_period_is_contested_until_a_release() -> N
     report = harness.run()
     assert report.plan is not None
     assert report.plan.reason is Reason.CONTESTED or any(
-        each.reason is Reason.CONTESTED for each in report.plan.findings
+        finding.reason is Reason.CONTESTED for finding in report.plan.findings
     )
     served = harness.served_hash()
     harness.live(timedelta(hours=30))
@@ -199,10 +199,10 @@ def test_restoring_the_served_key_over_a_foreign_value_is_not_contested() -> Non
         harness.run()
         _paste(harness, value)
         harness.run()
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
-    assert (book.served.hash, book.hold) == (served, None)
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert (ledger.served.hash, ledger.hold) == (served, None)
 
 
 def test_a_foreign_value_is_reported_and_never_overwritten_until_allowed() -> None:
@@ -248,11 +248,11 @@ def test_a_foreign_value_is_adopted_at_the_next_resync_once_its_key_appears() ->
     harness.live(timedelta(hours=2))
     harness.account.keys[minted.key.hash] = minted.key
     harness.run(full=True)
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
-    assert book.served.hash == minted.key.hash
-    assert not book.served.minted_by_us
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert ledger.served.hash == minted.key.hash
+    assert not ledger.served.minted_by_us
 
 
 def test_a_manually_disabled_served_key_is_left_alone_by_default() -> None:
@@ -320,10 +320,10 @@ def test_a_lost_ledger_is_rebuilt_and_its_predecessors_get_a_full_grace() -> Non
     harness.run()
     harness.vault.forget("state/targets/app")
     harness.run(full=True)
-    book = harness.ledger()
-    assert book is not None
-    assert [each.hash for each in book.retiring] == [old]
-    assert book.retiring[0].why is Reason.ORPHANED
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert [entry.hash for entry in ledger.retiring] == [old]
+    assert ledger.retiring[0].why is Reason.ORPHANED
     harness.live(timedelta(hours=9))
     harness.check_at_rest()
 
@@ -379,9 +379,9 @@ def test_a_removed_target_still_retires_its_old_keys() -> None:
     harness.run()
     harness.clock.advance(timedelta(hours=12, minutes=1))
     harness.run(full=True)
-    book = harness.ledger("other")
-    assert book is not None
-    old = book.retiring[0].hash
+    ledger = harness.ledger("other")
+    assert ledger is not None
+    old = ledger.retiring[0].hash
     harness.targets = harness.targets[:1]
     served = harness.served_hash("secret/other")
     harness.live(timedelta(hours=9))
@@ -479,9 +479,9 @@ def test_a_retiring_key_that_is_served_at_a_path_left_behind_is_left_alone_and_r
     harness.live(timedelta(hours=9))
     assert old is not None
     assert harness.account.accepts(old)
-    book = harness.ledger()
-    assert book is not None
-    entry = book.find_retiring_key(old)
+    ledger = harness.ledger()
+    assert ledger is not None
+    entry = ledger.find_retiring_key(old)
     assert entry is not None
     assert entry.why is Reason.LEFT_BEHIND
     assert len(harness.vault.paths["state/targets/app"]) - writes < 12, "it does not claim for ever"
@@ -559,10 +559,10 @@ def test_the_finding_for_a_pasted_old_key_of_another_target_advises_replacing_it
     harness.excused.update(harness.account.keys)
     _paste(harness, value, "secret/other")
     harness.run(full=True)
-    (told,) = harness.trail.events(TargetAttention.name)
-    assert isinstance(told, TargetAttention)
-    assert (told.target, told.reason) == ("other", Reason.DISABLED_BY_HAND)
-    assert "an old key of app and may have leaked: replace it" in (told.detail or "")
+    (event,) = harness.trail.events(TargetAttention.name)
+    assert isinstance(event, TargetAttention)
+    assert (event.target, event.reason) == ("other", Reason.DISABLED_BY_HAND)
+    assert "an old key of app and may have leaked: replace it" in (event.detail or "")
 
 
 def test_a_leaked_key_that_is_pasted_into_another_target_is_replaced_there() -> None:
@@ -613,9 +613,9 @@ def test_a_deployment_that_replaces_all_fields_each_day_does_not_keep_old_keys_f
         _empty(harness)
         harness.live(timedelta(minutes=1))
         assert harness.served_hash() is not None
-    told = [each for _, each in harness.trail.lines if isinstance(each, TargetAttention)]
-    assert [each.reason for each in told] == [Reason.WITHDRAWN] * 5
-    assert "vault kv patch" in told[0].detail
+    events = [event for _, event in harness.trail.lines if isinstance(event, TargetAttention)]
+    assert [event.reason for event in events] == [Reason.WITHDRAWN] * 5
+    assert "vault kv patch" in events[0].detail
     assert first in harness.account.deleted
 
 

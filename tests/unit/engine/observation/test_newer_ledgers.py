@@ -27,17 +27,17 @@ LEAKED = OperatorRequest(compromised=True)
 @pytest.fixture
 def harness() -> EngineHarness:
     """A target with an old key in its grace period."""
-    made = EngineHarness()
-    made.run(full=True)
-    made.run(demand=OperatorRequest())
-    made.excused.update(made.account.keys)
-    return made
+    new_harness = EngineHarness()
+    new_harness.run(full=True)
+    new_harness.run(demand=OperatorRequest())
+    new_harness.excused.update(new_harness.account.keys)
+    return new_harness
 
 
 def document(harness: EngineHarness) -> dict[str, Any]:
-    found = harness.vault.current(LEDGER)
-    assert found is not None
-    return copy.deepcopy(found)
+    stored = harness.vault.current(LEDGER)
+    assert stored is not None
+    return copy.deepcopy(stored)
 
 
 def write(harness: EngineHarness, **changes: Any) -> dict[str, Any]:
@@ -50,10 +50,10 @@ def write(harness: EngineHarness, **changes: Any) -> dict[str, Any]:
 
 
 def rotate(
-    harness: EngineHarness, demand: OperatorRequest = LEAKED, *, reads_newer: bool = True
+    harness: EngineHarness, request: OperatorRequest = LEAKED, *, reads_newer: bool = True
 ) -> Outcome:
     return rotate_key(
-        operation(harness.context, harness.targets[0]), demand, allow_newer_ledgers=reads_newer
+        operation(harness.context, harness.targets[0]), request, allow_newer_ledgers=reads_newer
     )
 
 
@@ -72,13 +72,13 @@ def test_an_emergency_replaces_the_key_and_preserves_unknown_fields(
     write(harness, schema=schema, hold=None)
     outcome = rotate(harness)
     assert outcome.verdict is ResultCode.ROTATED, outcome
-    assert not any(harness.account.accepts(each) for each in old)
+    assert not any(harness.account.accepts(key_hash) for key_hash in old)
     assert harness.account.accepts(harness.served_hash() or "")
-    found = document(harness)
-    assert found["schema"] == schema
-    assert (found["told"], found["policy"]["pace"]) == (["leak"], {"daily": 1})
-    assert "region" not in found["served"], "it said that of another key"
-    assert sorted("region" in each for each in found["retiring"]) == [False, True]
+    stored = document(harness)
+    assert stored["schema"] == schema
+    assert (stored["told"], stored["policy"]["pace"]) == (["leak"], {"daily": 1})
+    assert "region" not in stored["served"], "it said that of another key"
+    assert sorted("region" in entry for entry in stored["retiring"]) == [False, True]
 
 
 def test_an_emergency_preserves_unknown_fields_that_are_written_concurrently(
@@ -134,7 +134,7 @@ def test_a_target_that_is_deactivated_for_an_unknown_reason_gets_no_new_key(
     write(harness, paused=paused)
     assert rotate(harness).reason is Reason.LEDGER_NEWER
     assert harness.account.keys.keys() == keys
-    assert not any(harness.account.accepts(each) for each in keys)
+    assert not any(harness.account.accepts(key_hash) for key_hash in keys)
     assert document(harness)["paused"]["why"] == "on_trial"
 
 

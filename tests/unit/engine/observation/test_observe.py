@@ -65,13 +65,15 @@ def test_a_snapshot_holds_what_vault_and_this_process_know_of_a_target() -> None
     served = harness.served_hash() or ""
     harness.context.fleet.configure((*harness.targets, target("other")))
     harness.context.fleet.index.record_served_key("other", served, observed_at=0.0)
-    demand = OperatorRequest(names_target=False)
-    seen = observe(harness.context, harness.targets[0], request=demand, may_read_values=False)
+    request = OperatorRequest(names_target=False)
+    observation = observe(
+        harness.context, harness.targets[0], request=request, may_read_values=False
+    )
     record, now = (
         harness.context.ledgers.read("targets/app"),
         harness.context.secrets.metadata(PATH),
     )
-    assert drawn(seen.snapshot) == Snapshot(
+    assert drawn(observation.snapshot) == Snapshot(
         target=harness.targets[0],
         identity=harness.context.identity,
         settings=harness.context.settings,
@@ -83,19 +85,19 @@ def test_a_snapshot_holds_what_vault_and_this_process_know_of_a_target() -> None
         served_by_peers={served: frozenset({"other"})},
         canary_keys=(served,),
         invalid_peer_key_count=1,
-        request=seen.snapshot.request,
+        request=observation.snapshot.request,
         may_read_values=False,
     )
-    assert seen.snapshot.request is not None
-    assert not seen.snapshot.request.names_target
-    assert seen.snapshot.claim_ids.op != seen.snapshot.claim_ids.nonce
+    assert observation.snapshot.request is not None
+    assert not observation.snapshot.request.names_target
+    assert observation.snapshot.claim_ids.op != observation.snapshot.claim_ids.nonce
     assert observe(harness.context, harness.targets[0]).snapshot.may_read_values
-    assert (seen.secret_value, seen.lookup_times) == (None, {})
+    assert (observation.secret_value, observation.lookup_times) == (None, {})
 
 
 def test_a_plans_needs_are_added_to_the_snapshot_starting_with_the_listing() -> None:
     harness = living()
-    seen = observe(harness.context, harness.targets[0])
+    observation = observe(harness.context, harness.targets[0])
     served = harness.served_hash() or ""
     calls = len(harness.faults.calls)
     needs = (
@@ -105,71 +107,71 @@ def test_a_plans_needs_are_added_to_the_snapshot_starting_with_the_listing() -> 
         NeedServedKeyProbe(),
         NeedKeyListing(),
     )
-    satisfy_needs(harness.context, seen, needs)
-    found = seen.snapshot
+    satisfy_needs(harness.context, observation, needs)
+    snapshot = observation.snapshot
     assert harness.faults.calls[calls] == "openrouter.list"
-    assert found.listing is not None
-    assert (found.listing.keys, found.listing.is_fresh) == (harness.account.keys, True)
-    assert found.lookups[served].key == harness.account.keys[served]
-    assert seen.lookup_times == {served: harness.clock.monotonic()}
-    assert found.secret.value == ObservedValue(served)
-    assert seen.secret_value is not None
-    assert seen.secret_value.sha256() == served
-    assert found.served_key_accepted is True
-    older = next(each for each in harness.account.keys if each != served)
-    assert found.version_digests == {2: older, 99: None}
+    assert snapshot.listing is not None
+    assert (snapshot.listing.keys, snapshot.listing.is_fresh) == (harness.account.keys, True)
+    assert snapshot.lookups[served].key == harness.account.keys[served]
+    assert observation.lookup_times == {served: harness.clock.monotonic()}
+    assert snapshot.secret.value == ObservedValue(served)
+    assert observation.secret_value is not None
+    assert observation.secret_value.sha256() == served
+    assert snapshot.served_key_accepted is True
+    older = next(key_hash for key_hash in harness.account.keys if key_hash != served)
+    assert snapshot.version_digests == {2: older, 99: None}
 
 
 def test_a_forbidden_version_is_recorded_as_none_and_the_next_one_is_read() -> None:
     harness = living()
-    seen = observe(harness.context, harness.targets[0])
+    observation = observe(harness.context, harness.targets[0])
     harness.faults.choose = nth("vault.read", 1, Kind.FORBIDDEN)
-    satisfy_needs(harness.context, seen, (NeedSecretVersions((2, 3)),))
-    assert seen.snapshot.version_digests == {2: None, 3: harness.served_hash()}
+    satisfy_needs(harness.context, observation, (NeedSecretVersions((2, 3)),))
+    assert observation.snapshot.version_digests == {2: None, 3: harness.served_hash()}
 
 
 def test_the_served_value_is_read_only_once_for_repeated_probes() -> None:
     harness = living()
-    seen = observe(harness.context, harness.targets[0])
+    observation = observe(harness.context, harness.targets[0])
     calls = len(harness.faults.calls)
-    satisfy_needs(harness.context, seen, (NeedServedKeyProbe(),))
-    satisfy_needs(harness.context, seen, (NeedServedKeyProbe(),))
-    made = harness.faults.calls[calls:]
-    assert made == ["vault.read", "openrouter.whoami", "openrouter.whoami"]
+    satisfy_needs(harness.context, observation, (NeedServedKeyProbe(),))
+    satisfy_needs(harness.context, observation, (NeedServedKeyProbe(),))
+    new_calls = harness.faults.calls[calls:]
+    assert new_calls == ["vault.read", "openrouter.whoami", "openrouter.whoami"]
     harness.excused.add(harness.served_hash() or "")
     harness.account.rejected_keys.add(harness.served_hash() or "")
-    satisfy_needs(harness.context, seen, (NeedServedKeyProbe(),))
-    assert seen.snapshot.served_key_accepted is False
+    satisfy_needs(harness.context, observation, (NeedServedKeyProbe(),))
+    assert observation.snapshot.served_key_accepted is False
 
 
 def test_a_non_string_field_has_a_digest_and_a_missing_field_has_none() -> None:
     harness = EngineHarness((target(key=KeySettings(workspace_id="w1")),))
-    seen = observe(harness.context, harness.targets[0])
-    satisfy_needs(harness.context, seen, (NeedSecretValue(),))
-    assert seen.snapshot.secret.value == ObservedValue(None)
+    observation = observe(harness.context, harness.targets[0])
+    satisfy_needs(harness.context, observation, (NeedSecretValue(),))
+    assert observation.snapshot.secret.value == ObservedValue(None)
     number = hashlib.sha256(b"5").hexdigest()
     harness.excused.add(number)
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: 5})
-    satisfy_needs(harness.context, seen, (NeedSecretValue(),))
-    assert seen.snapshot.secret.value == ObservedValue(number)
-    assert seen.snapshot.secret.version == len(harness.vault.paths[PATH])
+    satisfy_needs(harness.context, observation, (NeedSecretValue(),))
+    assert observation.snapshot.secret.value == ObservedValue(number)
+    assert observation.snapshot.secret.version == len(harness.vault.paths[PATH])
 
 
 def test_the_observation_after_an_action_keeps_what_was_written_and_drops_the_rest() -> None:
     harness = living()
-    seen = observe(harness.context, harness.targets[0])
+    observation = observe(harness.context, harness.targets[0])
     served = harness.served_hash() or ""
     satisfy_needs(
         harness.context,
-        seen,
+        observation,
         (NeedKeyLookup(served), NeedSecretValue(), NeedSecretVersions((2,)), NeedServedKeyProbe()),
     )
-    before = seen.snapshot
+    before = observation.snapshot
     harness.clock.advance(timedelta(hours=13))
     harness.run()
     harness.context.fleet.dead_keys.record_listing({"other"}, unknown_workspaces={"w9"})
     stored = parse_ledger_record(harness.context.ledgers.read("targets/app"))
-    fresh = ActionAttempt(harness.context, seen, stored, "", Reason.EVERY).next_observation()
+    fresh = ActionAttempt(harness.context, observation, stored, "", Reason.EVERY).next_observation()
     now = harness.context.secrets.metadata(PATH)
     assert drawn(fresh.snapshot) == drawn(
         replace(
@@ -191,10 +193,10 @@ def test_the_observation_after_an_action_keeps_what_was_written_and_drops_the_re
 
 def test_a_key_that_an_action_changed_is_dropped_from_the_listing() -> None:
     harness = living()
-    seen = observe(harness.context, harness.targets[0])
-    satisfy_needs(harness.context, seen, (NeedKeyListing(),))
+    observation = observe(harness.context, harness.targets[0])
+    satisfy_needs(harness.context, observation, (NeedKeyListing(),))
     old, served = harness.account.keys
-    attempt = ActionAttempt.start(harness.context, seen, Reason.DRAINED)
+    attempt = ActionAttempt.start(harness.context, observation, Reason.DRAINED)
     attempt.changed_keys = (old,)
     fresh = attempt.next_observation()
     assert fresh.snapshot.listing is not None
@@ -204,9 +206,9 @@ def test_a_key_that_an_action_changed_is_dropped_from_the_listing() -> None:
 def test_the_next_observation_keeps_a_secret_version_that_is_newer_than_the_ledgers() -> None:
     harness = living()
     harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), "THEIRS": "new"})
-    seen = observe(harness.context, harness.targets[0])
-    fresh = ActionAttempt.start(harness.context, seen, Reason.EVERY).next_observation()
-    assert fresh.snapshot.secret == seen.snapshot.secret
+    observation = observe(harness.context, harness.targets[0])
+    fresh = ActionAttempt.start(harness.context, observation, Reason.EVERY).next_observation()
+    assert fresh.snapshot.secret == observation.snapshot.secret
 
 
 WHEN = datetime(2026, 3, 1, tzinfo=UTC)
@@ -217,19 +219,21 @@ def test_a_missing_or_undecodable_ledger_is_observed_with_its_version_and_error(
         return parse_ledger_record(LedgerRecord(3, WHEN, WHEN, document=document))
 
     assert seen_of(None) == ObservedLedger(3, WHEN, None)
-    for document, trouble in (
+    for document, reason in (
         ({"schema": 99}, Reason.LEDGER_NEWER),
         ({"schema": 1, "what": "?"}, Reason.LEDGER_UNREADABLE),
     ):
-        found = seen_of(document)
-        assert (found.version, found.created_time, found.ledger) == (3, WHEN, None)
-        assert found.error is trouble
-        assert found.error_detail not in ("", "None")
+        observed = seen_of(document)
+        assert (observed.version, observed.created_time, observed.ledger) == (3, WHEN, None)
+        assert observed.error is reason
+        assert observed.error_detail not in ("", "None")
 
 
 def test_a_deleted_version_is_observed_with_its_number_and_time_and_is_not_live() -> None:
-    found = build_observed_secret(SecretVersion(4, WHEN, WHEN, fields=None), SecretRef(PATH, FIELD))
-    assert found == ObservedSecret(4, WHEN, live=False)
+    observed = build_observed_secret(
+        SecretVersion(4, WHEN, WHEN, fields=None), SecretRef(PATH, FIELD)
+    )
+    assert observed == ObservedSecret(4, WHEN, live=False)
 
 
 @pytest.mark.parametrize("call", ["metadata", "read"])
@@ -239,12 +243,12 @@ def test_the_ledgers_served_key_counts_as_served_if_the_secret_cannot_be_read(
 ) -> None:
     harness = living()
     served = harness.served_hash() or ""
-    seen = observe(harness.context, harness.targets[0])
+    observation = observe(harness.context, harness.targets[0])
     harness.process.context = replace(harness.context, fleet=Fleet.for_targets(harness.targets))
     harness.faults.choose = lambda _service, name, _acts: kind if name == call else None
     if call == "read":
         with pytest.raises(ServiceError):
-            satisfy_needs(harness.context, seen, (NeedSecretValue(),))
+            satisfy_needs(harness.context, observation, (NeedSecretValue(),))
     else:
         with pytest.raises(ServiceError):
             observe(harness.context, harness.targets[0])
@@ -257,12 +261,12 @@ def test_a_target_whose_secret_changed_is_unobserved_until_its_value_is_read() -
     harness = living()
     harness.process.context = replace(harness.context, fleet=Fleet.for_targets(harness.targets))
     harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), "THEIRS": "new"})
-    seen = observe(harness.context, harness.targets[0])
+    observation = observe(harness.context, harness.targets[0])
     assert (
         harness.context.fleet.index.targets_not_observed_since(0.0, excluding="other")
         == harness.targets
     )
-    satisfy_needs(harness.context, seen, (NeedSecretValue(),))
+    satisfy_needs(harness.context, observation, (NeedSecretValue(),))
     assert harness.context.fleet.index.targets_not_observed_since(0.0, excluding="other") == ()
 
 
@@ -271,18 +275,18 @@ def test_a_value_without_a_ledger_counts_as_served_by_its_own_hash() -> None:
     digest = Secret("made by hand").sha256()
     harness.excused.add(digest)
     harness.vault.put(PATH, {FIELD: "made by hand", "OTHER": "stays"})
-    seen = observe(harness.context, harness.targets[0])
-    satisfy_needs(harness.context, seen, (NeedSecretValue(),))
+    observation = observe(harness.context, harness.targets[0])
+    satisfy_needs(harness.context, observation, (NeedSecretValue(),))
     assert harness.context.fleet.index.other_targets_serving(digest, "other") == {"app"}
 
 
 def test_reading_a_value_updates_the_vault_time() -> None:
     harness = living()
-    seen = observe(harness.context, harness.targets[0])
-    before = seen.snapshot.vault_now
+    observation = observe(harness.context, harness.targets[0])
+    before = observation.snapshot.vault_now
     harness.clock.advance(timedelta(minutes=1))
-    satisfy_needs(harness.context, seen, (NeedSecretValue(),))
-    assert seen.snapshot.vault_now >= before + timedelta(minutes=1)
+    satisfy_needs(harness.context, observation, (NeedSecretValue(),))
+    assert observation.snapshot.vault_now >= before + timedelta(minutes=1)
 
 
 class Workspaces(FakeIssuer):
@@ -304,8 +308,8 @@ class Workspaces(FakeIssuer):
             return ()
         if workspace not in self.there:
             raise RejectedError("openrouter", "list", "no such workspace", status=404)
-        made = self.account.make(NewKeySpec(workspace, workspace_id=workspace)).key
-        return (replace(made, hash=workspace),)
+        key = self.account.make(NewKeySpec(workspace, workspace_id=workspace)).key
+        return (replace(key, hash=workspace),)
 
 
 def test_a_listing_continues_after_a_workspace_that_cannot_be_listed() -> None:
@@ -341,8 +345,8 @@ def test_the_default_workspace_is_not_listed_twice_if_a_ledger_names_it() -> Non
 def test_a_listing_for_a_plan_includes_the_targets_own_workspace() -> None:
     harness = EngineHarness((target(key=KeySettings(workspace_id="w1")),))
     context = replace(harness.context, issuer=Workspaces(harness, "w1", "w2"))
-    seen = observe(context, harness.targets[0])
-    satisfy_needs(context, seen, (NeedKeyListing(),))
-    assert seen.snapshot.listing is not None
-    assert seen.account_listing is not None
-    assert set(seen.account_listing.keys) == {"w1"}
+    observation = observe(context, harness.targets[0])
+    satisfy_needs(context, observation, (NeedKeyListing(),))
+    assert observation.snapshot.listing is not None
+    assert observation.account_listing is not None
+    assert set(observation.account_listing.keys) == {"w1"}

@@ -49,9 +49,9 @@ def assert_cleared(harness):
 def test_the_old_key_needs_attention_immediately_and_is_not_disabled_by_any_deadline():
     harness, old = recreated()
     for _ in range(2):
-        seen = status(harness)
-        assert seen.state is TargetState.ATTENTION
-        (finding,) = seen.attention_findings
+        target_status = status(harness)
+        assert target_status.state is TargetState.ATTENTION
+        (finding,) = target_status.attention_findings
         assert (finding.reason, finding.key) == (Reason.SECRET_RECREATED, old)
         assert f"rotator retire app {old[:12]}" in finding.detail
         harness.live(2 * DEADLINE)

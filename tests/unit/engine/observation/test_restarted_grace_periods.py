@@ -54,19 +54,19 @@ def status(harness):
     """Return the view of a process that reads no secret values."""
     context, watched = harness.another("status").context, harness.targets[0]
     observation = observe(context, watched, may_read_values=False)
-    chosen = resolve_plan(context, observation)
-    return ReconcileReport(watched, harness.clock.now(), chosen, observation.snapshot).status
+    plan = resolve_plan(context, observation)
+    return ReconcileReport(watched, harness.clock.now(), plan, observation.snapshot).status
 
 
 @pytest.mark.parametrize("then", DeadlineAction)
 def test_a_key_whose_grace_keeps_restarting_is_blocked_at_its_deadline(then):
     harness, old = rotated(then)
     assert keep_rewriting(harness, DEADLINE - STEP).state is TargetState.OK
-    seen = keep_rewriting(harness, 4 * STEP)
-    assert seen.state is TargetState.BLOCKED
+    target_status = keep_rewriting(harness, 4 * STEP)
+    assert target_status.state is TargetState.BLOCKED
     assert harness.account.accepts(old)
-    assert f"rotator retire app {old[:12]}" in seen.attention_findings[0].detail
-    assert "max_versions" in seen.attention_findings[0].detail
+    assert f"rotator retire app {old[:12]}" in target_status.attention_findings[0].detail
+    assert "max_versions" in target_status.attention_findings[0].detail
     assert [event.reason for event in harness.trail.events(TargetAttention.name)] == [
         Reason.BLOCKED
     ]
@@ -116,9 +116,11 @@ def test_writes_to_a_path_that_is_no_longer_configured_do_not_postpone_the_deadl
     served = harness.served_hash()
     harness.vault.put("secret/moved", harness.vault.current(PATH))
     harness.targets = (replace(harness.targets[0], secret=SecretRef("secret/moved", FIELD)),)
-    seen = keep_rewriting(harness, DEADLINE + 4 * STEP)
+    target_status = keep_rewriting(harness, DEADLINE + 4 * STEP)
     assert (harness.served_hash("secret/moved"), harness.account.accepts(old)) == (served, True)
-    assert (Reason.BLOCKED, old) in {(found.reason, found.key) for found in seen.attention_findings}
+    assert (Reason.BLOCKED, old) in {
+        (finding.reason, finding.key) for finding in target_status.attention_findings
+    }
 
 
 def test_retire_ends_the_wait():

@@ -76,9 +76,9 @@ def test_a_failed_lookup_that_cannot_be_stored_in_the_ledger_is_kept_in_the_repo
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAVAILABLE
     assert "failed to record the failure in the ledger" in caplog.text
-    book = harness.ledger()
-    assert book is not None
-    assert book.failure is None
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.failure is None
 
 
 def test_a_finding_that_cannot_be_audited_stops_the_reconcile() -> None:
@@ -137,11 +137,11 @@ def test_a_rotation_requested_in_a_resync_happens_even_after_a_ledger_conflict(
     first, before_each = harness.served_hash(), harness.faults.before_each
     left = ["write_ledger"] if meddled else []
 
-    def before(service: str, name: str, acts: bool) -> None:
+    def before(service: str, name: str, is_write: bool) -> None:
         if name in left:
             left.remove(name)
             harness.vault.put("state/targets/app", harness.vault.current("state/targets/app") or {})
-        before_each(service, name, acts)
+        before_each(service, name, is_write)
 
     harness.faults.before_each = before
     harness.run(demand=OperatorRequest(), full=True)
@@ -184,7 +184,7 @@ def test_two_blocked_old_keys_are_audited_once_each() -> None:
 
 
 def test_every_workspace_that_a_target_names_is_listed() -> None:
-    keys = [KeySettings(workspace_id=each) for each in ("w1", "w2", None)]
+    keys = [KeySettings(workspace_id=workspace) for workspace in ("w1", "w2", None)]
     harness = EngineHarness(
         tuple(target(f"t{n}", path=f"secret/t{n}", key=key) for n, key in enumerate(keys))
     )
@@ -206,10 +206,10 @@ def test_a_listing_rejected_as_unauthorized_blocks_all_writes() -> None:
 
 def test_a_served_key_counts_as_invalid_if_deleted_expired_or_disabled_by_others() -> None:
     names = ("a_new", "alive", "gone", "disabled", "ours", "expired", "lasting")
-    harness = EngineHarness(tuple(target(each, path=f"secret/{each}") for each in names[1:]))
+    harness = EngineHarness(tuple(target(name, path=f"secret/{name}") for name in names[1:]))
     harness.checker.other_field_value = None
     harness.run(full=True)
-    served = {each: harness.served_hash(f"secret/{each}") or "" for each in names[1:]}
+    served = {name: harness.served_hash(f"secret/{name}") or "" for name in names[1:]}
     harness.excused.update(served.values())
     now = harness.context.ledgers.read("targets/alive").vault_time
     del harness.account.keys[served["gone"]]
@@ -217,35 +217,39 @@ def test_a_served_key_counts_as_invalid_if_deleted_expired_or_disabled_by_others
     harness.account.change(served["ours"], disabled=True)
     harness.account.change(served["expired"], expires_at=now)
     harness.account.change(served["lasting"], expires_at=now + timedelta(hours=1))
-    book = harness.ledger("ours")
-    assert book is not None
-    assert book.served is not None
-    claimed = replace(book, served=replace(book.served, disable_claimed=True))
+    ledger = harness.ledger("ours")
+    assert ledger is not None
+    assert ledger.served is not None
+    claimed = replace(ledger, served=replace(ledger.served, disable_claimed=True))
     harness.vault.put("state/targets/ours", encode_ledger(claimed))
     harness.targets = (target("a_new", path="secret/a_new"), *harness.targets)
-    found: list[frozenset[str]] = []
+    dead_targets: list[frozenset[str]] = []
 
     def for_each(
         work: Callable[[Target], ReconcileReport], targets: Iterable[Target]
     ) -> Iterable[ReconcileReport]:
-        found.append(harness.context.fleet.dead_keys.dead_targets())
+        dead_targets.append(harness.context.fleet.dead_keys.dead_targets())
         return (
-            [work(each) for each in targets if each.name == "alive"]
-            if found[1:]
-            else [work(each) for each in targets]
+            [
+                work(configured_target)
+                for configured_target in targets
+                if configured_target.name == "alive"
+            ]
+            if dead_targets[1:]
+            else [work(configured_target) for configured_target in targets]
         )
 
     reports = resync(harness.context, harness.targets, map_targets=for_each).reports
-    assert found[1] == {"gone", "disabled", "expired"}
+    assert dead_targets[1] == {"gone", "disabled", "expired"}
     (alive,) = reports
     assert alive.snapshot is not None
-    assert alive.snapshot.invalid_peer_key_count == len(found[1])
+    assert alive.snapshot.invalid_peer_key_count == len(dead_targets[1])
 
 
 @pytest.mark.parametrize("trouble", ["forgotten", "unreadable"])
 def test_a_removed_target_with_a_missing_or_unreadable_ledger_blocks_no_other(trouble: str) -> None:
     harness = EngineHarness(
-        tuple(target(each, path=f"secret/{each}") for each in ("app", "one", "two"))
+        tuple(target(name, path=f"secret/{name}") for name in ("app", "one", "two"))
     )
     harness.run(full=True)
     harness.targets = harness.targets[:1]
@@ -254,7 +258,7 @@ def test_a_removed_target_with_a_missing_or_unreadable_ledger_blocks_no_other(tr
     else:
         harness.faults.choose = nth("vault.read_ledger", 2, Kind.ERROR)
     reports = resync(harness.context, harness.targets).reports
-    assert [each.target.name for each in reports] == ["app", "two"]
+    assert [target_report.target.name for target_report in reports] == ["app", "two"]
 
 
 WORKSPACE = "7b3b1c9e-4c2f-4a5e-9a53-0d7d5a1f9f10"
@@ -273,7 +277,9 @@ def _apart(*, known: bool) -> EngineHarness:
 
 
 def _of(report: ResyncReport, name: str) -> ReconcileReport:
-    return next(each for each in report.reports if each.target.name == name)
+    return next(
+        target_report for target_report in report.reports if target_report.target.name == name
+    )
 
 
 def test_an_unknown_workspace_does_not_block_the_other_targets(
@@ -292,7 +298,7 @@ def test_an_unknown_workspace_does_not_block_the_other_targets(
     assert harness.account.accepts(harness.served_hash() or ""), "the dead key was noticed"
     harness.live(timedelta(hours=6))
     assert stray not in harness.account.keys, "the orphan was removed"
-    app, two = (_of(report, each) for each in ("app", "two"))
+    app, two = (_of(report, name) for name in ("app", "two"))
     assert app.plan is not None
     assert app.plan.findings == ()
     assert two.failure is not None
@@ -330,16 +336,16 @@ def test_a_key_in_a_workspace_that_cannot_be_listed_does_not_count_as_invalid() 
     harness = _apart(known=True)
     harness.run(full=True)
     harness.account.workspaces = set()
-    found: list[frozenset[str]] = []
+    dead_targets: list[frozenset[str]] = []
 
     def for_each(
         work: Callable[[Target], ReconcileReport], targets: Iterable[Target]
     ) -> Iterable[ReconcileReport]:
-        found.append(harness.context.fleet.dead_keys.dead_targets())
-        return [work(each) for each in targets]
+        dead_targets.append(harness.context.fleet.dead_keys.dead_targets())
+        return [work(target) for target in targets]
 
     resync(harness.context, harness.targets, map_targets=for_each)
-    assert set(found) == {frozenset()}
+    assert set(dead_targets) == {frozenset()}
 
 
 def test_an_orphaned_key_is_removed_once_its_workspace_can_be_listed_again() -> None:
@@ -347,7 +353,11 @@ def test_an_orphaned_key_is_removed_once_its_workspace_can_be_listed_again() -> 
     harness.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
     harness.run(full=True)
     harness.faults.choose = lambda *_: None
-    made = next(each for each in harness.account.keys.values() if each.workspace_id == WORKSPACE)
+    key = next(
+        issued_key
+        for issued_key in harness.account.keys.values()
+        if issued_key.workspace_id == WORKSPACE
+    )
     harness.clock.advance(timedelta(minutes=10))
     harness.account.workspaces = set()
     two = _of(resync(harness.context, harness.targets), "two")
@@ -356,7 +366,7 @@ def test_an_orphaned_key_is_removed_once_its_workspace_can_be_listed_again() -> 
     harness.account.workspaces = {WORKSPACE}
     harness.clock.advance(timedelta(minutes=10))
     harness.live(timedelta(hours=6))
-    assert made.hash not in harness.account.keys
+    assert key.hash not in harness.account.keys
     assert harness.account.accepts(harness.served_hash("secret/two") or "")
 
 
@@ -409,7 +419,7 @@ def test_if_workspaces_cannot_be_enumerated_only_the_configured_ones_are_listed(
     harness.faults.choose = lambda _service, name, _acts: kind if name == "workspaces" else None
     report = resync(harness.context, harness.targets)
     assert report.listing_error is None
-    assert [each.target.name for each in report.reports] == ["app"]
+    assert [target_report.target.name for target_report in report.reports] == ["app"]
     assert harness.account.accepts(old)
     assert "failed to list workspaces, using only those of targets" in caplog.text
 
@@ -422,7 +432,7 @@ def test_an_unconfigured_workspace_is_skipped_if_it_cannot_be_listed(
     harness.faults.choose = nth("openrouter.list", 2, kind)
     report = resync(harness.context, harness.targets)
     assert report.listing_error is None
-    assert [each.target.name for each in report.reports] == ["app"]
+    assert [target_report.target.name for target_report in report.reports] == ["app"]
     assert "(used by no target)" in caplog.text
     assert not report.reports[0].status.attention_findings
     (_, two) = resync(harness.context, harness.targets).reports
@@ -445,23 +455,23 @@ def test_a_removed_targets_claim_is_recovered_with_a_listing_newer_than_its_ledg
     harness.faults.choose = nth("openrouter.create", 2, Kind.DIE_AFTER)
     harness.run(full=True)
     assert harness.faults.hit == [("openrouter.create", Kind.DIE_AFTER)]
-    book = harness.ledger("two")
-    assert book is not None
-    assert book.claim is not None
+    ledger = harness.ledger("two")
+    assert ledger is not None
+    assert ledger.claim is not None
     harness.faults.choose = lambda *_: None
     harness.targets = harness.targets[:1]
-    *_, made = harness.account.keys
+    *_, key_hash = harness.account.keys
     harness.excused.add(
-        made
+        key_hash
     )  # the judge calls what was never served foreign once its target is gone
     harness.clock.advance(timedelta(minutes=10))
     before = harness.faults.calls.count("openrouter.list")
     resync(harness.context, harness.targets)
-    assert made not in harness.account.keys
+    assert key_hash not in harness.account.keys
     assert harness.faults.calls.count("openrouter.list") - before == 2 + 2
-    book = harness.ledger("two")
-    assert book is not None
-    assert book.claim is None
+    ledger = harness.ledger("two")
+    assert ledger is not None
+    assert ledger.claim is None
 
 
 def test_a_resync_counts_orphaned_and_unmanaged_keys() -> None:
@@ -475,9 +485,9 @@ def test_a_resync_counts_orphaned_and_unmanaged_keys() -> None:
     harness.account.make(NewKeySpec(str(KeyMarker("another", "ff" * 8, "b", "0" * 16))))
     report = resync(harness.context, harness.targets)
     assert report.foreign_key_count == 2
-    told = harness.trail.events(Resync.name)[-1]
-    assert isinstance(told, Resync)
-    assert (told.orphans, told.foreign) == (2, 2)
+    event = harness.trail.events(Resync.name)[-1]
+    assert isinstance(event, Resync)
+    assert (event.orphans, event.foreign) == (2, 2)
 
 
 def test_a_requested_rotation_happens_even_if_the_first_ledger_read_failed() -> None:

@@ -22,9 +22,9 @@ class Watcher:
 
     def news(self, path: str = PATH) -> tuple[str, ...]:
         """Return the targets with news."""
-        reports = [self.harness.reports.get(each.name) for each in self.harness.targets]
-        seen = [each.snapshot for each in reports if each and each.snapshot]
-        return self.watch.find_changed_targets(self.harness.context, path, seen)
+        reports = [self.harness.reports.get(target.name) for target in self.harness.targets]
+        snapshots = [report.snapshot for report in reports if report and report.snapshot]
+        return self.watch.find_changed_targets(self.harness.context, path, snapshots)
 
     def calls(self) -> tuple[int, int]:
         """Return how often the secrets' metadata and values were read."""
@@ -34,9 +34,9 @@ class Watcher:
 
 def test_an_unchanged_secret_costs_one_call_and_its_value_is_not_read() -> None:
     watcher = Watcher(EngineHarness())
-    asked, read = watcher.calls()
+    requested, read = watcher.calls()
     assert watcher.news() == ()
-    assert watcher.calls() == (asked + 1, read)
+    assert watcher.calls() == (requested + 1, read)
 
 
 @pytest.mark.parametrize("how", ["deleted", "pasted", "without the field"])
@@ -62,11 +62,11 @@ def test_a_change_of_other_fields_is_read_once_and_not_reported() -> None:
     watcher = Watcher(harness)
     harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), "OTHER": "changed"})
     harness.checker.other_field_value = "changed"
-    asked, read = watcher.calls()
+    requested, read = watcher.calls()
     assert watcher.news() == ()
-    assert watcher.calls() == (asked + 1, read + 1)
+    assert watcher.calls() == (requested + 1, read + 1)
     assert watcher.news() == ()
-    assert watcher.calls() == (asked + 2, read + 1)
+    assert watcher.calls() == (requested + 2, read + 1)
 
 
 def test_a_secret_whose_poll_fails_moves_to_the_end_of_the_polling_order() -> None:

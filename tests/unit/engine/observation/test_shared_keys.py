@@ -26,13 +26,13 @@ LONG = timedelta(hours=30)
 def shared(*names: str) -> tuple[EngineHarness, str]:
     """Two secrets that hold one key, which a person made, and a configuration with some of them."""
     harness = EngineHarness(targets=tuple(_both()[name] for name in names or ("app", "search")))
-    made = harness.account.make(NewKeySpec("one for all"))
+    created = harness.account.make(NewKeySpec("one for all"))
     for path in (PATH, SEARCH):
-        harness.vault.put(path, {"OTHER": "stays", FIELD: made.secret.reveal()})
-    harness.excused.add(made.key.hash)
+        harness.vault.put(path, {"OTHER": "stays", FIELD: created.secret.reveal()})
+    harness.excused.add(created.key.hash)
     harness.run(full=True)
-    harness.account.use(made.key.hash)
-    return harness, made.key.hash
+    harness.account.use(created.key.hash)
+    return harness, created.key.hash
 
 
 def _both() -> dict[str, Target]:
@@ -47,14 +47,14 @@ def configure(harness: EngineHarness, *names: str) -> None:
 
 def rotate(harness: EngineHarness, name: str = "app") -> None:
     """Rotate a target by hand: a command is a process of its own."""
-    wanted = next(each for each in harness.targets if each.name == name)
+    wanted = next(target for target in harness.targets if target.name == name)
     outcome = rotate_key(operation(harness.another().context, wanted), OperatorRequest())
     assert outcome.verdict is ResultCode.ROTATED, outcome
 
 
 def sentences(report: ReconcileReport) -> str:
     assert report.plan is not None
-    return " ".join(each.sentence for each in report.plan.findings)
+    return " ".join(finding.sentence for finding in report.plan.findings)
 
 
 def test_a_key_stays_enabled_while_a_removed_target_serves_it() -> None:
@@ -195,17 +195,17 @@ def test_a_key_is_kept_if_it_is_restored_into_another_target_just_before_its_dis
     rotate(harness, "search")
     rotate(harness)
     harness.excused.add(harness.served_hash(SEARCH) or "")
-    done: list[bool] = []
+    triggered: list[bool] = []
 
-    def put_back(service: str, name: str, acts: bool) -> None:
+    def put_back(service: str, name: str, is_write: bool) -> None:
         claim = (ledger := harness.ledger()) and ledger.claim
-        if not done and claim and claim.kind is ClaimKind.DISABLE:
-            done.append(True)
+        if not triggered and claim and claim.kind is ClaimKind.DISABLE:
+            triggered.append(True)
             harness.vault.put(SEARCH, value or {})
 
     harness.faults.choose = put_back
     harness.live(timedelta(hours=3))
-    assert done
+    assert triggered
     assert harness.account.accepts(key)
 
 
@@ -224,10 +224,10 @@ def test_after_the_deadline_the_finding_advises_rotating_the_other_target() -> N
 def test_a_key_that_was_shared_before_the_upgrade_is_found_by_the_other_ledger() -> None:
     harness, key = shared()
     rotate(harness)
-    book = harness.vault.current("state/targets/app") or {}
-    for each in book["retiring"]:
-        del each["elsewhere"]  # no earlier release wrote it
-    harness.vault.put("state/targets/app", book)
+    document = harness.vault.current("state/targets/app") or {}
+    for entry in document["retiring"]:
+        del entry["elsewhere"]  # no earlier release wrote it
+    harness.vault.put("state/targets/app", document)
     configure(harness, "app")
     harness.live(LONG)
     assert harness.account.accepts(key)
@@ -235,7 +235,9 @@ def test_a_key_that_was_shared_before_the_upgrade_is_found_by_the_other_ledger()
 
 def test_an_old_key_stays_while_an_application_uses_it_whose_ledger_is_damaged() -> None:
     drain = replace(POLICY.drain, then=DeadlineAction.DISABLE)
-    app, search = (replace(each, policy=replace(POLICY, drain=drain)) for each in _both().values())
+    app, search = (
+        replace(target, policy=replace(POLICY, drain=drain)) for target in _both().values()
+    )
     harness = EngineHarness(targets=(app, search))
     harness.run(full=True)
     value, key = harness.vault.current(PATH) or {}, harness.served_hash() or ""

@@ -89,13 +89,13 @@ def _sees_again(harness: EngineHarness) -> None:
 
 
 def _disabled(harness: EngineHarness, key_hash: str) -> bool:
-    found = harness.account.keys.get(key_hash)
-    return found is None or found.disabled
+    key = harness.account.keys.get(key_hash)
+    return key is None or key.disabled
 
 
 def _findings(report: ReconcileReport) -> set[Reason]:
     assert report.plan is not None
-    return {each.reason for each in report.plan.findings}
+    return {finding.reason for finding in report.plan.findings}
 
 
 @pytest.mark.parametrize("what", ["metadata", "value"])
@@ -220,7 +220,7 @@ def test_a_single_failed_read_does_not_mark_the_target_as_unread() -> None:
     harness.faults.choose = nth("vault.metadata", 1, Kind.ERROR)
     assert reconcile(harness.context, harness.targets[1]).failure is not None
     ledgers = harness.vault.paths["state/targets/two"]
-    assert not any("unread_since" in (each.data or {}) for each in ledgers)
+    assert not any("unread_since" in (version.data or {}) for version in ledgers)
 
 
 def test_a_removed_target_whose_secret_cannot_be_read_blocks_no_other() -> None:
@@ -237,7 +237,7 @@ def test_a_removed_target_whose_secret_cannot_be_read_blocks_no_other() -> None:
 
 def test_the_keys_of_a_removed_target_without_a_ledger_are_left_alone() -> None:
     harness, old = _old_key_about_to_go()
-    theirs = {each.hash: each for each in harness.account.keys.values() if "/two/" in each.name}
+    theirs = {key.hash: key for key in harness.account.keys.values() if "/two/" in key.name}
     assert len(theirs) == 2
     harness.targets = harness.targets[:1]
     harness.vault.forget("state/targets/two")

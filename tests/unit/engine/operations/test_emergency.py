@@ -92,11 +92,11 @@ def another_target_is_missing_in_the_configuration(harness: EngineHarness) -> No
     harness.process.context = replace(harness.context, fleet=fleet)
 
 
-def died(call: str, demand: OperatorRequest) -> Callable[[EngineHarness], object]:
+def died(call: str, request: OperatorRequest) -> Callable[[EngineHarness], object]:
     def arrange(harness: EngineHarness) -> None:
         rival = harness.another()
         rival.faults.choose = nth(call, 1, Kind.DIE_AFTER)
-        rival.run(demand=demand)
+        rival.run(demand=request)
         assert rival.faults.hit
         harness.excused.update(harness.account.keys)
         harness.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
@@ -121,8 +121,8 @@ def silent(harness: EngineHarness, silent_path: str) -> None:
         work: Callable[[Target], None], targets: Iterable[Target], seconds: float | None
     ) -> None:
         """Threads wait for the answer, and nobody waits longer for them than asked."""
-        for each in targets:
-            work(each)
+        for configured_target in targets:
+            work(configured_target)
         harness.clock.advance(timedelta(seconds=seconds or 60.0))
 
     harness.clock.advance(timedelta(hours=3))
@@ -167,10 +167,10 @@ def test_a_leaked_key_is_rejected_within_ten_seconds(name: str, way: str) -> Non
             refused_at.append(harness.clock.now())
 
     harness.faults.after_each = check
-    began = harness.clock.now()
+    started = harness.clock.now()
     outcome = WAYS[way](operation(harness.context, harness.targets[0]), leaked)
     assert outcome.verdict is ResultCode.ROTATED, outcome
-    assert refused_at[0] - began <= timedelta(seconds=10)
+    assert refused_at[0] - started <= timedelta(seconds=10)
     assert harness.account.accepts(harness.served_hash() or "")
     assert harness.account.accepts(harness.served_hash(OTHER) or "")
 
@@ -206,18 +206,18 @@ def test_an_unresponsive_peer_is_waited_for_only_once_while_the_leaked_key_works
 
 def after_a_full_disk(harness: EngineHarness, path: Path) -> WaitBudget:
     """Give a command the patience of an emergency, and let its first event meet a file that fails."""
-    patience = WaitBudget(harness.clock.monotonic, EMERGENCY_WAIT_SECONDS)
+    wait_budget = WaitBudget(harness.clock.monotonic, EMERGENCY_WAIT_SECONDS)
     trail = EmergencyAuditTrail(
         path,
         instance="test",
         clock=harness.clock,
         stream=BytesIO(),
         tell=lambda _: None,
-        patience=patience,
+        patience=wait_budget,
     )
     trail.append(attention_event())
-    harness.process.context = replace(harness.context, wait_budget=patience)
-    return patience
+    harness.process.context = replace(harness.context, wait_budget=wait_budget)
+    return wait_budget
 
 
 def test_the_target_that_serves_a_key_is_found_even_with_an_exhausted_wait_budget() -> None:
@@ -237,12 +237,12 @@ def test_a_full_disk_and_the_claim_of_another_process_share_one_wait_budget(tmp_
     harness.run(full=True)
     leaked = harness.served_hash() or ""
     STATES["a process died after vault.write_ledger"](harness)
-    began = harness.clock.monotonic()
+    started = harness.clock.monotonic()
     after_a_full_disk(harness, tmp_path)
     outcome = stop_leak(operation(harness.context, harness.targets[0]), leaked)
     assert outcome.verdict is ResultCode.ROTATED, outcome
     assert not harness.account.accepts(leaked)
-    assert 2 < harness.clock.monotonic() - began < EMERGENCY_WAIT_SECONDS + 1
+    assert 2 < harness.clock.monotonic() - started < EMERGENCY_WAIT_SECONDS + 1
 
 
 @pytest.mark.parametrize("hanging", ["vault", "vault.write_ledger", "vault.write"])
@@ -252,17 +252,17 @@ def test_a_full_disk_and_a_hanging_vault_share_one_wait_budget(
     harness = EngineHarness()
     harness.run(full=True)
     leaked = harness.served_hash() or ""
-    began = harness.clock.monotonic()
-    patience = after_a_full_disk(harness, tmp_path)
+    started = harness.clock.monotonic()
+    wait_budget = after_a_full_disk(harness, tmp_path)
 
     def hangs(service: str, name: str, _acts: bool, effect: Callable[[], Any]) -> Any:
         if hanging not in (service, f"{service}.{name}"):
             return effect()
-        with patience.charge_wait(only_on_error=True):
-            harness.clock.sleep(patience.attempt_timeout(2.0))
+        with wait_budget.charge_wait(only_on_error=True):
+            harness.clock.sleep(wait_budget.attempt_timeout(2.0))
             raise TransientError("vault", name, "no answer in time")
 
     harness.faults.intercept = hangs
     outcome = stop_leak(operation(harness.context, harness.targets[0]), leaked)
     assert outcome.verdict is ResultCode.FAILED, outcome  # `rotator leaked` disables the key then
-    assert 2 < harness.clock.monotonic() - began < EMERGENCY_WAIT_SECONDS + 1
+    assert 2 < harness.clock.monotonic() - started < EMERGENCY_WAIT_SECONDS + 1

@@ -74,10 +74,10 @@ def assert_stopped(harness: EngineHarness, way: str, leaked: str | None = None) 
     harness.checker._may_replace_claim = lambda _path, _old, new: (
         new["holder"] == harness.context.identity.holder
     )  # type: ignore[method-assign]
-    began = harness.clock.now()
+    started = harness.clock.now()
     outcome = WAYS[way](operation(harness.context, harness.targets[0], timeout=15.0), leaked)
     assert outcome.verdict is ResultCode.ROTATED, outcome
-    assert harness.clock.now() - began <= timedelta(seconds=10)
+    assert harness.clock.now() - started <= timedelta(seconds=10)
     assert not harness.account.accepts(leaked)
     assert (outcome.old, outcome.new) == (leaked, harness.served_hash())
     assert all(

@@ -133,39 +133,39 @@ def test_a_foreign_value_needs_attention_whether_its_target_was_named_or_not(nam
 def test_a_rejected_create_ends_the_command_immediately() -> None:
     harness = living()
     refuse(harness, "create")
-    began = harness.clock.now()
+    started = harness.clock.now()
     outcome = rotate(harness)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.MINT_REFUSED)
     assert (outcome.old, outcome.new) == (harness.served_hash(), None)
     assert outcome.detail.endswith("openrouter: create: refused")
-    assert harness.clock.now() - began < timedelta(minutes=1)
+    assert harness.clock.now() - started < timedelta(minutes=1)
 
 
 def test_a_command_waits_out_a_short_vault_outage_and_reports_the_wait_once() -> None:
     harness = living()
     vault_away(harness, timedelta(seconds=30))
-    told: list[str] = []
+    messages: list[str] = []
     waiting = Operation.start(
         harness.context,
         harness.targets[0],
         operator="me@here",
         timeout=600.0,
-        on_progress=told.append,
+        on_progress=messages.append,
     )
     assert rotate_key(waiting, OperatorRequest()).verdict is ResultCode.ROTATED
     assert len(harness.faults.hit) > 1
-    (line,) = told
+    (line,) = messages
     assert line.startswith("app: waiting: ")
 
 
 def test_a_command_that_times_out_says_what_it_waited_for() -> None:
     harness = living()
     vault_away(harness)
-    began, old = harness.clock.now(), harness.served_hash()
+    started, old = harness.clock.now(), harness.served_hash()
     outcome = rotate_key(given(harness, 20.0), OperatorRequest())
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.UNAVAILABLE)
     assert outcome.detail.startswith("not done within 20 s: ")
-    assert harness.clock.now() - began <= timedelta(seconds=20)
+    assert harness.clock.now() - started <= timedelta(seconds=20)
     assert harness.served_hash() == old
 
 
@@ -187,18 +187,18 @@ def test_a_clock_that_is_set_back_before_the_claim_causes_only_one_rotation() ->
         clock.ahead = timedelta()
 
     harness.faults.after_each = set_right
-    made = harness.account.minted
+    minted_before = harness.account.minted
     outcome = rotate(harness)
     assert (outcome.verdict, outcome.new) == (ResultCode.ROTATED, harness.served_hash())
-    assert harness.account.minted == made + 1
+    assert harness.account.minted == minted_before + 1
 
 
 def test_a_rotation_waits_for_the_claim_of_another_process() -> None:
     harness = interrupted()
-    old, began = harness.served_hash(), harness.clock.now()
+    old, started = harness.served_hash(), harness.clock.now()
     outcome = rotate(harness)
     assert outcome.verdict is ResultCode.ROTATED
-    assert harness.clock.now() - began > timedelta(minutes=4), (
+    assert harness.clock.now() - started > timedelta(minutes=4), (
         "as long as the claim of the dead stood"
     )
     assert outcome.new == harness.served_hash() != old
@@ -212,33 +212,33 @@ def test_a_command_that_gives_up_says_what_was_served_before() -> None:
 
 def test_a_rate_limited_command_reports_the_end_of_the_pause_once() -> None:
     harness = living()
-    asked = itertools.count()
+    counter = itertools.count()
 
     def limited(_service: str, name: str, _acts: bool) -> Kind | None:
-        return Kind.LIMITED if name == "create" and not next(asked) else None
+        return Kind.LIMITED if name == "create" and not next(counter) else None
 
     harness.faults.choose = limited
     harness.context.rate_limiter.throttle(60.0)
-    told: list[str] = []
+    messages: list[str] = []
     waiting = Operation.start(
         harness.context,
         harness.targets[0],
         operator="me@here",
         timeout=600.0,
-        on_progress=told.append,
+        on_progress=messages.append,
     )
     ends = harness.clock.now() + timedelta(minutes=1)
     assert rotate_key(waiting, OperatorRequest()).verdict is ResultCode.ROTATED
-    assert [f"{ends:%H:%M:%S} UTC" in each for each in told] == [True, False]
-    assert all("OpenRouter is rate limiting requests (HTTP 429)" in each for each in told)
+    assert [f"{ends:%H:%M:%S} UTC" in message for message in messages] == [True, False]
+    assert all("OpenRouter is rate limiting requests (HTTP 429)" in message for message in messages)
 
 
 def test_a_rotation_that_cannot_be_read_back_is_reported_as_failed() -> None:
     harness = living()
     published: list[bool] = []
 
-    def choose(service: str, name: str, acts: bool) -> Kind | None:
-        published.extend([acts] * ((service, name) == ("vault", "write")))
+    def choose(service: str, name: str, is_write: bool) -> Kind | None:
+        published.extend([is_write] * ((service, name) == ("vault", "write")))
         return Kind.ERROR if published and (service, name) == ("vault", "read") else None
 
     harness.faults.choose = choose
@@ -265,8 +265,8 @@ def test_an_emergency_disables_an_old_key_that_was_enabled_manually_in_quarantin
     harness.excused.add(old)
     if noticed:
         harness.live(timedelta(hours=4))
-        book = harness.ledger()
-        entry = book.find_retiring_key(old) if book is not None else None
+        ledger = harness.ledger()
+        entry = ledger.find_retiring_key(old) if ledger is not None else None
         assert entry is not None
         assert entry.enabled_by_hand
     harness.excused.add(harness.served_hash() or "")  # it goes without its grace
@@ -295,7 +295,7 @@ def test_a_leaked_key_is_replaced_in_every_target_that_serves_it(rotated: bool) 
     outcome = rotate(harness, compromised=True)
     assert outcome.verdict is ResultCode.ROTATED, outcome
     assert leaked in outcome.keys
-    assert [(each.name, each.verdict) for each in outcome.elsewhere] == [
+    assert [(related.name, related.verdict) for related in outcome.elsewhere] == [
         ("search", ResultCode.ROTATED)
     ]
     assert not harness.account.accepts(leaked)
@@ -322,16 +322,16 @@ def test_only_the_leaked_key_skips_its_grace_period_in_the_other_targets() -> No
 
 def test_an_emergency_does_not_ask_the_operator_to_replace_a_key_that_it_replaces_itself() -> None:
     harness, _ = shared()
-    told: list[str] = []
+    messages: list[str] = []
     command = Operation.start(
         harness.context,
         harness.targets[0],
         operator="me@here",
         timeout=600.0,
-        on_progress=told.append,
+        on_progress=messages.append,
     )
     assert rotate_key(command, OperatorRequest(compromised=True)).verdict is ResultCode.ROTATED
-    assert told == []
+    assert messages == []
 
 
 def test_the_outcome_names_a_target_in_which_the_leaked_key_could_not_be_replaced() -> None:
@@ -534,17 +534,17 @@ def test_an_earlier_failure_does_not_fail_an_adoption() -> None:
     refuse(harness, "create")
     assert rotate(harness).reason is Reason.MINT_REFUSED
     harness.faults.choose = lambda *_: None
-    book = harness.ledger()
-    assert book is not None
-    assert book.failure is not None
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.failure is not None
     assert adopt_key(given(harness)).verdict is ResultCode.UNCHANGED
 
 
 def test_an_adoption_waits_for_the_claim_of_another_process() -> None:
     harness = interrupted()
-    began = harness.clock.now()
+    started = harness.clock.now()
     assert adopt_key(given(harness)).verdict is ResultCode.UNCHANGED
-    assert harness.clock.now() - began > timedelta(minutes=4)
+    assert harness.clock.now() - started > timedelta(minutes=4)
 
 
 @pytest.mark.parametrize(
@@ -560,11 +560,13 @@ def test_an_adoption_fails_on_a_non_retryable_error(
     harness = living()
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: "what nobody knows"})
     harness.excused.add(harness.served_hash() or "")
-    asked: list[str] = []
+    requested: list[str] = []
 
-    def choose(each: str, _name: str, _acts: bool) -> Kind | None:
-        asked.append(each)
-        return kind if each == service and len(asked) > 1 else None  # who asked is written down
+    def choose(called_service: str, _name: str, _acts: bool) -> Kind | None:
+        requested.append(called_service)
+        return (
+            kind if called_service == service and len(requested) > 1 else None
+        )  # who asked is written down
 
     harness.faults.choose = choose
     outcome = adopt_key(given(harness))
@@ -590,13 +592,13 @@ def test_a_command_waits_until_vault_is_available_again(what: str) -> None:
 
 def test_a_hold_returns_once_no_change_is_in_progress() -> None:
     harness = interrupted()
-    began = harness.clock.now()
+    started = harness.clock.now()
     assert place_hold(given(harness), "audit week").verdict is ResultCode.DONE
-    assert harness.clock.now() - began >= CLAIM_TIMEOUT - timedelta(seconds=10)
-    book = harness.ledger()
-    assert book is not None
-    assert book.hold is not None
-    assert (book.hold.why, book.hold.by) == ("audit week", "me@here")
+    assert harness.clock.now() - started >= CLAIM_TIMEOUT - timedelta(seconds=10)
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.hold is not None
+    assert (ledger.hold.why, ledger.hold.by) == ("audit week", "me@here")
 
 
 def test_a_hold_can_end_by_itself() -> None:
@@ -677,18 +679,18 @@ def test_a_key_that_cannot_be_retired_is_reported_as_still_working(
 
 def test_a_hash_prefix_must_match_exactly_one_key() -> None:
     harness = living(rotated=True)
-    book, it = harness.ledger(), harness.targets[0]
-    assert book is not None
-    assert book.served is not None
-    (old,) = book.retiring
-    assert resolve_key_prefix(it, book, old.hash[:10].upper()) == old.hash
+    ledger, it = harness.ledger(), harness.targets[0]
+    assert ledger is not None
+    assert ledger.served is not None
+    (old,) = ledger.retiring
+    assert resolve_key_prefix(it, ledger, old.hash[:10].upper()) == old.hash
     with pytest.raises(UnknownKeyError, match="more than one key whose hash begins with ''"):
-        resolve_key_prefix(it, book, "")
+        resolve_key_prefix(it, ledger, "")
     with pytest.raises(UnknownKeyError, match="no old key"):
-        resolve_key_prefix(it, book, book.served.hash, served=False)
-    assert resolve_key_prefix(it, book, "", served=False) == old.hash
+        resolve_key_prefix(it, ledger, ledger.served.hash, served=False)
+    assert resolve_key_prefix(it, ledger, "", served=False) == old.hash
     with pytest.raises(UnknownKeyError, match="no key whose hash begins with"):
-        resolve_key_prefix(it, replace(book, served=None), book.served.hash)
+        resolve_key_prefix(it, replace(ledger, served=None), ledger.served.hash)
 
 
 def test_a_report_without_a_plan_says_that_nothing_was_observed() -> None:

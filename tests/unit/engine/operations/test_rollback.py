@@ -51,9 +51,9 @@ def back(harness: EngineHarness, key: str) -> ReconcileReport:
 
 def book_of(harness: EngineHarness) -> Ledger:
     """The ledger as it stands."""
-    book = harness.ledger()
-    assert book is not None
-    return book
+    ledger = harness.ledger()
+    assert ledger is not None
+    return ledger
 
 
 def served_by(harness: EngineHarness) -> ServedKey:
@@ -73,8 +73,8 @@ def entry_of(harness: EngineHarness, key: str) -> RetiringKey:
 def publishes(harness: EngineHarness) -> int:
     """How often a publish was begun."""
     return sum(
-        isinstance(each, SecretPublish) and each.phase is Phase.INTENT
-        for _, each in harness.trail.lines
+        isinstance(event, SecretPublish) and event.phase is Phase.INTENT
+        for _, event in harness.trail.lines
     )
 
 
@@ -112,7 +112,7 @@ def test_a_rollback_while_the_old_key_drains_finds_it_enabled_and_enables_nothin
     assert entry_of(harness, old).looked_at is not None, "it drains"
     back(harness, old)
     assert_rolled_back(harness, old, new)
-    assert not [each for _, each in harness.trail.lines if isinstance(each, KeyEnable)]
+    assert not [event for _, event in harness.trail.lines if isinstance(event, KeyEnable)]
 
 
 def test_a_rollback_to_a_blocked_key_serves_it() -> None:
@@ -127,13 +127,13 @@ def test_a_rollback_to_a_blocked_key_serves_it() -> None:
 def test_a_rollback_in_quarantine_enables_verifies_and_then_publishes_the_old_key() -> None:
     harness = EngineHarness()
     old, new = quarantined(harness)
-    begun = len(harness.trail.lines)
+    events_before = len(harness.trail.lines)
     assert back(harness, old).failure is None
     assert_rolled_back(harness, old, new)
     steps = [
-        (type(each), each.key_hash, each.reason)
-        for _, each in harness.trail.lines[begun:]
-        if each.phase is Phase.INTENT and isinstance(each, KeyEnable | KeyVerify | SecretPublish)
+        (type(event), event.key_hash, event.reason)
+        for _, event in harness.trail.lines[events_before:]
+        if event.phase is Phase.INTENT and isinstance(event, KeyEnable | KeyVerify | SecretPublish)
     ]
     assert steps == [(kind, old, "rolled_back") for kind in (KeyEnable, KeyVerify, SecretPublish)]
     assert served_by(harness).disable_claimed, "a disable that lands late is healed"
@@ -230,14 +230,14 @@ def test_a_rollback_to_a_destroyed_value_is_rejected_before_any_change() -> None
 def test_a_rollback_to_a_value_destroyed_after_it_was_read_is_rejected_before_any_change() -> None:
     harness = EngineHarness()
     old, _ = quarantined(harness)
-    read, seen = harness.context.secrets.read, list[int | None]()
+    read, read_versions = harness.context.secrets.read, list[int | None]()
 
     def destroying(path: str, version: int | None = None) -> object:
-        found = read(path, version)
-        if version == 2 and not seen:
+        secret_version = read(path, version)
+        if version == 2 and not read_versions:
             harness.vault.destroy(PATH, version)
-        seen.append(version)
-        return found
+        read_versions.append(version)
+        return secret_version
 
     harness.context.secrets.read = destroying  # type: ignore[method-assign, assignment]
     written = len(harness.trail.lines)
@@ -292,11 +292,11 @@ Write = Callable[[str, SecretFields, int], WrittenVersion]
 
 def meddle(harness: EngineHarness, fields: dict[str, str]) -> None:
     """Right before our first publish, somebody else writes these fields."""
-    write, done = harness.context.secrets.write, list[bool]()
+    write, triggered = harness.context.secrets.write, list[bool]()
 
     def meddling(path: str, ours: SecretFields, cas: int) -> WrittenVersion:
-        if not done:
-            done.append(True)
+        if not triggered:
+            triggered.append(True)
             harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), **fields})
             raise CheckAndSetConflictError("vault", "write", "did not match", status=400)
         return write(path, ours, cas)
@@ -318,22 +318,22 @@ def test_a_third_key_briefly_restored_during_a_rollback_gets_a_new_grace_period(
     third, old = rotated(harness)
     harness.clock.advance(timedelta(minutes=50))
     harness.run(demand=OperatorRequest())
-    values = [(each.data or {})[FIELD] for each in harness.vault.paths[PATH][1:]]
-    write, done = harness.context.secrets.write, list[bool]()
+    values = [(version.data or {})[FIELD] for version in harness.vault.paths[PATH][1:]]
+    write, triggered = harness.context.secrets.write, list[bool]()
 
     def meddling(path: str, ours: SecretFields, cas: int) -> WrittenVersion:
-        if not done:
-            done.append(True)
+        if not triggered:
+            triggered.append(True)
             for value in (values[0], values[-1]):
                 harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: value})
         return write(path, ours, cas)
 
     harness.context.secrets.write = meddling  # type: ignore[method-assign, assignment]
-    began = harness.clock.now()
+    started = harness.clock.now()
     assert back(harness, old).failure is None
     harness.run()
     assert harness.served_hash() == old
-    assert entry_of(harness, third).since >= began
+    assert entry_of(harness, third).since >= started
 
 
 def test_a_concurrent_write_to_our_field_is_kept_and_the_old_key_retires_again() -> None:
@@ -379,8 +379,8 @@ def test_the_old_key_retires_again_if_a_lost_response_is_followed_by_another_val
     report = back(harness, old)
     assert report.failure is not None
     assert report.failure.reason is Reason.FIELD_CHANGED
-    book = book_of(harness)
-    assert (book.claim, book.failure) == (None, report.failure)
+    ledger = book_of(harness)
+    assert (ledger.claim, ledger.failure) == (None, report.failure)
     entry = entry_of(harness, old)
     assert entry.disabled_at is None
     assert harness.clock.now() - entry.since < CLAIM_TIMEOUT
@@ -389,14 +389,14 @@ def test_the_old_key_retires_again_if_a_lost_response_is_followed_by_another_val
 def test_a_version_that_was_recreated_with_another_value_is_not_published() -> None:
     harness = EngineHarness()
     old, new = quarantined(harness)
-    read, seen = harness.context.secrets.read, list[int | None]()
+    read, read_versions = harness.context.secrets.read, list[int | None]()
 
     def remade(path: str, version: int | None = None) -> object:
-        found = read(path, version)
-        if version == 2 and not seen:
+        secret_version = read(path, version)
+        if version == 2 and not read_versions:
             harness.vault.paths[PATH][1].data = {FIELD: "another"}
-        seen.append(version)
-        return found
+        read_versions.append(version)
+        return secret_version
 
     harness.context.secrets.read = remade  # type: ignore[method-assign, assignment]
     report = back(harness, old)
@@ -429,14 +429,14 @@ def test_nothing_is_enabled_once_writing_the_intent_has_used_up_the_claim() -> N
     names = calls(quarantined)
     harness = EngineHarness()
     old, new = quarantined(harness)
-    begun = len(harness.faults.calls)
+    calls_before = len(harness.faults.calls)
     intent = names.index("openrouter.enable")
     assert names[intent - 1] == "audit.append"
-    harness.faults.plan = {begun + intent: Kind.SLOW_AFTER}
+    harness.faults.plan = {calls_before + intent: Kind.SLOW_AFTER}
     report = back(harness, old)
     assert report.failure is not None
     assert report.failure.reason is Reason.CLAIM_RUNNING_OUT
-    assert "openrouter.enable" not in harness.faults.calls[begun:]
+    assert "openrouter.enable" not in harness.faults.calls[calls_before:]
     assert harness.account.keys[old].disabled
     assert harness.served_hash() == new
 
@@ -447,9 +447,9 @@ def test_a_key_that_is_deleted_just_before_it_is_enabled_is_reported_as_gone() -
     get = harness.context.issuer.get
 
     def deleting(key_hash: str) -> IssuedKey | None:
-        found = get(key_hash)
+        key = get(key_hash)
         harness.account.keys.pop(old, None)
-        return found
+        return key
 
     harness.context.issuer.get = deleting  # type: ignore[method-assign]
     report = back(harness, old)
@@ -558,9 +558,9 @@ def calls(arrange: Callable[[EngineHarness], tuple[str, str]]) -> tuple[str, ...
     """The names of the port calls of an undisturbed rollback."""
     harness = EngineHarness()
     old, _ = arrange(harness)
-    begun = len(harness.faults.calls)
+    calls_before = len(harness.faults.calls)
     back(harness, old)
-    return tuple(harness.faults.calls[begun:])
+    return tuple(harness.faults.calls[calls_before:])
 
 
 def test_a_fault_free_rollback_makes_every_kind_of_call() -> None:

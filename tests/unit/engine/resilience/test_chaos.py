@@ -24,7 +24,9 @@ from tests.unit.engine.harness import PATH, EngineHarness, Process, operation
 from tests.unit.engine.invariants import FIELD, BrokenInvariantError
 
 SEEDS = range(40 if FULL else 10)
-SPANS = tuple(timedelta(seconds=each) for each in (5, 30, 120, 240, 290, 310, 600, 3600, 18000))
+SPANS = tuple(
+    timedelta(seconds=seconds) for seconds in (5, 30, 120, 240, 290, 310, 600, 3600, 18000)
+)
 REMOVALS = ("openrouter.disable", "openrouter.delete")
 
 
@@ -43,7 +45,7 @@ class Chaos:
         for process, calls in ((self.harness.process, 170), (self.rival, 60)):
             count = self.random.choice([0, 1, 2, 3, 4])
             numbers = [self.random.randint(1, calls) for _ in range(count)]
-            process.faults.plan = {each: self.random.choice(kinds) for each in numbers}
+            process.faults.plan = {number: self.random.choice(kinds) for number in numbers}
             process.faults.late_by = self.random.choice(SPANS)
             process.faults.very_late_by = self.random.choice(SPANS)
             process.faults.after_each = self.check
@@ -86,48 +88,49 @@ class Chaos:
         The provider has no conditional request: what lands then cannot be prevented.
         """
         removing = any(
-            each.faults.calls[-1:] in ([REMOVALS[0]], [REMOVALS[1]]) for each in self.processes
+            process.faults.calls[-1:] in ([REMOVALS[0]], [REMOVALS[1]])
+            for process in self.processes
         )
-        what = self.random.choice(
+        action = self.random.choice(
             ["paste", "paste", "field", "command", "forget", "rotate", "back"]
         )
         if self.harness.late.effects or (paused and removing):
             return
         data = self.harness.vault.current(PATH) or {}
-        if what == "paste" and (value := self.known_value()) is not None:
+        if action == "paste" and (value := self.known_value()) is not None:
             self.harness.vault.put(PATH, {**data, FIELD: value})
-        elif what == "field":
+        elif action == "field":
             self.own_field = self.random.random()
             self.harness.vault.put(PATH, {**data, "OWN": self.own_field})
-        elif what == "command":
+        elif action == "command":
             with contextlib.suppress(RotatorError):
                 self.command()
-        elif what == "forget" and not paused:
+        elif action == "forget" and not paused:
             self.harness.vault.forget("state/targets/app")
-        elif what == "rotate":
+        elif action == "rotate":
             self.harness.another("asked").run(demand=OperatorRequest())
-        elif what == "back" and (key := self.retiring_key()) is not None:
-            asked = self.harness.another("asked")
-            asked.faults.plan = {self.random.randint(1, 60): self.random.choice(list(Kind))}
-            asked.run(demand=OperatorRequest(rollback=RollbackSelection(key)))
+        elif action == "back" and (key := self.retiring_key()) is not None:
+            cli_process = self.harness.another("asked")
+            cli_process.faults.plan = {self.random.randint(1, 60): self.random.choice(list(Kind))}
+            cli_process.run(demand=OperatorRequest(rollback=RollbackSelection(key)))
 
     def retiring_key(self) -> str | None:
         """Return an older key to go back to, in whatever stage it is, if there is one."""
-        book = self.harness.ledger()
-        found = [each.hash for each in book.retiring] if book is not None else []
-        return self.random.choice(found) if found else None
+        ledger = self.harness.ledger()
+        hashes = [entry.hash for entry in ledger.retiring] if ledger is not None else []
+        return self.random.choice(hashes) if hashes else None
 
     def known_value(self) -> str | None:
         """Return the value of a key that was served before and still works, if there is one."""
         keys = self.harness.account.keys
-        found = [
+        candidates = [
             value
             for key_hash, value in self.values.items()
             if key_hash in keys
             and not keys[key_hash].disabled
             and key_hash != self.harness.served_hash()
         ]
-        return self.random.choice(found) if found else None
+        return self.random.choice(candidates) if candidates else None
 
     def command(self) -> None:
         """An operator holds, releases or retires."""
@@ -148,8 +151,8 @@ class Chaos:
             process.live(timedelta(minutes=self.random.choice([1, 20, 60, 240])))
             if self.random.random() < 0.25:
                 self.hand()
-        for each in self.processes:
-            each.faults.plan = {}
+        for replica in self.processes:
+            replica.faults.plan = {}
         self.harness.run(full=True)
         release_hold(operation(self.harness.context, self.harness.targets[0]))
         self.harness.live(timedelta(hours=40))
@@ -158,8 +161,8 @@ class Chaos:
 
     def retire_what_was_never_used(self) -> None:
         """No evidence is not quiet: a key that was never used waits for an operator."""
-        book = self.harness.ledger()
-        for entry in book.retiring if book is not None else ():
+        ledger = self.harness.ledger()
+        for entry in ledger.retiring if ledger is not None else ():
             if entry.hash not in self.harness.checker.last_served:
                 self.retired |= set(
                     retire_keys(

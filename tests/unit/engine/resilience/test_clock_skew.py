@@ -28,18 +28,18 @@ def test_a_quarantine_does_not_begin_before_the_disable_where_the_clock_is_behin
     disabled_at: list[datetime] = []
     harness.faults.slow_by = timedelta(seconds=100)
     harness.faults.choose = nth("openrouter.disable", 1, Kind.SLOW)
-    judge = harness.account.on_disable
+    check_disable = harness.account.on_disable
 
     def disabled(key_hash: str) -> None:
-        judge(key_hash)
+        check_disable(key_hash)
         disabled_at.append(harness.clock.now())
 
     harness.account.on_disable = disabled
     while not disabled_at:
         harness.live(timedelta(minutes=5))
-    book = harness.ledger()
-    assert book is not None
-    recorded = book.retiring[0].disabled_at
+    ledger = harness.ledger()
+    assert ledger is not None
+    recorded = ledger.retiring[0].disabled_at
     assert recorded is not None
     assert recorded >= disabled_at[0]
     harness.live(POLICY.quarantine * 2)

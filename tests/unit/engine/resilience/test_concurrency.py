@@ -83,24 +83,24 @@ def test_a_repeated_hold_does_not_extend_the_claim_of_a_crashed_process() -> Non
 
 def test_only_a_ledger_write_by_the_holder_renews_its_claim() -> None:
     harness = serving()
-    seen: list[Claim | None] = []
+    claims: list[Claim | None] = []
     wrote = harness.faults.after_each
 
     def meddle() -> None:
         wrote()
-        if harness.faults.calls[-1] == "openrouter.whoami" and not seen:
+        if harness.faults.calls[-1] == "openrouter.whoami" and not claims:
             harness.clock.advance(timedelta(seconds=30))
             place_hold(
                 operation(harness.another().context, harness.targets[0], timeout=1.0), "meanwhile"
             )
-            seen.append(claim_in(harness))
+            claims.append(claim_in(harness))
             harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), "THEIRS": "new"})
-        elif harness.faults.calls[-1] == "vault.write_ledger" and len(seen) == 1:
-            seen.append(claim_in(harness))  # renewed, since the secret has another version
+        elif harness.faults.calls[-1] == "vault.write_ledger" and len(claims) == 1:
+            claims.append(claim_in(harness))  # renewed, since the secret has another version
 
     harness.faults.after_each = meddle
     harness.run(demand=OperatorRequest())
-    by_another, by_holder = seen
+    by_another, by_holder = claims
     assert by_another is not None
     assert by_another.written_at is not None
     assert by_holder is not None
@@ -140,12 +140,12 @@ def test_a_leaked_key_is_rejected_within_seconds_despite_a_crashed_claim_holder(
     dies_in_a_rotation(harness, call)
     harness.excused.add(harness.served_hash() or "")
     harness.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
-    began = harness.clock.now()
+    started = harness.clock.now()
     outcome = rotate_key(operation(harness.context, harness.targets[0]), COMPROMISED)
     assert outcome.verdict is ResultCode.ROTATED
     assert old in outcome.keys
     assert not harness.account.accepts(old)
-    assert harness.clock.now() - began < timedelta(seconds=10)
+    assert harness.clock.now() - started < timedelta(seconds=10)
     harness.live(timedelta(hours=9))
     harness.come_to_rest()
 
@@ -185,35 +185,38 @@ def test_an_emergency_creates_only_one_extra_key_if_new_keys_take_a_minute_to_wo
     harness = serving()
     older = leaked(harness)
     harness.run(demand=OperatorRequest())
-    old, made = leaked(harness), harness.account.minted
+    old, minted_before = leaked(harness), harness.account.minted
     slow = new_keys_rejected(timedelta(seconds=60))
-    harness.faults.intercept = lambda service, name, acts, effect: slow(
-        harness, f"{service}.{name}", acts, effect
+    harness.faults.intercept = lambda service, name, is_write, effect: slow(
+        harness, f"{service}.{name}", is_write, effect
     )
-    began = harness.clock.now()
+    started = harness.clock.now()
     assert (
         rotate_key(operation(harness.context, harness.targets[0]), COMPROMISED).verdict
         is ResultCode.ROTATED
     )
-    assert harness.account.minted == made + 2, "the first one was given up too early"
-    assert harness.clock.now() - began < timedelta(minutes=3)
+    assert harness.account.minted == minted_before + 2, "the first one was given up too early"
+    assert harness.clock.now() - started < timedelta(minutes=3)
     assert not harness.account.accepts(old)
     assert not harness.account.accepts(older)
 
 
 def together(harness: EngineHarness, *commands: Callable[[], Outcome]) -> list[Outcome]:
     """Give several commands, one second after the other: while one waits, the others go on."""
-    here, done, clock = getcurrent(), list[Outcome](), harness.clock
+    here, outcomes, clock = getcurrent(), list[Outcome](), harness.clock
     clock.sleep = here.switch  # type: ignore[method-assign]
-    turns = {greenlet(lambda each=each: done.append(each())): n for n, each in enumerate(commands)}
-    began = clock.monotonic()
+    turns = {
+        greenlet(lambda command=command: outcomes.append(command())): n
+        for n, command in enumerate(commands)
+    }
+    started = clock.monotonic()
     while turns:
-        one = min(turns, key=turns.__getitem__)
-        clock.advance(timedelta(seconds=turns.pop(one) - (clock.monotonic() - began)))
-        seconds = one.switch()
-        if not one.dead:
-            turns[one] = clock.monotonic() - began + max(seconds, 0.01)
-    return done
+        next_thread = min(turns, key=turns.__getitem__)
+        clock.advance(timedelta(seconds=turns.pop(next_thread) - (clock.monotonic() - started)))
+        seconds = next_thread.switch()
+        if not next_thread.dead:
+            turns[next_thread] = clock.monotonic() - started + max(seconds, 0.01)
+    return outcomes
 
 
 @pytest.mark.parametrize("works_after", [2, 40])
@@ -221,15 +224,17 @@ def test_three_concurrent_reports_of_one_leak_return_the_same_new_key(works_afte
     harness = serving()
     old, slow = leaked(harness), new_keys_rejected(timedelta(seconds=works_after))
     harness.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
-    people = [harness.another(name) for name in ("ann", "bob", "eve")]
-    for each in people:
-        each.faults.intercept = lambda service, name, acts, effect: slow(
-            harness, f"{service}.{name}", acts, effect
+    operators = [harness.another(name) for name in ("ann", "bob", "eve")]
+    for process in operators:
+        process.faults.intercept = lambda service, name, is_write, effect: slow(
+            harness, f"{service}.{name}", is_write, effect
         )
-    commands = [operation(each.context, harness.targets[0]) for each in people]
-    outcomes = together(harness, *(partial(rotate_key, each, COMPROMISED) for each in commands))
-    assert {each.verdict for each in outcomes} == {ResultCode.ROTATED}
-    assert {each.new for each in outcomes} == {harness.served_hash()}
+    commands = [operation(operator.context, harness.targets[0]) for operator in operators]
+    outcomes = together(
+        harness, *(partial(rotate_key, command, COMPROMISED) for command in commands)
+    )
+    assert {outcome.verdict for outcome in outcomes} == {ResultCode.ROTATED}
+    assert {outcome.new for outcome in outcomes} == {harness.served_hash()}
     assert not harness.account.accepts(old)
 
 
@@ -259,10 +264,10 @@ def test_a_rollback_that_hangs_is_waited_for_since_it_could_revive_the_leaked_ke
     assert claim is not None
     assert claim.kind is ClaimKind.ROLLBACK
     harness.excused.update(harness.account.keys)
-    began = harness.clock.now()
+    started = harness.clock.now()
     outcome = rotate_key(operation(harness.context, harness.targets[0]), COMPROMISED)
     assert outcome.verdict is ResultCode.ROTATED
-    assert harness.clock.now() - began > timedelta(minutes=4)
+    assert harness.clock.now() - started > timedelta(minutes=4)
 
 
 class Silent(FakeSecrets):
@@ -289,9 +294,9 @@ def test_an_emergency_publishes_first_and_names_the_targets_that_it_could_not_re
     assert outcome.verdict is ResultCode.ROTATED
     assert not harness.account.accepts(old)
     assert "could not check other" in outcome.detail
-    made = harness.faults.calls[calls:]
-    assert "vault.write" in made[: made.index("openrouter.disable")]
-    assert made[: made.index("vault.write")].count("vault.metadata") == 1, "only its own"
+    new_calls = harness.faults.calls[calls:]
+    assert "vault.write" in new_calls[: new_calls.index("openrouter.disable")]
+    assert new_calls[: new_calls.index("vault.write")].count("vault.metadata") == 1, "only its own"
 
 
 def test_a_leaked_key_is_replaced_in_other_targets_though_one_of_them_cannot_be_read() -> None:
@@ -315,7 +320,10 @@ def test_a_leaked_key_is_replaced_in_other_targets_though_one_of_them_cannot_be_
     assert outcome.verdict is ResultCode.FAILED
     assert f"{old[:12]} still works, because other uses it: not done" in outcome.detail
     assert outcome.new == harness.served_hash() != old
-    assert [each.verdict for each in outcome.elsewhere] == [ResultCode.FAILED, ResultCode.ROTATED]
+    assert [related.verdict for related in outcome.elsewhere] == [
+        ResultCode.FAILED,
+        ResultCode.ROTATED,
+    ]
     assert harness.served_hash(third) != old
 
 
@@ -324,13 +332,13 @@ def test_a_leaked_key_is_replaced_in_other_targets_though_one_of_them_cannot_be_
 
 def raced(harness: EngineHarness, call: str, meanwhile: Callable[[], object]) -> None:
     """Let something happen right before the first such call."""
-    before, done = harness.faults.before_each, list[str]()
+    before, triggered = harness.faults.before_each, list[str]()
 
-    def first(service: str, name: str, acts: bool) -> None:
-        if f"{service}.{name}" == call and not done:
-            done.append(name)
+    def first(service: str, name: str, is_write: bool) -> None:
+        if f"{service}.{name}" == call and not triggered:
+            triggered.append(name)
             meanwhile()
-        before(service, name, acts)
+        before(service, name, is_write)
 
     harness.faults.before_each = first
 
@@ -361,22 +369,26 @@ def test_a_key_restored_just_before_its_disable_is_enabled_again_despite_a_faile
     leaked(harness)
     raced(harness, "openrouter.disable", lambda: harness.vault.put(PATH, value))
     harness.faults.choose = nth("openrouter.enable", 1, Kind.ERROR)
-    began = harness.clock.now()
+    started = harness.clock.now()
     retire_keys(operation(harness.context, harness.targets[0]), None)
     assert harness.faults.hit
     assert harness.served_hash() == old
     assert harness.account.accepts(old)
-    assert harness.clock.now() - began < timedelta(minutes=1)
+    assert harness.clock.now() - started < timedelta(minutes=1)
 
 
 def test_the_loser_of_a_race_for_the_installation_uses_the_winners_id() -> None:
     harness = EngineHarness()
     theirs = replace(harness.another().context, new_id=lambda: "b" * 16)
-    found: list[Installation] = []
-    raced(harness, "vault.write_ledger", lambda: found.append(open_installation(theirs, WANTED)))
+    installations: list[Installation] = []
+    raced(
+        harness,
+        "vault.write_ledger",
+        lambda: installations.append(open_installation(theirs, WANTED)),
+    )
     harness.checker.before_call = lambda *_: None  # type: ignore[method-assign]
     ours = open_installation(replace(harness.context, new_id=lambda: "a" * 16), WANTED)
-    assert found == [ours] == [Installation("b" * 16, "test")]
+    assert installations == [ours] == [Installation("b" * 16, "test")]
 
 
 def test_a_leaked_key_is_disabled_even_if_an_ordinary_rotation_wins_the_race() -> None:

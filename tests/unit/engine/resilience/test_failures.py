@@ -45,16 +45,16 @@ def test_new_keys_that_never_work_are_retried_with_backoff_and_cleaned_up() -> N
     before = harness.account.minted
     harness.run()
     assert harness.account.minted == before + 1
-    book = harness.ledger()
-    assert book is not None
-    assert book.failure is not None
-    assert book.failure.reason is Reason.NEW_KEY_REFUSED
-    assert not book.retiring, "the key that never worked is gone at once"
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.failure is not None
+    assert ledger.failure.reason is Reason.NEW_KEY_REFUSED
+    assert not ledger.retiring, "the key that never worked is gone at once"
     harness.live(timedelta(hours=6))
-    book = harness.ledger()
-    assert book is not None
-    assert book.failure is not None
-    assert book.failure.count == harness.account.minted - before < 20
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.failure is not None
+    assert ledger.failure.count == harness.account.minted - before < 20
     harness.account.make = make  # type: ignore[assignment, method-assign]
     harness.live(timedelta(hours=9))
     harness.come_to_rest()
@@ -70,9 +70,9 @@ def test_a_request_whose_new_key_never_works_makes_one_key_and_cleans_it_up() ->
     assert harness.account.minted == before + 1
     assert report.failure is not None
     assert report.failure.reason is Reason.NEW_KEY_REFUSED
-    book = harness.ledger()
-    assert book is not None
-    assert not book.retiring
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert not ledger.retiring
 
 
 def test_the_retry_after_a_failed_lookup_waits_at_most_half_the_keys_remaining_lifetime() -> None:
@@ -93,11 +93,11 @@ def test_a_rejected_ledger_write_is_retried_with_backoff() -> None:
     harness.faults.choose = lambda _service, name, _acts: (
         Kind.REFUSED if name == "write_ledger" else None
     )
-    began, waits = harness.clock.now(), []
+    started, waits = harness.clock.now(), []
     for count in range(1, 7):
         report = harness.run()
         assert report.failure is not None
-        assert (report.failure.count, report.failure.since) == (count, began)
+        assert (report.failure.count, report.failure.since) == (count, started)
         waits.append(report.failure.next_try - report.finished_at)
         harness.clock.advance(waits[-1])
     assert waits[-1] > 8 * waits[0]
@@ -160,8 +160,8 @@ def test_a_key_whose_hash_is_not_that_of_its_plaintext_is_known_by_both() -> Non
     harness.account.make = otherwise  # type: ignore[method-assign]
     harness.account.accepts = lambda key_hash: accepts(digests.get(key_hash, key_hash))  # type: ignore[method-assign]
     assert harness.run().failure is None
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
-    assert book.served.hash == "f" * 64
-    assert book.served.value_sha256 == harness.served_hash()
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert ledger.served.hash == "f" * 64
+    assert ledger.served.value_sha256 == harness.served_hash()

@@ -44,7 +44,7 @@ def test_the_fault_free_run_makes_every_kind_of_call() -> None:
     }
 
 
-@pytest.mark.parametrize("trouble", FAULTS, ids=lambda each: each.name)
+@pytest.mark.parametrize("trouble", FAULTS, ids=lambda fault: fault.name)
 def test_a_single_trouble_at_any_call_breaks_no_promise(trouble: Fault, sample) -> None:
     calm = baseline_history(BASELINE_DURATION + SECOND_ROTATION + trouble.extra_time)
     cells = [cell for cell in enumerate(baseline_calls(), start=1) if trouble.applies_to(cell[1])]

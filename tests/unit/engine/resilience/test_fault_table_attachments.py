@@ -82,19 +82,19 @@ def watch(harness: EngineHarness) -> None:
     harness.faults.after_each = harness.late.after_each = each
 
 
-def broken(trouble: Fault, number: int) -> str | None:
+def broken(fault: Fault, number: int) -> str | None:
     """Return the promise that is broken if something goes wrong at the call of a number, or None."""
     harness = due()
     watch(harness)
-    trouble.inject(harness, number)
-    error = run_and_check(harness, (LIFE + trouble.extra_time,))
-    by_hand = trouble.name == "console key pasted"  # such a key is as a person wants it
+    fault.inject(harness, number)
+    error = run_and_check(harness, (LIFE + fault.extra_time,))
+    by_hand = fault.name == "console key pasted"  # such a key is as a person wants it
     return error or (None if by_hand or attached(harness) == ALL else "it lacks some in the end")
 
 
-def cells(trouble: Fault) -> list[int]:
+def cells(fault: Fault) -> list[int]:
     """Return the numbers of the calls at which a trouble can make a difference."""
-    return [number for number, call in enumerate(calls(), start=1) if trouble.applies_to(call)]
+    return [number for number, call in enumerate(calls(), start=1) if fault.applies_to(call)]
 
 
 def test_the_table_has_every_call_about_attachments() -> None:
@@ -106,12 +106,14 @@ def test_the_table_has_every_call_about_attachments() -> None:
         "openrouter.assignment",
         "openrouter.attach",
     } <= {*calls()}
-    assert sum(len(cells(each)) for each in FAULTS) >= 1181
+    assert sum(len(cells(fault)) for fault in FAULTS) >= 1181
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("trouble", FAULTS, ids=lambda each: each.name)
+@pytest.mark.parametrize("trouble", FAULTS, ids=lambda fault: fault.name)
 def test_no_application_reads_a_key_with_less(trouble: Fault, sample) -> None:
     tried = sample(cells(trouble), one_in=8)
-    found = {f"call {each} ({calls()[each - 1]})": broken(trouble, each) for each in tried}
-    assert not {call: error for call, error in found.items() if error}
+    failures = {
+        f"call {number} ({calls()[number - 1]})": broken(trouble, number) for number in tried
+    }
+    assert not {call: error for call, error in failures.items() if error}

@@ -88,10 +88,10 @@ def test_each_fault_in_a_rotation_leaves_the_expected_failure_claim_and_served_k
     assert (report.failure.reason if report.failure is not None else None) is failure
     if report.failure is not None:
         assert report.failure.detail.startswith(call.replace(".", ": "))
-    book = harness.ledger()
-    assert book is not None
-    assert book.failure == report.failure
-    assert (book.claim.kind if book.claim is not None else None) is claim
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.failure == report.failure
+    assert (ledger.claim.kind if ledger.claim is not None else None) is claim
     assert (harness.served_hash() != before) is serves
     harness.live(timedelta(hours=1))
     harness.come_to_rest()
@@ -103,10 +103,10 @@ def test_a_failed_verification_is_an_outage_if_no_key_can_be_verified(read: str)
     harness = due_harness()
     first_read = nth("vault.read", 1, Kind.ERROR)
 
-    def choose(service: str, name: str, acts: bool) -> Kind | None:
+    def choose(service: str, name: str, is_write: bool) -> Kind | None:
         if name == "whoami":
             return Kind.ERROR
-        return first_read(service, name, acts) if f"{service}.{name}" == read else None
+        return first_read(service, name, is_write) if f"{service}.{name}" == read else None
 
     harness.faults.choose = choose
     report = harness.run()
@@ -121,9 +121,9 @@ def test_a_publish_that_cannot_be_read_back_keeps_its_claim_for_recovery() -> No
     harness = due_harness()
     lost: list[bool] = []
 
-    def choose(service: str, name: str, acts: bool) -> Kind | None:
+    def choose(service: str, name: str, is_write: bool) -> Kind | None:
         if (service, name) == ("vault", "write"):
-            lost.append(acts)
+            lost.append(is_write)
             return Kind.UNSETTLED
         return Kind.ERROR if lost and (service, name) == ("vault", "read") else None
 
@@ -131,9 +131,9 @@ def test_a_publish_that_cannot_be_read_back_keeps_its_claim_for_recovery() -> No
     report = harness.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.PUBLISH_UNKNOWN
-    book = harness.ledger()
-    assert book is not None
-    assert book.claim is not None
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.claim is not None
     harness.faults.choose = lambda *_: None
     harness.live(timedelta(hours=1))
     harness.come_to_rest()
@@ -144,11 +144,11 @@ def test_an_unavailable_vault_is_retried_no_longer_than_the_claim_lasts() -> Non
     harness.faults.choose = lambda service, name, _: (
         Kind.ERROR if (service, name) == ("vault", "read") else None
     )
-    began = harness.clock.now()
+    started = harness.clock.now()
     report = harness.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAVAILABLE
-    assert harness.clock.now() - began < timedelta(minutes=5)
+    assert harness.clock.now() - started < timedelta(minutes=5)
     harness.faults.choose = lambda *_: None
     harness.live(timedelta(hours=1))
     harness.come_to_rest()
@@ -173,9 +173,9 @@ def test_each_fault_in_a_removal_leaves_the_expected_failure_and_claim(
     assert report.failure is not None
     assert report.failure.reason is failure
     assert report.failure.detail.startswith(f"openrouter: {stage}: ")
-    book = harness.ledger()
-    assert book is not None
-    assert (book.claim is not None) is claimed
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert (ledger.claim is not None) is claimed
     harness.live(timedelta(hours=1))
     harness.come_to_rest()
 
@@ -190,8 +190,8 @@ def test_a_read_that_took_too_long_is_repeated_before_a_removal(
     harness.faults.choose = nth("vault.read", 1, Kind.SLOW)
     calls = len(harness.faults.calls)
     assert harness.run().failure is None
-    made = harness.faults.calls[calls:]
-    before = made[: made.index(f"openrouter.{stage}")]
+    new_calls = harness.faults.calls[calls:]
+    before = new_calls[: new_calls.index(f"openrouter.{stage}")]
     assert before.count("vault.read") == reads
 
 
@@ -201,8 +201,8 @@ def test_a_read_that_became_stale_while_the_intent_was_written_is_repeated(stage
     harness.faults.slow_by = timedelta(seconds=11)
     slow: list[int] = []
 
-    def choose(service: str, name: str, acts: bool) -> Kind | None:
-        del name, acts
+    def choose(service: str, name: str, is_write: bool) -> Kind | None:
+        del name, is_write
         if service == "audit" and harness.faults.calls[-2] == "vault.read" and not slow:
             slow.append(len(harness.faults.calls))
             return Kind.SLOW
@@ -237,9 +237,9 @@ def test_a_read_is_fresh_for_ten_seconds_or_half_of_a_short_grace_or_quarantine(
 def test_the_next_try_honors_retry_after(stage: str) -> None:
     harness = removing(stage) if stage in ("disable", "delete") else due_harness()
 
-    def busy(service: str, name: str, acts: bool) -> Kind | None:
+    def busy(service: str, name: str, is_write: bool) -> Kind | None:
         if name == stage:
-            raise TransientError(service, name, "busy", status=503, retry_after=7200.0 * acts)
+            raise TransientError(service, name, "busy", status=503, retry_after=7200.0 * is_write)
         return None
 
     harness.faults.choose = busy
@@ -252,24 +252,24 @@ def test_the_next_try_honors_retry_after(stage: str) -> None:
 @pytest.mark.parametrize("stage", ["disable", "delete"])
 def test_a_key_that_is_gone_when_it_is_to_be_removed_is_no_failure(stage: str) -> None:
     harness = removing(stage)
-    book = harness.ledger()
-    assert book is not None
-    (old,) = book.retiring
+    ledger = harness.ledger()
+    assert ledger is not None
+    (old,) = ledger.retiring
     harness.excused.add(old.hash)
     before_each = harness.faults.before_each
 
-    def delete_it(service: str, name: str, acts: bool) -> None:
+    def delete_it(service: str, name: str, is_write: bool) -> None:
         if name == stage:
             harness.account.keys.pop(old.hash, None)
-        before_each(service, name, acts)
+        before_each(service, name, is_write)
 
     harness.faults.before_each = delete_it
     report = harness.run()
     assert f"openrouter.{stage}" in harness.faults.calls
     assert report.failure is None
-    book = harness.ledger()
-    assert book is not None
-    assert (book.claim, book.retiring) == (None, ())
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert (ledger.claim, ledger.retiring) == (None, ())
 
 
 @pytest.mark.parametrize(
@@ -288,14 +288,14 @@ def test_a_lookup_that_became_stale_in_the_write_queue_is_repeated(
     stage: str, deed: str, goes: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     harness = removing(stage)
-    book = harness.ledger()
-    assert book is not None
-    (old,) = book.retiring
+    ledger = harness.ledger()
+    assert ledger is not None
+    (old,) = ledger.retiring
     harness.excused.add(old.hash)
     obtain = harness.context.rate_limiter.acquire
     waited: list[str] = []
 
-    def queue(rank: WritePriority = WritePriority.SCHEDULED) -> None:
+    def queue(priority: WritePriority = WritePriority.SCHEDULED) -> None:
         if not waited:
             waited.append(deed)
             harness.clock.advance(timedelta(seconds=10 if deed == "at most" else 11))
@@ -305,32 +305,32 @@ def test_a_lookup_that_became_stale_in_the_write_queue_is_repeated(
                 del harness.account.keys[old.hash]
             if deed == "enabled":
                 harness.account.change(old.hash, disabled=False)
-        obtain(rank)
+        obtain(priority)
 
     monkeypatch.setattr(harness.context.rate_limiter, "acquire", queue)
     before = len(harness.faults.calls)
     report = harness.run()
     assert waited
     assert report.failure is None, "the world moved on; nothing failed"
-    made = harness.faults.calls[before:]
-    assert (f"openrouter.{stage}" in made) is goes
+    new_calls = harness.faults.calls[before:]
+    assert (f"openrouter.{stage}" in new_calls) is goes
     if goes:
-        assert made.count("openrouter.get") == (1 if deed == "at most" else 2)
-        assert made.count("vault.read_ledger") == 1, "in the very same pass"
+        assert new_calls.count("openrouter.get") == (1 if deed == "at most" else 2)
+        assert new_calls.count("vault.read_ledger") == 1, "in the very same pass"
     else:
-        assert made.count("openrouter.get") >= 2
+        assert new_calls.count("openrouter.get") >= 2
 
 
 @pytest.mark.parametrize("stage", ["disable", "delete"])
 def test_a_secret_that_is_deleted_just_before_a_removal_stops_it(stage: str) -> None:
     harness = removing(stage)
     before = len(harness.faults.calls)
-    done: list[str] = []
+    triggered: list[str] = []
 
-    def delete_it(service: str, name: str, acts: bool) -> None:
-        del acts
-        if (service, name) == ("vault", "read") and not done:
-            done.append(name)
+    def delete_it(service: str, name: str, is_write: bool) -> None:
+        del is_write
+        if (service, name) == ("vault", "read") and not triggered:
+            triggered.append(name)
             harness.checker.began, harness.checker.other_field_value = (
                 set(),
                 None,
@@ -339,13 +339,13 @@ def test_a_secret_that_is_deleted_just_before_a_removal_stops_it(stage: str) -> 
 
     harness.faults.before_each = delete_it
     report = harness.run()
-    made = harness.faults.calls[before:]
-    assert "vault.read" in made
-    assert f"openrouter.{stage}" not in made
+    new_calls = harness.faults.calls[before:]
+    assert "vault.read" in new_calls
+    assert f"openrouter.{stage}" not in new_calls
     assert report.failure is None
-    book = harness.ledger()
-    assert book is not None
-    assert book.claim is None
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.claim is None
 
 
 def test_an_old_value_pasted_back_just_before_its_disable_prevents_the_disable() -> None:
@@ -357,19 +357,19 @@ def test_an_old_value_pasted_back_just_before_its_disable_prevents_the_disable()
     harness.clock.advance(timedelta(hours=1, minutes=1))
     before, before_each = len(harness.faults.calls), harness.faults.before_each
 
-    def paste(service: str, name: str, acts: bool) -> None:
+    def paste(service: str, name: str, is_write: bool) -> None:
         if name == "read" and harness.served_hash() != old:
             harness.vault.put(PATH, value)
-        before_each(service, name, acts)
+        before_each(service, name, is_write)
 
     harness.faults.before_each = paste
     report = harness.run()
     assert harness.served_hash() == old
     assert "openrouter.disable" not in harness.faults.calls[before:]
     assert report.failure is None
-    book = harness.ledger()
-    assert book is not None
-    assert book.claim is None
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.claim is None
 
 
 def test_an_old_value_pasted_at_the_targets_new_path_prevents_the_disable() -> None:
@@ -386,10 +386,10 @@ def test_an_old_value_pasted_at_the_targets_new_path_prevents_the_disable() -> N
     harness.clock.advance(timedelta(hours=1, minutes=1))
     before, before_each = len(harness.faults.calls), harness.faults.before_each
 
-    def paste(service: str, name: str, acts: bool) -> None:
+    def paste(service: str, name: str, is_write: bool) -> None:
         if name == "read" and harness.served_hash("secret/new") != old:
             harness.vault.put("secret/new", value)
-        before_each(service, name, acts)
+        before_each(service, name, is_write)
 
     harness.faults.before_each = paste
     report = harness.run()
@@ -397,6 +397,6 @@ def test_an_old_value_pasted_at_the_targets_new_path_prevents_the_disable() -> N
     assert "openrouter.disable" not in harness.faults.calls[before:]
     assert harness.account.accepts(old)
     assert report.failure is None
-    book = harness.ledger()
-    assert book is not None
-    assert book.claim is None
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.claim is None

@@ -26,8 +26,8 @@ def left_open(harness: EngineHarness, *names: str) -> None:
 
 def settled(harness: EngineHarness) -> list[tuple[str, str | None, str | None, Result | None]]:
     """What was closed."""
-    found = harness.trail.events(StepSettled.name)
-    return [(each.op, each.target, each.key_hash, each.result) for each in found]
+    events = harness.trail.events(StepSettled.name)
+    return [(event.op, event.target, event.key_hash, event.result) for event in events]
 
 
 def test_open_intents_without_a_claim_are_closed_after_the_claim_timeout() -> None:
@@ -39,7 +39,7 @@ def test_open_intents_without_a_claim_are_closed_after_the_claim_timeout() -> No
     left_open(harness, "d")
     assert close_interrupted_intents(harness.context, harness.targets) == 3
     assert settled(harness) == [
-        (f"{each}/disable", "app", each * 64, Result.INTERRUPTED) for each in "abc"
+        (f"{letter}/disable", "app", letter * 64, Result.INTERRUPTED) for letter in "abc"
     ]
     assert close_interrupted_intents(harness.context, harness.targets) == 0
 
@@ -55,10 +55,10 @@ def test_an_intent_under_a_claim_is_left_to_recovery_and_the_others_are_closed()
     harness.clock.advance(CLAIM_TIMEOUT + SOON)
     assert close_interrupted_intents(harness.context, harness.targets) == 2
     assert [op for op, *_ in settled(harness)] == ["a/disable", "b/disable"]
-    book = harness.ledger()
-    assert book is not None
-    assert book.claim is not None
-    assert [each.op.split("/")[0] for each in harness.trail.unsettled()] == [book.claim.op]
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.claim is not None
+    assert [event.op.split("/")[0] for event in harness.trail.unsettled()] == [ledger.claim.op]
 
 
 def test_no_intent_is_closed_if_the_ledger_cannot_be_read() -> None:

@@ -23,19 +23,19 @@ ONE_IN = 100
 def test_the_pairs_cover_every_kind_of_fault_and_number_over_100000() -> None:
     """The numbers are told in tests/README.md; where the engine's calls change, so do they."""
     everything = first_faults()
-    assert {each.kind for each in everything} == set(range(len(KINDS)))
+    assert {injection.kind for injection in everything} == set(range(len(KINDS)))
     assert len(everything) > 400
     assert sum(1 for first in everything for _ in second_faults(first)) > 100_000
 
 
-@pytest.mark.parametrize("kind", range(len(KINDS)), ids=[each.name for each in KINDS])
+@pytest.mark.parametrize("kind", range(len(KINDS)), ids=[kind.name for kind in KINDS])
 def test_two_troubles_in_one_rotation_break_no_promise(kind: int, sample) -> None:
     count = 0
-    found: list[str] = []
+    failures: list[str] = []
     for first in sample((first for first in first_faults() if first.kind == kind), one_in=10):
         more, wrong = run(first, ONE_IN)
-        count, found = count + more, found + wrong
-    assert not found, "\n".join(found)
+        count, failures = count + more, failures + wrong
+    assert not failures, "\n".join(failures)
     assert count
 
 

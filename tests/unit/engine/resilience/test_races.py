@@ -56,7 +56,7 @@ def expired_harness() -> EngineHarness:
 def just_before(
     harness: EngineHarness,
     call: str,
-    deed: Callable[[], object],
+    action: Callable[[], object],
     *,
     after: str = "",
     times: int = 1,
@@ -66,17 +66,21 @@ def just_before(
     Returns the calls that this came before, so far.
     """
     earlier, begins = harness.faults.before_each, len(harness.faults.calls)
-    done: list[str] = []
+    triggered: list[str] = []
 
-    def before(service: str, name: str, acts: bool) -> None:
-        made = harness.faults.calls[begins:]
-        if f"{service}.{name}" == call and (not after or after in made) and len(done) < times:
-            done.append(call)
-            deed()
-        earlier(service, name, acts)
+    def before(service: str, name: str, is_write: bool) -> None:
+        new_calls = harness.faults.calls[begins:]
+        if (
+            f"{service}.{name}" == call
+            and (not after or after in new_calls)
+            and len(triggered) < times
+        ):
+            triggered.append(call)
+            action()
+        earlier(service, name, is_write)
 
     harness.faults.before_each = before
-    return done
+    return triggered
 
 
 def write_other_field(harness: EngineHarness) -> None:
@@ -87,22 +91,22 @@ def write_other_field(harness: EngineHarness) -> None:
 def test_an_old_value_pasted_back_while_its_key_is_being_disabled_works_again_immediately() -> None:
     harness, old, text = removing()
     harness.excused.add(old)
-    done = just_before(
+    triggered = just_before(
         harness,
         "vault.read",
         lambda: harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: text}),
         after="openrouter.disable",
     )
     report = harness.run()
-    assert done
+    assert triggered
     assert report.failure is None
     assert harness.served_hash() == old
     assert harness.account.accepts(old)
-    book = harness.ledger()
-    assert book is not None
-    assert book.claim is None
-    assert book.served is not None
-    assert book.served.hash == old
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.claim is None
+    assert ledger.served is not None
+    assert ledger.served.hash == old
 
 
 def test_a_compromised_value_pasted_back_while_its_key_is_being_disabled_stays_disabled() -> None:
@@ -117,10 +121,10 @@ def test_a_compromised_value_pasted_back_while_its_key_is_being_disabled_stays_d
         harness.excused.add(harness.served_hash() or "")  # it goes without its grace as well
         harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: text})
 
-    done = just_before(harness, "vault.read", paste, after="openrouter.disable")
+    triggered = just_before(harness, "vault.read", paste, after="openrouter.disable")
     before = len(harness.faults.calls)
     harness.run(demand=OperatorRequest(compromised=True))
-    assert done
+    assert triggered
     assert "openrouter.enable" not in harness.faults.calls[before:]
     assert not harness.account.accepts(old)
     assert harness.account.accepts(harness.served_hash() or "")
@@ -135,15 +139,15 @@ def test_a_key_that_another_target_begins_to_serve_meanwhile_is_not_disabled() -
             "other", old, observed_at=harness.clock.monotonic()
         )
 
-    done = just_before(harness, "vault.read", other_serves_it)
+    triggered = just_before(harness, "vault.read", other_serves_it)
     before = len(harness.faults.calls)
     report = harness.run()
-    assert done
+    assert triggered
     assert report.failure is None
     assert "openrouter.disable" not in harness.faults.calls[before:]
     assert harness.account.accepts(old)
     assert report.plan is not None
-    assert Reason.STILL_SERVED in {each.reason for each in report.plan.findings}
+    assert Reason.STILL_SERVED in {finding.reason for finding in report.plan.findings}
 
 
 @pytest.mark.parametrize("call", ["vault.read", "vault.write"])
@@ -151,12 +155,12 @@ def test_a_fence_is_written_on_top_of_a_concurrent_write_to_the_secret(
     call: str,
 ) -> None:
     harness = expired_harness()
-    done = just_before(
+    triggered = just_before(
         harness, call, lambda: write_other_field(harness), after="vault.write_ledger"
     )
     before = len(harness.vault.paths[PATH])
     report = harness.run()
-    assert done
+    assert triggered
     assert report.failure is None or report.failure.reason is Reason.CLAIM_EXPIRED
     assert (harness.vault.current(PATH) or {})["THEIRS"] == "new"
     harness.live(timedelta(hours=1))
@@ -169,7 +173,7 @@ def test_a_ledger_that_changes_at_every_try_stops_the_step_and_its_claim_is_reco
     harness = due_harness()
     first = harness.served_hash()
     before = len(harness.faults.calls)
-    done = just_before(
+    triggered = just_before(
         harness,
         "vault.write_ledger",
         lambda: harness.vault.put(LEDGER, harness.vault.current(LEDGER) or {}),
@@ -177,14 +181,14 @@ def test_a_ledger_that_changes_at_every_try_stops_the_step_and_its_claim_is_reco
         times=5,
     )
     report = harness.run()
-    assert len(done) == 5
+    assert len(triggered) == 5
     assert report.failure is None, "somebody else was first each time; nothing failed"
     assert harness.faults.calls[before:].count("openrouter.create") == 1
     harness.live(timedelta(hours=1))
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
-    assert book.served.hash == harness.served_hash() != first
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert ledger.served.hash == harness.served_hash() != first
     assert harness.account.minted == 2
     harness.come_to_rest()
 
@@ -223,9 +227,9 @@ def test_a_secret_that_is_deleted_just_before_its_value_is_read_gets_a_first_key
         harness.checker.other_field_value = None
         harness.vault.delete(PATH)
 
-    done = just_before(harness, "vault.read", delete_it)
+    triggered = just_before(harness, "vault.read", delete_it)
     harness.run(full=True)
-    assert done
+    assert triggered
     harness.live(timedelta(minutes=10))
     served = harness.served_hash()
     assert served not in (None, first)
@@ -279,8 +283,8 @@ def test_the_quarantine_of_a_key_found_disabled_starts_when_the_response_arrives
     harness.faults.choose, harness.faults.sleep = nth("openrouter.get", 1, Kind.SLOW), meanwhile
     behind = OffsetClock(harness.clock, -timedelta(seconds=40))
     reconcile(replace(harness.context, clock=behind), harness.targets[0])
-    book = harness.ledger()
-    entry = book.find_retiring_key(key) if book is not None else None
+    ledger = harness.ledger()
+    entry = ledger.find_retiring_key(key) if ledger is not None else None
     assert entry is not None
     assert entry.disabled_at is not None
     assert entry.disabled_at >= harness.clock.now()

@@ -56,12 +56,12 @@ def test_the_other_process_takes_over_the_claim_of_the_stalled_one() -> None:
     rival = harness.let_another_live_in_pauses()
     harness.faults.choose = nth("vault.write", 1, Kind.SLOW)
     harness.run()
-    changes = [each for _, each in harness.trail.lines if isinstance(each, LedgerChange)]
-    assert "take_over" in {each.change for each in changes}
+    changes = [event for _, event in harness.trail.lines if isinstance(event, LedgerChange)]
+    assert "take_over" in {event.change for event in changes}
     assert rival.faults.calls.count("openrouter.create") == 1
-    book = harness.ledger()
-    assert book is not None
-    assert book.served is not None
-    assert book.served.hash == harness.served_hash()
+    ledger = harness.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert ledger.served.hash == harness.served_hash()
     harness.live(timedelta(hours=9))
     harness.come_to_rest()
