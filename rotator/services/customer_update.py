@@ -21,7 +21,7 @@ from rotator.core.customers.scheduled_settings import (
     evaluate_schedule,
     replace_current_value,
     schedule_value,
-    upcoming_changes,
+    state_until_scheduled_end,
 )
 from rotator.core.customers.settings import (
     DEFAULT,
@@ -410,7 +410,4 @@ def _schedule(request: CustomerUpdateRequest, customer: Customer, now: datetime)
 
 def _resumed_state(customer: Customer, now: datetime) -> dict[str, str]:
     """Return a state that is active until the customer's scheduled end, if there is one."""
-    for day, name, value in upcoming_changes(customer.schedules, now):
-        if name == "state" and value == "ended":
-            return {"state": append_schedule_step("active", day, "ended")}
-    return {"state": "active"}
+    return {"state": state_until_scheduled_end(AccessState.ACTIVE, customer.schedules, now)}

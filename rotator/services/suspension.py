@@ -16,7 +16,7 @@ from functools import partial
 
 from rotator.config import Config
 from rotator.core.customers.group import Group, sibling_target_names
-from rotator.core.customers.scheduled_settings import replace_current_value, upcoming_changes
+from rotator.core.customers.scheduled_settings import state_until_scheduled_end
 from rotator.core.customers.settings import Customer
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
@@ -311,19 +311,13 @@ def _write_customer_list(
 
 
 def _suspended_state(current: Customer | None, now: datetime) -> Mapping[str, str]:
-    """Return the suspended state to write, with the customer's scheduled changes of state.
+    """Return the state to write: suspended until the customer's scheduled end, if there is one.
 
-    If a reactivation is scheduled, the whole schedule is dropped, including a scheduled end.
-    `current` is None for a customer who is not in the roster.
+    A scheduled reactivation is dropped, because it would lift the suspension. `current` is None for
+    a customer who is not in the roster.
     """
-    if current is None or any(
-        name == "state" and value == AccessState.ACTIVE
-        for _, name, value in upcoming_changes(current.schedules, now)
-    ):
-        return SUSPENDED_SETTINGS
-    return {
-        "state": replace_current_value("state", AccessState.SUSPENDED.value, current.schedules, now)
-    }
+    schedules = current.schedules if current is not None else {}
+    return {"state": state_until_scheduled_end(AccessState.SUSPENDED, schedules, now)}
 
 
 def _final_outcome(outcome: Outcome, list_error: RotatorError | None) -> Outcome:

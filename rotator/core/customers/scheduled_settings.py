@@ -12,6 +12,7 @@ from datetime import UTC, date, datetime, time
 from typing import Any
 
 from rotator.core.customers.settings import InvalidSettingError
+from rotator.core.target import AccessState
 
 SCHEDULABLE_SETTINGS = ("state", "plan", "limit")
 """The settings that accept a schedule."""
@@ -88,6 +89,19 @@ def replace_current_value(
     for starts_at, setting, later_value in upcoming_changes(schedules, now):
         value = append_schedule_step(value, starts_at, later_value) if setting == name else value
     return value
+
+
+def state_until_scheduled_end(
+    state: AccessState, schedules: Mapping[str, str], now: datetime
+) -> str:
+    """Return a `state` setting that applies from now until the scheduled end, if there is one.
+
+    Every other scheduled change of state is dropped.
+    """
+    for starts_at, name, value in upcoming_changes(schedules, now):
+        if name == "state" and value == AccessState.ENDED:
+            return append_schedule_step(state, starts_at, AccessState.ENDED)
+    return str(state)
 
 
 def schedule_value(

@@ -336,3 +336,16 @@ def test_a_customer_can_move_to_a_new_id_without_losing_access(stand: Stand) -> 
     assert working() == {"acme", "apex"}
     assert stand.call("member", "end", "acme").exit_code == 0
     assert (working(), limits(stand)["apex"]) == ({"apex"}, 50)
+
+
+def test_a_suspension_cancels_a_scheduled_reactivation_but_keeps_the_later_end(
+    stand: Stand,
+) -> None:
+    stand.write([], policy=CALM, more=GROUP)
+    patch(
+        stand, acme={"state": "suspended until 2099-01-07 then active until 2099-03-01 then ended"}
+    )
+    assert stand.call("customer", "suspend", "acme").exit_code == 0
+    assert in_the_list(stand)["state"] == "suspended until 2099-03-01 then ended"
+    assert stand.call("customer", "resume", "acme").exit_code == 0
+    assert in_the_list(stand)["state"] == "active until 2099-03-01 then ended"
