@@ -695,10 +695,14 @@ def _add_deleted_spending(
 
 
 def _add_readings(
-    earlier: SpendingReading | None, later: SpendingReading | None
+    first: SpendingReading | None, second: SpendingReading | None
 ) -> SpendingReading | None:
-    """Add two readings. If either is None, return the other."""
-    return earlier + later if earlier is not None and later is not None else earlier or later
+    """Add two readings as of the later one's time. If either is None, return the other."""
+    if first is None or second is None:
+        return first or second
+    # Keys are not always deleted in the order of their last readings. A sum with the earlier time
+    # could appear to belong to a past period, and would then not count against the limit.
+    return first + second if first.seen_at <= second.seen_at else second + first
 
 
 @dataclass(frozen=True, slots=True)
@@ -724,21 +728,24 @@ class RecordKeyDeleted:
         The key's spending is added to that of the deleted keys. If the key may have been served, it
         is remembered in `Ledger.deleted`, and unknown spending marks the history as incomplete.
         """
-        entry, spent_by_others = (
-            ledger.find_retiring_key(self.key),
-            ledger.get_deleted_spending(excluding={self.key}),
-        )
+        entry = ledger.find_retiring_key(self.key)
         failure = _get_remaining_failure(ledger, entry)
         ledger = replace(ledger.without_retiring_key(self.key), claim=None, failure=failure)
-        spent = entry.spending or self.spent if entry is not None else None
-        if entry is not None and spent is not None:
-            ledger = replace(ledger, deleted_spending=spent_by_others)
-            ledger = _add_deleted_spending(ledger, spent, counts_against_limit=not entry.limit_kept)
-        elif entry is not None and not entry.never_served:
+        if entry is None:
+            return ledger
+        spent = entry.spending or self.spent
+        if (unrecorded := ledger.subtract_recorded_spending(self.key, spent)) is not None:
+            ledger = _add_deleted_spending(
+                ledger, unrecorded, counts_against_limit=not entry.limit_kept
+            )
+        else:
+            # A key that was written back after its deletion keeps its recorded spending.
+            spent = ledger.find_deleted_key_spending(self.key)
+        if entry.never_served:
+            return ledger
+        if spent is None:
             # The key was deleted outside rotator, and its spending is unknown.
             ledger = replace(ledger, whole_life=False)
-        if entry is None or entry.never_served:
-            return ledger
         others = tuple(key for key in ledger.deleted if key.hash != self.key)
         entry = replace(
             entry, limit_kept=False, elsewhere=(), spending=spent, **_CLEARED_GRACE_FIELDS

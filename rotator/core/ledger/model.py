@@ -12,7 +12,6 @@ names and defaults never change, which is why some fields keep unusual names.
 
 from __future__ import annotations
 
-from collections.abc import Container
 from dataclasses import dataclass, fields, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
@@ -592,18 +591,24 @@ class Ledger:
     byok_warned: Annotated[LimitWarning | None, Stored("byok_warned", omit_if_default=True)] = None
     lost_limit: Annotated[LostLimit | None, Stored("lost_limit", omit_if_default=True)] = None
 
-    def get_deleted_spending(self, excluding: Container[str]) -> SpendingReading | None:
-        """Return the combined spending of deleted keys, or None if none is recorded.
+    def find_deleted_key_spending(self, key_hash: str) -> SpendingReading | None:
+        """Return the spending that was recorded when a key was deleted, or None."""
+        return next((key.spending for key in self.deleted if key.hash == key_hash), None)
 
-        Args:
-            excluding: hashes of keys to subtract, because they are tracked again and counted
-                separately.
+    def subtract_recorded_spending(
+        self, key_hash: str, reading: SpendingReading | None
+    ) -> SpendingReading | None:
+        """Return the part of a key's spending that the totals of deleted keys do not include yet.
+
+        That is the whole reading, unless the key was deleted and then written back into the secret.
+        The recorded part is subtracted from the reading and not from a total, because the ledger
+        does not say whether `deleted_spending` or `uncounted` includes it. Returns None if there is
+        no reading, or if it is not newer than the recorded one.
         """
-        total = self.deleted_spending
-        for key in self.deleted:
-            if total is not None and key.spending is not None and key.hash in excluding:
-                total -= key.spending
-        return total
+        recorded = self.find_deleted_key_spending(key_hash)
+        if reading is None or recorded is None:
+            return reading
+        return reading - recorded if reading.seen_at > recorded.seen_at else None
 
     def get_last_observed_version(self) -> int | None:
         """Return the last observed version of the secret, or None if the ledger records none."""

@@ -211,13 +211,13 @@ def build_configured_budget(
         return count_against_limit(limit, reading) if reading.seen_at >= reliable_from else 0.0
 
     keys = (
-        (key, get_key_spending(snapshot, key))
+        (key, ledger.subtract_recorded_spending(key.hash, get_key_spending(snapshot, key)))
         for key in ledger.list_tracked_keys()
         if not key.limit_kept
     )
     readings = {key.hash: reading for key, reading in keys if reading is not None}
     spent = {key_hash: since_reset(reading) for key_hash, reading in readings.items()}
-    deleted_spending = ledger.get_deleted_spending(excluding=spent)
+    deleted_spending = ledger.deleted_spending
     current_readings = (
         reading
         for reading in (*readings.values(), deleted_spending)

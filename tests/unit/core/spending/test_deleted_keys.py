@@ -1,0 +1,65 @@
+"""The spending of deleted keys is counted once, in whatever order the ledger learns of it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import datetime
+
+import pytest
+
+from rotator.core.keys.model import SpendCounters
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import Ledger, SpendingReading
+from rotator.core.spending.limits import get_enforced_budget
+from rotator.core.target import KeySettings
+from tests.unit.core.builders import DAY, HOUR, NOW, B, C, ledger, quarantined, snapshot, target
+
+LAST_MONTH = NOW - 31 * DAY
+
+
+def reading(amount: float, at: datetime = NOW - HOUR) -> SpendingReading:
+    return SpendingReading(at, SpendCounters(*[amount] * 4), SpendCounters(*[0.0] * 4))
+
+
+def delete(before: Ledger, key: str, spent: SpendingReading, *, limit_kept: bool = False) -> Ledger:
+    entry = quarantined(key, limit_kept=limit_kept)
+    return edits.RecordKeyDeleted(key, spent).apply(before.with_retiring_key(entry))
+
+
+def spent_this_month(current: Ledger) -> float:
+    observed = snapshot(
+        current,
+        target=target(key=KeySettings(limit=20.0, limit_reset="monthly")),
+        last_spending={key.hash: key.spending for key in current.deleted},
+    )
+    budget = get_enforced_budget(observed)
+    assert budget is not None
+    return budget.total_spent
+
+
+@pytest.mark.parametrize("limit_kept", [True, False])
+@pytest.mark.parametrize("other_key", ["none", "this month", "last month"])
+@pytest.mark.parametrize("deleted_at", [NOW - 2 * HOUR, LAST_MONTH], ids=["today", "last month"])
+def test_writing_a_deleted_key_back_changes_no_spending(
+    deleted_at: datetime, other_key: str, *, limit_kept: bool
+) -> None:
+    spent = reading(99.0, deleted_at)
+    before = delete(ledger(whole_life=True), B, spent, limit_kept=limit_kept)
+    if other_key != "none":
+        before = delete(before, C, reading(5.0, LAST_MONTH if other_key == "last month" else NOW))
+    written_back = before.with_retiring_key(replace(before.deleted[0], spending=None))
+    assert spent_this_month(written_back) == spent_this_month(before)
+    after = edits.RecordKeyDeleted(B, spent).apply(written_back)
+    assert (after.deleted_spending, after.uncounted) == (before.deleted_spending, before.uncounted)
+
+
+def test_a_later_reading_of_a_deleted_key_adds_only_the_increase() -> None:
+    before = delete(ledger(), B, reading(8.0, NOW - 2 * HOUR))
+    assert spent_this_month(delete(before, B, reading(9.0))) == 9.0
+
+
+def test_an_outdated_reading_does_not_erase_what_other_deleted_keys_spent_this_month() -> None:
+    after = delete(delete(ledger(), C, reading(5.0)), B, reading(8.0, LAST_MONTH))
+    assert spent_this_month(after) == 5.0
+    assert after.deleted_spending is not None
+    assert after.deleted_spending.credits.total == 13.0
