@@ -68,6 +68,15 @@ _ROUTINE_REASONS = {
 }
 """Reasons that are too ordinary to mention in a sentence."""
 
+_REPLACEMENT_CAUSES: Mapping[str, str] = {
+    Reason.EXPIRING: "The old key was about to expire",
+    Reason.EXPIRED: "The old key had expired",
+    Reason.GONE: "The old key no longer existed at OpenRouter",
+    Reason.DISABLED: "The old key was disabled",
+    Reason.PUT_BACK_COMPROMISED: "The old key was compromised",
+}
+"""Why a key was replaced. These reasons' own sentences would seem to describe the new key."""
+
 _COMMAND_DESCRIPTIONS = {
     "rotate": "asked for a new key",
     "rollback": "asked for a rollback",
@@ -351,7 +360,8 @@ def _describe_new_key(entry: HistoryEntry) -> str:
         return f"replaced{by} after a leak: {keys}"
     if entry.reason == Reason.REQUESTED:
         return f"replaced{by or ' on request'}: {keys}"
-    return f"replaced{by}: {keys}. {_describe_reason(entry.reason)}".rstrip(". ")
+    cause = _REPLACEMENT_CAUSES.get(entry.reason or "") or _describe_reason(entry.reason)
+    return f"replaced{by}: {keys}. {cause}".rstrip(". ")
 
 
 def _annotate_old_key_entry(entry: HistoryEntry, ledger: Ledger | None) -> HistoryEntry:

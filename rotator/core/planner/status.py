@@ -273,7 +273,7 @@ def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
     if cause is None and served.expires_at is not None and served.expires_at <= now:
         cause = Reason.EXPIRED
     if cause is not None:
-        detail = f"To replace it now, run `rotator rotate {target.name}`."
+        detail = f"To replace the served key now, run `rotator rotate {target.name}`."
         yield Finding(cause, detail, served.hash)
 
 

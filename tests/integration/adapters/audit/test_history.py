@@ -112,7 +112,7 @@ def test_a_whole_rotation_is_one_sentence_with_both_keys() -> None:
         ("cron", f"replaced on schedule: now serves {NEW[:12]}"),
         ("requested", f"replaced on request: now serves {NEW[:12]}"),
         ("compromised", f"replaced after a leak: now serves {NEW[:12]}"),
-        ("expired", f"replaced: now serves {NEW[:12]}. The served key has expired"),
+        ("expired", f"replaced: now serves {NEW[:12]}. The old key had expired"),
         ("rolled_back", f"rolled back: now serves {NEW[:12]}"),
         ("of_a_newer_version", f"replaced: now serves {NEW[:12]}"),
     ],

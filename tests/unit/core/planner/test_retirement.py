@@ -840,3 +840,9 @@ def test_an_incidental_lookup_is_recorded_only_if_a_reading_is_due() -> None:
     )
     observed = replace(observed, secret=replace(observed.secret, value=ObservedValue(None)))
     assert plan(observed).action is None
+
+
+def test_the_reason_for_forgetting_an_old_key_does_not_blame_the_served_key() -> None:
+    planned = plan(old(retiring(), lookups=key_lookups(issued(A), gone=(B,))))
+    assert planned.reason is Reason.GONE
+    assert "served" not in planned.reason.meaning
