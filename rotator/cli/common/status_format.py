@@ -108,13 +108,23 @@ def visible_rows(rows: list[StatusRow], *, show_all: bool) -> list[StatusRow]:
 
 
 def print_state_counts(rows: list[StatusRow], shown_rows: list[StatusRow]) -> None:
-    """Print how many targets are in each state, and how many rows the table omitted."""
-    counts = Counter(row.state for row in rows)
-    summary = ", ".join(f"{counts[state]} {state}" for state in TargetState if counts[state])
-    hidden_count = len(rows) - len(shown_rows)
-    hidden_note = f" ({hidden_count} not shown, see --all)" if hidden_count else ""
+    """Print how many targets are in each state, and how many rows the table omitted.
+
+    Customers are counted separately, as on the status page. Their count is labeled as a count of
+    rows, because most customers have a row only with ``--all``.
+    """
     echo()
-    echo(f"{pluralize(len(rows), 'target')}: {summary}{hidden_note}" if rows else "no targets")
+    if not rows:
+        echo("no targets")
+    for noun, is_customer in (("target", False), ("customer row", True)):
+        counts = Counter(row.state for row in rows if row.target.is_customer == is_customer)
+        if not counts:
+            continue
+        summary = ", ".join(f"{counts[state]} {state}" for state in TargetState if counts[state])
+        shown_count = sum(row.target.is_customer == is_customer for row in shown_rows)
+        hidden_count = counts.total() - shown_count
+        hidden_note = f" ({hidden_count} not shown, see --all)" if hidden_count else ""
+        echo(f"{pluralize(counts.total(), noun)}: {summary}{hidden_note}")
 
 
 def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None:
@@ -144,24 +154,39 @@ def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None
 
 
 def print_groups(groups: Iterable[GroupSummary]) -> None:
-    """Print each group's customer counts, pending first keys and problems."""
-    for group in groups:
-        states = ", ".join(f"{group.counts[access]} {access}" for access in AccessState)
-        echo(f"{group.name}: {states}")
-        if group.pending_first_keys[0]:
-            count, minutes = group.pending_first_keys
-            echo(
-                f"{group.name}: {pluralize(count, 'first key')} pending, ready in about {minutes} min"
-            )
-        if group.without_key:
-            hint = f"`rotator status {CustomerRef(group.name, group.without_key[0])}` says why"
-            echo(f"{group.name}: no working key: {format_names(group.without_key, 5)} ({hint})")
-        if group.served_by:
-            echo(
-                f"{group.name}: served by another group: {format_names([*group.served_by.values()], 5)}"
-            )
-        for note in (*group.notes, *group.warnings):
-            echo(f"{group.name}: {note}")
+    """Print each group's customer counts, pending first keys and problems.
+
+    A group has one summary for each of its customer lists. Their counts are added up, as on the
+    status page.
+    """
+    summaries_by_group: dict[str, list[GroupSummary]] = {}
+    for summary in groups:
+        summaries_by_group.setdefault(summary.name, []).append(summary)
+    for name, summaries in summaries_by_group.items():
+        counts = sum((summary.counts for summary in summaries), Counter[AccessState]())
+        states = ", ".join(f"{counts[access]} {access}" for access in AccessState)
+        # The status page counts such customers only in the group that serves them.
+        elsewhere = sum(len(summary.served_by) for summary in summaries)
+        note = f" (including {elsewhere} served by another group)" if elsewhere else ""
+        echo(f"{name}: {states}{note}")
+        for summary in summaries:
+            _print_customer_list_notes(summary)
+
+
+def _print_customer_list_notes(group: GroupSummary) -> None:
+    """Print the pending first keys and the problems of one customer list."""
+    if group.pending_first_keys[0]:
+        count, minutes = group.pending_first_keys
+        echo(f"{group.name}: {pluralize(count, 'first key')} pending, ready in about {minutes} min")
+    if group.without_key:
+        hint = f"`rotator status {CustomerRef(group.name, group.without_key[0])}` says why"
+        echo(f"{group.name}: no working key: {format_names(group.without_key, 5)} ({hint})")
+    if group.served_by:
+        echo(
+            f"{group.name}: served by another group: {format_names([*group.served_by.values()], 5)}"
+        )
+    for note in (*group.notes, *group.warnings):
+        echo(f"{group.name}: {note}")
 
 
 def group_to_json(group: GroupSummary) -> dict[str, Any]:

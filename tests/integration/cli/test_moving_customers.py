@@ -82,6 +82,7 @@ def test_commands_say_where_a_customer_is_served(stand: Stand) -> None:
     assert len(stand.issued()) == 1
     status = stand.call("status", "--all").stdout
     assert (status.count("ok "), "us: served by another group: eu/acme" in status) == (1, True)
+    assert "us: 1 active, 0 suspended, 0 ended (including 1 served by another group)" in status
     assert "served as eu/acme" in stand.call("status", "us/acme").output
     assert "see eu/acme" in stand.call("member", "list", "--group", "us").stdout
     moved = stand.call("member", "end", "acme", "--group", "eu")
