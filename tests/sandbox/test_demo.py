@@ -45,7 +45,7 @@ def environment(tmp_path: Path) -> dict[str, str]:
     return {**kept, "TMPDIR": str(folder), "TERM": "xterm-256color", "PYTHONUTF8": "1"}
 
 
-def started(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
+def start_demo(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
         [sys.executable, "-m", "sandbox", "demo", *arguments],
         stdout=subprocess.PIPE,
@@ -109,7 +109,7 @@ def test_on_a_terminal_of_80_columns_every_frame_fits(
 def test_the_crash_and_the_recovery_are_called_out(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
-    process = started(tmp_path, "--seconds", "15")
+    process = start_demo(tmp_path, "--seconds", "15")
     processes.append(process)
     output, _ = process.communicate(timeout=PATIENCE)
     assert process.returncode == 0, output
@@ -141,7 +141,7 @@ def frames_of(output: str) -> list[list[str]]:
     ]
 
 
-def ask(method: str, url: str, headers: dict[str, str], body: object = None) -> Any:
+def call_api(method: str, url: str, headers: dict[str, str], body: object = None) -> Any:
     """The answer of one of the sandbox's APIs."""
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(url, data, headers, method=method)
@@ -162,16 +162,16 @@ def test_the_demo_fails_and_says_why_when_a_served_key_is_disabled_manually(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
     folder = tmp_path / "kept"
-    process = started(tmp_path, "--seconds", "6", "--keep", str(folder))
+    process = start_demo(tmp_path, "--seconds", "6", "--keep", str(folder))
     processes.append(process)
     wait_for(folder / "audit.jsonl", '"target":"evals"')
     config = tomllib.loads((folder / "config.toml").read_text())
     token = {"X-Vault-Token": (folder / "vault-token").read_text()}
-    secret = ask("GET", f"{config['vault']['address']}/v1/secret/data/apps/evals", token)
+    secret = call_api("GET", f"{config['vault']['address']}/v1/secret/data/apps/evals", token)
     served = hashlib.sha256(secret["data"]["data"]["OPENROUTER_API_KEY"].encode()).hexdigest()
     management = {"Authorization": f"Bearer {(folder / 'management-key').read_text()}"}
     base = config["openrouter"]["base_url"]
-    ask("PATCH", f"{base}/keys/{served}", management, {"disabled": True})
+    call_api("PATCH", f"{base}/keys/{served}", management, {"disabled": True})
     output, _ = process.communicate(timeout=PATIENCE)
     assert process.returncode == 1
     text = " ".join(output.split())
@@ -189,7 +189,7 @@ def test_control_c_stops_the_daemon_gracefully_and_still_prints_the_summary(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
     folder = tmp_path / "kept"
-    process = started(tmp_path, "--keep", str(folder))
+    process = start_demo(tmp_path, "--keep", str(folder))
     processes.append(process)
     wait_for(folder / "audit.jsonl", '"target":"evals"')
     process.send_signal(signal.SIGINT)
@@ -206,7 +206,7 @@ def test_the_demo_does_not_write_into_a_directory_that_is_not_empty(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
     (tmp_path / "precious").write_text("mine")
-    process = started(tmp_path, "--keep", str(tmp_path))
+    process = start_demo(tmp_path, "--keep", str(tmp_path))
     processes.append(process)
     output, _ = process.communicate(timeout=PATIENCE)
     assert process.returncode == 2
@@ -216,7 +216,7 @@ def test_the_demo_does_not_write_into_a_directory_that_is_not_empty(
 # --- the verdict, on states that a good run never leaves -----------------------------------------
 
 
-def judged(sandbox: Sandbox, folder: Path) -> DemoResult:
+def check_idle_sandbox(sandbox: Sandbox, folder: Path) -> DemoResult:
     """The verdict on a sandbox in which nothing ran."""
     audit = folder / "audit.jsonl"
     return check_outcome(sandbox, audit, AuditFollower(audit), Report(), None)
@@ -237,19 +237,19 @@ def idle(tmp_path: Path) -> Iterator[Sandbox]:
 def test_a_key_that_is_neither_served_nor_in_a_ledger_is_an_orphan(
     idle: Sandbox, tmp_path: Path
 ) -> None:
-    assert judged(idle, tmp_path).orphans == 0
+    assert check_idle_sandbox(idle, tmp_path).orphans == 0
     authorization = f"Bearer {idle.management_key}"
     lost = idle.account.create_key(authorization, {"name": "of nobody"})["data"]["hash"]
-    verdict = judged(idle, tmp_path)
+    verdict = check_idle_sandbox(idle, tmp_path)
     assert verdict.orphans == 1
     assert any(problem.startswith(lost[:8]) for problem in verdict.problems)
 
 
 def test_an_audit_trail_with_a_changed_line_is_not_intact(idle: Sandbox, tmp_path: Path) -> None:
-    assert judged(idle, tmp_path).audit_intact
+    assert check_idle_sandbox(idle, tmp_path).audit_intact
     trail = tmp_path / "audit.jsonl"
     trail.write_text(trail.read_text().replace("host", "hosT", 1))
-    assert not judged(idle, tmp_path).audit_intact
+    assert not check_idle_sandbox(idle, tmp_path).audit_intact
 
 
 def test_a_lost_key_that_was_deleted_is_not_reported_as_left_over(
@@ -257,7 +257,7 @@ def test_a_lost_key_that_was_deleted_is_not_reported_as_left_over(
 ) -> None:
     audit, lost = tmp_path / "audit.jsonl", "f" * 64
     trail = AuditFollower(audit)
-    judged(idle, tmp_path)  # writes the audit trail
+    check_idle_sandbox(idle, tmp_path)  # writes the audit trail
     assert any(
         "has not been deleted" in problem
         for problem in check_outcome(idle, audit, trail, Report(), lost).problems

@@ -26,7 +26,7 @@ def status(call: Callable[..., object], *arguments: Any, **keywords: Any) -> int
     return 200
 
 
-def created(field: str, **sent: Any) -> Probe:
+def created_key_probe(field: str, **sent: Any) -> Probe:
     """Observe a field of a key that was created with these settings."""
     return lambda caller, _: caller.get(caller.create(**sent)[1]).get(field, "missing")
 
@@ -143,17 +143,17 @@ CASES: dict[str, tuple[Any, Probe, Any, Any]] = {
     "last_used_at_frozen": (True, use_is_shown("a/b"), [True, True], [False, False]),
     "last_used_at_lag_seconds": (60, use_is_shown("a/b"), [True, True], [False, True]),
     "last_used_at_ignores_free_calls": (True, use_is_shown("a:free"), [True, True], [False, False]),
-    "last_used_at_missing": (True, created("last_used_at"), None, "missing"),
+    "last_used_at_missing": (True, created_key_probe("last_used_at"), None, "missing"),
     "key_lookup_counts_as_use": (True, lookup_is_a_use, False, True),
-    "limit_rounded_up_to_decimals": (2, created("limit", limit=7.691), 7.691, 7.7),
+    "limit_rounded_up_to_decimals": (2, created_key_probe("limit", limit=7.691), 7.691, 7.7),
     "zero_limit_refused": (True, creation_status(limit=0), 200, 400),
     "zero_limit_stored_as_null": (True, patched_limit(limit=0), 0, None),
     "zero_limit_unlimited": (True, call_with_zero_limit, 403, 200),
     "key_lookup_refuses_ordinary_keys": (True, ordinary_lookup, 200, 403),
     "key_lookup_refuses_management_keys": (True, management_lookup, 200, 401),
     "creator_refused": (True, creation_status(creator_user_id="u"), 200, 400),
-    "creator_ignored": (True, created("creator_user_id", creator_user_id="u"), "u", None),
-    "creator_hidden": (True, created("creator_user_id", creator_user_id="u"), "u", None),
+    "creator_ignored": (True, created_key_probe("creator_user_id", creator_user_id="u"), "u", None),
+    "creator_hidden": (True, created_key_probe("creator_user_id", creator_user_id="u"), "u", None),
     "unreported_propagation_seconds": (60, calls_after(True), [401, 401], [200, 401]),
     "enable_lag_seconds": (60, calls_after(True, False), [200, 200], [401, 200]),
     "billed_by_invoice": (True, credits_and_call, (1000, 402), (0, 200)),
@@ -169,8 +169,8 @@ CASES: dict[str, tuple[Any, Probe, Any, Any]] = {
     "opaque_hashes": (True, hash_is_sha256, True, False),
     "short_page_size": (2, two_listings, ["cba", "cba"], ["cb", "cb"]),
     "unstable_listing_order": (True, two_listings, ["cba", "cba"], ["abc", "cba"]),
-    "name_truncated_to": (2, created("name", name="abc"), "abc", "ab"),
-    "name_punctuation_replaced": (True, created("name", name="a/@+"), "a/@+", "a___"),
+    "name_truncated_to": (2, created_key_probe("name", name="abc"), "abc", "ab"),
+    "name_punctuation_replaced": (True, created_key_probe("name", name="a/@+"), "a/@+", "a___"),
     "patch_clears_omitted_fields": (True, patched_limit(disabled=True), 5, None),
     "patch_ignores_null": (True, patched_limit(limit=None), None, 5),
     "existence_checked_before_permission": (True, read_only_change_of_unknown_key, 403, 404),

@@ -8,7 +8,7 @@ from tests.simulation.customers import find_failure, generate_events, shrink
 from tests.support.tiers import FULL
 
 
-def _live(seeds: range) -> None:
+def _check_seeds(seeds: range) -> None:
     failed = [seed for seed in seeds if find_failure(generate_events(seed))]
     failures = [(seed, shrink(generate_events(seed))) for seed in failed[:3]]
     reports = (
@@ -19,10 +19,10 @@ def _live(seeds: range) -> None:
 
 
 def test_each_customers_access_matches_the_latest_instruction() -> None:
-    _live(range(10))
+    _check_seeds(range(10))
 
 
 @pytest.mark.slow
 @pytest.mark.full
 def test_each_customers_access_matches_the_latest_instruction_for_many_more_seeds() -> None:
-    _live(range(10, 1040 if FULL else 160))
+    _check_seeds(range(10, 1040 if FULL else 160))

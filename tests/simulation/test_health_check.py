@@ -56,7 +56,7 @@ class Still:
         raise AssertionError(f"nobody waits for {seconds} s who only looks")
 
 
-def onlooker(sim: Simulation) -> Context:
+def read_only_context(sim: Simulation) -> Context:
     """The ports of a command that only looks, beside all that goes wrong for others."""
     clock = Still(sim.scheduler.now())
     faults = Faults(clock.now, clock.sleep)
@@ -76,7 +76,7 @@ def onlooker(sim: Simulation) -> Context:
 
 def compare(sim: Simulation) -> str:
     """Return how the check and the truth agree, or raise if they do not."""
-    context = onlooker(sim)
+    context = read_only_context(sim)
     overview = observe_targets(context, CONFIG, sim.targets, read_changed_secrets=True)
     failed = [check for check in check_served_keys(context, overview) if not check.ok]
     refused = []

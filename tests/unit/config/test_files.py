@@ -12,7 +12,7 @@ from rotator.errors import ConfigurationError
 from tests.unit.config.test_invalid_config import GOOD
 
 
-def refused(path: Path) -> str:
+def load_error(path: Path) -> str:
     with pytest.raises(ConfigurationError) as caught:
         load(path)
     (problem,) = caught.value.problems
@@ -22,24 +22,24 @@ def refused(path: Path) -> str:
 def test_a_pipe_without_a_writer_is_rejected_without_blocking(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
-    assert refused(pipe).endswith("is a pipe or a device: use a regular file")
+    assert load_error(pipe).endswith("is a pipe or a device: use a regular file")
     with pytest.raises(ConfigurationError, match="is a pipe or a device"):
         SecretResolver({}).read(SecretSource(file=pipe), "vault.auth.token")
 
 
 def test_an_endless_device_file_is_rejected() -> None:
-    assert refused(Path("/dev/zero")).endswith("is a pipe or a device: use a regular file")
+    assert load_error(Path("/dev/zero")).endswith("is a pipe or a device: use a regular file")
 
 
 def test_a_folder_is_rejected(tmp_path: Path) -> None:
-    assert refused(tmp_path).endswith("cannot be read: Is a directory")
+    assert load_error(tmp_path).endswith("cannot be read: Is a directory")
 
 
 def test_a_file_that_is_too_long_is_rejected_before_it_is_read(tmp_path: Path) -> None:
     file = tmp_path / "config.toml"
     file.write_text(GOOD)
     os.truncate(file, 50_000_000)
-    assert refused(file).endswith("is larger than 4194304 bytes")
+    assert load_error(file).endswith("is larger than 4194304 bytes")
     with pytest.raises(ConfigurationError, match="is larger than 65536 bytes"):
         SecretResolver({}).read(SecretSource(file=file), "vault.auth.token")
 

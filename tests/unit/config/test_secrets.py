@@ -17,7 +17,7 @@ from rotator.secret import Secret
 VALUE = "correct-horse-battery"
 
 
-def found(
+def resolve_secret(
     source: SecretSource,
     env: Mapping[str, str] = MappingProxyType({}),
     read_vault: Callable[[SecretRef], Secret | None] = lambda _: None,
@@ -25,9 +25,9 @@ def found(
     return SecretResolver(env, read_vault).read(source, "openrouter.management_key").reveal()
 
 
-def refused(source: SecretSource) -> str:
+def resolution_error(source: SecretSource) -> str:
     with pytest.raises(ConfigurationError) as caught:
-        found(source)
+        resolve_secret(source)
     assert VALUE not in "".join(traceback.format_exception(caught.value))
     assert caught.value.__cause__ is None
     (problem,) = caught.value.problems
@@ -42,7 +42,7 @@ def source(**reference: str) -> SecretSource:
 def test_one_trailing_newline_in_a_secret_file_is_stripped(tmp_path: Path, ending: str) -> None:
     file = tmp_path / "key"
     file.write_bytes(f"{VALUE}{ending}".encode())
-    assert found(source(file=str(file))) == VALUE
+    assert resolve_secret(source(file=str(file))) == VALUE
 
 
 KEY = f"sk-or-mgmt-{'5e' * 32}"
@@ -58,23 +58,23 @@ def test_quotes_whitespace_and_variable_names_around_a_management_key_are_stripp
     text = form.format(KEY)
     file = tmp_path / "key"
     file.write_bytes(text.encode())
-    assert found(source(file=str(file))) == KEY
-    assert found(source(env="KEY"), env={"KEY": text}) == KEY
+    assert resolve_secret(source(file=str(file))) == KEY
+    assert resolve_secret(source(env="KEY"), env={"KEY": text}) == KEY
 
 
 @pytest.mark.parametrize("quote", ["'", '"'])
 def test_quotes_around_any_secret_are_stripped(quote: str) -> None:
     """`docker run --env-file` keeps them."""
-    assert found(source(env="TOKEN"), env={"TOKEN": f"{quote}hvs.a'b{quote}"}) == "hvs.a'b"
+    assert resolve_secret(source(env="TOKEN"), env={"TOKEN": f"{quote}hvs.a'b{quote}"}) == "hvs.a'b"
 
 
 def test_a_file_is_read_again_each_time(tmp_path: Path) -> None:
     file = tmp_path / "key"
     file.write_text("first")
     reference = source(file=str(file))
-    assert found(reference) == "first"
+    assert resolve_secret(reference) == "first"
     file.write_text("second")
-    assert found(reference) == "second"
+    assert resolve_secret(reference) == "second"
 
 
 def test_environment_credential_and_vault_references_are_resolved(tmp_path: Path) -> None:
@@ -85,26 +85,26 @@ def test_environment_credential_and_vault_references_are_resolved(tmp_path: Path
         requested.append(reference)
         return Secret(VALUE)
 
-    assert found(source(env="KEY"), env={"KEY": VALUE}) == VALUE
+    assert resolve_secret(source(env="KEY"), env={"KEY": VALUE}) == VALUE
     folder = {"CREDENTIALS_DIRECTORY": str(tmp_path)}
-    assert found(source(credential="management-key"), env=folder) == VALUE
-    assert found(source(vault="/secret//root#key"), read_vault=read_vault) == VALUE
+    assert resolve_secret(source(credential="management-key"), env=folder) == VALUE
+    assert resolve_secret(source(vault="/secret//root#key"), read_vault=read_vault) == VALUE
     assert requested == [SecretRef("secret/root", "key")]
 
 
 def test_a_reference_that_cannot_be_resolved_is_named_in_the_error(tmp_path: Path) -> None:
     missing = tmp_path / "key"
-    assert refused(source(file=str(missing))) == (
+    assert resolution_error(source(file=str(missing))) == (
         f"openrouter.management_key: file {missing}: cannot be read: No such file or directory"
     )
-    assert refused(source(env="KEY")).endswith(
+    assert resolution_error(source(env="KEY")).endswith(
         "env KEY: is not set: export this environment variable before you start rotator (sudo does not pass it on)"
     )
-    assert "systemd sets it" in refused(source(credential="key"))
+    assert "systemd sets it" in resolution_error(source(credential="key"))
     loaded = {"CREDENTIALS_DIRECTORY": str(tmp_path)}
     with pytest.raises(ConfigurationError, match="generate the units"):
-        found(source(credential="key"), env=loaded)
-    assert refused(source(vault="a/b#c")).endswith("vault a/b#c: does not exist")
+        resolve_secret(source(credential="key"), env=loaded)
+    assert resolution_error(source(vault="a/b#c")).endswith("vault a/b#c: does not exist")
 
 
 @pytest.mark.parametrize(
@@ -125,4 +125,4 @@ def test_an_unusable_secret_is_rejected_without_being_shown(
 ) -> None:
     file = tmp_path / "key"
     file.write_bytes(content)
-    assert said in refused(source(file=str(file)))
+    assert said in resolution_error(source(file=str(file)))

@@ -108,20 +108,20 @@ DOCUMENTS = st.dictionaries(
 )
 
 
-def quoted(text: str) -> str:
+def quote(text: str) -> str:
     return json.dumps(text, ensure_ascii=False)
 
 
-def written(value: object) -> str:
+def format_toml_value(value: object) -> str:
     """A value as TOML on one line."""
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, str):
-        return quoted(value)
+        return quote(value)
     if isinstance(value, list):
-        return f"[{', '.join(map(written, value))}]"
+        return f"[{', '.join(map(format_toml_value, value))}]"
     if isinstance(value, dict):
-        return f"{{{', '.join(f'{quoted(key)} = {written(item)}' for key, item in value.items())}}}"
+        return f"{{{', '.join(f'{quote(key)} = {format_toml_value(item)}' for key, item in value.items())}}}"
     return str(value)
 
 
@@ -144,7 +144,7 @@ def test_any_generated_document_is_indexed_completely(
     expected: dict[KeyPath, int] = {}
 
     def write(key: str, value: object, path: KeyPath) -> None:
-        lines.append(f"{quoted(key)} = {written(value)}")
+        lines.append(f"{quote(key)} = {format_toml_value(value)}")
         for place in places(value, (*path, key)):
             expected.setdefault(place, len(lines))
 
@@ -156,7 +156,7 @@ def test_any_generated_document_is_indexed_completely(
             write(key, value, ())
     for key, elements in arrays.items():
         for index, element in enumerate(elements):
-            lines.append(f"[[{quoted(key)}]] # \" ' [")
+            lines.append(f"[[{quote(key)}]] # \" ' [")
             expected.setdefault((key,), len(lines))
             expected[key, index] = len(lines)
             for inner, value in element.items():

@@ -118,7 +118,7 @@ def test_a_secret_reference_is_formatted_as_path_and_field() -> None:
 NO_ANSWER = FailureCause(Reason.UNAVAILABLE, "no answer")
 
 
-def failed(
+def next_failure(
     before: FailureRecord | None = None,
     *,
     retry_after: timedelta = timedelta(),
@@ -134,7 +134,7 @@ def test_consecutive_failures_back_off_up_to_a_cap() -> None:
     waits = []
     before = None
     for count in range(1, 15):
-        before = failed(before)
+        before = next_failure(before)
         assert (before.count, before.since) == (count, NOW)
         waits.append(before.next_try - NOW)
     assert all(BACKOFF_BASE / 2 <= wait <= BACKOFF_CAP for wait in waits)
@@ -143,35 +143,37 @@ def test_consecutive_failures_back_off_up_to_a_cap() -> None:
 
 
 def test_consecutive_failures_keep_the_first_time_and_increase_the_count() -> None:
-    after = failed(FAILURE)
+    after = next_failure(FAILURE)
     assert (after.since, after.count) == (FAILURE.since, FAILURE.count + 1)
 
 
 def test_retry_after_is_obeyed_even_beyond_the_cap() -> None:
-    assert failed(retry_after=5 * HOUR).next_try == NOW + 5 * HOUR
-    assert failed(retry_after=5 * HOUR, left=-MINUTE).next_try == NOW + 5 * HOUR
-    assert failed(retry_after=timedelta(seconds=1)).next_try > NOW + timedelta(seconds=1)
+    assert next_failure(retry_after=5 * HOUR).next_try == NOW + 5 * HOUR
+    assert next_failure(retry_after=5 * HOUR, left=-MINUTE).next_try == NOW + 5 * HOUR
+    assert next_failure(retry_after=timedelta(seconds=1)).next_try > NOW + timedelta(seconds=1)
 
 
 def test_a_wait_is_never_longer_than_the_served_key_has_left() -> None:
-    assert failed(FAILURE, left=MINUTE).next_try == NOW + MINUTE / 2
-    assert failed(retry_after=5 * HOUR, left=MINUTE).next_try == NOW + MINUTE / 2
-    assert failed(FAILURE, left=90 * DAY) == failed(FAILURE)
+    assert next_failure(FAILURE, left=MINUTE).next_try == NOW + MINUTE / 2
+    assert next_failure(retry_after=5 * HOUR, left=MINUTE).next_try == NOW + MINUTE / 2
+    assert next_failure(FAILURE, left=90 * DAY) == next_failure(FAILURE)
 
 
 def test_a_key_that_lives_for_minutes_gets_many_tries_before_it_expires() -> None:
     tries, left, before = 0, 10 * MINUTE, replace(FAILURE, count=20)
     while left > MINUTE:
-        left -= failed(before, left=left).next_try - NOW
+        left -= next_failure(before, left=left).next_try - NOW
         tries += 1
     assert tries > 10
 
 
 def test_once_the_served_key_has_expired_a_retry_comes_soon_however_often_it_failed() -> None:
     often = replace(FAILURE, count=20)
-    assert failed(often).next_try - NOW > BACKOFF_CAP / 2
+    assert next_failure(often).next_try - NOW > BACKOFF_CAP / 2
     for left in (timedelta(), -MINUTE, -90 * DAY):
-        assert NOW + BACKOFF_BASE / 2 <= failed(often, left=left).next_try <= NOW + BACKOFF_BASE
+        assert (
+            NOW + BACKOFF_BASE / 2 <= next_failure(often, left=left).next_try <= NOW + BACKOFF_BASE
+        )
 
 
 def test_a_new_failure_continues_the_count_in_the_ledger() -> None:

@@ -41,7 +41,7 @@ from tests.unit.engine.year import Year
 DAY = timedelta(days=1)
 
 
-def keep(
+def record_usage(
     context: Context,
     ledgers: Mapping[str, Ledger],
     keys: Mapping[str, IssuedKey],
@@ -153,7 +153,7 @@ class Life:
         readable_ledgers = {
             name: stored_ledger for name, stored_ledger in self.ledgers.items() if name != unread
         }
-        keep(process.context, readable_ledgers, keys)
+        record_usage(process.context, readable_ledgers, keys)
 
     def live(self, days: int) -> Iterator[None]:
         """Live for some days in steps of about an hour."""
@@ -281,7 +281,7 @@ def test_the_current_report_has_each_customers_spending_limit_and_reset_time() -
     key = issued(h("key"), credits=SpendCounters(9.0, 0.5, 1.0, 3.25))
     ledgers = {"customers/acme": ledger(served=served(key.hash))}
     path = "state/spend/so-far"
-    keep(harness.context, ledgers, {key.hash: key}, limit=20.0)
+    record_usage(harness.context, ledgers, {key.hash: key}, limit=20.0)
     written = harness.vault.current(path) or {}
     march = "2026-04-01T00:00:00.000Z"
     acme = {"spent": 3.25, "limit": 20.0, "until": march}
@@ -289,12 +289,12 @@ def test_the_current_report_has_each_customers_spending_limit_and_reset_time() -
     harness.vault.put(path, {**written, "allowances": {"customers/acme": {**acme, "plan": "pro"}}})
     harness.clock.advance(DAY)
     harness.process.boot()
-    keep(harness.context, ledgers, {key.hash: key}, limit=50.0)
+    record_usage(harness.context, ledgers, {key.hash: key}, limit=50.0)
     written = harness.vault.current(path) or {}
     changed = {"spent": 3.25, "limit": 50.0, "until": march, "plan": "pro"}
     assert written["allowances"] == {"customers/acme": changed}, "a newer rotator wrote the plan"
     harness.clock.advance(DAY)
-    keep(harness.context, ledgers, {key.hash: key})
+    record_usage(harness.context, ledgers, {key.hash: key})
     assert "allowances" not in (harness.vault.current(path) or {}), "it has no limit any more"
 
 
@@ -310,10 +310,10 @@ def test_five_thousand_customers_with_limits_take_three_writes() -> None:
     """One for the public figures, and two for the books, whose six decimals do not fit into 1 MiB."""
     harness = EngineHarness()
     ledgers, keys = _many(5000, SpendCounters(1234.123456, 1.123456, 12.123456, 123.123456))
-    keep(harness.context, ledgers, keys, limit=250.0)
+    record_usage(harness.context, ledgers, keys, limit=250.0)
     assert harness.faults.calls.count("vault.write_ledger") == 3
     harness.clock.advance(timedelta(hours=1))
-    keep(harness.context, ledgers, keys, limit=250.0)
+    record_usage(harness.context, ledgers, keys, limit=250.0)
     assert harness.faults.calls.count("vault.write_ledger") == 3, "nobody has spent anything since"
     written = harness.vault.current("state/spend/so-far") or {}
     assert len(written["allowances"]) == 5000
@@ -323,7 +323,9 @@ def test_five_thousand_customers_with_limits_take_three_writes() -> None:
 def test_with_consuls_size_limit_a_long_report_is_split_into_parts() -> None:
     harness, written = EngineHarness(), list[str]()
     harness.vault.max_version_bytes, harness.vault.on_write = 384 * 1024, written.append
-    keep(harness.context, *_many(5000, SpendCounters(1234.123456, 1.123456, 12.123456, 123.123456)))
+    record_usage(
+        harness.context, *_many(5000, SpendCounters(1234.123456, 1.123456, 12.123456, 123.123456))
+    )
     first = harness.vault.current("state/spend/so-far") or {}
     whole = read_chunked_document(harness.context.ledgers, "spend/so-far").document or {}
     assert len(first["targets"]) < len(whole["targets"]) == 5000
@@ -340,25 +342,25 @@ def test_a_report_with_additional_fields_from_a_newer_rotator_can_be_read() -> N
     assert usage.targets == {"svc": SpendAmount(1.5, 0.5)}
 
 
-def _books_of_many(
+def _record_usage_of_many(
     harness: EngineHarness, spent: float, month: float, limit: float | None = None
 ) -> None:
     """Keep the books of 10,001 customers, each of which has spent the same."""
     ledgers, keys = _many(10_001, SpendCounters(spent, 0.0, 0.0, month))
-    keep(harness.context, ledgers, keys, limit=limit)
+    record_usage(harness.context, ledgers, keys, limit=limit)
 
 
 @pytest.mark.slow
 def test_a_report_that_needs_several_parts_is_complete_after_a_failed_write_is_retried() -> None:
     harness = EngineHarness()
-    _books_of_many(harness, 1.0, 1.0)
+    _record_usage_of_many(harness, 1.0, 1.0)
     harness.clock.advance(31 * DAY)
     harness.process.boot()
     harness.faults.choose = nth("vault.write_ledger", 2, Kind.ERROR)  # after one part of the month
-    _books_of_many(harness, 3.0, 0.5)
+    _record_usage_of_many(harness, 3.0, 0.5)
     assert harness.faults.hit
     assert read_period_usage(harness.context.ledgers, "2026-03") is None
-    _books_of_many(harness, 3.0, 0.5)
+    _record_usage_of_many(harness, 3.0, 0.5)
     month = read_period_usage(harness.context.ledgers, "2026-03")
     assert month is not None
     assert len(month.targets) == 10_001
@@ -370,7 +372,7 @@ def test_a_report_that_needs_several_parts_is_complete_after_a_failed_write_is_r
 @pytest.mark.slow
 def test_each_customers_limit_is_in_exactly_one_part_of_a_split_report() -> None:
     harness = EngineHarness()
-    _books_of_many(harness, 3.0, 0.5, limit=20.0)
+    _record_usage_of_many(harness, 3.0, 0.5, limit=20.0)
     path = "state/spend/so-far"
     first = harness.vault.current(path) or {}
     assert len(first["targets"]) == 10_000, "release 2 can read these"

@@ -37,7 +37,7 @@ def wrapped(text: str, width: int, separator: str) -> str:
     return separator.join(textwrap.wrap(text, width, break_on_hyphens=False))
 
 
-def reported(data: str | bytes) -> list[str]:
+def reported_candidates(data: str | bytes) -> list[str]:
     candidates = find_candidates(data.encode() if isinstance(data, str) else data)
     assert candidates.incidental == ()
     return [key.hash if isinstance(key, KeyCandidate) else key.label for key in candidates.reported]
@@ -81,9 +81,9 @@ ENCODINGS: dict[str, Callable[[str], str | bytes]] = {
 def test_an_encoded_key_is_found_alone_and_next_to_a_plain_key(name: str) -> None:
     encoded = ENCODINGS[name](KEY)
     data = encoded.encode() if isinstance(encoded, str) else encoded
-    assert reported(data) == [sha256(KEY)]
+    assert reported_candidates(data) == [sha256(KEY)]
     for mixed in (f"A={PLAIN}\n".encode() + data, data + f"\nAB={PLAIN}".encode()):
-        assert sorted(reported(mixed)) == sorted(map(sha256, (KEY, PLAIN)))
+        assert sorted(reported_candidates(mixed)) == sorted(map(sha256, (KEY, PLAIN)))
 
 
 @pytest.mark.parametrize("before", range(3))
@@ -91,7 +91,7 @@ def test_an_encoded_key_is_found_alone_and_next_to_a_plain_key(name: str) -> Non
 def test_keys_in_a_base64_env_file_are_found_at_any_alignment(before: int, label: str) -> None:
     file = f"# é?>~{'x' * before}\nA={KEY}\n# why???\nB={PLAIN}"
     manifest = f"{label}: " + wrapped(b64(file), 76, "\n  ")
-    assert sorted(reported(manifest)) == sorted(map(sha256, (KEY, PLAIN)))
+    assert sorted(reported_candidates(manifest)) == sorted(map(sha256, (KEY, PLAIN)))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "cp1252", "utf-16", "utf-16-be"])

@@ -32,11 +32,11 @@ from tests.unit.web.samples import (
 )
 
 
-def shown(sample: Sample, clock: FakeClock, query: str = "", **state: Any) -> Page:
-    return asked(app(sample, clock, **state), query)
+def render_page(sample: Sample, clock: FakeClock, query: str = "", **state: Any) -> Page:
+    return get_page(app(sample, clock, **state), query)
 
 
-def asked(whole: WebApp, query: str) -> Page:
+def get_page(whole: WebApp, query: str) -> Page:
     """The page for a query, which must be well-formed."""
     response = whole.respond(WebRequest("GET", "/", query, "localhost:9464"))
     assert response.status == 200
@@ -51,7 +51,7 @@ def names(page: Page) -> list[str]:
 
 
 def test_unencodable_text_does_not_break_the_page(clock: FakeClock) -> None:
-    page = shown(fleet(3), clock, reload_error="\udc80 <b>")
+    page = render_page(fleet(3), clock, reload_error="\udc80 <b>")
     assert "\\udc80 <b>" in page.one("section", "notice").text
 
 
@@ -83,7 +83,7 @@ NAMES = {name_of(number) for number in range(1000)}
 def test_the_headline_summarizes_the_fleet(
     sample: Sample, headline: str, tone: str, clock: FakeClock
 ) -> None:
-    page = shown(sample, clock)
+    page = render_page(sample, clock)
     assert page.one("h1").text == headline
     assert tone in page.one("section", "verdict").classes
     assert page.all("title")[0].text.startswith(headline)
@@ -94,7 +94,7 @@ def test_unobserved_targets_are_shown_as_neither_healthy_nor_failing(
 ) -> None:
     sample = fleet(3)
     sample.told.clear()
-    page = shown(sample, clock)
+    page = render_page(sample, clock)
     assert page.one("h1").text == "All 3 targets have not been checked yet"
     assert page.one("a", "chip").text == "3 not checked yet"
     assert page.all("article") == []
@@ -103,12 +103,12 @@ def test_unobserved_targets_are_shown_as_neither_healthy_nor_failing(
 def test_the_page_shows_that_it_is_waiting_for_vault(clock: FakeClock) -> None:
     sample = fleet(3)
     sample.told.clear()
-    page = shown(sample, clock, ready=False)
+    page = render_page(sample, clock, ready=False)
     assert page.one("h1").text == "Waiting for Vault"
 
 
 def test_targets_that_need_attention_come_first_with_their_reason(clock: FakeClock) -> None:
-    page = shown(fleet(30, bad=3), clock)
+    page = render_page(fleet(30, bad=3), clock)
     cards = page.all("article")
     assert {name_of(0), name_of(1), name_of(2)} == set(names(page)[:3])
     text = " ".join(card.text for card in cards)
@@ -127,9 +127,9 @@ def test_a_key_is_shown_as_overdue_as_soon_as_it_passes_max_age(
     observed = healthy_snapshot(5, age=44 * DAY)
     slow = replace(observed.target, policy=replace(observed.target.policy, every=60 * DAY))
     sample.add(replace(observed, target=slow))
-    assert "overdue" not in shown(sample, clock).source
+    assert "overdue" not in render_page(sample, clock).source
     clock.advance(2 * DAY)
-    page = shown(sample, clock)
+    page = render_page(sample, clock)
     assert page.one("span", "badge").text == "overdue"
     assert Reason.MAX_AGE.meaning.replace("`", "") in page.one("article").text
 
@@ -138,7 +138,7 @@ def test_a_rotation_that_did_not_come_is_shown_as_late(clock: FakeClock) -> None
     sample = Sample()
     sample.add(healthy_snapshot(5, age=29 * DAY))
     clock.advance(DAY + 3 * HOUR)
-    page = shown(sample, clock)
+    page = render_page(sample, clock)
     assert page.one("div", "next").text == "3h late"
     assert len(page.all("rect", "late")) == 1
 
@@ -146,7 +146,7 @@ def test_a_rotation_that_did_not_come_is_shown_as_late(clock: FakeClock) -> None
 def test_a_keys_lifecycle_is_drawn_as_a_timeline(clock: FakeClock) -> None:
     sample = Sample()
     sample.add(healthy_snapshot(0, age=4 * HOUR))
-    page = shown(sample, clock)
+    page = render_page(sample, clock)
     kinds = [
         name
         for rect in page.all("rect")
@@ -167,7 +167,7 @@ def test_a_thousand_targets_are_paginated(
     clock: FakeClock,
 ) -> None:
     sample = fleet(1000)
-    first = shown(sample, clock)
+    first = render_page(sample, clock)
     assert len(names(first)) == TARGETS_PER_PAGE
     assert "1 to 50 of 1,000" in first.one("nav", "pager").text
     (link,) = [a for a in first.all("a") if a.attributes.get("rel") == "next"]
@@ -175,9 +175,9 @@ def test_a_thousand_targets_are_paginated(
     listed_names: list[str] = []
     whole = app(sample, clock)
     for number in range(1, 21):
-        listed_names += names(asked(whole, f"page={number}"))
+        listed_names += names(get_page(whole, f"page={number}"))
     assert sorted(listed_names) == sorted(NAMES)
-    assert names(shown(sample, clock, "page=99999")) == listed_names[-TARGETS_PER_PAGE:]
+    assert names(render_page(sample, clock, "page=99999")) == listed_names[-TARGETS_PER_PAGE:]
 
 
 def test_every_target_that_needs_attention_is_reachable_and_causes_are_counted(
@@ -187,9 +187,9 @@ def test_every_target_that_needs_attention_is_reachable_and_causes_are_counted(
     listed_names: list[str] = []
     whole = app(sample, clock)
     for number in range(1, 21):
-        listed_names += names(asked(whole, f"bad={number}"))
+        listed_names += names(get_page(whole, f"bad={number}"))
     assert sorted(listed_names) == sorted(NAMES)
-    causes = shown(sample, clock).one("ul", "causes")
+    causes = render_page(sample, clock).one("ul", "causes")
     assert f"286 {Reason.UNAVAILABLE.meaning} unavailable" in causes.text
 
 
@@ -205,7 +205,7 @@ def test_every_target_that_needs_attention_is_reachable_and_causes_are_counted(
     ],
 )
 def test_a_query_filters_targets(query: str, expected: list[str], clock: FakeClock) -> None:
-    page = shown(fleet(30, bad=3), clock, query)
+    page = render_page(fleet(30, bad=3), clock, query)
     assert names(page) == expected
     assert page.one("h1").text == "3 of 30 targets need attention"
 
@@ -215,7 +215,9 @@ def test_a_query_filters_targets(query: str, expected: list[str], clock: FakeClo
     ["state=nonsense", "why=nonsense", "page=-1", "page=1e9", "page=٣", "bad=" + "9" * 40, "%ff=%00"],
 )  # fmt: skip
 def test_invalid_query_parameters_are_ignored(query: str, clock: FakeClock) -> None:
-    assert names(shown(fleet(30, bad=3), clock, query)) == names(shown(fleet(30, bad=3), clock))
+    assert names(render_page(fleet(30, bad=3), clock, query)) == names(
+        render_page(fleet(30, bad=3), clock)
+    )
 
 
 def test_a_query_with_too_many_parameters_is_rejected(clock: FakeClock) -> None:
@@ -235,7 +237,7 @@ def test_process_wide_problems_are_shown_first(clock: FakeClock) -> None:
         hanging=True,
         key_expires_at=NOW + 5 * DAY,
     )
-    page = asked(WebApp(state, recorder, host="127.0.0.1", page=True), "")
+    page = get_page(WebApp(state, recorder, host="127.0.0.1", page=True), "")
     titles = [element.text.split(".")[0] for element in page.all("section", "notice")]
     assert [title[:30] for title in titles] == [
         "OpenRouter rejects the managem",
@@ -248,7 +250,7 @@ def test_process_wide_problems_are_shown_first(clock: FakeClock) -> None:
 
 
 def test_the_page_is_not_green_while_the_management_key_is_rejected(clock: FakeClock) -> None:
-    page = shown(fleet(3), clock, key_refused="openrouter: 401")
+    page = render_page(fleet(3), clock, key_refused="openrouter: 401")
     assert page.one("h1").text == "OpenRouter rejects the management key"
     assert "bad" in page.one("section", "verdict").classes
 
@@ -257,14 +259,14 @@ def test_a_rotation_that_is_late_is_not_announced_as_the_next(clock: FakeClock) 
     sample = Sample()
     sample.add(healthy_snapshot(5, age=31 * DAY))
     sample.add(healthy_snapshot(6, age=20 * DAY))
-    assert f"Next rotation: {name_of(6)} in 10d." in shown(sample, clock).source
+    assert f"Next rotation: {name_of(6)} in 10d." in render_page(sample, clock).source
 
 
 def test_the_next_rotation_has_the_zone_of_its_schedule(clock: FakeClock) -> None:
     sample, observed = Sample(), healthy_snapshot(6, age=20 * DAY)
     policy = replace(observed.target.policy, timezone=ZoneInfo("Asia/Kolkata"))
     sample.add(replace(observed, target=replace(observed.target, policy=policy)))
-    assert re.search(r'title="[-\d]+ \d\d:\d\d Asia/Kolkata"', shown(sample, clock).source)
+    assert re.search(r'title="[-\d]+ \d\d:\d\d Asia/Kolkata"', render_page(sample, clock).source)
 
 
 def test_names_and_messages_are_html_escaped(clock: FakeClock) -> None:
@@ -277,9 +279,9 @@ def test_names_and_messages_are_html_escaped(clock: FakeClock) -> None:
     finding = Finding(Reason.WRONG_ACCOUNT, evil)
     sample.add_planned(snapshot, replace(plan(snapshot, NOW), findings=(finding,)))
     overrides = {"instance": evil, "reload_error": evil}
-    page = shown(sample, clock, "q=%22%3E%3Cscript%3E", **overrides)
+    page = render_page(sample, clock, "q=%22%3E%3Cscript%3E", **overrides)
     assert page.all("script") == []
-    page = shown(sample, clock, **overrides)
+    page = render_page(sample, clock, **overrides)
     assert page.all("script") == []
     assert len(page.all("img")) == 1
     assert evil in page.one("article").text
@@ -287,7 +289,7 @@ def test_names_and_messages_are_html_escaped(clock: FakeClock) -> None:
 
 def test_customers_are_listed_after_services_and_counted_separately(clock: FakeClock) -> None:
     sample = with_customers(fleet(3, bad=1), 60, bad=1)
-    page = shown(sample, clock)
+    page = render_page(sample, clock)
     is_customer = ["/" in name.text for name in page.all("span", "name")]
     assert is_customer == [False, True, False, False] + [True] * TARGETS_PER_PAGE
     assert [total.text for total in page.all("span", "total")] == [
@@ -295,20 +297,20 @@ def test_customers_are_listed_after_services_and_counted_separately(clock: FakeC
         "customers: 60 active, 0 suspended, 0 ended",
     ]
     (link,) = [a for a in page.all("a") if a.attributes.get("rel") == "next"]
-    second = shown(sample, clock, link.attributes["href"].removeprefix("/?"))
+    second = render_page(sample, clock, link.attributes["href"].removeprefix("/?"))
     assert len(second.all("li", "row")) == 2 + 9
 
 
 def test_a_timeline_labels_its_lanes_and_its_time_axis(clock: FakeClock) -> None:
     sample = Sample()
     sample.add(healthy_snapshot(0, age=4 * HOUR))
-    page = shown(sample, clock)
+    page = render_page(sample, clock)
     assert [text.text for text in page.all("text")] == ["served", "old", "now", "10 Jun", "10 Jul"]
     assert page.one("div", "old").text == "Old keys: 1 grace"
 
 
 def test_commands_are_rendered_as_code(clock: FakeClock) -> None:
-    page = shown(fleet(7, bad=7), clock)
+    page = render_page(fleet(7, bad=7), clock)
     assert "rotator rotate billing-api --overwrite-foreign" in [c.text for c in page.all("code")]
     assert "`" not in page.source
 
@@ -317,7 +319,7 @@ def test_a_command_is_escaped_inside_its_code_element(clock: FakeClock) -> None:
     sample, snapshot = Sample(), healthy_snapshot(1)
     finding = Finding(Reason.WRONG_ACCOUNT, "Run `rotator <i>` & <u>.")
     sample.add_planned(snapshot, replace(plan(snapshot, NOW), findings=(finding,)))
-    assert "<code>rotator &lt;i&gt;</code> &amp; &lt;u&gt;." in shown(sample, clock).source
+    assert "<code>rotator &lt;i&gt;</code> &amp; &lt;u&gt;." in render_page(sample, clock).source
 
 
 def test_backticks_in_errors_paths_and_hold_reasons_stay_text(clock: FakeClock) -> None:
@@ -330,14 +332,14 @@ def test_backticks_in_errors_paths_and_hold_reasons_stay_text(clock: FakeClock) 
     finding = Finding(Reason.WRONG_ACCOUNT, f"See a/{text}.")
     sample.add_planned(snapshot, replace(plan(snapshot, NOW), findings=(finding,)))
     sample.add(with_ledger(healthy_snapshot(2), hold=Hold(Reason.HELD, f"hold {text}", "ops", NOW)))
-    page = shown(sample, clock, reload_error=f"reload {text}")
+    page = render_page(sample, clock, reload_error=f"reload {text}")
     assert "<code>rotator uninstall" not in page.source
     for prefix in ("error ", "See a/", "hold ", "reload "):
         assert prefix + text in page.source
 
 
 def test_no_element_carries_a_script_or_a_style_of_its_own(clock: FakeClock) -> None:
-    page = shown(fleet(30, bad=12, busy=True), clock)
+    page = render_page(fleet(30, bad=12, busy=True), clock)
     for element in page.elements:
         assert element.tag not in {"script", "style", "iframe", "object", "base"}
         assert not [name for name in element.attributes if name.startswith("on") or name == "style"]
@@ -360,7 +362,7 @@ def test_every_link_of_the_page_leads_to_something_that_is_served(clock: FakeClo
 
 
 def test_hashes_are_shortened_and_no_plaintext_is_there(clock: FakeClock) -> None:
-    page = shown(fleet(30, bad=7), clock)
+    page = render_page(fleet(30, bad=7), clock)
     assert not re.search(
         r"[0-9a-f]{16}", page.source.replace(stylesheet_filename(read_stylesheet()), "")
     )
@@ -368,13 +370,13 @@ def test_hashes_are_shortened_and_no_plaintext_is_there(clock: FakeClock) -> Non
 
 
 def test_the_page_refreshes_itself_with_the_same_query(clock: FakeClock) -> None:
-    page = shown(fleet(3), clock, "state=ok")
+    page = render_page(fleet(3), clock, "state=ok")
     refresh = [m for m in page.all("meta") if m.attributes.get("http-equiv") == "refresh"]
     assert [element.attributes["content"] for element in refresh] == ["30"]
 
 
 def test_the_last_audit_events_are_shown_the_newest_first(clock: FakeClock) -> None:
-    page = shown(fleet(3), clock)
+    page = render_page(fleet(3), clock)
     events = page.one("ol", "events")
     assert events.text.startswith("12:00:00 target.attention found")
     assert events.text.endswith("process.start done run")
@@ -432,31 +434,31 @@ def test_the_page_follows_a_new_report(clock: FakeClock) -> None:
     sample = fleet(2)
     state = sample.state(clock)
     whole = WebApp(state, sample_recorder(clock), host="127.0.0.1", page=True)
-    assert asked(whole, "").one("h1").text == "All 2 targets are healthy"
+    assert get_page(whole, "").one("h1").text == "All 2 targets are healthy"
     target = sample.made[name_of(1)]
     sample.unreachable(target, "vault: no route", NOW + MINUTE)
     state.registry.record_report(target, sample.told[target.name], HOUR)
     clock.advance(timedelta(seconds=1))
-    assert asked(whole, "").one("h1").text == "1 of 2 targets needs attention"
+    assert get_page(whole, "").one("h1").text == "1 of 2 targets needs attention"
 
 
 def test_a_rate_limit_pause_is_shown_with_its_end_time(clock: FakeClock) -> None:
     ends = clock.now() + timedelta(minutes=4)
-    text = shown(fleet(3), clock, paused=240.0).source
+    text = render_page(fleet(3), clock, paused=240.0).source
     assert "OpenRouter is rate limiting rotator" in text
     assert f"attempted until {ends:%H:%M:%S} UTC." in text
 
 
 def test_a_target_on_hold_has_no_time_for_its_next_rotation(clock: FakeClock) -> None:
     sample = fleet(11, busy=True)
-    page = shown(sample, clock, f"q={name_of(10)}")
+    page = render_page(sample, clock, f"q={name_of(10)}")
     assert [element.text for element in page.all("div", "next")] == ["on hold"]
 
 
 def test_the_top_spenders_are_shown_with_their_limits_however_many_there_are(
     clock: FakeClock,
 ) -> None:
-    assert not shown(fleet(3), clock).all("ul", "spenders")
+    assert not render_page(fleet(3), clock).all("ul", "spenders")
     uses = {
         f"customers/{number}": BudgetUsage(0.01, 0.01, 20.0, "monthly") for number in range(10_000)
     }
@@ -465,7 +467,7 @@ def test_the_top_spenders_are_shown_with_their_limits_however_many_there_are(
         "near": BudgetUsage(40.0, 36.4, 40.0, "weekly"),
         "free": BudgetUsage(30.5),
     }
-    page = shown(fleet(3), clock, budget_usage=uses)
+    page = render_page(fleet(3), clock, budget_usage=uses)
     assert [element.text for element in page.all("a", "name")][:3] == ["spent", "near", "free"]
     amounts = [element.text for element in page.all("span", "spent")]
     assert len(amounts) == 8

@@ -22,7 +22,7 @@ from tests.integration.adapters.openrouter.raw_server import RawServer, send_res
 from tests.support.stand import Stand
 
 
-def opened(stand: Stand, mode: str) -> tuple[Context, Runtime]:
+def open_runtime(stand: Stand, mode: str) -> tuple[Context, Runtime]:
     services = create_runtime(stand.config(), mode=mode)
     return services.context(), services
 
@@ -30,7 +30,7 @@ def opened(stand: Stand, mode: str) -> tuple[Context, Runtime]:
 def test_each_process_start_gets_a_unique_holder_name(stand: Stand) -> None:
     holders = set()
     for _ in range(2):
-        context, services = opened(stand, "rotate")
+        context, services = open_runtime(stand, "rotate")
         services.close()
         holders.add(context.identity.holder)
         assert re.fullmatch(r"[A-Za-z0-9.-]+-\d+-[0-9a-f]{8}", context.identity.holder)
@@ -39,7 +39,7 @@ def test_each_process_start_gets_a_unique_holder_name(stand: Stand) -> None:
 
 def test_the_settings_are_those_of_the_configuration(stand: Stand) -> None:
     stand.write([f"t{number}" for number in range(60)])
-    context, services = opened(stand, "run")
+    context, services = open_runtime(stand, "run")
     services.close()
     assert context.settings.max_dead == 6
     assert context.settings.claim_timeout == timedelta(seconds=8)
@@ -51,7 +51,7 @@ def test_a_command_that_changes_nothing_writes_nothing_and_gets_no_audit_trail(
     stand: Stand, mode: str
 ) -> None:
     before = stand.state()
-    context, services = opened(stand, mode)
+    context, services = open_runtime(stand, mode)
     services.close()
     assert context.identity.installation == PLACEHOLDER_INSTALLATION.id
     assert isinstance(context.audit, ReadOnlyAuditSink)
@@ -96,7 +96,7 @@ def test_a_missing_management_key_is_unauthorized_and_a_sealed_vault_is_transien
 ) -> None:
     stand.install()
     stand.write(management_key='{ vault = "secret/nowhere#key" }')
-    context, services = opened(stand, "rotate")
+    context, services = open_runtime(stand, "rotate")
     with pytest.raises(UnauthorizedError, match="there is no secret"):
         context.issuer.whoami_management()
     stand.sandbox.vault.sealed = True
@@ -108,7 +108,7 @@ def test_a_missing_management_key_is_unauthorized_and_a_sealed_vault_is_transien
 def test_a_key_in_vault_is_remembered_and_read_again_once_it_was_rejected(stand: Stand) -> None:
     stand.sandbox.vault.write("root", {"key": stand.sandbox.management_key})
     stand.write(management_key='{ vault = "secret/root#key" }')
-    context, services = opened(stand, "rotate")
+    context, services = open_runtime(stand, "rotate")
 
     def reads() -> int:
         return sum(1 for call in stand.sandbox.calls.last() if call.path.endswith("/data/root"))
@@ -127,7 +127,7 @@ def test_a_management_key_file_is_read_again_for_each_call(stand: Stand) -> None
     file.write_text("sk-or-v1-" + "0" * 64)
     stand.install()
     stand.write(management_key=f'{{ file = "{file}" }}')
-    context, services = opened(stand, "rotate")
+    context, services = open_runtime(stand, "rotate")
     with pytest.raises(UnauthorizedError):
         context.issuer.whoami_management()
     file.write_text(stand.sandbox.management_key)
@@ -165,6 +165,6 @@ def test_an_approle_logs_in(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> No
     line = next(line for line in text.splitlines() if line.startswith("auth"))
     auth = f'auth = {{ method = "approle", role_id = "{role_id}", secret_id = {{ env = "SECRET_ID" }} }}'
     stand.path.write_text(text.replace(line, auth))
-    context, services = opened(stand, "rotate")
+    context, services = open_runtime(stand, "rotate")
     services.close()
     assert context.identity.installation != PLACEHOLDER_INSTALLATION.id

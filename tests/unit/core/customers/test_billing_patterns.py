@@ -26,7 +26,9 @@ SHOP = replace(
 NOTHING = SpendCounters(0.0, 0.0, 0.0, 0.0)
 
 
-def pays(result: SyncResult, limit: float, spent: float, group: Group, day: int) -> SyncResult:
+def set_lifetime_limit(
+    result: SyncResult, limit: float, spent: float, group: Group, day: int
+) -> SyncResult:
     """The shop writes what a customer may spend in all."""
     readings = {"acme": SpendingReading(NOW, SpendCounters(spent, spent, spent, spent), NOTHING)}
     settings = (
@@ -42,18 +44,18 @@ def test_prepaid_credit_can_be_topped_up_repeatedly(group: Group) -> None:
     result, bought = SyncResult(Roster()), 0.0
     for number in range(8):
         spent, bought = bought, bought + 40.0
-        result = pays(result, bought, spent, group, number)
+        result = set_lifetime_limit(result, bought, spent, group, number)
         key = group.resolve_key_settings(result.roster.customers["acme"])
         assert (key.limit, key.resolve_limit_reset(None), result.errors) == (bought, None, {})
     assert decode_roster(encode_roster(result.roster)) == result.roster
-    too_much = pays(result, bought + 101.0, bought, group, 9)
+    too_much = set_lifetime_limit(result, bought + 101.0, bought, group, 9)
     assert "max_limit" in too_much.errors["acme"], "somebody with the shop's token gives no more"
 
 
 def test_a_prepaid_plan_without_credit_has_a_zero_limit_and_another_plan_overrides_credit() -> None:
     result = sync_roster(SHOP, Roster(), {"acme": {"plan": "credit"}}, NOW)
     assert SHOP.resolve_key_settings(result.roster.customers["acme"]).limit == 0.0
-    result = pays(result, 40.0, 0.0, SHOP, 1)
+    result = set_lifetime_limit(result, 40.0, 0.0, SHOP, 1)
     result = sync_roster(SHOP, result.roster, {"acme": {"plan": "pro", "limit": 40}}, NOW + 2 * DAY)
     key = SHOP.resolve_key_settings(result.roster.customers["acme"])
     assert (key.limit, key.limit_reset, result.overridden_by_plan) == (50.0, "monthly", ("acme",))
@@ -66,7 +68,7 @@ def test_a_lifetime_limit_can_implement_a_billing_month_that_starts_on_any_day(
     """At each renewal: a limit for life of what was spent so far and the price."""
     result, spent = SyncResult(Roster()), 0.0
     for month, used in enumerate((50.0, 12.5, 50.0)):
-        result = pays(result, spent + 50.0, spent, group, 30 * month)
+        result = set_lifetime_limit(result, spent + 50.0, spent, group, 30 * month)
         limit = group.resolve_key_settings(result.roster.customers["acme"]).limit
         assert limit is not None
         assert limit - spent == 50.0, "each month the whole price, whatever was left of the last"

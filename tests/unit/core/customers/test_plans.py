@@ -181,7 +181,7 @@ def test_a_secondary_group_applies_only_the_customers_state() -> None:
 # A raise for a while.
 
 
-def raised(limit: float, until: datetime, *, group: Group = SOLD) -> SyncResult:
+def increase_limit(limit: float, until: datetime, *, group: Group = SOLD) -> SyncResult:
     before = after({"acme": {"plan": "pro"}}).roster
     return sync_roster(
         group,
@@ -193,7 +193,7 @@ def raised(limit: float, until: datetime, *, group: Group = SOLD) -> SyncResult:
 
 
 def test_a_temporary_limit_increase_takes_precedence_and_expires() -> None:
-    result = raised(100, NOW + DAY)
+    result = increase_limit(100, NOW + DAY)
     assert limits(result) == {"acme": (100, "monthly")}
     still = sync_roster(SOLD, result.roster, {}, NOW + DAY - HOUR)
     assert limits(still) == {"acme": (100, "monthly")}
@@ -205,32 +205,32 @@ def test_a_temporary_limit_increase_takes_precedence_and_expires() -> None:
 
 
 def test_a_temporary_limit_increase_never_lowers_a_limit() -> None:
-    result = raised(100, NOW + DAY)
+    result = increase_limit(100, NOW + DAY)
     repriced = replace(SOLD, plans={"pro": replace(PRO, limit=200.0)})
     assert limits(sync_roster(repriced, result.roster, {}, NOW), repriced) == {
         "acme": (200, "monthly")
     }
-    assert "already has a limit of $50" in raised(50, NOW + DAY).errors["acme"]
+    assert "already has a limit of $50" in increase_limit(50, NOW + DAY).errors["acme"]
 
 
 def test_a_temporary_limit_increase_below_the_current_limit_is_not_shown() -> None:
-    acme = raised(100, NOW + DAY).roster.customers["acme"]
+    acme = increase_limit(100, NOW + DAY).roster.customers["acme"]
     assert SOLD.effective_increase(acme) == LimitIncrease(100, NOW + DAY)
     assert SOLD.effective_increase(replace(acme, limit=200.0)) is None
     assert SOLD.effective_increase(replace(acme, limit_increase=None)) is None
 
 
 def test_a_temporary_limit_increase_cannot_exceed_max_limit() -> None:
-    assert "max_limit of $500" in raised(501, NOW + DAY).errors["acme"]
-    before = raised(400, NOW + DAY).roster
+    assert "max_limit of $500" in increase_limit(501, NOW + DAY).errors["acme"]
+    before = increase_limit(400, NOW + DAY).roster
     careful = replace(SOLD, max_limit=80.0)
     assert limits(sync_roster(careful, before, {}, NOW), careful) == {"acme": (80, "monthly")}
 
 
 def test_a_temporary_limit_increase_cannot_exceed_openrouters_maximum() -> None:
     free = replace(SOLD, max_limit=None)
-    assert "below $1,000,000" in raised(1e6, NOW + DAY, group=free).errors["acme"]
-    assert limits(raised(inf, NOW + DAY, group=free), free) == {"acme": (inf, "monthly")}
+    assert "below $1,000,000" in increase_limit(1e6, NOW + DAY, group=free).errors["acme"]
+    assert limits(increase_limit(inf, NOW + DAY, group=free), free) == {"acme": (inf, "monthly")}
 
 
 def test_an_invalid_limit_increase_leaves_a_customer_missing_from_the_list_unchanged() -> None:
@@ -243,7 +243,7 @@ def test_an_invalid_limit_increase_leaves_a_customer_missing_from_the_list_uncha
 
 def test_a_temporary_limit_increase_can_be_cancelled() -> None:
     result = sync_roster(
-        SOLD, raised(100, NOW + DAY).roster, {}, NOW, limit_increases={"acme": None}
+        SOLD, increase_limit(100, NOW + DAY).roster, {}, NOW, limit_increases={"acme": None}
     )
     assert limits(result) == {"acme": (50, "monthly")}
 

@@ -40,7 +40,7 @@ PLANLESS = replace(GROUP, plans={})
 List = dict[str, dict[str, Any]]
 
 
-def followed(roster: Roster, fields: Mapping[str, Any], group: Group = GROUP) -> Roster:
+def sync_and_record(roster: Roster, fields: Mapping[str, Any], group: Group = GROUP) -> Roster:
     after = sync_roster(group, roster, fields, NOW).roster
     return replace(after, write_history=extend_write_history(roster, after))
 
@@ -49,7 +49,7 @@ def after(*lists: Mapping[str, Any], group: Group = GROUP) -> Roster:
     """Return the roster after some writes."""
     roster = Roster()
     for customer_list in lists:
-        roster = followed(roster, customer_list, group)
+        roster = sync_and_record(roster, customer_list, group)
     return roster
 
 
@@ -107,7 +107,7 @@ def test_reverted_limits_are_detected_like_other_settings() -> None:
     roster = after(first, lowered, suspended, group=PLANLESS)
     assert find_reverted_customers(roster, first) == {"acme", "gamma"}
     restored = restore_roster_settings(roster, first, {"acme", "gamma"})
-    assert followed(roster, restored, PLANLESS).customers == roster.customers
+    assert sync_and_record(roster, restored, PLANLESS).customers == roster.customers
 
 
 # --- histories -----------------------------------------------------------------------------------
@@ -250,7 +250,7 @@ def worth(settings: Mapping[str, Any] | None) -> float:
     return PRICES[settings["plan"]] if settings is not None and active else 0.0
 
 
-def gives(before: List, written: List) -> set[str]:
+def gaining_customers(before: List, written: List) -> set[str]:
     """Return who would get more."""
     return {
         name
@@ -266,7 +266,7 @@ def test_stale_lists_are_detected_with_few_false_positives() -> None:
         shop = Shop(Random(seed), ("patch", "put", "nightly", "dunning", "mixed")[seed % 5])
         for _ in range(60):
             written = shop.write()
-            if gives(shop.lists[-1], written):
+            if gaining_customers(shop.lists[-1], written):
                 more += 1
                 mistaken += bool(find_reverted_customers(shop.rosters[-1], written))
             shop.save(written)
@@ -280,7 +280,7 @@ def test_stale_lists_are_detected_with_few_false_positives() -> None:
             chosen = random.choice(list(written))
             state, plan = random.choice(["active", "suspended"]), random.choice(["free", "pro"])
             written[chosen] = {"state": state, "plan": plan}
-        if gives(shop.lists[now], written) - {chosen}:
+        if gaining_customers(shop.lists[now], written) - {chosen}:
             tried += 1
             noticed += bool(find_reverted_customers(shop.rosters[now], written))
     print(f"{noticed} of {tried} old lists noticed, {mistaken} of {more} ordinary ones mistaken")

@@ -20,15 +20,15 @@ def keys(*names: str, **other: object) -> dict[str, IssuedKey]:
     return {key.hash: key for key in issued_keys}
 
 
-def named(*places: KeyLocation) -> list[str]:
+def proposed_names(*places: KeyLocation) -> list[str]:
     proposal = propose_targets(places, keys(*(location.key_hash for location in places)), None, NOW)
     return [target.name for target in proposal.targets]
 
 
 def test_a_target_name_is_the_path_without_the_common_prefix() -> None:
     apps = [KeyLocation(f"secret/apps/{name}", "KEY", name) for name in ("billing", "search/prod")]
-    assert named(*apps) == ["billing", "search-prod"]
-    assert named(*apps, KeyLocation("team/billing", "KEY", "3")) == [
+    assert proposed_names(*apps) == ["billing", "search-prod"]
+    assert proposed_names(*apps, KeyLocation("team/billing", "KEY", "3")) == [
         "secret-billing",
         "search-prod",
         "team-billing",
@@ -43,7 +43,7 @@ def test_targets_in_one_secret_are_named_after_their_fields() -> None:
         KeyLocation("secret/two", "KEY_A", "4"),
         KeyLocation("secret/two", "KEY_B", "5"),
     ]
-    assert named(*places) == [
+    assert proposed_names(*places) == [
         "billing-openrouter",
         "chat-openrouter",
         "search",
@@ -60,12 +60,12 @@ def test_names_are_valid_and_unique_for_any_path_and_in_any_order() -> None:
             KeyLocation(f"m/{''.join(rng.choices(letters, k=rng.choice((1, 3, 90))))}", rng.choice("aAb"), str(number))
             for number in range(rng.randrange(1, 12))
         ]  # fmt: skip
-        names = named(*places)
+        names = proposed_names(*places)
         assert len(set(names)) == len(
             {(location.secret, location.field, location.key_hash) for location in places}
         )
         assert [as_name(name) for name in names] == names
-        assert named(*rng.sample(places, len(places))) == names
+        assert proposed_names(*rng.sample(places, len(places))) == names
 
 
 def test_keys_of_this_installation_keep_their_target_names() -> None:

@@ -114,7 +114,7 @@ def test_a_ledger_holds_nothing_but_what_the_format_names() -> None:
     }  # fmt: skip
 
 
-def changed(path: str, value: Any) -> dict[str, Any]:
+def document_with(path: str, value: Any) -> dict[str, Any]:
     """The full document with the value at a dotted path replaced."""
     document = copy.deepcopy(encode_ledger(FULL))
     part: Any = document
@@ -163,7 +163,7 @@ def changed(path: str, value: Any) -> dict[str, Any]:
 )
 def test_a_wrong_type_is_rejected_with_its_location(path: str, value: Any, place: str) -> None:
     with pytest.raises(LedgerDecodeError) as raised:
-        decode_ledger(changed(path, value))
+        decode_ledger(document_with(path, value))
     assert place in str(raised.value)
     assert not raised.value.is_newer_format
 
@@ -171,7 +171,7 @@ def test_a_wrong_type_is_rejected_with_its_location(path: str, value: Any, place
 @pytest.mark.parametrize("path", ["extra", "served.extra", "retiring.0.extra", "claim.extra"])
 def test_an_unknown_field_means_a_newer_format(path: str) -> None:
     with pytest.raises(LedgerDecodeError, match="has unknown fields: extra") as raised:
-        decode_ledger(changed(path, None))
+        decode_ledger(document_with(path, None))
     assert raised.value.is_newer_format
 
 
@@ -190,7 +190,7 @@ def test_an_unknown_field_means_a_newer_format(path: str) -> None:
 )
 def test_an_unknown_enum_value_means_a_newer_format(path: str) -> None:
     with pytest.raises(LedgerDecodeError, match="has an unknown value") as raised:
-        decode_ledger(changed(path, "brand_new"))
+        decode_ledger(document_with(path, "brand_new"))
     assert raised.value.is_newer_format
     assert path.rpartition(".")[2] in str(raised.value)
 
@@ -208,13 +208,13 @@ def test_an_unknown_enum_value_means_a_newer_format(path: str) -> None:
 def test_lenient_decoding_replaces_an_unknown_enum_value_with_a_safe_one(
     path: str, taken_for: Any
 ) -> None:
-    decoded = decode_ledger(changed(path, "brand_new"), lenient=True)
-    assert decoded == decode_ledger(changed(path, taken_for))
+    decoded = decode_ledger(document_with(path, "brand_new"), lenient=True)
+    assert decoded == decode_ledger(document_with(path, taken_for))
 
 
 def test_lenient_decoding_rejects_an_unknown_claim_kind() -> None:
     with pytest.raises(LedgerDecodeError) as raised:
-        decode_ledger(changed("claim.kind", "brand_new"), lenient=True)
+        decode_ledger(document_with("claim.kind", "brand_new"), lenient=True)
     assert raised.value.is_newer_format
 
 
@@ -331,7 +331,7 @@ def test_out_of_range_values_are_rejected(place: tuple[Any, ...], value: Any) ->
     ],
 )
 def test_boundary_values_are_accepted(path: str, value: Any) -> None:
-    document = changed(path, value)
+    document = document_with(path, value)
     assert encode_ledger(decode_ledger(document)) == document
 
 
@@ -358,7 +358,7 @@ def of_schema_1(stored_ledger: Ledger = FULL) -> dict[str, Any]:
     return {**document, "schema": 1, "pending": claim, "request": None, "answers": []}
 
 
-def limits_kept(stored_ledger: Ledger) -> Ledger:
+def with_limits_kept(stored_ledger: Ledger) -> Ledger:
     """The same after an upgrade: the keys in use have the limits that they had."""
     retiring = tuple(replace(entry, limit_kept=True) for entry in stored_ledger.retiring)
     served = (
@@ -368,9 +368,9 @@ def limits_kept(stored_ledger: Ledger) -> Ledger:
 
 
 def test_a_schema_1_ledger_is_upgraded_to_the_current_format() -> None:
-    assert decode_ledger(of_schema_1()) == limits_kept(FULL)
-    assert decode_ledger(of_schema_1(ledger())) == limits_kept(ledger())
-    assert decode_ledger(encode_ledger(limits_kept(FULL))) == limits_kept(FULL)
+    assert decode_ledger(of_schema_1()) == with_limits_kept(FULL)
+    assert decode_ledger(of_schema_1(ledger())) == with_limits_kept(ledger())
+    assert decode_ledger(encode_ledger(with_limits_kept(FULL))) == with_limits_kept(FULL)
 
 
 def test_the_request_fields_of_schema_1_are_dropped() -> None:
@@ -380,7 +380,7 @@ def test_the_request_fields_of_schema_1_are_dropped() -> None:
         "request": request_fields,
         "answers": [{"id": "0815", "result": "done"}],
     }
-    assert decode_ledger(document) == limits_kept(FULL)
+    assert decode_ledger(document) == with_limits_kept(FULL)
 
 
 def test_a_schema_1_ledger_may_lack_fields_that_were_added_later() -> None:
@@ -388,7 +388,7 @@ def test_a_schema_1_ledger_may_lack_fields_that_were_added_later() -> None:
     for gone in ("request", "answers", "deleted"):
         del document[gone]
     del document["served"]["compromised"], document["hold"]["until"]
-    assert decode_ledger(document) == limits_kept(replace(FULL, deleted=()))
+    assert decode_ledger(document) == with_limits_kept(replace(FULL, deleted=()))
 
 
 def test_a_ledger_of_schema_1_without_its_claim_field_is_rejected() -> None:
@@ -402,7 +402,7 @@ def test_a_ledger_of_schema_1_without_its_claim_field_is_rejected() -> None:
 @pytest.mark.parametrize("why", Reason)
 def test_the_removal_mode_of_a_schema_1_key_is_derived_from_its_reason(why: Reason) -> None:
     stored_ledger = ledger(retiring=(retiring(B, why=why),), deleted=(quarantined(C, why=why),))
-    assert decode_ledger(of_schema_1(stored_ledger)) == limits_kept(stored_ledger)
+    assert decode_ledger(of_schema_1(stored_ledger)) == with_limits_kept(stored_ledger)
 
 
 @pytest.mark.parametrize(

@@ -19,26 +19,31 @@ from tests.unit.core.builders import A, B, C, claim, ledger, quarantined, retiri
 from tests.unit.core.strategies import ledgers
 
 
-def newer(part: Any) -> Any:
+def add_unknown_fields(part: Any) -> Any:
     """The same as a newer version would write it: with more in every object."""
     if isinstance(part, list):
-        return [newer(item) for item in part]
+        return [add_unknown_fields(item) for item in part]
     if not isinstance(part, dict):
         return part
-    return {**{name: newer(item) for name, item in part.items()}, "brand_new": {"deep": [1]}}
+    return {
+        **{name: add_unknown_fields(item) for name, item in part.items()},
+        "brand_new": {"deep": [1]},
+    }
 
 
 def plain(stored_ledger: Ledger) -> Any:
     return json.loads(json.dumps(encode_ledger(stored_ledger)))
 
 
-def changed(before: Ledger, after: Ledger) -> Any:
+def merged_document(before: Ledger, after: Ledger) -> Any:
     """What Vault holds after this version changed a ledger that a newer one wrote."""
-    return merge_preserving_unknown_fields(newer(plain(before)), plain(before), plain(after))
+    return merge_preserving_unknown_fields(
+        add_unknown_fields(plain(before)), plain(before), plain(after)
+    )
 
 
 def test_without_a_change_the_document_stays_as_it_is() -> None:
-    document = newer(plain(ledger()))
+    document = add_unknown_fields(plain(ledger()))
     assert merge_preserving_unknown_fields(document, plain(ledger()), plain(ledger())) is document
 
 
@@ -46,15 +51,15 @@ def test_unknown_fields_are_preserved_at_every_depth() -> None:
     before = ledger(retiring=(retiring(B), quarantined(C)))
     after = edits.AcquireClaim(claim(ClaimKind.DISABLE, key=B)).apply(before)
     after = replace(after, policy=replace(after.policy, grace=after.policy.grace * 2))
-    expected = newer(plain(after))
+    expected = add_unknown_fields(plain(after))
     del expected["claim"]["brand_new"]  # the claim is ours alone
-    assert changed(before, after) == expected
+    assert merged_document(before, after) == expected
 
 
 def test_unknown_fields_of_a_key_are_dropped_when_the_key_moves() -> None:
     before = ledger(retiring=(retiring(B), quarantined(C)))
     after = edits.RecordKeyDeleted(B).apply(edits.PromoteKey(served("n" * 64)).apply(before))
-    merged = changed(before, after)
+    merged = merged_document(before, after)
     assert "brand_new" not in merged["served"]
     has_new_field = {
         entry["hash"]: "brand_new" in entry for entry in (*merged["retiring"], *merged["deleted"])
@@ -91,7 +96,7 @@ def test_a_customer_may_be_called_hash() -> None:
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
 @given(ledgers(), ledgers())
 def test_whatever_changes_is_read_back_from_the_document(before: Ledger, after: Ledger) -> None:
-    document = newer(plain(before))
+    document = add_unknown_fields(plain(before))
     with pytest.raises(LedgerDecodeError):
         decode_ledger(document)
     assert decode_ledger(document, lenient=True) == before

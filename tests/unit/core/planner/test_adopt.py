@@ -39,27 +39,29 @@ ADOPT = OperatorRequest(adopt=True)
 BY_HAND = served(minted_by_us=False, claimed_at=None)
 
 
-def adopting(stored_ledger: Ledger, **changes: Any) -> Snapshot:
+def adopt_snapshot(stored_ledger: Ledger, **changes: Any) -> Snapshot:
     return snapshot(stored_ledger, request=ADOPT, **changes)
 
 
-def of(snapshot: Snapshot) -> Plan:
+def plan_adoption(snapshot: Snapshot) -> Plan:
     return plan(snapshot)
 
 
 def test_adopting_an_overdue_external_key_restarts_its_age_without_rotating() -> None:
     old = replace(BY_HAND, due_from=NOW - 300 * DAY)
-    result = of(adopting(ledger(served=old)))
+    result = plan_adoption(adopt_snapshot(ledger(served=old)))
     assert the_edit(result, AdoptServedKey) == AdoptServedKey(A, NOW)
     after = the_edit(result, AdoptServedKey).apply(ledger(served=old))
-    again = of(adopting(after))
+    again = plan_adoption(adopt_snapshot(after))
     assert (again.reason, again.action) == (Reason.NOT_DUE, None)
 
 
 def test_a_key_waiting_for_its_first_staggered_rotation_is_adopted_too() -> None:
     old = replace(BY_HAND, due_from=NOW - 300 * DAY)
     stored_ledger = ledger(served=old, first_seen=NOW - HOUR)
-    assert the_edit(of(adopting(stored_ledger)), AdoptServedKey) == AdoptServedKey(A, NOW)
+    assert the_edit(plan_adoption(adopt_snapshot(stored_ledger)), AdoptServedKey) == AdoptServedKey(
+        A, NOW
+    )
 
 
 def test_a_key_that_became_due_after_it_was_first_seen_is_adopted_too() -> None:
@@ -68,34 +70,37 @@ def test_a_key_that_became_due_after_it_was_first_seen_is_adopted_too() -> None:
     when = compute_rotation_due(snapshot(stored_ledger))
     assert when is not None
     assert (when.at, when.reason) == (NOW, Reason.EVERY)
-    assert the_edit(of(adopting(stored_ledger)), AdoptServedKey) == AdoptServedKey(A, NOW)
+    assert the_edit(plan_adoption(adopt_snapshot(stored_ledger)), AdoptServedKey) == AdoptServedKey(
+        A, NOW
+    )
 
 
 def test_a_key_that_is_not_overdue_keeps_its_schedule() -> None:
-    assert of(adopting(ledger(served=BY_HAND))).action is None
+    assert plan_adoption(adopt_snapshot(ledger(served=BY_HAND))).action is None
 
 
 def test_a_key_that_rotator_created_keeps_its_schedule_however_old_it_is() -> None:
     old = served(due_from=NOW - 300 * DAY)
-    assert of(adopting(ledger(served=old))).action is None
+    assert plan_adoption(adopt_snapshot(ledger(served=old))).action is None
 
 
 @pytest.mark.parametrize("days", [1, 10, 400])
 def test_an_adoption_never_rotates_and_never_removes(days: int) -> None:
     strict = target(policy=policy(every=timedelta(hours=1)))
     old = replace(BY_HAND, due_from=NOW - days * DAY)
-    result = of(replace(adopting(ledger(served=old)), target=strict))
+    result = plan_adoption(replace(adopt_snapshot(ledger(served=old)), target=strict))
     assert result.action is None or isinstance(result.action, UpdateLedger)
 
 
 def test_a_foreign_value_is_compared_with_the_account_once_more() -> None:
     stored_ledger = ledger(served=None, foreign=FOREIGN)
-    unread = adopting(stored_ledger, secret=observed_secret(FOREIGN.secret_version))
-    assert of(unread).needs == (NeedSecretValue(),)
+    unread = adopt_snapshot(stored_ledger, secret=observed_secret(FOREIGN.secret_version))
+    assert plan_adoption(unread).needs == (NeedSecretValue(),)
     read = replace(unread, secret=observed_secret(FOREIGN.secret_version, B))
-    assert of(read).needs == (NeedKeyLookup(B),)
+    assert plan_adoption(read).needs == (NeedKeyLookup(B),)
     explained = the_edit(
-        of(replace(read, lookups=key_lookups(issued(B, name="made by hand")))), RecordSecretDrift
+        plan_adoption(replace(read, lookups=key_lookups(issued(B, name="made by hand")))),
+        RecordSecretDrift,
     )
     assert explained.served is not None
     assert (explained.served.hash, explained.served.minted_by_us) == (B, False)
@@ -105,7 +110,9 @@ def test_a_foreign_value_that_matches_no_key_is_reported_with_both_remedies() ->
     stored_ledger = ledger(served=None, foreign=FOREIGN)
     created = FOREIGN.secret_created_time
     secret = replace(observed_secret(FOREIGN.secret_version, B), created_time=created)
-    result = of(adopting(stored_ledger, secret=secret, lookups=key_lookups(gone=(B,))))
+    result = plan_adoption(
+        adopt_snapshot(stored_ledger, secret=secret, lookups=key_lookups(gone=(B,)))
+    )
     (finding,) = result.findings
     assert (finding.reason, finding.attention) == (Reason.FOREIGN_VALUE, True)
     assert "Write a key of this account to " in finding.sentence
@@ -115,11 +122,13 @@ def test_a_foreign_value_that_matches_no_key_is_reported_with_both_remedies() ->
 
 def test_two_targets_that_serve_one_key_are_reported() -> None:
     stored_ledger = ledger(served=BY_HAND)
-    twice = adopting(stored_ledger, served_by_peers={A: frozenset({"search"})})
-    assert [finding.reason for finding in of(twice).findings] == [Reason.SERVED_TWICE]
+    twice = adopt_snapshot(stored_ledger, served_by_peers={A: frozenset({"search"})})
+    assert [finding.reason for finding in plan_adoption(twice).findings] == [Reason.SERVED_TWICE]
 
 
 def test_where_nothing_is_served_there_is_nothing_to_adopt() -> None:
-    result = of(adopting(ledger(served=None), secret=observed_secret(3, value=ABSENT)))
+    result = plan_adoption(
+        adopt_snapshot(ledger(served=None), secret=observed_secret(3, value=ABSENT))
+    )
     assert (result.reason, result.action) == (Reason.NOTHING_TO_ADOPT, None)
     assert result.findings == (Finding(Reason.NOTHING_TO_ADOPT),)

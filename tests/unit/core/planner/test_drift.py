@@ -71,7 +71,7 @@ NOBODYS = h("nobody's")
 """A value that no key of the account explains."""
 
 
-def created(result: Plan) -> Ledger:
+def initial_ledger(result: Plan) -> Ledger:
     """The first ledger, which is all that a plan records."""
     return the_edit(result, CreateLedger).ledger
 
@@ -80,7 +80,7 @@ def created(result: Plan) -> Ledger:
 
 
 def test_a_lost_ledger_is_rebuilt_and_every_grace_period_restarts() -> None:
-    stored_ledger = created(
+    stored_ledger = initial_ledger(
         plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(issued(A))))
     )
     assert stored_ledger.served is not None
@@ -107,14 +107,14 @@ def test_a_lost_ledger_needs_the_value_and_then_its_key() -> None:
 
 def test_a_deleted_ledger_is_rebuilt_like_a_lost_one() -> None:
     observed = snapshot(observed_ledger=ObservedLedger(9, NOW, None), secret=NO_SECRET)
-    assert created(plan(observed)).served is None
+    assert initial_ledger(plan(observed)).served is None
 
 
 @pytest.mark.parametrize("value", [ABSENT, None], ids=["no field", "no secret"])
 def test_a_first_key_begins_with_an_empty_ledger(value: object) -> None:
     secret = NO_SECRET if value is None else observed_secret(3, value=value)
     observed = without_ledger(secret=secret)
-    stored_ledger = created(plan(observed))
+    stored_ledger = initial_ledger(plan(observed))
     assert (stored_ledger.served, stored_ledger.foreign) == (None, None)
     result = plan(snapshot(stored_ledger, secret=secret))
     assert result.reason is Reason.FIRST_KEY
@@ -123,7 +123,7 @@ def test_a_first_key_begins_with_an_empty_ledger(value: object) -> None:
 
 def test_a_key_of_this_installation_is_recognized_whatever_target_its_name_contains() -> None:
     renamed = issued(A, name=marked(target="old-name"))
-    stored_ledger = created(
+    stored_ledger = initial_ledger(
         plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(renamed)))
     )
     assert stored_ledger.served is not None
@@ -133,7 +133,7 @@ def test_a_key_of_this_installation_is_recognized_whatever_target_its_name_conta
 def test_a_key_of_another_installation_is_never_removed_by_this_one() -> None:
     """Another rotator may serve it, whatever the policy says of old keys."""
     theirs = issued(A, name=marked(installation="f" * 16))
-    stored_ledger = created(
+    stored_ledger = initial_ledger(
         plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(theirs)))
     )
     assert stored_ledger.served is not None
@@ -147,7 +147,7 @@ def test_a_manually_created_or_copied_key_is_managed_but_not_marked_as_minted_by
     name: str,
 ) -> None:
     by_hand = issued(A, name=name)
-    stored_ledger = created(
+    stored_ledger = initial_ledger(
         plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(by_hand)))
     )
     assert stored_ledger.served is not None
@@ -227,7 +227,7 @@ def test_if_only_other_fields_changed_the_served_key_stays_and_its_age_too() -> 
     assert stored_ledger.retiring == ()
 
 
-def busy(**changes: object) -> Snapshot:
+def snapshot_with_retiring_keys(**changes: object) -> Snapshot:
     """B and C are retiring, almost done with their grace; the secret went from 3 to 6."""
     since = NOW - 3 * DAY
     stored_ledger = ledger(retiring=(retiring(B, since=since), retiring(C, since=since)))
@@ -235,32 +235,47 @@ def busy(**changes: object) -> Snapshot:
 
 
 def test_the_versions_in_between_are_read() -> None:
-    assert plan(busy()).needs == (NeedSecretVersions((4, 5)),)
-    assert plan(busy(version_digests={4: A})).needs == (NeedSecretVersions((5,)),)
+    assert plan(snapshot_with_retiring_keys()).needs == (NeedSecretVersions((4, 5)),)
+    assert plan(snapshot_with_retiring_keys(version_digests={4: A})).needs == (
+        NeedSecretVersions((5,)),
+    )
 
 
 def test_without_retiring_keys_no_version_in_between_is_read() -> None:
     assert plan(snapshot(secret=observed_secret(6, A))).needs == ()
 
 
-def fresh(observed: Snapshot) -> set[str]:
+def keys_with_restarted_grace(observed: Snapshot) -> set[str]:
     """Which retiring keys got their grace afresh."""
     return {entry.hash for entry in after(observed, plan(observed)).retiring if entry.since == NOW}
 
 
 def test_a_retiring_key_found_in_an_intermediate_version_restarts_its_grace_period() -> None:
-    assert fresh(busy(version_digests={4: B, 5: A})) == {B}
-    assert fresh(busy(version_digests={4: NOBODYS, 5: A})) == set()
+    assert keys_with_restarted_grace(snapshot_with_retiring_keys(version_digests={4: B, 5: A})) == {
+        B
+    }
+    assert (
+        keys_with_restarted_grace(snapshot_with_retiring_keys(version_digests={4: NOBODYS, 5: A}))
+        == set()
+    )
 
 
 def test_every_grace_period_restarts_if_intermediate_versions_cannot_be_read() -> None:
-    assert fresh(busy(version_digests={4: None, 5: A})) == {B, C}
-    assert fresh(busy(secret=observed_secret(60, A))) == {B, C}
-    assert fresh(busy(secret=observed_secret(3, A, created_time=NOW))) == {B, C}
+    assert keys_with_restarted_grace(
+        snapshot_with_retiring_keys(version_digests={4: None, 5: A})
+    ) == {B, C}
+    assert keys_with_restarted_grace(
+        snapshot_with_retiring_keys(secret=observed_secret(60, A))
+    ) == {B, C}
+    assert keys_with_restarted_grace(
+        snapshot_with_retiring_keys(secret=observed_secret(3, A, created_time=NOW))
+    ) == {B, C}
 
 
 def test_a_version_deleted_before_it_was_read_may_have_served_any_old_key() -> None:
-    assert fresh(busy(secret=replace(observed_secret(4, A), live=False, value=None))) == {A, B, C}
+    assert keys_with_restarted_grace(
+        snapshot_with_retiring_keys(secret=replace(observed_secret(4, A), live=False, value=None))
+    ) == {A, B, C}
 
 
 def test_a_quarantined_key_that_was_served_in_between_restarts_its_quarantine() -> None:
@@ -292,7 +307,7 @@ def test_a_key_served_between_two_foreign_values_restarts_its_grace_period() -> 
         stored_ledger, secret=observed_secret(5, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
     )
     assert plan(observed).needs == (NeedSecretVersions((4,)),)
-    assert fresh(replace(observed, version_digests={4: B})) == {B}
+    assert keys_with_restarted_grace(replace(observed, version_digests={4: B})) == {B}
 
 
 def test_a_value_that_appears_in_an_empty_field_restarts_every_grace_period() -> None:
@@ -301,12 +316,12 @@ def test_a_value_that_appears_in_an_empty_field_restarts_every_grace_period() ->
     observed = snapshot(
         stored_ledger, secret=observed_secret(9, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
     )
-    assert fresh(observed) == {B, C}
+    assert keys_with_restarted_grace(observed) == {B, C}
 
 
 def test_a_grace_begins_by_the_later_clock_so_that_a_corrected_one_does_not_cut_it_short() -> None:
     behind = NOW - 2 * DAY
-    observed = busy(version_digests={4: B, 5: A})
+    observed = snapshot_with_retiring_keys(version_digests={4: B, 5: A})
     stored_ledger = after(observed, plan(observed, behind))
     assert {entry.hash: entry.since for entry in stored_ledger.retiring}[B] == NOW
 
@@ -531,7 +546,7 @@ def test_a_limit_that_a_key_has_spent_already_waits_until_the_key_is_replaced(
 ) -> None:
     key = issued(A, name="by hand", credits=SpendCounters(total=spent, monthly=spent))
     limited = target(key=KeySettings(limit=10.0, limit_reset="monthly"))
-    stored_ledger = created(
+    stored_ledger = initial_ledger(
         plan(without_ledger(target=limited, secret=observed_secret(3, A), lookups=key_lookups(key)))
     )
     assert stored_ledger.served is not None
@@ -542,7 +557,7 @@ def test_a_foreign_value_in_a_new_target_is_recorded_as_foreign() -> None:
     observed = without_ledger(
         secret=observed_secret(3, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
     )
-    foreign = created(plan(observed)).foreign
+    foreign = initial_ledger(plan(observed)).foreign
     assert foreign == ForeignValue(3, WRITTEN, since=NOW)
 
 
@@ -616,7 +631,7 @@ def test_a_foreign_value_replaced_by_a_known_key_counts_as_put_back() -> None:
 # Dead keys.
 
 
-def dead(reason: Reason, **changes: object) -> Snapshot:
+def invalid_key_snapshot(reason: Reason, **changes: object) -> Snapshot:
     """The served key is dead for a reason, as a GET said, and it is refused itself."""
     seen_as = {
         Reason.GONE: key_lookups(gone=(A,)),
@@ -635,22 +650,24 @@ DEATHS = pytest.mark.parametrize("why", [Reason.GONE, Reason.EXPIRED, Reason.DIS
 
 @DEATHS
 def test_an_invalid_served_key_is_replaced_immediately(why: Reason) -> None:
-    result = plan(dead(why))
+    result = plan(invalid_key_snapshot(why))
     assert (result.reason, result.urgent) == (why, True)
     assert isinstance(result.action, RotateKey)
 
 
 @DEATHS
 def test_a_key_counts_as_invalid_only_if_a_probe_with_the_key_is_rejected_too(why: Reason) -> None:
-    assert plan(dead(why, served_key_accepted=None)).needs == (NeedServedKeyProbe(),)
-    assert plan(dead(why, served_key_accepted=None, secret=observed_secret(3))).needs == (
-        NeedSecretValue(),
+    assert plan(invalid_key_snapshot(why, served_key_accepted=None)).needs == (
+        NeedServedKeyProbe(),
     )
+    assert plan(
+        invalid_key_snapshot(why, served_key_accepted=None, secret=observed_secret(3))
+    ).needs == (NeedSecretValue(),)
 
 
 @DEATHS
 def test_if_the_key_still_works_the_management_key_belongs_to_another_account(why: Reason) -> None:
-    result = plan(dead(why, served_key_accepted=True))
+    result = plan(invalid_key_snapshot(why, served_key_accepted=True))
     assert (result.reason, result.action) == (Reason.WRONG_ACCOUNT, None)
     assert result.findings == (Finding(Reason.WRONG_ACCOUNT, "", A),)
     assert result.findings[0].attention
@@ -659,12 +676,12 @@ def test_if_the_key_still_works_the_management_key_belongs_to_another_account(wh
 @DEATHS
 def test_no_request_rotates_a_key_into_the_wrong_account(why: Reason) -> None:
     request = OperatorRequest(compromised=True)
-    assert plan(dead(why, served_key_accepted=True, request=request)).action is None
+    assert plan(invalid_key_snapshot(why, served_key_accepted=True, request=request)).action is None
 
 
 @DEATHS
 def test_too_many_invalid_keys_stop_all_rotations(why: Reason) -> None:
-    result = plan(dead(why, invalid_peer_key_count=3))
+    result = plan(invalid_key_snapshot(why, invalid_peer_key_count=3))
     assert (result.reason, result.action) == (Reason.TOO_MANY_DEAD, None)
     crowd = Finding(
         Reason.TOO_MANY_DEAD,
@@ -672,11 +689,11 @@ def test_too_many_invalid_keys_stop_all_rotations(why: Reason) -> None:
     )
     assert crowd in result.findings
     assert result.findings[0].attention
-    assert plan(dead(why, invalid_peer_key_count=2)).action
+    assert plan(invalid_key_snapshot(why, invalid_peer_key_count=2)).action
 
 
 def test_a_manually_disabled_served_key_is_left_alone_by_default() -> None:
-    result = plan(dead(Reason.DISABLED, target=target()), NOW + 300 * DAY)
+    result = plan(invalid_key_snapshot(Reason.DISABLED, target=target()), NOW + 300 * DAY)
     assert (result.reason, result.action) == (Reason.DISABLED_BY_HAND, None)
     detail = "To replace it, run `rotator rotate billing`. If it did not leak, you can enable it at OpenRouter instead."
     assert result.findings[0] == Finding(Reason.DISABLED_BY_HAND, detail, A)
@@ -697,7 +714,7 @@ def test_only_a_named_or_emergency_rotation_replaces_a_manually_disabled_key(
     demand: OperatorRequest, passes: bool
 ) -> None:
     overdue = ledger(served=served(due_from=NOW - 300 * DAY))
-    observed = dead(Reason.DISABLED, target=target(), request=demand)
+    observed = invalid_key_snapshot(Reason.DISABLED, target=target(), request=demand)
     observed = replace(observed, observed_ledger=ObservedLedger(7, NOW - HOUR, overdue))
     assert bool(plan(observed).action) == passes
 
@@ -705,7 +722,9 @@ def test_only_a_named_or_emergency_rotation_replaces_a_manually_disabled_key(
 @pytest.mark.parametrize("why", [Reason.EXPIRED, Reason.GONE])
 def test_an_emergency_replaces_an_invalid_key_despite_a_hold(why: Reason) -> None:
     held = ObservedLedger(7, NOW - HOUR, ledger(hold=HELD))
-    observed = dead(why, observed_ledger=held, request=OperatorRequest(compromised=True))
+    observed = invalid_key_snapshot(
+        why, observed_ledger=held, request=OperatorRequest(compromised=True)
+    )
     result = plan(observed)
     assert result.reason is Reason.COMPROMISED
     assert isinstance(result.action, RotateKey)
@@ -713,8 +732,10 @@ def test_an_emergency_replaces_an_invalid_key_despite_a_hold(why: Reason) -> Non
 
 def test_an_invalid_key_of_a_held_target_waits_for_a_named_rotation() -> None:
     held = ObservedLedger(7, NOW - HOUR, ledger(hold=HELD))
-    assert plan(dead(Reason.GONE, observed_ledger=held)).action is None
-    assert plan(dead(Reason.GONE, observed_ledger=held, request=OperatorRequest())).action
+    assert plan(invalid_key_snapshot(Reason.GONE, observed_ledger=held)).action is None
+    assert plan(
+        invalid_key_snapshot(Reason.GONE, observed_ledger=held, request=OperatorRequest())
+    ).action
 
 
 def test_a_served_key_that_is_missing_from_a_listing_is_looked_up() -> None:
@@ -722,7 +743,7 @@ def test_a_served_key_that_is_missing_from_a_listing_is_looked_up() -> None:
 
 
 def test_without_read_access_an_invalid_key_is_planned_for_without_a_probe() -> None:
-    observed = dead(
+    observed = invalid_key_snapshot(
         Reason.GONE, may_read_values=False, served_key_accepted=None, secret=observed_secret(3)
     )
     assert plan(observed).reason is Reason.GONE
@@ -730,7 +751,9 @@ def test_without_read_access_an_invalid_key_is_planned_for_without_a_probe() -> 
 
 def test_expiry_is_evaluated_with_the_earlier_clock() -> None:
     key = issued(A, expires_at=NOW)
-    observed = dead(Reason.EXPIRED, lookups=key_lookups(key), vault_now=NOW - timedelta(seconds=1))
+    observed = invalid_key_snapshot(
+        Reason.EXPIRED, lookups=key_lookups(key), vault_now=NOW - timedelta(seconds=1)
+    )
     assert plan(observed).reason is not Reason.EXPIRED
 
 
@@ -743,7 +766,7 @@ def test_while_the_served_key_is_in_doubt_no_old_key_is_disabled_or_deleted(
     old = (retiring(B), quarantined(C, disabled_at=NOW - 9 * DAY))
     observed_ledger = ObservedLedger(7, NOW - HOUR, ledger(retiring=old))
     lookups = key_lookups(issued(A, disabled=True), issued(B), issued(C, disabled=True))
-    observed = dead(
+    observed = invalid_key_snapshot(
         Reason.DISABLED,
         target=target(),
         observed_ledger=observed_ledger,
@@ -760,7 +783,7 @@ def test_while_the_served_key_is_in_doubt_an_operator_may_still_retire_an_old_on
         7, NOW - HOUR, ledger(retiring=(retiring(B, why=Reason.RETIRED),))
     )
     lookups = key_lookups(issued(A, disabled=True), issued(B))
-    observed = dead(
+    observed = invalid_key_snapshot(
         Reason.DISABLED, target=target(), observed_ledger=observed_ledger, lookups=lookups
     )
     assert isinstance(plan(observed).action, DisableOldKey)
@@ -797,7 +820,7 @@ def test_a_change_of_the_served_key_keeps_other_abandoned_nonces() -> None:
 
 def test_a_key_that_says_it_was_made_in_the_future_is_due_a_period_from_now() -> None:
     future = issued(A, created_at=NOW + 3650 * DAY)
-    stored_ledger = created(
+    stored_ledger = initial_ledger(
         plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(future)))
     )
     assert stored_ledger.served is not None

@@ -36,12 +36,12 @@ from tests.unit.core.builders import (
 )
 
 
-def ending(after: timedelta, **changes: Any) -> Ledger:
+def expiring_ledger(after: timedelta, **changes: Any) -> Ledger:
     """The ledger of a key that somebody made for a while, in all."""
     return ledger(served=served(expires_at=WRITTEN + after, minted_by_us=False, **changes))
 
 
-def looked_at(stored_ledger: Ledger, **changes: Any) -> Snapshot:
+def snapshot_with_lookup(stored_ledger: Ledger, **changes: Any) -> Snapshot:
     assert stored_ledger.served is not None
     key = issued(A, expires_at=stored_ledger.served.expires_at)
     return snapshot(stored_ledger, **{"lookups": key_lookups(key), **changes})
@@ -69,21 +69,30 @@ def test_the_next_key_is_created_in_time_and_gets_the_same_lifetime(
     life: timedelta, age: timedelta
 ) -> None:
     before, at = WRITTEN + age - MINUTE, WRITTEN + age + MINUTE
-    assert plan(looked_at(ending(life), vault_now=before), before).action is None
-    rotate = the_action(plan(looked_at(ending(life), vault_now=at), at), RotateKey)
+    assert (
+        plan(snapshot_with_lookup(expiring_ledger(life), vault_now=before), before).action is None
+    )
+    rotate = the_action(
+        plan(snapshot_with_lookup(expiring_ledger(life), vault_now=at), at), RotateKey
+    )
     assert rotate.new_key.expires_at == at + life
 
 
 @pytest.mark.parametrize("seconds", [-20, 20])
 def test_a_lifetime_does_not_drift_with_clocks_that_differ(seconds: int) -> None:
     """The key was made by a clock of which OpenRouter's differs."""
-    rotate = the_action(plan(looked_at(ending(22 * DAY + timedelta(seconds=seconds)))), RotateKey)
+    rotate = the_action(
+        plan(snapshot_with_lookup(expiring_ledger(22 * DAY + timedelta(seconds=seconds)))),
+        RotateKey,
+    )
     assert rotate.new_key.expires_at == NOW + 22 * DAY
 
 
 @pytest.mark.parametrize(("life", "ends"), [(60 * DAY, NOW + 60 * DAY), (NO_EXPIRY, None)])
 def test_a_configured_lifetime_decides(life: timedelta, ends: Any) -> None:
-    observed = looked_at(ending(22 * DAY), target=target(key=KeySettings(expires_in=life)))
+    observed = snapshot_with_lookup(
+        expiring_ledger(22 * DAY), target=target(key=KeySettings(expires_in=life))
+    )
     assert the_action(plan(observed), RotateKey).new_key.expires_at == ends
 
 
@@ -95,7 +104,10 @@ def test_an_expiry_that_came_from_an_end_date_is_not_inherited_as_a_lifetime(
 ) -> None:
     """So keys have no end any more once that is taken out of the configuration."""
     key = served(expires_at=WRITTEN + 22 * DAY, **made)
-    assert the_action(plan(looked_at(ledger(served=key))), RotateKey).new_key.expires_at is None
+    assert (
+        the_action(plan(snapshot_with_lookup(ledger(served=key))), RotateKey).new_key.expires_at
+        is None
+    )
 
 
 @pytest.mark.parametrize(
@@ -109,7 +121,7 @@ def test_access_that_has_ended_stays_ended_and_is_reported(
 ) -> None:
     """Also if OpenRouter has forgotten the key. A person can ask for a new one, or prolong access."""
     key = served(expires_at=NOW - DAY, **{"minted_by_us": False} | found)
-    observed = looked_at(ledger(served=key, first_seen=NOW))
+    observed = snapshot_with_lookup(ledger(served=key, first_seen=NOW))
     if gone:
         observed = replace(observed, lookups={A: KeyLookupResult(None)})
     result = plan(observed)
@@ -125,7 +137,9 @@ def test_access_that_has_ended_stays_ended_and_is_reported(
 
 
 def test_a_key_that_expired_while_rotator_was_down_is_replaced_immediately() -> None:
-    dead = looked_at(ending(19 * DAY), secret=observed_secret(digest=A), served_key_accepted=False)
+    dead = snapshot_with_lookup(
+        expiring_ledger(19 * DAY), secret=observed_secret(digest=A), served_key_accepted=False
+    )
     result = plan(dead)
     assert result.reason is Reason.EXPIRED
     assert the_action(result, RotateKey).new_key.expires_at == NOW + 19 * DAY
@@ -134,13 +148,15 @@ def test_a_key_that_expired_while_rotator_was_down_is_replaced_immediately() -> 
 @pytest.mark.parametrize("lifetime", [None, 60 * DAY])
 def test_no_key_lives_longer_than_access(lifetime: timedelta | None) -> None:
     aim = until(NOW + 9 * DAY, expires_in=lifetime)
-    rotate = the_action(plan(looked_at(ledger(), target=aim, request=OperatorRequest())), RotateKey)
+    rotate = the_action(
+        plan(snapshot_with_lookup(ledger(), target=aim, request=OperatorRequest())), RotateKey
+    )
     assert rotate.new_key.expires_at == NOW + 9 * DAY
 
 
 def test_a_key_that_expires_when_access_ends_is_not_replaced_early() -> None:
     ends = NOW + DAY
-    observed = looked_at(ledger(served=served(expires_at=ends)), target=until(ends))
+    observed = snapshot_with_lookup(ledger(served=served(expires_at=ends)), target=until(ends))
     result = plan(observed)
     assert result.action is None
     assert result.wake_at == ends + timedelta(seconds=1)

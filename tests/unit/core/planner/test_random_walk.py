@@ -77,7 +77,7 @@ events = st.lists(
 )
 
 
-def born() -> World:
+def new_world() -> World:
     """A world in which nothing happened yet."""
     return World(TARGET)
 
@@ -87,7 +87,7 @@ class Life:
 
     def __init__(self) -> None:
         """Begin with an empty account."""
-        self.world = born()
+        self.world = new_world()
         self.ledgers: list[Ledger] = []
 
     def one(self, which: int) -> str | None:
@@ -184,7 +184,7 @@ class Life:
                 pass
 
 
-def lived(sequence: list[Event]) -> World:
+def run_events(sequence: list[Event]) -> World:
     """The world after a story, with time for every claim to expire and a last resync."""
     simulation = Life()
     simulation.happen(Event("nothing", timedelta(), 0, listing=False))
@@ -202,7 +202,7 @@ calm = settings(max_examples=60, suppress_health_check=list(HealthCheck))
 def test_after_any_events_the_planner_converges_and_the_ledger_matches_the_secret(
     story: list[Event],
 ) -> None:
-    world = lived(story)
+    world = run_events(story)
     assert world.run(listing=True).action is None
     ledger = world.ledger
     assert ledger is not None
@@ -224,7 +224,7 @@ def test_after_any_events_the_planner_converges_and_the_ledger_matches_the_secre
 def test_after_any_events_the_ledger_tracks_or_reports_every_key_that_rotator_created(
     story: list[Event],
 ) -> None:
-    world = lived(story)
+    world = run_events(story)
     assert world.ledger is not None
     untracked = {key.hash for key in own_keys(world) if not world.ledger.tracks_key(key.hash)}
     # A key that is newer than a restored ledger may be a copy's, so it is reported instead.
@@ -238,7 +238,7 @@ def test_after_any_events_the_ledger_tracks_or_reports_every_key_that_rotator_cr
 def test_after_any_events_the_served_key_is_enabled_unless_an_operator_disabled_it(
     story: list[Event],
 ) -> None:
-    world = lived(story)
+    world = run_events(story)
     key = world.keys.get(world.value or "")
     # A compromised key that somebody put back stays off, and waits for its successor under a hold.
     leaked = world.existing_ledger.served is not None and world.existing_ledger.served.compromised
@@ -247,7 +247,7 @@ def test_after_any_events_the_served_key_is_enabled_unless_an_operator_disabled_
 
 
 def test_an_undisturbed_year_serves_a_young_key_all_along_and_leaves_nothing_behind() -> None:
-    world = born()
+    world = new_world()
     world.run()
     while world.now < NOW + 365 * DAY:
         world.tick(6 * HOUR)

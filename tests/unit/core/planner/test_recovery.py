@@ -94,7 +94,7 @@ NEW = issued(B, created_at=NOW - HOUR)
 NOT_OURS = issued(A, name="by hand")
 
 
-def claimed(kind: ClaimKind, **changes: object) -> Snapshot:
+def expired_claim_snapshot(kind: ClaimKind, **changes: object) -> Snapshot:
     """A target on which a claim of a kind about B has expired; B is retiring."""
     stored_ledger = ledger(claim=claim(kind), retiring=(retiring(),))
     return replace(snapshot(stored_ledger), **changes)  # type: ignore[arg-type]
@@ -163,7 +163,7 @@ def test_without_read_access_an_expired_claim_is_only_reported() -> None:
     assert result.findings == (
         Finding(Reason.CLAIM_EXPIRED, "Process replica-2 held the claim (rotate)."),
     )
-    findings = plan(claimed(ClaimKind.DISABLE, may_read_values=False)).findings
+    findings = plan(expired_claim_snapshot(ClaimKind.DISABLE, may_read_values=False)).findings
     assert findings == (
         Finding(Reason.CLAIM_EXPIRED, "Process replica-2 held the claim (disable).", B),
     )
@@ -462,7 +462,7 @@ def test_a_lost_key_is_disabled_and_deleted_without_a_grace() -> None:
 EMERGENCY = OperatorRequest(names_target=False, compromised=True, preempts_claim=True)
 
 
-def hurried(stored_ledger: Ledger = ROTATING, **changes: Any) -> Snapshot:
+def emergency_snapshot(stored_ledger: Ledger = ROTATING, **changes: Any) -> Snapshot:
     """A target with a claim written just now, whose key leaked."""
     return snapshot(
         observed_ledger=ObservedLedger(7, NOW, stored_ledger), request=EMERGENCY, **changes
@@ -470,7 +470,7 @@ def hurried(stored_ledger: Ledger = ROTATING, **changes: Any) -> Snapshot:
 
 
 def test_a_key_that_an_emergency_abandoned_is_found_later_and_retired() -> None:
-    observed = hurried(secret=observed_secret(3, A))
+    observed = emergency_snapshot(secret=observed_secret(3, A))
     stored_ledger = after(observed, plan(observed))
     listed = snapshot(stored_ledger, secret=observed_secret(3, A), listing=listing(SERVED, NEW))
     assert after(listed, plan(listed)).find_retiring_key(B) == build_retiring_key(
@@ -479,7 +479,7 @@ def test_a_key_that_an_emergency_abandoned_is_found_later_and_retired() -> None:
 
 
 def test_an_emergency_does_not_abandon_a_key_that_is_served_by_now() -> None:
-    observed = hurried(secret=observed_secret(4, B))
+    observed = emergency_snapshot(secret=observed_secret(4, B))
     assert plan(observed).needs == (NeedKeyLookup(B),)
     published = replace(observed, lookups=key_lookups(NEW))
     stored_ledger = after(published, plan(published))
@@ -495,14 +495,14 @@ def test_an_emergency_does_not_abandon_a_key_that_is_served_by_now() -> None:
 
 def test_an_emergency_finds_a_served_key_whose_digest_is_not_its_hash() -> None:
     stored_ledger = ledger(claim=claim(key=B, value_sha256=C))
-    observed = hurried(stored_ledger, secret=observed_secret(4, C))
+    observed = emergency_snapshot(stored_ledger, secret=observed_secret(4, C))
     assert plan(observed).needs == (NeedKeyLookup(B),)
     promoted = the_edit(plan(replace(observed, lookups=key_lookups(NEW))), PromoteKey)
     assert (promoted.served.hash, promoted.served.value_sha256) == (B, C)
 
 
 def test_an_emergency_without_a_live_version_has_nothing_to_fence() -> None:
-    result = plan(hurried(secret=DELETED))
+    result = plan(emergency_snapshot(secret=DELETED))
     assert not the_action(result, RecoverClaim).fence
     assert isinstance(the_edit(result, ReleaseClaim), ReleaseClaim)
 
@@ -510,14 +510,16 @@ def test_an_emergency_without_a_live_version_has_nothing_to_fence() -> None:
 @pytest.mark.parametrize("kind", [ClaimKind.DISABLE, ClaimKind.DELETE, ClaimKind.FENCE])
 def test_an_emergency_recovers_a_disable_delete_or_fence_claim_immediately(kind: ClaimKind) -> None:
     stored_ledger = ledger(claim=claim(kind), retiring=(retiring(),))
-    observed = hurried(stored_ledger, secret=observed_secret(3, A), lookups=key_lookups(issued(B)))
+    observed = emergency_snapshot(
+        stored_ledger, secret=observed_secret(3, A), lookups=key_lookups(issued(B))
+    )
     assert isinstance(plan(observed).action, RecoverClaim)
 
 
 def test_an_emergency_waits_for_the_end_of_a_rollback() -> None:
     """Its late "enable" could revive the leaked key."""
     stored_ledger = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(retiring(),))
-    result = plan(hurried(stored_ledger, secret=observed_secret(3, A)))
+    result = plan(emergency_snapshot(stored_ledger, secret=observed_secret(3, A)))
     assert (result.reason, result.action) == (Reason.CLAIMED, None)
 
 
@@ -525,11 +527,11 @@ def test_an_emergency_waits_for_the_end_of_a_rollback() -> None:
 
 
 def test_a_claimed_rollback_reads_the_secret_first() -> None:
-    assert plan(claimed(ClaimKind.ROLLBACK)).needs == (NeedSecretValue(),)
+    assert plan(expired_claim_snapshot(ClaimKind.ROLLBACK)).needs == (NeedSecretValue(),)
 
 
 def test_a_claimed_rollback_whose_key_is_served_is_promoted_and_the_schedule_restarts() -> None:
-    observed = claimed(ClaimKind.ROLLBACK, secret=observed_secret(4, B))
+    observed = expired_claim_snapshot(ClaimKind.ROLLBACK, secret=observed_secret(4, B))
     stored_ledger = after(observed, plan(observed))
     assert stored_ledger.served is not None
     assert (stored_ledger.served.hash, stored_ledger.served.due_from, stored_ledger.claim) == (
@@ -558,7 +560,7 @@ def test_a_claimed_rollback_whose_key_is_not_served_is_fenced_and_its_key_gets_a
 
 
 def test_a_claimed_rollback_without_a_live_version_is_not_fenced() -> None:
-    result = plan(claimed(ClaimKind.ROLLBACK, secret=DELETED))
+    result = plan(expired_claim_snapshot(ClaimKind.ROLLBACK, secret=DELETED))
     assert not the_action(result, RecoverClaim).fence
     assert isinstance(the_edit(result, RestartGrace), RestartGrace)
 
@@ -584,7 +586,9 @@ def test_a_removal_claim_is_released_and_the_next_lookup_shows_its_outcome(
         served_again, lookups=key_lookups(issued(A, disabled=True)), secret=observed_secret(3, A)
     )
     assert plan(observed).action == EnableServedKey(A)
-    off = claimed(kind, lookups=key_lookups(issued(B, disabled=True)), secret=observed_secret(3, A))
+    off = expired_claim_snapshot(
+        kind, lookups=key_lookups(issued(B, disabled=True)), secret=observed_secret(3, A)
+    )
     stored_ledger = after(off, plan(off))
     assert stored_ledger.claim is None
     noted = replace(off, observed_ledger=ObservedLedger(8, NOW, stored_ledger))
@@ -604,14 +608,14 @@ def test_a_recovered_rollback_to_a_compromised_key_keeps_the_key_compromised() -
 
 
 def test_a_disable_claim_whose_disable_did_not_happen_is_released() -> None:
-    observed = claimed(
+    observed = expired_claim_snapshot(
         ClaimKind.DISABLE, secret=observed_secret(3, A), lookups=key_lookups(issued(B))
     )
     assert isinstance(the_edit(plan(observed), ReleaseClaim), ReleaseClaim)
 
 
 def test_a_delete_claim_whose_delete_did_not_happen_is_released() -> None:
-    observed = claimed(
+    observed = expired_claim_snapshot(
         ClaimKind.DELETE,
         secret=observed_secret(3, A),
         lookups=key_lookups(issued(B, disabled=True)),
@@ -623,7 +627,9 @@ def test_a_delete_claim_whose_delete_did_not_happen_is_released() -> None:
 def test_a_missing_key_is_dropped_after_a_removal_claim_once_another_key_is_found(
     kind: ClaimKind,
 ) -> None:
-    observed = claimed(kind, secret=observed_secret(3, A), lookups=key_lookups(gone=(B,)))
+    observed = expired_claim_snapshot(
+        kind, secret=observed_secret(3, A), lookups=key_lookups(gone=(B,))
+    )
     result = plan(observed)
     dropped = after(observed, result)
     assert dropped.claim is None
@@ -825,7 +831,9 @@ def test_a_key_left_behind_is_reported_and_never_removed() -> None:
 
 
 def test_a_listing_is_enough_to_recover_a_removal_claim() -> None:
-    observed = claimed(ClaimKind.DISABLE, secret=observed_secret(3, A), listing=listing(issued(B)))
+    observed = expired_claim_snapshot(
+        ClaimKind.DISABLE, secret=observed_secret(3, A), listing=listing(issued(B))
+    )
     assert isinstance(the_edit(plan(observed), ReleaseClaim), ReleaseClaim)
     assert observed.find_lookup(B) == KeyLookupResult(issued(B))
 

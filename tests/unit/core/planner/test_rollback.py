@@ -57,7 +57,9 @@ BACK_TO_B = OperatorRequest(rollback=RollbackSelection(B))
 SETTLE = OperatorRequest(rollback=RollbackSelection())
 
 
-def wanted(*entries: RetiringKey, book: dict[str, Any] | None = None, **changes: Any) -> Snapshot:
+def rollback_snapshot(
+    *entries: RetiringKey, book: dict[str, Any] | None = None, **changes: Any
+) -> Snapshot:
     """B is asked for, OpenRouter shows it enabled, and version 2 holds its value."""
     entries = entries or (retiring(),)
     base: dict[str, Any] = {
@@ -68,7 +70,7 @@ def wanted(*entries: RetiringKey, book: dict[str, Any] | None = None, **changes:
     return snapshot(ledger(retiring=entries, **(book or {})), **{**base, **changes})
 
 
-def refused(result: Plan) -> Finding:
+def rejection_finding(result: Plan) -> Finding:
     """The one finding of a plan that changes nothing."""
     assert result.action is None
     assert result.needs == ()
@@ -156,7 +158,7 @@ def test_a_key_whose_delete_was_claimed_is_chosen_so_that_the_rejection_names_it
 
 
 def test_the_key_is_restored_from_its_secret_version_under_a_rollback_claim() -> None:
-    result = plan(wanted())
+    result = plan(rollback_snapshot())
     assert result.reason is Reason.ROLLED_BACK
     assert result.urgent
     change = the_action(result, RollBackKey)
@@ -167,16 +169,16 @@ def test_the_key_is_restored_from_its_secret_version_under_a_rollback_claim() ->
 
 
 def test_a_disabled_key_is_enabled_under_the_claim() -> None:
-    result = plan(wanted(quarantined(), lookups=key_lookups(issued(B, disabled=True))))
+    result = plan(rollback_snapshot(quarantined(), lookups=key_lookups(issued(B, disabled=True))))
     assert the_action(result, RollBackKey).enable
 
 
 def test_a_key_that_rotator_did_not_disable_is_restored_only_if_it_is_named() -> None:
     off = retiring(disabled_at=NOW - HOUR)
     overrides = {"lookups": key_lookups(issued(B, disabled=True))}
-    finding = refused(
+    finding = rejection_finding(
         plan(
-            wanted(
+            rollback_snapshot(
                 off,
                 **overrides,
                 request=OperatorRequest(rollback=RollbackSelection(B, is_auto_selected=True)),
@@ -185,26 +187,26 @@ def test_a_key_that_rotator_did_not_disable_is_restored_only_if_it_is_named() ->
     )
     assert finding.reason is Reason.OLD_KEY_REFUSED
     assert f"`rotator rollback billing {B[:12]}`" in finding.detail
-    assert the_action(plan(wanted(off, **overrides)), RollBackKey).enable
+    assert the_action(plan(rollback_snapshot(off, **overrides)), RollBackKey).enable
 
 
 def test_the_key_is_looked_up_before_any_version_is_read() -> None:
-    assert plan(wanted(lookups={}, version_digests={})).needs == (NeedKeyLookup(B),)
-    assert plan(wanted(version_digests={})).needs == (NeedSecretVersions((2, 1)),)
+    assert plan(rollback_snapshot(lookups={}, version_digests={})).needs == (NeedKeyLookup(B),)
+    assert plan(rollback_snapshot(version_digests={})).needs == (NeedSecretVersions((2, 1)),)
 
 
 def test_the_newest_version_that_holds_the_value_is_taken() -> None:
     secret = observed_secret(9)
     ledger_changes = {"served": served(secret_version=9, secret_created_time=secret.created_time)}
     versions = {8: A, 7: None, 6: B, 5: B}
-    result = plan(wanted(secret=secret, version_digests=versions, book=ledger_changes))
+    result = plan(rollback_snapshot(secret=secret, version_digests=versions, book=ledger_changes))
     assert the_action(result, RollBackKey).version == 6
 
 
 def test_versions_are_read_in_small_batches_up_to_a_limit() -> None:
     secret = observed_secret(500)
     ledger_changes = {"served": served(secret_version=500, secret_created_time=secret.created_time)}
-    base = wanted(secret=secret, version_digests={}, book=ledger_changes)
+    base = rollback_snapshot(secret=secret, version_digests={}, book=ledger_changes)
     read: dict[int, str | None] = {}
     rounds = 0
     while needs := plan(replace(base, version_digests=dict(read))).needs:
@@ -218,30 +220,37 @@ def test_versions_are_read_in_small_batches_up_to_a_limit() -> None:
         MAX_ROLLBACK_VERSIONS,
     )
     assert rounds <= 10, "the engine observes no more than a dozen times for one plan"
-    assert refused(plan(replace(base, version_digests=read))).reason is Reason.VALUE_GONE
+    assert rejection_finding(plan(replace(base, version_digests=read))).reason is Reason.VALUE_GONE
 
 
 def test_a_key_whose_digest_differs_from_its_hash_is_found_by_its_digest() -> None:
     entry = retiring(value_sha256=D)
-    assert the_action(plan(wanted(entry, version_digests={2: D, 1: B})), RollBackKey).version == 2
+    assert (
+        the_action(
+            plan(rollback_snapshot(entry, version_digests={2: D, 1: B})), RollBackKey
+        ).version
+        == 2
+    )
 
 
 def test_where_the_field_was_emptied_an_older_key_can_fill_it() -> None:
     entry = retiring(why=Reason.WITHDRAWN)
-    assert plan(wanted(entry, book={"served": None})).needs == (NeedSecretValue(),)
+    assert plan(rollback_snapshot(entry, book={"served": None})).needs == (NeedSecretValue(),)
     emptied = replace(observed_secret(3), value=ABSENT)
-    result = plan(wanted(entry, book={"served": None}, secret=emptied))
+    result = plan(rollback_snapshot(entry, book={"served": None}, secret=emptied))
     assert isinstance(result.action, RollBackKey)
 
 
 @pytest.mark.parametrize("book", [{"hold": HELD}, {"failure": FAILURE}])
 def test_neither_a_hold_nor_a_backoff_blocks_a_rollback(book: dict[str, Any]) -> None:
-    assert plan(wanted(book=book)).reason is Reason.ROLLED_BACK
+    assert plan(rollback_snapshot(book=book)).reason is Reason.ROLLED_BACK
 
 
 def test_a_rollback_precedes_a_due_rotation_and_any_removal() -> None:
     overdue = served(due_from=NOW - 90 * DAY)
-    result = plan(wanted(retiring(), retiring(C, why=Reason.RETIRED), book={"served": overdue}))
+    result = plan(
+        rollback_snapshot(retiring(), retiring(C, why=Reason.RETIRED), book={"served": overdue})
+    )
     assert isinstance(result.action, RollBackKey)
 
 
@@ -257,27 +266,27 @@ def test_nothing_is_left_to_do_if_the_key_is_already_served() -> None:
 
 def test_a_rollback_without_a_selected_key_starts_no_other_action() -> None:
     overdue = served(due_from=NOW - 90 * DAY)
-    result = plan(wanted(request=SETTLE, book={"served": overdue}))
+    result = plan(rollback_snapshot(request=SETTLE, book={"served": overdue}))
     assert (result.reason, result.action, result.needs) == (Reason.NOT_DUE, None, ())
 
 
 def test_an_out_of_band_change_is_handled_first() -> None:
-    assert plan(wanted(secret=observed_secret(4))).needs == (NeedSecretValue(),)
+    assert plan(rollback_snapshot(secret=observed_secret(4))).needs == (NeedSecretValue(),)
 
 
 # What refuses it.
 
 
 def test_a_problem_that_blocks_any_rollback_is_reported_before_a_key_is_chosen() -> None:
-    foreign = wanted(request=SETTLE, book={"served": None, "foreign": FOREIGN})
-    assert refused(plan(foreign)).reason is Reason.FOREIGN_VALUE
-    twice = wanted(request=SETTLE, served_by_peers={A: frozenset({"payroll"})})
-    assert refused(plan(twice)).reason is Reason.SERVED_TWICE
+    foreign = rollback_snapshot(request=SETTLE, book={"served": None, "foreign": FOREIGN})
+    assert rejection_finding(plan(foreign)).reason is Reason.FOREIGN_VALUE
+    twice = rollback_snapshot(request=SETTLE, served_by_peers={A: frozenset({"payroll"})})
+    assert rejection_finding(plan(twice)).reason is Reason.SERVED_TWICE
 
 
 def test_a_claim_of_another_process_is_waited_for() -> None:
     busy = replace(
-        wanted(),
+        rollback_snapshot(),
         observed_ledger=ObservedLedger(7, NOW, ledger(retiring=(retiring(),), claim=claim())),
     )
     result = plan(busy)
@@ -286,23 +295,23 @@ def test_a_claim_of_another_process_is_waited_for() -> None:
 
 
 def test_an_expired_claim_is_recovered_first() -> None:
-    result = plan(wanted(book={"claim": claim()}))
+    result = plan(rollback_snapshot(book={"claim": claim()}))
     assert result.reason is Reason.CLAIM_EXPIRED
     assert isinstance(result.needs[0], NeedSecretValue)
 
 
 def test_a_key_for_which_a_delete_was_ever_claimed_is_rejected() -> None:
-    finding = refused(plan(wanted(quarantined(delete_claimed=True))))
+    finding = rejection_finding(plan(rollback_snapshot(quarantined(delete_claimed=True))))
     assert finding.reason is Reason.DELETE_CLAIMED
     assert "rotator rotate" in finding.sentence
 
 
 def test_a_key_for_which_only_a_disable_was_claimed_is_accepted() -> None:
-    assert plan(wanted(quarantined())).reason is Reason.ROLLED_BACK
+    assert plan(rollback_snapshot(quarantined())).reason is Reason.ROLLED_BACK
 
 
 def test_a_value_that_is_gone_from_all_versions_is_rejected() -> None:
-    finding = refused(plan(wanted(version_digests={2: C, 1: None})))
+    finding = rejection_finding(plan(rollback_snapshot(version_digests={2: C, 1: None})))
     assert finding.reason is Reason.VALUE_GONE
     assert "rotator rotate" in finding.sentence
 
@@ -313,49 +322,57 @@ def test_a_value_that_is_gone_from_all_versions_is_rejected() -> None:
     ids=["deleted", "expired"],
 )
 def test_a_key_that_no_longer_works_at_openrouter_is_rejected(gone: dict[str, Any]) -> None:
-    finding = refused(plan(wanted(lookups=gone, version_digests={})))
+    finding = rejection_finding(plan(rollback_snapshot(lookups=gone, version_digests={})))
     assert finding.reason is Reason.OLD_KEY_GONE
 
 
 def test_a_key_that_expires_by_the_later_clock_is_rejected() -> None:
-    late = wanted(lookups=key_lookups(issued(B, expires_at=NOW + MINUTE)), vault_now=NOW + MINUTE)
-    assert refused(plan(late)).reason is Reason.OLD_KEY_GONE
+    late = rollback_snapshot(
+        lookups=key_lookups(issued(B, expires_at=NOW + MINUTE)), vault_now=NOW + MINUTE
+    )
+    assert rejection_finding(plan(late)).reason is Reason.OLD_KEY_GONE
 
 
 def test_a_foreign_value_is_not_overwritten() -> None:
-    foreign = wanted(book={"served": None, "foreign": FOREIGN})
-    finding = refused(plan(foreign))
+    foreign = rollback_snapshot(book={"served": None, "foreign": FOREIGN})
+    finding = rejection_finding(plan(foreign))
     assert finding.reason is Reason.FOREIGN_VALUE
     assert finding.attention
 
 
 def test_a_rollback_is_rejected_if_the_secret_has_no_live_version() -> None:
-    emptied = wanted(retiring(why=Reason.WITHDRAWN), book={"served": None}, secret=DELETED)
-    assert refused(plan(emptied)).reason is Reason.NO_LIVE_VERSION
+    emptied = rollback_snapshot(
+        retiring(why=Reason.WITHDRAWN), book={"served": None}, secret=DELETED
+    )
+    assert rejection_finding(plan(emptied)).reason is Reason.NO_LIVE_VERSION
 
 
 def test_a_key_that_is_not_retiring_any_more_is_rejected() -> None:
-    assert refused(plan(wanted(retiring(C)))).reason is Reason.NO_OLDER_KEY
+    assert rejection_finding(plan(rollback_snapshot(retiring(C)))).reason is Reason.NO_OLDER_KEY
 
 
 @pytest.mark.parametrize(
     "entry", [retiring(secret=OTHER_PATH), retiring(why=Reason.LEFT_BEHIND)], ids=["path", "why"]
 )
 def test_a_key_of_another_path_is_rejected(entry: RetiringKey) -> None:
-    assert refused(plan(wanted(entry))).reason is Reason.NO_OLDER_KEY
+    assert rejection_finding(plan(rollback_snapshot(entry))).reason is Reason.NO_OLDER_KEY
 
 
 @pytest.mark.parametrize("key", [A, B], ids=["the served key", "the old key"])
 def test_a_rollback_is_rejected_if_another_target_serves_either_key(key: str) -> None:
-    finding = refused(plan(wanted(served_by_peers={key: frozenset({"payroll"})})))
+    finding = rejection_finding(
+        plan(rollback_snapshot(served_by_peers={key: frozenset({"payroll"})}))
+    )
     assert finding.reason is Reason.SERVED_TWICE
     assert "payroll" in finding.sentence
     assert finding.attention
 
 
 def test_a_ledger_that_cannot_be_used_is_left_alone() -> None:
-    newer = replace(wanted(), observed_ledger=ObservedLedger(7, NOW, None, Reason.LEDGER_NEWER, ""))
-    assert refused(plan(newer)).reason is Reason.LEDGER_NEWER
+    newer = replace(
+        rollback_snapshot(), observed_ledger=ObservedLedger(7, NOW, None, Reason.LEDGER_NEWER, "")
+    )
+    assert rejection_finding(plan(newer)).reason is Reason.LEDGER_NEWER
 
 
 ROTATE = "To create a new key, run `rotator rotate billing`."
@@ -364,23 +381,23 @@ ROTATE = "To create a new key, run `rotator rotate billing`."
 @pytest.mark.parametrize(
     ("observed", "finding"),
     [
-        (wanted(request=SETTLE, secret=DELETED, book={"served": None}),
+        (rollback_snapshot(request=SETTLE, secret=DELETED, book={"served": None}),
          Finding(Reason.NO_LIVE_VERSION, f"A rollback is not possible either. {ROTATE}")),
-        (wanted(retiring(C)), Finding(Reason.NO_OLDER_KEY, "The ledger no longer tracks it.", B)),
-        (wanted(retiring(secret=OTHER_PATH)),
+        (rollback_snapshot(retiring(C)), Finding(Reason.NO_OLDER_KEY, "The ledger no longer tracks it.", B)),
+        (rollback_snapshot(retiring(secret=OTHER_PATH)),
          Finding(Reason.NO_OLDER_KEY, f"That key was served at {OTHER_PATH}.", B)),
-        (wanted(served_by_peers={B: frozenset({"payroll", "crm"})}),
+        (rollback_snapshot(served_by_peers={B: frozenset({"payroll", "crm"})}),
          Finding(Reason.SERVED_TWICE, "It is used by crm, payroll.", B)),
-        (wanted(quarantined(delete_claimed=True)), Finding(Reason.DELETE_CLAIMED, ROTATE, B)),
-        (wanted(lookups=key_lookups(gone=(B,))), Finding(Reason.OLD_KEY_GONE, ROTATE, B)),
-        (wanted(version_digests={2: C, 1: None}), Finding(Reason.VALUE_GONE, ROTATE, B)),
+        (rollback_snapshot(quarantined(delete_claimed=True)), Finding(Reason.DELETE_CLAIMED, ROTATE, B)),
+        (rollback_snapshot(lookups=key_lookups(gone=(B,))), Finding(Reason.OLD_KEY_GONE, ROTATE, B)),
+        (rollback_snapshot(version_digests={2: C, 1: None}), Finding(Reason.VALUE_GONE, ROTATE, B)),
     ],
     ids=["no version", "not retiring", "path", "twice", "delete claimed", "gone", "value gone"],
 )  # fmt: skip
 def test_a_rejection_says_which_key_and_what_can_be_done(
     observed: Snapshot, finding: Finding
 ) -> None:
-    assert refused(plan(observed)) == finding
+    assert rejection_finding(plan(observed)) == finding
 
 
 def test_where_no_key_can_be_chosen_the_rejection_says_what_can_be_done() -> None:
@@ -390,9 +407,9 @@ def test_where_no_key_can_be_chosen_the_rejection_says_what_can_be_done() -> Non
 # What it leaves behind.
 
 
-def promoted(stored_ledger: Ledger) -> Ledger:
+def ledger_after_rollback(stored_ledger: Ledger) -> Ledger:
     """The ledger once B is served again at version 4."""
-    base = wanted(*stored_ledger.retiring)
+    base = rollback_snapshot(*stored_ledger.retiring)
     entry = stored_ledger.find_retiring_key(B)
     assert entry is not None
     again = replace(build_restored_key(base, entry), secret_version=4, published_at=NOW - MINUTE)
@@ -401,7 +418,9 @@ def promoted(stored_ledger: Ledger) -> Ledger:
 
 def test_the_schedule_restarts_and_the_newer_key_gets_a_full_grace_period() -> None:
     pending = claim(ClaimKind.ROLLBACK)
-    stored_ledger = promoted(ledger(retiring=(quarantined(), retiring(C)), claim=pending))
+    stored_ledger = ledger_after_rollback(
+        ledger(retiring=(quarantined(), retiring(C)), claim=pending)
+    )
     assert stored_ledger.served is not None
     assert (stored_ledger.served.hash, stored_ledger.served.due_from) == (B, NOW)
     assert stored_ledger.served.disable_claimed
@@ -434,5 +453,5 @@ def test_an_interrupted_rollback_restarts_its_keys_retirement() -> None:
 
 
 def test_the_rollback_claim_is_based_on_the_observed_version() -> None:
-    change = the_action(plan(wanted(vault_now=NOW + timedelta(seconds=1))), RollBackKey)
+    change = the_action(plan(rollback_snapshot(vault_now=NOW + timedelta(seconds=1))), RollBackKey)
     assert change.claim.base_created_time == observed_secret().created_time

@@ -393,7 +393,7 @@ def test_foreign_findings_are_shown_while_nothing_is_due() -> None:
 # What the new key is asked for.
 
 
-def asked(settings: KeySettings, old: Any, **changes: Any) -> NewKeySpec | None:
+def replacement_spec(settings: KeySettings, old: Any, **changes: Any) -> NewKeySpec | None:
     """The order for a replacement of A, which was looked at."""
     stored_ledger = ledger(served=served(**changes))
     return build_new_key_spec(snapshot(stored_ledger, target=target(key=settings)), old)
@@ -401,7 +401,7 @@ def asked(settings: KeySettings, old: Any, **changes: Any) -> NewKeySpec | None:
 
 def order(settings: KeySettings, old: Any, **changes: Any) -> NewKeySpec:
     """The order, which must be one."""
-    new = asked(settings, old, **changes)
+    new = replacement_spec(settings, old, **changes)
     assert new is not None
     return new
 
@@ -466,8 +466,8 @@ def test_an_unlimited_key_stays_unlimited() -> None:
 
 @pytest.mark.parametrize("settings", [NOTHING, KeySettings(limit=50.0)])
 def test_unknown_limits_make_no_key(settings: KeySettings) -> None:
-    assert asked(settings, issued(A, limits_known=False)) is None
-    assert asked(settings, issued(A, limit=50.0, limit_remaining=None)) is None
+    assert replacement_spec(settings, issued(A, limits_known=False)) is None
+    assert replacement_spec(settings, issued(A, limit=50.0, limit_remaining=None)) is None
 
 
 def test_a_key_that_is_gone_is_replaced_by_what_is_remembered_of_it() -> None:
@@ -479,8 +479,8 @@ def test_a_key_that_is_gone_is_replaced_by_what_is_remembered_of_it() -> None:
 
 def test_a_key_that_is_gone_with_a_lifetime_cap_makes_no_key_unless_one_is_configured() -> None:
     lifetime = KeyTerms(5.0, None, include_byok_in_limit=False, creator_user_id=None)
-    assert asked(NOTHING, None, terms=lifetime) is None
-    assert asked(NOTHING, None, terms=None) is None
+    assert replacement_spec(NOTHING, None, terms=lifetime) is None
+    assert replacement_spec(NOTHING, None, terms=None) is None
     assert order(KeySettings(limit=9.0), None, terms=None).limit == 9.0
 
 
@@ -553,7 +553,7 @@ ORDER = NewKeySpec(
 )
 
 
-def answer(**changes: Any) -> IssuedKey:
+def created_key(**changes: Any) -> IssuedKey:
     """What OpenRouter says of a key that was made as ordered, but for the changes."""
     new_key = issued(
         A,
@@ -579,7 +579,7 @@ def answer(**changes: Any) -> IssuedKey:
     ids=["as asked", "rounded", "with a fraction of a second", "told less", "limits unknown"],
 )
 def test_a_key_that_matches_its_spec_has_no_mismatch(changes: dict[str, Any]) -> None:
-    assert describe_spec_mismatch(ORDER, answer(**changes)) == ""
+    assert describe_spec_mismatch(ORDER, created_key(**changes)) == ""
 
 
 @pytest.mark.parametrize(("got", "as_ordered"), [(49.99, True), (49.98, False), (50.01, False)])
@@ -613,7 +613,7 @@ def test_a_limit_may_be_up_to_a_cent_less_than_was_asked_for(got: float, as_orde
     ],
 )
 def test_a_mismatch_describes_the_field_that_differs(changes: dict[str, Any], said: str) -> None:
-    assert describe_spec_mismatch(ORDER, answer(**changes)) == said
+    assert describe_spec_mismatch(ORDER, created_key(**changes)) == said
 
 
 def test_unrequested_fields_may_have_any_value_except_a_limit_or_an_expiry() -> None:
@@ -629,7 +629,7 @@ def test_unrequested_fields_may_have_any_value_except_a_limit_or_an_expiry() -> 
 
 
 def test_fields_missing_from_the_response_are_filled_from_the_spec() -> None:
-    silent = answer(expires_at=None, workspace_id=None, creator_user_id=None)
-    assert fill_missing_fields(ORDER, silent) == answer()
-    other = answer(expires_at=NOW, workspace_id="work-2", creator_user_id="user-2")
+    silent = created_key(expires_at=None, workspace_id=None, creator_user_id=None)
+    assert fill_missing_fields(ORDER, silent) == created_key()
+    other = created_key(expires_at=NOW, workspace_id="work-2", creator_user_id="user-2")
     assert fill_missing_fields(ORDER, other) == other

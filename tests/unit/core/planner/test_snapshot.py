@@ -98,30 +98,32 @@ def test_a_target_is_in_each_workspace_that_its_configuration_or_ledger_names() 
 # A claim's end.
 
 
-def claimed(written: datetime, kind: ClaimKind = ClaimKind.ROTATE, **changes: Any) -> Snapshot:
+def snapshot_with_claim(
+    written: datetime, kind: ClaimKind = ClaimKind.ROTATE, **changes: Any
+) -> Snapshot:
     """A target with a claim, whose ledger was written at some time."""
     stored_ledger = ledger(claim=claim(kind, **changes))
     return snapshot(observed_ledger=ObservedLedger(7, written, stored_ledger))
 
 
 def test_a_claim_expires_by_its_own_timeout_and_not_the_configured_one() -> None:
-    long_claim = claimed(NOW - 5 * MINUTE, timeout=HOUR)
+    long_claim = snapshot_with_claim(NOW - 5 * MINUTE, timeout=HOUR)
     assert long_claim.observed_ledger.claim_expires_at() == NOW + 55 * MINUTE
     assert not long_claim.is_claim_recoverable()
-    assert claimed(NOW - 5 * MINUTE).is_claim_recoverable()
-    assert not claimed(NOW - 5 * MINUTE + SECOND).is_claim_recoverable()
+    assert snapshot_with_claim(NOW - 5 * MINUTE).is_claim_recoverable()
+    assert not snapshot_with_claim(NOW - 5 * MINUTE + SECOND).is_claim_recoverable()
 
 
 def test_an_edit_by_another_process_does_not_extend_a_claim() -> None:
     """Its age counts from its holder's last write, which such an edit writes down."""
-    repeated_hold = claimed(NOW, written_at=NOW - 5 * MINUTE)
+    repeated_hold = snapshot_with_claim(NOW, written_at=NOW - 5 * MINUTE)
     assert repeated_hold.observed_ledger.claim_expires_at() == NOW
     assert repeated_hold.is_claim_recoverable()
 
 
 @pytest.mark.parametrize("kind", ClaimKind)
 def test_an_emergency_preempts_every_claim_except_a_rollback(kind: ClaimKind) -> None:
-    young = claimed(NOW, kind)
+    young = snapshot_with_claim(NOW, kind)
     for request in (OperatorRequest(), OperatorRequest(compromised=True)):
         assert not replace(young, request=request).is_claim_recoverable()
     emergency = replace(young, request=OperatorRequest(compromised=True, preempts_claim=True))

@@ -39,7 +39,7 @@ OFF = snapshot(
 )
 
 
-def heard(observed: Snapshot, key: ServedKey | RetiringKey) -> Snapshot:
+def with_peer_entry(observed: Snapshot, key: ServedKey | RetiringKey) -> Snapshot:
     """Return what is seen once the ledger of another target says something of a key."""
     return replace(
         observed,
@@ -53,8 +53,8 @@ def heard(observed: Snapshot, key: ServedKey | RetiringKey) -> Snapshot:
         (OFF, set()),
         (snapshot(ledger(served=served(compromised=True))), {A}),
         (snapshot(ledger(retiring=(retiring(B, Reason.COMPROMISED),))), {B}),
-        (heard(OFF, retiring(A, Reason.COMPROMISED)), {A}),
-        (heard(OFF, retiring(A)), set()),
+        (with_peer_entry(OFF, retiring(A, Reason.COMPROMISED)), {A}),
+        (with_peer_entry(OFF, retiring(A)), set()),
         (
             replace(OFF, request=OperatorRequest(compromised=True, baseline=RequestBaseline(A))),
             {A, B},
@@ -92,7 +92,7 @@ def test_rotator_enables_a_key_that_it_disabled_unless_it_leaked_or_is_suspended
     assert compute_desired_state(OFF, OFF.ledger.list_tracked_keys()[0]).state is KeyState.ENABLED
     assert isinstance(plan_target(OFF).action, EnableServedKey)
     suspended = replace(OFF, target=target(access=AccessState.SUSPENDED))
-    leaked = heard(OFF, retiring(A, Reason.COMPROMISED))
+    leaked = with_peer_entry(OFF, retiring(A, Reason.COMPROMISED))
     assert not isinstance(plan_target(suspended).action, EnableServedKey)
     assert isinstance(plan_target(leaked).action, RotateKey)
 
@@ -103,10 +103,10 @@ def test_an_old_key_is_disabled_after_the_last_grace_period_of_all_ledgers_that_
         lookups=key_lookups(issued(B, last_used_at=NOW - 8 * DAY)),
     )
     assert isinstance(plan_target(old).action, DisableOldKey)
-    assert plan_target(heard(old, retiring(B, since=NOW - HOUR))).action is None
+    assert plan_target(with_peer_entry(old, retiring(B, since=NOW - HOUR))).action is None
     assert isinstance(
-        plan_target(heard(old, retiring(B, since=NOW - 8 * DAY))).action, DisableOldKey
+        plan_target(with_peer_entry(old, retiring(B, since=NOW - 8 * DAY))).action, DisableOldKey
     )
-    assert plan_target(heard(old, retiring(B, since=NOW - HOUR))).wake_at == (
+    assert plan_target(with_peer_entry(old, retiring(B, since=NOW - HOUR))).wake_at == (
         NOW - HOUR + old.ledger.policy.grace + timedelta(seconds=1)
     )

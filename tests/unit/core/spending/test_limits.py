@@ -291,7 +291,7 @@ def test_capping_a_key_is_urgent_and_restoring_its_limit_is_not() -> None:
     assert (again.reason, again.urgent) == (Reason.LIMIT_DIFFERS, False)
 
 
-def planned(observed: Snapshot) -> Plan:
+def plan_after_warning(observed: Snapshot) -> Plan:
     """What is planned once people were warned."""
     result = plan(observed, observed.now)
     while isinstance(result.action, UpdateLedger) and isinstance(
@@ -308,10 +308,11 @@ SPENT = ledger(paused=Deactivation(Reason.OVER_LIMIT, NOW - HOUR), whole_life=Tr
 
 def test_a_key_is_disabled_over_its_limit_only_if_configured_and_confirmed_by_a_listing() -> None:
     observed = seen(key(A, 20.0), book=ledger(), settings=OFF)
-    off = the_edit(planned(observed), edits.SetDeactivation).deactivation
+    off = the_edit(plan_after_warning(observed), edits.SetDeactivation).deactivation
     assert off == Deactivation(Reason.OVER_LIMIT, NOW)
     change = the_action(
-        planned(replace(observed, observed_ledger=snapshot(SPENT).observed_ledger)), DeactivateKey
+        plan_after_warning(replace(observed, observed_ledger=snapshot(SPENT).observed_ledger)),
+        DeactivateKey,
     )
     assert change.claim.key == A
     for other in (
@@ -319,13 +320,13 @@ def test_a_key_is_disabled_over_its_limit_only_if_configured_and_confirmed_by_a_
         seen(key(A, 20.0), book=ledger(), settings=MONTHLY),
         seen(key(A, 19.9), book=ledger(), settings=OFF),
     ):
-        assert planned(other).action is None
+        assert plan_after_warning(other).action is None
 
 
 def test_an_old_key_in_its_grace_period_is_capped_and_not_disabled() -> None:
     stored_ledger = replace(SPENT, retiring=(retiring(B, since=NOW - MINUTE),))
     observed = seen(key(A, 12.0, disabled=True), key(B, 8.0), book=stored_ledger, settings=OFF)
-    change = the_action(planned(observed), SetKeyLimit)
+    change = the_action(plan_after_warning(observed), SetKeyLimit)
     assert (change.key, change.limit.amount) == (B, 8.0)
 
 
@@ -344,25 +345,27 @@ def test_a_key_is_enabled_again_as_soon_as_the_target_may_spend(
 ) -> None:
     observed = seen(key(A, 20.0, disabled=True), book=SPENT, settings=settings, now=now)
     observed = observed if listed else replace(observed, listing=None)
-    assert the_edit(planned(observed), edits.SetDeactivation).deactivation is None
+    assert the_edit(plan_after_warning(observed), edits.SetDeactivation).deactivation is None
 
 
 def test_a_key_over_its_limit_stays_disabled_even_if_a_listing_is_incomplete() -> None:
     observed = seen(key(A, 12.0, disabled=True), book=SPENT, settings=OFF)
     lookups = key_lookups(key(A, 20.0, disabled=True))
     for seen_now in (None, listing()):
-        result = planned(replace(observed, listing=seen_now, lookups=lookups))
+        result = plan_after_warning(replace(observed, listing=seen_now, lookups=lookups))
         assert (result.reason, result.action) == (Reason.OVER_LIMIT, None)
     missing = replace(SPENT, retiring=(quarantined(B),))
     observed = seen(key(A, 12.0, disabled=True), book=missing, settings=OFF)
-    assert planned(observed).reason is Reason.OVER_LIMIT
+    assert plan_after_warning(observed).reason is Reason.OVER_LIMIT
 
 
 def test_a_key_that_keeps_its_limit_is_left_as_it_is_and_counts_for_nothing() -> None:
     kept = replace(ledger(served=served(limit_kept=True)), retiring=(retiring(B, limit_kept=True),))
     for settings in (MONTHLY, OFF, replace(OFF, limit=0.0)):
         assert (
-            planned(seen(key(A, 99.0, None), key(B, 8.0, 9.0), book=kept, settings=settings)).action
+            plan_after_warning(
+                seen(key(A, 99.0, None), key(B, 8.0, 9.0), book=kept, settings=settings)
+            ).action
             is None
         )
     rotated = replace(kept, served=served(), whole_life=True)
@@ -393,6 +396,6 @@ def test_the_successor_of_a_key_with_a_kept_limit_gets_the_full_limit_unless_it_
 
 
 def test_a_pending_limit_change_does_not_hide_a_hold() -> None:
-    result = planned(seen(key(A, 5.0, limit=10.0), book=ledger(hold=HELD)))
+    result = plan_after_warning(seen(key(A, 5.0, limit=10.0), book=ledger(hold=HELD)))
     assert isinstance(result.action, SetKeyLimit)
     assert [finding.reason for finding in result.findings] == [Reason.HELD]

@@ -35,7 +35,7 @@ JUNE = datetime(2026, 6, 1, tzinfo=UTC)
 SETTINGS = KeySettings(limit=20.0, limit_reset="monthly")
 
 
-def warned(
+def planned_warning(
     spent: float,
     stored_ledger: Ledger | None = None,
     *,
@@ -60,34 +60,34 @@ def warned(
     ("spent", "share"), [(9.99, None), (10, 50), (14.99, 50), (15, 75), (18, 90), (20, 100), (25, 100)]
 )  # fmt: skip
 def test_the_highest_threshold_that_was_passed_is_reported(spent: float, share: int | None) -> None:
-    warning = warned(spent)
+    warning = planned_warning(spent)
     assert (warning.share if warning is not None else None) == share
 
 
 def test_a_warning_is_not_repeated_and_a_higher_one_comes() -> None:
-    first = warned(15.5)
+    first = planned_warning(15.5)
     assert first == LimitWarning(75, 15.5, 20.0, "monthly", JUNE)
     stored_ledger = edits.RecordLimitWarning(first).apply(ledger())
-    assert warned(17.9, stored_ledger) is None
-    again = warned(18.0, stored_ledger)
+    assert planned_warning(17.9, stored_ledger) is None
+    again = planned_warning(18.0, stored_ledger)
     assert again is not None
     assert again.share == 90
 
 
 def test_warnings_start_again_after_a_reset_or_a_limit_change() -> None:
     stored_ledger = ledger(warned=LimitWarning(100, 20.0, 20.0, "monthly", JUNE))
-    assert warned(20.0, stored_ledger) is None
-    july = warned(10.0, stored_ledger, now=NOW + timedelta(days=30))
+    assert planned_warning(20.0, stored_ledger) is None
+    july = planned_warning(10.0, stored_ledger, now=NOW + timedelta(days=30))
     assert july is not None
     assert july.share == 50
-    higher = warned(20.0, stored_ledger, limit=40.0)
+    higher = planned_warning(20.0, stored_ledger, limit=40.0)
     assert higher is not None
     assert higher.share == 50
 
 
 def test_what_deleted_keys_spent_counts() -> None:
     gone = SpendingReading(NOW, SpendCounters(total=9.0, monthly=9.0), SpendCounters())
-    warning = warned(1.0, ledger(deleted_spending=gone))
+    warning = planned_warning(1.0, ledger(deleted_spending=gone))
     assert warning is not None
     assert warning.spent == 10.0
 
@@ -98,21 +98,24 @@ def test_a_key_that_keeps_its_own_limit_is_measured_against_that_limit(
 ) -> None:
     gone = SpendingReading(NOW, SpendCounters(total=9.0, monthly=9.0), SpendCounters())
     stored_ledger = ledger(served=served(limit_kept=True), deleted_spending=gone)
-    warning = warned(15.0, stored_ledger, key=issued(A, limit=own, limit_reset="monthly"))
+    warning = planned_warning(15.0, stored_ledger, key=issued(A, limit=own, limit_reset="monthly"))
     assert (warning.share if warning is not None else None) == share
 
 
 @pytest.mark.parametrize("limit", [None, float("inf"), 0.0])
 def test_without_a_limit_there_is_nothing_to_warn_of(limit: float | None) -> None:
-    assert warned(1000.0, limit=limit) is None
+    assert planned_warning(1000.0, limit=limit) is None
 
 
 def test_a_lifetime_limit_warning_is_not_repeated() -> None:
     stored_ledger = ledger(whole_life=True)
-    first = warned(10.0, stored_ledger, limit_reset=None)
+    first = planned_warning(10.0, stored_ledger, limit_reset=None)
     assert first == LimitWarning(50, 10.0, 20.0, None, None)
     assert (
-        warned(10.0, edits.RecordLimitWarning(first).apply(stored_ledger), limit_reset=None) is None
+        planned_warning(
+            10.0, edits.RecordLimitWarning(first).apply(stored_ledger), limit_reset=None
+        )
+        is None
     )
 
 

@@ -43,14 +43,14 @@ def test_merging_an_older_snapshot_does_not_count_a_forgotten_key_again() -> Non
     assert newer.merge(older).get_target_spending("app").credits.total == 100.0
 
 
-def books_after(before: UsageSnapshot | None, minutes: int, spent: float) -> UsageSnapshot:
+def usage_after(before: UsageSnapshot | None, minutes: int, spent: float) -> UsageSnapshot:
     key = issued(A, credits=SpendCounters(spent, spent, spent, spent))
     at = NOW + timedelta(minutes=minutes)
     return advance_usage(before, at, {A: key}, {"app": ledger(served=served(A))}, {})
 
 
 def test_a_closed_month_keeps_six_decimals() -> None:
-    before = UsageSnapshot.from_json(books_after(None, 0, 1.234567).to_json())
+    before = UsageSnapshot.from_json(usage_after(None, 0, 1.234567).to_json())
     key = issued(A, credits=SpendCounters(1.234569, 0.0, 0.0, 0.0))
     next_month = (NOW + timedelta(days=31)).replace(day=1)
     after = advance_usage(before, next_month, {A: key}, {}, {})
@@ -61,12 +61,12 @@ def test_a_closed_month_keeps_six_decimals() -> None:
 def test_usage_snapshots_are_compatible_with_a_release_that_rounds_to_four_decimals(
     spent: float,
 ) -> None:
-    document = books_after(None, 0, spent).to_json()
+    document = usage_after(None, 0, spent).to_json()
     # Release 4 reads seven figures, and ignores a key whose stored total exceeds its rounded total.
     rounded = [0, *[round(spent, 4)] * 3, 0.0, 0.0, 0.0]
     assert document["targets"]["app"][:7] == document["keys"][A[:16]][2:9] == rounded
     document["targets"]["app"], document["keys"][A[:16]][2:] = rounded, rounded
-    usage = books_after(UsageSnapshot.from_json(document), 1, spent)
+    usage = usage_after(UsageSnapshot.from_json(document), 1, spent)
     assert astuple(usage.get_target_spending("app").credits) == pytest.approx(
         (spent,) * 4, abs=1e-9
     )

@@ -54,7 +54,7 @@ def let(harness: EngineHarness, name: str, access: AccessState) -> None:
     harness.run(full=True)
 
 
-def put_back() -> tuple[EngineHarness, str]:
+def harness_with_restored_key() -> tuple[EngineHarness, str]:
     """Return a life in which a deployment has put an old key back that rotator had disabled."""
     harness = EngineHarness()
     harness.run(full=True)
@@ -68,7 +68,7 @@ def put_back() -> tuple[EngineHarness, str]:
 
 
 def test_an_emergency_does_not_enable_the_leaked_key() -> None:
-    harness, leaked = put_back()
+    harness, leaked = harness_with_restored_key()
     enabled: list[str] = []
     harness.account.on_enable = enabled.append
     rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True))
@@ -142,7 +142,7 @@ def test_a_failed_rollback_leaves_no_leaked_key_enabled() -> None:
 
 
 def test_a_delayed_enable_leaves_no_leaked_key_enabled() -> None:
-    harness, leaked = put_back()
+    harness, leaked = harness_with_restored_key()
     harness.faults.choose = lambda _service, name, _acts: Kind.LATE if name == "enable" else None
     harness.run()  # the daemon enables the key, and the call is under way for five seconds
     harness.faults.choose = lambda *_: None

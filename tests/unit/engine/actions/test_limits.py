@@ -44,7 +44,7 @@ WANTS = {target.name: PER_HOUR if "busy" in target.name else 0.1 for target in T
 DAYS = 365 if FULL else 34
 
 
-def overspent(year: Year) -> float:
+def max_overspend(year: Year) -> float:
     """By how much a target ever spent more than its limit allows at most."""
     return max(
         spent - (target.key.limit or 0.0)
@@ -59,7 +59,7 @@ def test_a_target_can_spend_its_limit_and_barely_more_despite_rotations_and_cras
     year = Year(TARGETS, WANTS, crash_rate=0.006, seed=4)
     year.live(year.now + timedelta(days=DAYS), rotate=0.03)
     bound = PER_HOUR * ((year.longest_poll_gap + UNSURE) / timedelta(hours=1))
-    assert 0 < overspent(year) <= bound
+    assert 0 < max_overspend(year) <= bound
     assert {"openrouter.limit", "openrouter.delete", "openrouter.create"} <= set(year.crashes)
     for configured_target in TARGETS:  # and what it may spend, it can
         full = [spent for _, spent in sorted(year.windows(configured_target).items())][1:-1]
@@ -74,7 +74,7 @@ def test_without_limit_corrections_rotations_let_a_target_overspend(
     monkeypatch.setattr(key_watch, "_needs_reconcile", lambda *_: False)
     year = Year(TARGETS, WANTS)
     year.live(year.now + timedelta(days=6), rotate=0.03)
-    assert overspent(year) > 5 * PER_HOUR
+    assert max_overspend(year) > 5 * PER_HOUR
 
 
 def test_spending_just_before_a_create_is_deducted_at_the_next_listing() -> None:

@@ -37,7 +37,7 @@ def set_in_console(harness, limit):
     harness.account.set_limit(harness.served_hash(), KeyLimit(limit, "monthly", include_byok=False))
 
 
-def started(limit=5.0, configured=None):
+def harness_with_console_key(limit=5.0, configured=None):
     """Return a harness whose target serves a key from the console."""
     harness = EngineHarness(targets=(target(policy=MONTHLY, key=KeySettings(limit=configured)),))
     paste(harness, limit)
@@ -59,7 +59,7 @@ def notifications(harness):
 
 
 def test_a_pasted_key_without_a_limit_is_reported_once_and_changes_nothing(caplog):
-    harness = started()
+    harness = harness_with_console_key()
     old, new = harness.served_hash(), paste(harness)
     (detail,) = reports(harness)
     assert all(part in detail for part in ("$5/month", old[:12], new[:12], "`limit`"))
@@ -69,7 +69,7 @@ def test_a_pasted_key_without_a_limit_is_reported_once_and_changes_nothing(caplo
 
 
 def test_a_limit_that_was_set_just_before_the_paste_counts():
-    harness = started(limit=None)
+    harness = harness_with_console_key(limit=None)
     set_in_console(harness, 5.0)
     paste(harness)
     harness.run()
@@ -77,7 +77,7 @@ def test_a_limit_that_was_set_just_before_the_paste_counts():
 
 
 def test_a_rollback_to_a_key_without_a_limit_is_reported():
-    harness = started(limit=None)
+    harness = harness_with_console_key(limit=None)
     harness.run(demand=OperatorRequest())
     set_in_console(harness, 5.0)
     harness.run(full=True)
@@ -86,7 +86,7 @@ def test_a_rollback_to_a_key_without_a_limit_is_reported():
 
 
 def test_an_old_key_without_a_limit_that_is_put_back_is_reported():
-    harness = started(limit=None)
+    harness = harness_with_console_key(limit=None)
     before = harness.vault.current(PATH)
     paste(harness, 5.0)
     harness.run()
@@ -95,7 +95,7 @@ def test_an_old_key_without_a_limit_that_is_put_back_is_reported():
 
 
 def test_a_limit_that_was_removed_just_before_an_old_key_is_put_back_is_not_reported():
-    harness = started(limit=None)
+    harness = harness_with_console_key(limit=None)
     before = harness.vault.current(PATH)
     paste(harness, 5.0)
     harness.run()
@@ -107,7 +107,7 @@ def test_a_limit_that_was_removed_just_before_an_old_key_is_put_back_is_not_repo
 
 @pytest.mark.parametrize("crash", [False, True])
 def test_a_new_first_key_after_all_old_ones_were_deleted_is_reported(crash):
-    harness = started()
+    harness = harness_with_console_key()
     active = harness.targets
     harness.targets = (replace(active[0], access=AccessState.ENDED),)
     harness.live(2 * POLICY.quarantine + 10 * MINUTE)
@@ -121,14 +121,14 @@ def test_a_new_first_key_after_all_old_ones_were_deleted_is_reported(crash):
 
 
 def test_a_rotation_before_the_report_does_not_lose_it():
-    harness = started()
+    harness = harness_with_console_key()
     paste(harness)
     harness.run(demand=OperatorRequest())
     assert len(reports(harness)) == 1
 
 
 def test_the_replacement_of_a_deleted_key_inherits_a_limit_that_was_set_later():
-    harness = started(limit=None)
+    harness = harness_with_console_key(limit=None)
     set_in_console(harness, 5.0)
     harness.run(full=True)
     harness.began.clear()
@@ -142,7 +142,7 @@ def test_the_replacement_of_a_deleted_key_inherits_a_limit_that_was_set_later():
     "then", [paste, lambda harness: harness.run(demand=OperatorRequest()), lambda harness: None]
 )
 def test_a_limit_that_was_removed_in_the_console_is_not_reported(then):
-    harness = started()
+    harness = harness_with_console_key()
     set_in_console(harness, None)
     then(harness)
     assert reports(harness) == []
@@ -151,7 +151,7 @@ def test_a_limit_that_was_removed_in_the_console_is_not_reported(then):
 
 @pytest.mark.parametrize(("configured", "pasted"), [(inf, None), (20.0, None), (None, 50.0)])
 def test_nothing_is_lost_if_the_configuration_or_the_new_key_has_a_limit(configured, pasted):
-    harness = started(configured=configured)
+    harness = harness_with_console_key(configured=configured)
     paste(harness, pasted)
     assert reports(harness) == []
     assert "lost_limit" not in encode_ledger(harness.ledger())
@@ -159,7 +159,7 @@ def test_nothing_is_lost_if_the_configuration_or_the_new_key_has_a_limit(configu
 
 @pytest.mark.parametrize("end", ["console", "configuration", "time"])
 def test_the_ledger_forgets_a_reported_loss(end):
-    harness = started()
+    harness = harness_with_console_key()
     paste(harness)
     harness.run()
     if end == "console":

@@ -16,7 +16,7 @@ from tests.unit.engine.actions.test_leaked_keys_stay_disabled import HOUR, let, 
 from tests.unit.engine.harness import EngineHarness, operation
 
 
-def off_for_both() -> tuple[EngineHarness, str]:
+def harness_with_shared_disabled_key() -> tuple[EngineHarness, str]:
     """Return a life in which a former key of two targets is in quarantine."""
     harness, key = sharing()
     for number, target in enumerate(harness.targets):
@@ -28,7 +28,7 @@ def off_for_both() -> tuple[EngineHarness, str]:
 
 
 def test_a_suspended_target_does_not_disable_the_key_that_another_target_rolls_back_to() -> None:
-    harness, key = off_for_both()
+    harness, key = harness_with_shared_disabled_key()
     let(harness, "search", AccessState.SUSPENDED)
     back = harness.another("back")
 
@@ -45,7 +45,7 @@ def test_a_suspended_target_does_not_disable_the_key_that_another_target_rolls_b
 
 def test_a_key_that_another_target_is_just_disabling_is_not_deleted() -> None:
     """It was served there again, and search's ledger still has the day on which it was first off."""
-    harness, key = off_for_both()
+    harness, key = harness_with_shared_disabled_key()
     app, search = harness.targets
     harness.targets = (app,)
     roll_back_key(operation(harness.another("back").context, app), key)

@@ -388,7 +388,7 @@ def test_the_ledger_records_every_detail_of_a_promoted_key() -> None:
     assert key.expires_at is not None
 
 
-def silent(harness: EngineHarness, **left_out: None) -> None:
+def omit_from_create_response(harness: EngineHarness, **left_out: None) -> None:
     """From now on OpenRouter's answer to a create leaves these fields out."""
     make = harness.account.make
 
@@ -402,7 +402,7 @@ def silent(harness: EngineHarness, **left_out: None) -> None:
 def test_fields_missing_from_the_create_response_are_recorded_as_requested() -> None:
     settings = KeySettings(expires_in=timedelta(days=30), workspace_id="w1")
     harness = EngineHarness((target(key=settings),))
-    silent(harness, expires_at=None, workspace_id=None)
+    omit_from_create_response(harness, expires_at=None, workspace_id=None)
     harness.run()
     ledger = harness.ledger()
     assert ledger is not None

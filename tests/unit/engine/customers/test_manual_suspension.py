@@ -23,7 +23,7 @@ from tests.unit.engine.harness import POLICY, EngineHarness, operation
 from tests.unit.engine.invariants import FIELD
 
 
-def suspended(harness: EngineHarness) -> str:
+def suspended_by(harness: EngineHarness) -> str:
     """Return who suspended the first target by hand, or ""."""
     ledger = harness.checker.ledger()
     return ledger.paused.by if ledger is not None and ledger.paused is not None else ""
@@ -45,10 +45,10 @@ def test_the_customer_list_applies_again_once_it_also_says_suspended() -> None:
     )
     harness.live(timedelta(days=2))
     assert not working(harness)
-    assert suspended(harness) == "me@here"
+    assert suspended_by(harness) == "me@here"
     turn(harness, AccessState.SUSPENDED)
     harness.run()
-    assert not suspended(harness)
+    assert not suspended_by(harness)
     turn(harness, AccessState.ACTIVE)
     harness.run()
     assert working(harness) >= {served}
@@ -69,7 +69,7 @@ def test_only_an_operator_can_end_a_lock() -> None:
         turn(harness, access)
         harness.live(timedelta(hours=1))
         assert not working(harness)
-        assert suspended(harness) == "me@here"
+        assert suspended_by(harness) == "me@here"
     assert (
         resume_customer(operation(harness.context, harness.targets[0])).verdict is ResultCode.DONE
     )
@@ -106,7 +106,7 @@ def test_a_recorded_suspension_is_completed_after_a_crash_at_any_call(
     harness.faults.plan[len(harness.faults.calls) + number] = kind
     with pytest.raises(ProcessDeath):
         suspend_customer(operation(harness.context, harness.targets[0]))
-    begun = suspended(harness)
+    begun = suspended_by(harness)
     harness.process.boot()
     harness.live(timedelta(hours=1))
     assert bool(working(harness)) is not bool(begun)
@@ -120,15 +120,15 @@ def test_a_key_that_another_process_creates_during_a_suspension_is_disabled() ->
     rival.faults.choose = nth("vault.write_ledger", 1, Kind.DIE_AFTER)
     before = harness.faults.before_each
 
-    def each(service: str, name: str, is_write: bool) -> None:
+    def suspend_before_create(service: str, name: str, is_write: bool) -> None:
         before(service, name, is_write)
-        if name == "create" and not suspended(harness):
+        if name == "create" and not suspended_by(harness):
             with pytest.raises(ProcessDeath):
                 suspend_customer(operation(rival.context, harness.targets[0]))
 
-    harness.faults.before_each = each
+    harness.faults.before_each = suspend_before_create
     harness.live(timedelta(days=1))
-    assert suspended(harness)
+    assert suspended_by(harness)
     assert not working(harness)
 
 

@@ -54,7 +54,7 @@ class Company:
         return groups
 
 
-def off(groups: CustomerRegistry) -> set[str]:
+def inactive_targets(groups: CustomerRegistry) -> set[str]:
     named_targets = by_name(groups).items()
     return {name for name, target in named_targets if target.access is not AccessState.ACTIVE}
 
@@ -70,7 +70,7 @@ def test_two_customers_reactivated_separately_between_syncs_are_both_active(
     company: Company,
 ) -> None:
     groups = company.follow_once(LAST | {"beta": ON}, FIRST)
-    assert not off(groups)
+    assert not inactive_targets(groups)
     assert not list(groups.warnings())
     assert company.vault.current(LIST) == FIRST
 
@@ -100,7 +100,9 @@ def test_a_stale_list_among_other_writes_is_repaired(
 ) -> None:
     groups = company.follow_once(*lists)
     assert company.vault.current(LIST) == right
-    assert off(groups) == {f"shop/{name}" for name, settings in right.items() if settings == OFF}
+    assert inactive_targets(groups) == {
+        f"shop/{name}" for name, settings in right.items() if settings == OFF
+    }
     assert any("outdated copy" in note for note in groups.warnings())
     before = len(company.vault.paths[LIST])
     company.follow_once()
@@ -111,13 +113,13 @@ def test_writes_between_two_syncs_are_recorded_individually() -> None:
     company = Company()
     company.follow(FIRST)
     company.follow_once(FIRST | {"acme": OFF}, LAST)
-    assert off(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
+    assert inactive_targets(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
 
 
 def test_a_stale_list_does_not_undo_suspensions_made_since_the_last_sync() -> None:
     company = Company()
     company.follow(FIRST)
-    assert off(company.follow_once(FIRST | {"acme": OFF}, LAST, FIRST)) == {
+    assert inactive_targets(company.follow_once(FIRST | {"acme": OFF}, LAST, FIRST)) == {
         "shop/acme",
         "shop/beta",
     }
@@ -127,12 +129,12 @@ def test_a_stale_list_does_not_undo_suspensions_made_since_the_last_sync() -> No
 def test_a_list_is_accepted_if_an_earlier_version_was_destroyed(company: Company) -> None:
     company.vault.put(LIST, LAST | {"gamma": OFF})
     company.vault.destroy(LIST, len(company.vault.paths[LIST]))
-    assert not off(company.follow(FIRST))
+    assert not inactive_targets(company.follow(FIRST))
 
 
 def test_a_list_is_accepted_if_there_were_more_writes_than_vault_keeps(company: Company) -> None:
     changes = [LAST | {"gamma": {**ON, "limit": number}} for number in range(1, 12)]
-    assert not off(company.follow_once(*changes, FIRST))
+    assert not inactive_targets(company.follow_once(*changes, FIRST))
 
 
 def test_a_customer_who_signs_up_during_a_repair_is_kept(company: Company) -> None:
@@ -141,7 +143,7 @@ def test_a_customer_who_signs_up_during_a_repair_is_kept(company: Company) -> No
             company.vault.put(LIST, FIRST | {"new": ON})
 
     company.faults.before_each = before_each
-    assert off(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
+    assert inactive_targets(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
     assert company.vault.current(LIST) == LAST | {"new": ON}
 
 
@@ -152,7 +154,7 @@ def test_a_crash_during_a_repair_reactivates_no_customer(company: Company, kind:
         company.follow(FIRST)
     groups = CustomerRegistry([SHOP], writable=True)
     groups.sync(company.context)
-    assert off(groups) == {"shop/acme", "shop/beta"}
+    assert inactive_targets(groups) == {"shop/acme", "shop/beta"}
     assert company.vault.current(LIST) == LAST
 
 
@@ -162,7 +164,7 @@ def test_only_one_of_two_processes_repairs_the_list_and_both_warn(company: Compa
     both = [CustomerRegistry([SHOP], writable=True) for _ in range(2)]
     for groups in both * 2:
         groups.sync(company.process()[1])
-        assert off(groups) == {"shop/acme", "shop/beta"}
+        assert inactive_targets(groups) == {"shop/acme", "shop/beta"}
         assert any("outdated copy" in note for note in groups.warnings())
         versions.append(len(company.vault.paths[LIST]))
     assert len(set(versions)) == 1
@@ -172,7 +174,7 @@ def test_a_read_only_process_warns_of_a_stale_list_without_repairing_it(company:
     company.vault.put(LIST, FIRST)
     groups = CustomerRegistry([SHOP])
     groups.sync(company.context)
-    assert off(groups) == {"shop/acme", "shop/beta"}
+    assert inactive_targets(groups) == {"shop/acme", "shop/beta"}
     assert any("outdated copy" in note for note in groups.warnings())
     assert company.vault.current(LIST) == FIRST
 
@@ -199,7 +201,7 @@ def test_a_command_that_reactivates_several_customers_is_not_a_stale_write(
     groups = company.follow(LAST)
     groups.write_settings(company.context, SHOP, {"acme": ON, "beta": ON})
     groups.sync(company.context)
-    assert not off(groups)
+    assert not inactive_targets(groups)
     assert not list(groups.warnings())
 
 
@@ -207,7 +209,7 @@ def test_a_command_and_the_unsynced_write_before_it_count_as_two_writes(company:
     groups = company.follow(FIRST, FIRST)
     company.vault.put(LIST, FIRST | {"beta": OFF})
     groups.write_settings(company.context, SHOP, {"acme": OFF}, bypass_stop_limit=True)
-    assert off(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
+    assert inactive_targets(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
 
 
 def test_a_command_repairs_a_stale_list_that_it_finds(company: Company) -> None:
@@ -215,7 +217,7 @@ def test_a_command_repairs_a_stale_list_that_it_finds(company: Company) -> None:
     company.vault.put(LIST, FIRST)
     groups.write_settings(company.context, SHOP, {"gamma": OFF}, bypass_stop_limit=True)
     assert company.vault.current(LIST) == SUSPENDED
-    assert off(company.follow_once()) == {"shop/acme", "shop/beta", "shop/gamma"}
+    assert inactive_targets(company.follow_once()) == {"shop/acme", "shop/beta", "shop/gamma"}
 
 
 @pytest.mark.slow
@@ -228,5 +230,5 @@ def test_the_write_history_takes_no_roster_space_from_customers(company: Company
     )
     assert measure_json_bytes(company.vault.current(path)) - measure_json_bytes(bare) < 64 * 1024
     groups = company.follow(dict.fromkeys(many, OFF))
-    assert len(off(groups)) >= 9000
+    assert len(inactive_targets(groups)) >= 9000
     assert "writes" not in (company.vault.current(path) or {})

@@ -22,7 +22,7 @@ def without_hooks(harness: EngineHarness) -> EngineHarness:
     return harness
 
 
-def copied(harness: EngineHarness) -> EngineHarness:
+def copy_installation(harness: EngineHarness) -> EngineHarness:
     """A copy of Vault beside the first one, with a rotator of its own on the same account."""
     other = EngineHarness()
     other.account, other.clock = harness.account, harness.clock
@@ -34,14 +34,14 @@ def copied(harness: EngineHarness) -> EngineHarness:
     return other
 
 
-def running() -> EngineHarness:
+def running_harness() -> EngineHarness:
     harness = EngineHarness()
     harness.run()
     harness.clock.advance(3 * HOUR)
     return harness
 
 
-def rotated(harness: EngineHarness) -> str:
+def rotate_on_schedule(harness: EngineHarness) -> str:
     """Rotate once by schedule, and return the new key."""
     before = harness.served_hash()
     harness.clock.advance(9 * HOUR + timedelta(minutes=1))
@@ -52,28 +52,28 @@ def rotated(harness: EngineHarness) -> str:
     return served
 
 
-def told(harness: EngineHarness) -> list[str | None]:
+def reported_untracked_keys(harness: EngineHarness) -> list[str | None]:
     """The keys of which people were told that nobody knows who made them."""
     events = harness.trail.events(TargetAttention.name)
     return [event.key_hash for event in events if event.reason == Reason.UNEXPLAINED_KEY]
 
 
 def test_a_copy_of_vault_leaves_the_key_alone_that_the_original_serves() -> None:
-    production = running()
-    staging = copied(production)
-    served = rotated(production)
+    production = running_harness()
+    staging = copy_installation(production)
+    served = rotate_on_schedule(production)
     production.account.use(served)  # once a day
     for _ in range(11):
         production.clock.advance(HOUR)
         staging.run(full=True)
     assert production.account.accepts(served)
-    assert told(staging) == [served]
+    assert reported_untracked_keys(staging) == [served]
 
 
 def test_neither_the_copy_nor_the_original_removes_old_keys_while_both_create_keys() -> None:
-    production = running()
-    staging, old = copied(production), production.served_hash() or ""
-    ours = rotated(production)
+    production = running_harness()
+    staging, old = copy_installation(production), production.served_hash() or ""
+    ours = rotate_on_schedule(production)
     staging.run()
     theirs = staging.served_hash() or ""
     assert theirs not in (ours, old)
@@ -83,13 +83,16 @@ def test_neither_the_copy_nor_the_original_removes_old_keys_while_both_create_ke
             harness.run(full=True)
             harness.run()
     assert all(production.account.accepts(key_hash) for key_hash in (old, ours, theirs))
-    assert (told(production), told(staging)) == ([theirs], [ours])
+    assert (reported_untracked_keys(production), reported_untracked_keys(staging)) == (
+        [theirs],
+        [ours],
+    )
 
 
 def test_old_keys_are_removed_again_once_an_operator_disables_the_untracked_key() -> None:
-    production = running()
-    staging, old = copied(production), production.served_hash() or ""
-    rotated(production)
+    production = running_harness()
+    staging, old = copy_installation(production), production.served_hash() or ""
+    rotate_on_schedule(production)
     staging.run()
     theirs = staging.served_hash() or ""
     production.run(full=True)
@@ -102,13 +105,13 @@ def test_old_keys_are_removed_again_once_an_operator_disables_the_untracked_key(
 
 
 def test_after_a_restore_an_operator_can_adopt_the_keys_that_the_backup_does_not_track() -> None:
-    harness = running()
+    harness = running_harness()
     backup = copy.deepcopy(harness.vault.paths)
-    newer = rotated(harness)
+    newer = rotate_on_schedule(harness)
     harness.vault.paths = backup
     harness.process.boot()
     harness.run()
-    assert told(harness) == [newer]
+    assert reported_untracked_keys(harness) == [newer]
     harness.adopt_all()
     harness.live(10 * HOUR)
     assert newer in harness.account.deleted
@@ -116,7 +119,7 @@ def test_after_a_restore_an_operator_can_adopt_the_keys_that_the_backup_does_not
 
 
 def test_a_key_that_another_process_creates_during_a_listing_is_not_untracked() -> None:
-    harness = running()
+    harness = running_harness()
     harness.clock.advance(9 * HOUR + timedelta(minutes=1))
     rival, list_keys = harness.another(), harness.context.issuer.list_keys
 
@@ -126,11 +129,11 @@ def test_a_key_that_another_process_creates_during_a_listing_is_not_untracked() 
 
     harness.context.issuer.list_keys = meanwhile  # type: ignore[method-assign]
     harness.run(full=True)
-    assert told(harness) == []
+    assert reported_untracked_keys(harness) == []
 
 
 def test_a_key_from_a_delayed_abandoned_create_is_an_orphan_and_not_untracked() -> None:
-    harness = running()
+    harness = running_harness()
     harness.clock.advance(9 * HOUR + timedelta(minutes=1))
     harness.faults.choose = nth("openrouter.create", 1, Kind.VERY_LATE)
     harness.run()
@@ -138,7 +141,7 @@ def test_a_key_from_a_delayed_abandoned_create_is_an_orphan_and_not_untracked() 
     value = harness.vault.current(PATH) or {}
     harness.vault.put(PATH, value)  # somebody writes it again, so the new key may have been served
     harness.live(10 * HOUR)
-    assert told(harness) == []
+    assert reported_untracked_keys(harness) == []
     ledger = harness.ledger()
     assert ledger is not None
     assert [entry.why for entry in ledger.retiring] == [Reason.ORPHANED]

@@ -19,7 +19,7 @@ WANTED = InstallationConfig("prod", None, "secret/rotator", frozenset())
 FAILED = "store: store the installation id: the document is missing after the write"
 
 
-def losing(choose: Callable[[int], Kind]) -> Context:
+def context_with_lost_responses(choose: Callable[[int], Kind]) -> Context:
     """A process whose writes of ledgers, counted from 1, are answered by nothing."""
     harness, writes = EngineHarness(), list[str]()
 
@@ -36,21 +36,23 @@ def losing(choose: Callable[[int], Kind]) -> Context:
 
 
 def test_creating_the_id_fails_if_several_writes_have_no_effect() -> None:
-    context = losing(lambda _: Kind.NO_EFFECT_LOST)
+    context = context_with_lost_responses(lambda _: Kind.NO_EFFECT_LOST)
     with pytest.raises(TransientError, match=rf"^{FAILED}$"):
         open_installation(context, WANTED)
     assert read_installation(context.ledgers) is None
 
 
 def test_an_id_from_the_last_write_is_found_although_its_response_was_lost() -> None:
-    context = losing(lambda write: Kind.UNSETTLED if write == 3 else Kind.NO_EFFECT_LOST)
+    context = context_with_lost_responses(
+        lambda write: Kind.UNSETTLED if write == 3 else Kind.NO_EFFECT_LOST
+    )
     installation = open_installation(context, WANTED)
     assert installation == read_installation(context.ledgers) == Installation(ID, "prod")
 
 
 @pytest.mark.parametrize("schema", [True, "1", None, 1.0])
 def test_a_document_whose_schema_is_not_an_integer_is_rejected(schema: object) -> None:
-    ledgers = losing(lambda _: Kind.SLOW).ledgers
+    ledgers = context_with_lost_responses(lambda _: Kind.SLOW).ledgers
     ledgers.write("installation", {"id": ID, "schema": schema}, 0)
     text = r"^store: read installation under the state prefix: the document is invalid"
     with pytest.raises(RejectedError, match=text):

@@ -45,7 +45,7 @@ from tests.unit.engine.harness import PATH, EngineHarness, target
 from tests.unit.engine.invariants import FIELD
 
 
-def living() -> EngineHarness:
+def rotated_harness() -> EngineHarness:
     """A target that serves its second key."""
     harness = EngineHarness()
     harness.run()
@@ -54,13 +54,13 @@ def living() -> EngineHarness:
     return harness
 
 
-def drawn(snapshot: Snapshot) -> Snapshot:
+def normalize_ids(snapshot: Snapshot) -> Snapshot:
     """The same with the drawn numbers of no importance."""
     return replace(snapshot, claim_ids=ClaimIds("a", "b"))
 
 
 def test_a_snapshot_holds_what_vault_and_this_process_know_of_a_target() -> None:
-    harness = living()
+    harness = rotated_harness()
     harness.context.fleet.dead_keys.mark_dead("other")
     served = harness.served_hash() or ""
     harness.context.fleet.configure((*harness.targets, target("other")))
@@ -73,7 +73,7 @@ def test_a_snapshot_holds_what_vault_and_this_process_know_of_a_target() -> None
         harness.context.ledgers.read("targets/app"),
         harness.context.secrets.metadata(PATH),
     )
-    assert drawn(observation.snapshot) == Snapshot(
+    assert normalize_ids(observation.snapshot) == Snapshot(
         target=harness.targets[0],
         identity=harness.context.identity,
         settings=harness.context.settings,
@@ -96,7 +96,7 @@ def test_a_snapshot_holds_what_vault_and_this_process_know_of_a_target() -> None
 
 
 def test_a_plans_needs_are_added_to_the_snapshot_starting_with_the_listing() -> None:
-    harness = living()
+    harness = rotated_harness()
     observation = observe(harness.context, harness.targets[0])
     served = harness.served_hash() or ""
     calls = len(harness.faults.calls)
@@ -123,7 +123,7 @@ def test_a_plans_needs_are_added_to_the_snapshot_starting_with_the_listing() -> 
 
 
 def test_a_forbidden_version_is_recorded_as_none_and_the_next_one_is_read() -> None:
-    harness = living()
+    harness = rotated_harness()
     observation = observe(harness.context, harness.targets[0])
     harness.faults.choose = nth("vault.read", 1, Kind.FORBIDDEN)
     satisfy_needs(harness.context, observation, (NeedSecretVersions((2, 3)),))
@@ -131,7 +131,7 @@ def test_a_forbidden_version_is_recorded_as_none_and_the_next_one_is_read() -> N
 
 
 def test_the_served_value_is_read_only_once_for_repeated_probes() -> None:
-    harness = living()
+    harness = rotated_harness()
     observation = observe(harness.context, harness.targets[0])
     calls = len(harness.faults.calls)
     satisfy_needs(harness.context, observation, (NeedServedKeyProbe(),))
@@ -158,7 +158,7 @@ def test_a_non_string_field_has_a_digest_and_a_missing_field_has_none() -> None:
 
 
 def test_the_observation_after_an_action_keeps_what_was_written_and_drops_the_rest() -> None:
-    harness = living()
+    harness = rotated_harness()
     observation = observe(harness.context, harness.targets[0])
     served = harness.served_hash() or ""
     satisfy_needs(
@@ -173,7 +173,7 @@ def test_the_observation_after_an_action_keeps_what_was_written_and_drops_the_re
     stored = parse_ledger_record(harness.context.ledgers.read("targets/app"))
     fresh = ActionAttempt(harness.context, observation, stored, "", Reason.EVERY).next_observation()
     now = harness.context.secrets.metadata(PATH)
-    assert drawn(fresh.snapshot) == drawn(
+    assert normalize_ids(fresh.snapshot) == normalize_ids(
         replace(
             before,
             now=harness.clock.now(),
@@ -192,7 +192,7 @@ def test_the_observation_after_an_action_keeps_what_was_written_and_drops_the_re
 
 
 def test_a_key_that_an_action_changed_is_dropped_from_the_listing() -> None:
-    harness = living()
+    harness = rotated_harness()
     observation = observe(harness.context, harness.targets[0])
     satisfy_needs(harness.context, observation, (NeedKeyListing(),))
     old, served = harness.account.keys
@@ -204,7 +204,7 @@ def test_a_key_that_an_action_changed_is_dropped_from_the_listing() -> None:
 
 
 def test_the_next_observation_keeps_a_secret_version_that_is_newer_than_the_ledgers() -> None:
-    harness = living()
+    harness = rotated_harness()
     harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), "THEIRS": "new"})
     observation = observe(harness.context, harness.targets[0])
     fresh = ActionAttempt.start(harness.context, observation, Reason.EVERY).next_observation()
@@ -241,7 +241,7 @@ def test_a_deleted_version_is_observed_with_its_number_and_time_and_is_not_live(
 def test_the_ledgers_served_key_counts_as_served_if_the_secret_cannot_be_read(
     call: str, kind: Kind, waits: bool
 ) -> None:
-    harness = living()
+    harness = rotated_harness()
     served = harness.served_hash() or ""
     observation = observe(harness.context, harness.targets[0])
     harness.process.context = replace(harness.context, fleet=Fleet.for_targets(harness.targets))
@@ -258,7 +258,7 @@ def test_the_ledgers_served_key_counts_as_served_if_the_secret_cannot_be_read(
 
 
 def test_a_target_whose_secret_changed_is_unobserved_until_its_value_is_read() -> None:
-    harness = living()
+    harness = rotated_harness()
     harness.process.context = replace(harness.context, fleet=Fleet.for_targets(harness.targets))
     harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), "THEIRS": "new"})
     observation = observe(harness.context, harness.targets[0])
@@ -281,7 +281,7 @@ def test_a_value_without_a_ledger_counts_as_served_by_its_own_hash() -> None:
 
 
 def test_reading_a_value_updates_the_vault_time() -> None:
-    harness = living()
+    harness = rotated_harness()
     observation = observe(harness.context, harness.targets[0])
     before = observation.snapshot.vault_now
     harness.clock.advance(timedelta(minutes=1))

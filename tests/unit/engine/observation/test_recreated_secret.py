@@ -22,7 +22,7 @@ DISABLING = replace(
 )
 
 
-def deleted(*, all_versions=True):
+def harness_with_deleted_secret(*, all_versions=True):
     """Return a harness whose secret was just deleted, and the hash of the key that it held."""
     harness = EngineHarness(targets=(target(policy=DISABLING),))
     harness.run()
@@ -34,8 +34,8 @@ def deleted(*, all_versions=True):
     return harness, old
 
 
-def recreated():
-    harness, old = deleted()
+def harness_with_recreated_secret():
+    harness, old = harness_with_deleted_secret()
     harness.run()
     assert harness.account.accepts(harness.served_hash())
     return harness, old
@@ -47,7 +47,7 @@ def assert_cleared(harness):
 
 
 def test_the_old_key_needs_attention_immediately_and_is_not_disabled_by_any_deadline():
-    harness, old = recreated()
+    harness, old = harness_with_recreated_secret()
     for _ in range(2):
         target_status = status(harness)
         assert target_status.state is TargetState.ATTENTION
@@ -60,7 +60,7 @@ def test_the_old_key_needs_attention_immediately_and_is_not_disabled_by_any_dead
 
 @pytest.mark.parametrize("kind", [Kind.DIE_AFTER, Kind.LATE, Kind.VERY_LATE])
 def test_an_interrupted_publish_does_not_lose_the_finding(kind):
-    harness, old = deleted()
+    harness, old = harness_with_deleted_secret()
     harness.faults.choose = nth("vault.write", 1, kind)
     harness.live(2 * DEADLINE)
     assert harness.account.accepts(old)
@@ -70,13 +70,13 @@ def test_an_interrupted_publish_does_not_lose_the_finding(kind):
 
 
 def test_a_soft_deleted_version_does_not_count_as_a_recreated_secret():
-    harness, old = deleted(all_versions=False)
+    harness, old = harness_with_deleted_secret(all_versions=False)
     harness.live(DEADLINE)
     assert not harness.account.accepts(old)
 
 
 def test_retire_disables_the_key_and_clears_the_finding():
-    harness, old = recreated()
+    harness, old = harness_with_recreated_secret()
     harness.excused.add(old)
     retire_keys(operation(harness.context, harness.targets[0]), old[:12])
     assert not harness.account.accepts(old)
@@ -87,7 +87,9 @@ def test_retire_disables_the_key_and_clears_the_finding():
 
 @pytest.mark.parametrize("before_recreation", [True, False])
 def test_a_leak_is_not_delayed(before_recreation):
-    harness, old = deleted() if before_recreation else recreated()
+    harness, old = (
+        harness_with_deleted_secret() if before_recreation else harness_with_recreated_secret()
+    )
     harness.excused.update(harness.account.keys)
     rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True))
     assert not harness.account.accepts(old)
@@ -96,7 +98,7 @@ def test_a_leak_is_not_delayed(before_recreation):
 
 @pytest.mark.parametrize("access", [AccessState.SUSPENDED, AccessState.ENDED])
 def test_a_suspension_is_not_delayed(access):
-    harness, old = recreated()
+    harness, old = harness_with_recreated_secret()
     harness.targets = (replace(harness.targets[0], access=access),)
     harness.run()
     assert not harness.account.accepts(old)
@@ -105,7 +107,7 @@ def test_a_suspension_is_not_delayed(access):
 
 @pytest.mark.parametrize("how", ["disabled", "deleted", "expired"])
 def test_the_finding_ends_when_the_key_no_longer_works(how):
-    harness, old = recreated()
+    harness, old = harness_with_recreated_secret()
     harness.excused.add(old)
     if how == "deleted":
         del harness.account.keys[old]

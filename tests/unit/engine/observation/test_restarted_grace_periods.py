@@ -25,7 +25,7 @@ STEP = POLICY.grace / 2
 DEADLINE = POLICY.grace + POLICY.drain.deadline
 
 
-def rotated(then=DeadlineAction.KEEP):
+def rotated_harness(then=DeadlineAction.KEEP):
     """Return a harness whose target was just rotated, and the hash of the old key."""
     policy = replace(POLICY, every=timedelta(days=30), drain=replace(POLICY.drain, then=then))
     harness = EngineHarness(targets=(target(policy=policy),))
@@ -60,7 +60,7 @@ def status(harness):
 
 @pytest.mark.parametrize("then", DeadlineAction)
 def test_a_key_whose_grace_keeps_restarting_is_blocked_at_its_deadline(then):
-    harness, old = rotated(then)
+    harness, old = rotated_harness(then)
     assert keep_rewriting(harness, DEADLINE - STEP).state is TargetState.OK
     target_status = keep_rewriting(harness, 4 * STEP)
     assert target_status.state is TargetState.BLOCKED
@@ -75,14 +75,14 @@ def test_a_key_whose_grace_keeps_restarting_is_blocked_at_its_deadline(then):
 
 
 def test_the_daemon_wakes_for_a_deadline_that_falls_within_a_restarted_grace():
-    harness, old = rotated()
+    harness, old = rotated_harness()
     deadline = harness.ledger().find_retiring_key(old).since + DEADLINE
     keep_rewriting(harness, DEADLINE - STEP)
     assert deadline <= harness.next_wake() < deadline + MINUTE
 
 
 def test_an_unused_key_is_disabled_once_the_writes_stop():
-    harness, old = rotated()
+    harness, old = rotated_harness()
     keep_rewriting(harness, DEADLINE + STEP)
     harness.live(POLICY.grace + POLICY.drain.quiet_for + 10 * MINUTE)
     assert not harness.account.accepts(old)
@@ -91,7 +91,7 @@ def test_an_unused_key_is_disabled_once_the_writes_stop():
 
 
 def test_then_disable_waits_one_full_grace_after_the_last_restart_and_no_second_deadline():
-    harness, old = rotated(DeadlineAction.DISABLE)
+    harness, old = rotated_harness(DeadlineAction.DISABLE)
     keep_rewriting(harness, DEADLINE + STEP)
     harness.live(POLICY.grace - MINUTE)
     harness.account.use(old)
@@ -102,7 +102,7 @@ def test_then_disable_waits_one_full_grace_after_the_last_restart_and_no_second_
 
 
 def test_a_disabled_key_is_deleted_although_the_writes_continue():
-    harness, old = rotated()
+    harness, old = rotated_harness()
     harness.live(POLICY.grace + POLICY.drain.quiet_for + 10 * MINUTE)
     assert harness.account.keys[old].disabled
     keep_rewriting(harness, POLICY.quarantine + STEP)
@@ -112,7 +112,7 @@ def test_a_disabled_key_is_deleted_although_the_writes_continue():
 
 
 def test_writes_to_a_path_that_is_no_longer_configured_do_not_postpone_the_deadline():
-    harness, old = rotated()
+    harness, old = rotated_harness()
     served = harness.served_hash()
     harness.vault.put("secret/moved", harness.vault.current(PATH))
     harness.targets = (replace(harness.targets[0], secret=SecretRef("secret/moved", FIELD)),)
@@ -124,7 +124,7 @@ def test_writes_to_a_path_that_is_no_longer_configured_do_not_postpone_the_deadl
 
 
 def test_retire_ends_the_wait():
-    harness, old = rotated()
+    harness, old = rotated_harness()
     keep_rewriting(harness, DEADLINE + STEP)
     retire_keys(operation(harness.context, harness.targets[0]), None)
     assert not harness.account.accepts(old)

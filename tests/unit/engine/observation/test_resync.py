@@ -265,7 +265,7 @@ WORKSPACE = "7b3b1c9e-4c2f-4a5e-9a53-0d7d5a1f9f10"
 APART = KeySettings(limit=50.0, limit_reset="daily", workspace_id=WORKSPACE)
 
 
-def _apart(*, known: bool) -> EngineHarness:
+def _two_workspace_harness(*, known: bool) -> EngineHarness:
     """A target in the default workspace, and one whose workspace OpenRouter may not know (yet)."""
     harness = EngineHarness()
     harness.account.workspaces = {WORKSPACE} if known else set()
@@ -276,7 +276,7 @@ def _apart(*, known: bool) -> EngineHarness:
     return harness
 
 
-def _of(report: ResyncReport, name: str) -> ReconcileReport:
+def _report_for(report: ResyncReport, name: str) -> ReconcileReport:
     return next(
         target_report for target_report in report.reports if target_report.target.name == name
     )
@@ -285,7 +285,7 @@ def _of(report: ResyncReport, name: str) -> ReconcileReport:
 def test_an_unknown_workspace_does_not_block_the_other_targets(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    harness = _apart(known=False)
+    harness = _two_workspace_harness(known=False)
     dead = harness.served_hash() or ""
     harness.excused.add(dead)
     del harness.account.keys[dead]
@@ -298,7 +298,7 @@ def test_an_unknown_workspace_does_not_block_the_other_targets(
     assert harness.account.accepts(harness.served_hash() or ""), "the dead key was noticed"
     harness.live(timedelta(hours=6))
     assert stray not in harness.account.keys, "the orphan was removed"
-    app, two = (_of(report, name) for name in ("app", "two"))
+    app, two = (_report_for(report, name) for name in ("app", "two"))
     assert app.plan is not None
     assert app.plan.findings == ()
     assert two.failure is not None
@@ -308,13 +308,13 @@ def test_an_unknown_workspace_does_not_block_the_other_targets(
 
 
 def test_a_target_has_a_finding_for_as_long_as_its_workspace_is_unknown() -> None:
-    harness = _apart(known=True)
+    harness = _two_workspace_harness(known=True)
     harness.run(full=True)
     served = harness.served_hash("secret/two") or ""
     harness.account.workspaces = set()
     for _ in range(2):
         harness.run(full=True)
-        two = _of(resync(harness.context, harness.targets), "two")
+        two = _report_for(resync(harness.context, harness.targets), "two")
         again = reconcile.reconcile(harness.context, harness.targets[1])
         for report in (two, again):
             assert report.plan is not None
@@ -325,7 +325,7 @@ def test_a_target_has_a_finding_for_as_long_as_its_workspace_is_unknown() -> Non
     (event,) = harness.trail.events("target.attention")
     assert (event.target, event.reason) == ("two", Reason.WORKSPACE_UNKNOWN)
     harness.account.workspaces = {WORKSPACE}
-    two = _of(resync(harness.context, harness.targets), "two")
+    two = _report_for(resync(harness.context, harness.targets), "two")
     assert two.plan is not None
     assert two.plan.findings == ()
     assert harness.account.accepts(served)
@@ -333,7 +333,7 @@ def test_a_target_has_a_finding_for_as_long_as_its_workspace_is_unknown() -> Non
 
 
 def test_a_key_in_a_workspace_that_cannot_be_listed_does_not_count_as_invalid() -> None:
-    harness = _apart(known=True)
+    harness = _two_workspace_harness(known=True)
     harness.run(full=True)
     harness.account.workspaces = set()
     dead_targets: list[frozenset[str]] = []
@@ -349,7 +349,7 @@ def test_a_key_in_a_workspace_that_cannot_be_listed_does_not_count_as_invalid() 
 
 
 def test_an_orphaned_key_is_removed_once_its_workspace_can_be_listed_again() -> None:
-    harness = _apart(known=True)
+    harness = _two_workspace_harness(known=True)
     harness.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
     harness.run(full=True)
     harness.faults.choose = lambda *_: None
@@ -360,7 +360,7 @@ def test_an_orphaned_key_is_removed_once_its_workspace_can_be_listed_again() -> 
     )
     harness.clock.advance(timedelta(minutes=10))
     harness.account.workspaces = set()
-    two = _of(resync(harness.context, harness.targets), "two")
+    two = _report_for(resync(harness.context, harness.targets), "two")
     assert two.failure is not None
     assert two.failure.reason is Reason.MINT_REFUSED
     harness.account.workspaces = {WORKSPACE}
@@ -374,7 +374,7 @@ def test_an_orphaned_key_is_removed_once_its_workspace_can_be_listed_again() -> 
 def test_a_transient_or_authentication_error_in_one_workspace_fails_the_whole_listing(
     kind: Kind,
 ) -> None:
-    harness = _apart(known=True)
+    harness = _two_workspace_harness(known=True)
     harness.faults.choose = nth("openrouter.list", 2, kind)
     report = resync(harness.context, harness.targets)
     assert harness.faults.hit == [("openrouter.list", kind)]
@@ -382,16 +382,16 @@ def test_a_transient_or_authentication_error_in_one_workspace_fails_the_whole_li
 
 
 def test_a_forbidden_workspace_does_not_fail_the_listing_of_the_others() -> None:
-    harness = _apart(known=True)
+    harness = _two_workspace_harness(known=True)
     harness.faults.choose = nth("openrouter.list", 2, Kind.FORBIDDEN)
     report = resync(harness.context, harness.targets)
     assert harness.faults.hit == [("openrouter.list", Kind.FORBIDDEN)]
     assert report.listing_error is None
 
 
-def _let_go_apart() -> tuple[EngineHarness, str]:
+def _harness_with_removed_target() -> tuple[EngineHarness, str]:
     """A target alone in its workspace was rotated, then taken out; its old key is enabled still."""
-    harness = _apart(known=True)
+    harness = _two_workspace_harness(known=True)
     harness.run(full=True)
     old = harness.served_hash("secret/two") or ""
     harness.account.use(old)
@@ -404,7 +404,7 @@ def _let_go_apart() -> tuple[EngineHarness, str]:
 
 
 def test_a_removed_target_that_was_alone_in_its_workspace_still_retires_its_old_key() -> None:
-    harness, old = _let_go_apart()
+    harness, old = _harness_with_removed_target()
     served = harness.served_hash("secret/two") or ""
     harness.live(timedelta(hours=30))
     assert old not in harness.account.keys
@@ -415,7 +415,7 @@ def test_a_removed_target_that_was_alone_in_its_workspace_still_retires_its_old_
 def test_if_workspaces_cannot_be_enumerated_only_the_configured_ones_are_listed(
     kind: Kind, caplog: pytest.LogCaptureFixture
 ) -> None:
-    harness, old = _let_go_apart()
+    harness, old = _harness_with_removed_target()
     harness.faults.choose = lambda _service, name, _acts: kind if name == "workspaces" else None
     report = resync(harness.context, harness.targets)
     assert report.listing_error is None
@@ -428,7 +428,7 @@ def test_if_workspaces_cannot_be_enumerated_only_the_configured_ones_are_listed(
 def test_an_unconfigured_workspace_is_skipped_if_it_cannot_be_listed(
     kind: Kind, caplog: pytest.LogCaptureFixture
 ) -> None:
-    harness, old = _let_go_apart()
+    harness, old = _harness_with_removed_target()
     harness.faults.choose = nth("openrouter.list", 2, kind)
     report = resync(harness.context, harness.targets)
     assert report.listing_error is None
@@ -441,7 +441,7 @@ def test_an_unconfigured_workspace_is_skipped_if_it_cannot_be_listed(
 
 
 def test_an_unauthorized_listing_of_an_unconfigured_workspace_blocks_all_writes() -> None:
-    harness, _ = _let_go_apart()
+    harness, _ = _harness_with_removed_target()
     harness.faults.choose = nth("openrouter.list", 2, Kind.UNAUTHORISED)
     report = resync(harness.context, harness.targets)
     assert report.listing_error is not None
@@ -449,7 +449,7 @@ def test_an_unauthorized_listing_of_an_unconfigured_workspace_blocks_all_writes(
 
 
 def test_a_removed_targets_claim_is_recovered_with_a_listing_newer_than_its_ledger() -> None:
-    harness = _apart(known=True)
+    harness = _two_workspace_harness(known=True)
     harness.run(full=True)
     harness.clock.advance(timedelta(hours=12, minutes=1))
     harness.faults.choose = nth("openrouter.create", 2, Kind.DIE_AFTER)

@@ -68,7 +68,7 @@ def _old_key_about_to_go(after: timedelta = timedelta(hours=3)) -> tuple[EngineH
     return harness, old
 
 
-def _put_by_hand(harness: EngineHarness, key_hash: str) -> None:
+def _paste_key(harness: EngineHarness, key_hash: str) -> None:
     harness.vault.put(OTHER, {"OTHER": "stays", FIELD: _value(harness, key_hash)})
 
 
@@ -82,7 +82,7 @@ def _boot(
         harness.process.context = replace(harness.context, secrets=secrets)
 
 
-def _sees_again(harness: EngineHarness) -> None:
+def _restore_vault_access(harness: EngineHarness) -> None:
     harness.process.context = replace(
         harness.context, secrets=FakeSecrets(harness.vault, harness.faults)
     )
@@ -103,7 +103,7 @@ def test_an_old_key_is_kept_until_every_other_target_has_been_read(
     what: str,
 ) -> None:
     harness, old = _old_key_about_to_go()
-    _put_by_hand(harness, old)
+    _paste_key(harness, old)
     _boot(harness, blind=AWAY, what=what)
     report = harness.run(full=True)
     assert not _disabled(harness, old)
@@ -111,7 +111,7 @@ def test_an_old_key_is_kept_until_every_other_target_has_been_read(
     assert report.wake_at is not None
     harness.run(full=True)
     assert not _disabled(harness, old), "a second look that shows as little changes nothing"
-    _sees_again(harness)
+    _restore_vault_access(harness)
     report = harness.run(full=True)
     assert Reason.STILL_SERVED in _findings(report)
     assert not _disabled(harness, old)
@@ -119,7 +119,7 @@ def test_an_old_key_is_kept_until_every_other_target_has_been_read(
 
 def test_a_key_pasted_into_another_secret_during_downtime_is_found_before_any_removal() -> None:
     harness, old = _old_key_about_to_go()
-    _put_by_hand(harness, old)
+    _paste_key(harness, old)
     _boot(harness)
     report = harness.run(full=True)
     assert Reason.STILL_SERVED in _findings(report)
@@ -138,7 +138,7 @@ def test_a_forbidden_secret_protects_only_the_key_that_its_ledger_names() -> Non
 
 def test_a_key_of_an_unreadable_secret_is_kept_where_its_ledger_names_it() -> None:
     harness, old = _old_key_about_to_go()
-    _put_by_hand(harness, old)
+    _paste_key(harness, old)
     harness.process.boot()
     harness.run(full=True)  # now both ledgers say so
     _boot(harness, blind=DENIED)
@@ -149,7 +149,7 @@ def test_a_key_of_an_unreadable_secret_is_kept_where_its_ledger_names_it() -> No
 
 def test_the_served_key_of_a_target_with_a_newer_ledger_is_read_from_its_secret() -> None:
     harness, old = _old_key_about_to_go()
-    _put_by_hand(harness, old)
+    _paste_key(harness, old)
     ledger = next(path for path in harness.vault.paths if path.endswith("targets/two"))
     harness.vault.put(ledger, {"schema": 9_999})
     _boot(harness)
@@ -208,7 +208,7 @@ def test_a_damaged_path_without_a_ledger_also_delays_removals_for_only_one_inter
 
 def test_the_key_that_a_target_with_a_damaged_path_serves_stays() -> None:
     harness, old = _old_key_about_to_go()
-    _put_by_hand(harness, old)
+    _paste_key(harness, old)
     harness.process.boot()
     harness.run(full=True)  # now its ledger says so
     assert _passes_under_cron(harness, 12, old) == 12
@@ -252,7 +252,7 @@ def test_the_keys_of_a_removed_target_without_a_ledger_are_left_alone() -> None:
 )
 def test_a_command_checks_what_other_targets_serve_just_before_a_removal(trouble: str) -> None:
     harness, old = _old_key_about_to_go()
-    _put_by_hand(harness, old)
+    _paste_key(harness, old)
     if trouble == "no ledger":
         harness.vault.forget("state/targets/two")
     if trouble == "a ledger of a newer version":

@@ -92,7 +92,7 @@ def another_target_is_missing_in_the_configuration(harness: EngineHarness) -> No
     harness.process.context = replace(harness.context, fleet=fleet)
 
 
-def died(call: str, request: OperatorRequest) -> Callable[[EngineHarness], object]:
+def crash_after(call: str, request: OperatorRequest) -> Callable[[EngineHarness], object]:
     def arrange(harness: EngineHarness) -> None:
         rival = harness.another()
         rival.faults.choose = nth(call, 1, Kind.DIE_AFTER)
@@ -105,10 +105,10 @@ def died(call: str, request: OperatorRequest) -> Callable[[EngineHarness], objec
 
 
 for call in ("vault.write_ledger", "openrouter.create", "vault.write"):
-    STATES[f"a process died after {call}"] = died(call, OperatorRequest())
+    STATES[f"a process died after {call}"] = crash_after(call, OperatorRequest())
 
 
-def silent(harness: EngineHarness, silent_path: str) -> None:
+def make_unresponsive(harness: EngineHarness, silent_path: str) -> None:
     """Let one target not answer, however long somebody waits for it."""
 
     class Silent(FakeSecrets):
@@ -133,7 +133,7 @@ def silent(harness: EngineHarness, silent_path: str) -> None:
 
 @state
 def another_target_does_not_answer(harness: EngineHarness) -> None:
-    silent(harness, OTHER)
+    make_unresponsive(harness, OTHER)
 
 
 WAYS: dict[str, Callable[[Operation, str], Outcome]] = {
@@ -187,7 +187,7 @@ def test_an_unresponsive_peer_is_waited_for_only_once_while_the_leaked_key_works
     leaked = harness.served_hash() or ""
     another_target_uses_the_key(harness)
     harness.excused.update(harness.account.keys)
-    silent(harness, THIRD)
+    make_unresponsive(harness, THIRD)
     waits, wait = [], harness.context.run_in_parallel
 
     def in_parallel(

@@ -21,7 +21,7 @@ from tests.unit.engine.invariants import FIELD
 from tests.unit.engine.operations.test_emergency import OTHER, WAYS
 
 
-def running(*, with_other: bool = False) -> EngineHarness:
+def running_harness(*, with_other: bool = False) -> EngineHarness:
     harness = EngineHarness(targets=(target(), target("other", path=OTHER))[: 1 + with_other])
     harness.vault.put(OTHER, {"OTHER": "stays"})
     harness.run(full=True)
@@ -44,7 +44,7 @@ def crash(harness: EngineHarness, call: int | str = "vault.write") -> list[str]:
 
 @cache
 def calls_of_a_rotation() -> list[str]:
-    return crash(running(), "no such call")
+    return crash(running_harness(), "no such call")
 
 
 def paste_new_key(harness: EngineHarness) -> None:
@@ -91,7 +91,7 @@ def test_the_served_key_is_replaced_after_a_crash_at_any_call(claim: str, way: s
     calls = calls_of_a_rotation()
     assert {"openrouter.create", "vault.write", "vault.write_ledger"} <= set(calls)
     for number in range(1, len(calls) + 1):
-        harness = running()
+        harness = running_harness()
         crash(harness, number)
         if claim == "expired":
             harness.clock.advance(CLAIM_TIMEOUT)
@@ -128,7 +128,7 @@ def crash_in_the_retry_of_a_failed_rotation(harness: EngineHarness) -> None:
 def test_a_served_key_that_no_rotator_has_recorded_is_replaced(
     arrange: Callable[[EngineHarness], None], way: str
 ) -> None:
-    harness = running()
+    harness = running_harness()
     arrange(harness)
     assert_stopped(harness, way)
 
@@ -137,7 +137,7 @@ def test_a_served_key_that_no_rotator_has_recorded_is_replaced(
 def test_a_key_that_only_the_ledger_calls_served_is_an_old_key(
     arrange: Callable[[EngineHarness], object],
 ) -> None:
-    harness = running()
+    harness = running_harness()
     leaked = harness.served_hash() or ""
     arrange(harness)
     served = harness.served_hash()
@@ -150,7 +150,7 @@ def test_a_key_that_only_the_ledger_calls_served_is_an_old_key(
 
 @pytest.mark.parametrize("way", WAYS)
 def test_another_target_with_an_abandoned_claim_gives_up_a_pasted_copy(way: str) -> None:
-    harness = running(with_other=True)
+    harness = running_harness(with_other=True)
     harness.targets = harness.targets[::-1]
     crash(harness, "openrouter.create")
     harness.targets = harness.targets[::-1]
@@ -162,7 +162,7 @@ def test_another_target_with_an_abandoned_claim_gives_up_a_pasted_copy(way: str)
 def test_without_a_replacement_the_message_begins_with_the_key_that_was_not_disabled(
     arrange: Callable[[EngineHarness], object],
 ) -> None:
-    harness = running()
+    harness = running_harness()
     arrange(harness)
     leaked = harness.served_hash() or ""
     harness.excused.update(harness.account.keys)

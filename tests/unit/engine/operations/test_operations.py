@@ -30,7 +30,7 @@ from tests.unit.engine.mutants import OffsetClock
 HOUR = timedelta(hours=1)
 
 
-def living(*, rotated: bool = False) -> EngineHarness:
+def serving_harness(*, rotated: bool = False) -> EngineHarness:
     """A target that serves a key, an hour old; its second one, where it was rotated."""
     harness = EngineHarness()
     harness.run()
@@ -41,7 +41,7 @@ def living(*, rotated: bool = False) -> EngineHarness:
     return harness
 
 
-def by_hand() -> EngineHarness:
+def harness_with_pasted_key() -> EngineHarness:
     """A target that serves a key that a person made and pasted, before anything was managed."""
     harness = EngineHarness()
     minted = harness.account.make(NewKeySpec("made by hand"))
@@ -49,9 +49,9 @@ def by_hand() -> EngineHarness:
     return harness
 
 
-def moved() -> EngineHarness:
+def harness_with_moved_target() -> EngineHarness:
     """A target that has left a key behind at its old path, and serves another at its new one."""
-    harness = living()
+    harness = serving_harness()
     harness.targets = (replace(harness.targets[0], secret=SecretRef("secret/new", FIELD)),)
     harness.vault.put("secret/new", {"OTHER": "stays"})
     harness.began.clear()  # at the new path, nothing was served yet
@@ -61,9 +61,9 @@ def moved() -> EngineHarness:
     return harness
 
 
-def interrupted() -> EngineHarness:
+def harness_after_crash() -> EngineHarness:
     """A target that serves a key, and whose rotation has just died after the new key was made."""
-    harness = living()
+    harness = serving_harness()
     harness.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
     harness.run(demand=OperatorRequest())
     harness.faults.choose = lambda *_: None
@@ -71,22 +71,24 @@ def interrupted() -> EngineHarness:
     return harness
 
 
-def given(harness: EngineHarness, limit: float = 600.0) -> Operation:
+def make_operation(harness: EngineHarness, limit: float = 600.0) -> Operation:
     """Return a command for the first target."""
     return operation(harness.context, harness.targets[0], limit)
 
 
 def rotate(harness: EngineHarness, *, named: bool = True, compromised: bool = False) -> Outcome:
     """Give the command to rotate."""
-    return rotate_key(given(harness), OperatorRequest(names_target=named, compromised=compromised))
+    return rotate_key(
+        make_operation(harness), OperatorRequest(names_target=named, compromised=compromised)
+    )
 
 
-def refuse(harness: EngineHarness, call: str) -> None:
+def reject_call(harness: EngineHarness, call: str) -> None:
     """From now on a call is refused for certain."""
     harness.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == call else None
 
 
-def vault_away(harness: EngineHarness, span: timedelta = timedelta(days=1)) -> None:
+def start_vault_outage(harness: EngineHarness, span: timedelta = timedelta(days=1)) -> None:
     """Vault cannot be asked for a while."""
     again = harness.clock.now() + span
     harness.faults.choose = lambda service, *_: (
@@ -98,7 +100,7 @@ def vault_away(harness: EngineHarness, span: timedelta = timedelta(days=1)) -> N
 
 
 def test_a_rotation_ends_with_the_new_key_read_back() -> None:
-    harness = living()
+    harness = serving_harness()
     old = harness.served_hash()
     outcome = rotate(harness)
     new = harness.served_hash()
@@ -116,14 +118,14 @@ def test_a_rotation_ends_with_the_new_key_read_back() -> None:
 def test_a_target_on_hold_is_left_alone_by_a_rotation_of_all(
     named: bool, verdict: ResultCode
 ) -> None:
-    harness = living()
-    place_hold(given(harness), "audit week")
+    harness = serving_harness()
+    place_hold(make_operation(harness), "audit week")
     assert rotate(harness, named=named).verdict is verdict
 
 
 @pytest.mark.parametrize("named", [False, True], ids=["all", "named"])
 def test_a_foreign_value_needs_attention_whether_its_target_was_named_or_not(named: bool) -> None:
-    harness = living()
+    harness = serving_harness()
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: "what nobody knows"})
     harness.excused.add(harness.served_hash() or "")
     outcome = rotate(harness, named=named)
@@ -131,8 +133,8 @@ def test_a_foreign_value_needs_attention_whether_its_target_was_named_or_not(nam
 
 
 def test_a_rejected_create_ends_the_command_immediately() -> None:
-    harness = living()
-    refuse(harness, "create")
+    harness = serving_harness()
+    reject_call(harness, "create")
     started = harness.clock.now()
     outcome = rotate(harness)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.MINT_REFUSED)
@@ -142,8 +144,8 @@ def test_a_rejected_create_ends_the_command_immediately() -> None:
 
 
 def test_a_command_waits_out_a_short_vault_outage_and_reports_the_wait_once() -> None:
-    harness = living()
-    vault_away(harness, timedelta(seconds=30))
+    harness = serving_harness()
+    start_vault_outage(harness, timedelta(seconds=30))
     messages: list[str] = []
     waiting = Operation.start(
         harness.context,
@@ -159,10 +161,10 @@ def test_a_command_waits_out_a_short_vault_outage_and_reports_the_wait_once() ->
 
 
 def test_a_command_that_times_out_says_what_it_waited_for() -> None:
-    harness = living()
-    vault_away(harness)
+    harness = serving_harness()
+    start_vault_outage(harness)
     started, old = harness.clock.now(), harness.served_hash()
-    outcome = rotate_key(given(harness, 20.0), OperatorRequest())
+    outcome = rotate_key(make_operation(harness, 20.0), OperatorRequest())
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.UNAVAILABLE)
     assert outcome.detail.startswith("not done within 20 s: ")
     assert harness.clock.now() - started <= timedelta(seconds=20)
@@ -170,8 +172,8 @@ def test_a_command_that_times_out_says_what_it_waited_for() -> None:
 
 
 def test_a_command_that_is_asked_to_stop_ends_after_the_current_reconcile() -> None:
-    harness = living()
-    vault_away(harness)
+    harness = serving_harness()
+    start_vault_outage(harness)
     harness.process.context = replace(harness.context, is_stopping=lambda: True)
     outcome = rotate(harness)
     assert outcome.verdict is ResultCode.FAILED
@@ -179,7 +181,7 @@ def test_a_command_that_is_asked_to_stop_ends_after_the_current_reconcile() -> N
 
 
 def test_a_clock_that_is_set_back_before_the_claim_causes_only_one_rotation() -> None:
-    harness = living()
+    harness = serving_harness()
     clock = OffsetClock(harness.clock, ahead=timedelta(minutes=4))
     harness.process.context = replace(harness.context, clock=clock)
 
@@ -194,7 +196,7 @@ def test_a_clock_that_is_set_back_before_the_claim_causes_only_one_rotation() ->
 
 
 def test_a_rotation_waits_for_the_claim_of_another_process() -> None:
-    harness = interrupted()
+    harness = harness_after_crash()
     old, started = harness.served_hash(), harness.clock.now()
     outcome = rotate(harness)
     assert outcome.verdict is ResultCode.ROTATED
@@ -205,13 +207,13 @@ def test_a_rotation_waits_for_the_claim_of_another_process() -> None:
 
 
 def test_a_command_that_gives_up_says_what_was_served_before() -> None:
-    harness = interrupted()
-    outcome = rotate_key(given(harness, 20.0), OperatorRequest())
+    harness = harness_after_crash()
+    outcome = rotate_key(make_operation(harness, 20.0), OperatorRequest())
     assert (outcome.verdict, outcome.old) == (ResultCode.FAILED, harness.served_hash())
 
 
 def test_a_rate_limited_command_reports_the_end_of_the_pause_once() -> None:
-    harness = living()
+    harness = serving_harness()
     counter = itertools.count()
 
     def limited(_service: str, name: str, _acts: bool) -> Kind | None:
@@ -234,7 +236,7 @@ def test_a_rate_limited_command_reports_the_end_of_the_pause_once() -> None:
 
 
 def test_a_rotation_that_cannot_be_read_back_is_reported_as_failed() -> None:
-    harness = living()
+    harness = serving_harness()
     published: list[bool] = []
 
     def choose(service: str, name: str, is_write: bool) -> Kind | None:
@@ -255,7 +257,7 @@ def test_a_rotation_that_cannot_be_read_back_is_reported_as_failed() -> None:
 def test_an_emergency_disables_an_old_key_that_was_enabled_manually_in_quarantine(
     noticed: bool,
 ) -> None:
-    harness = living()
+    harness = serving_harness()
     old = harness.served_hash()
     assert old is not None
     harness.live(timedelta(hours=12))
@@ -276,7 +278,7 @@ def test_an_emergency_disables_an_old_key_that_was_enabled_manually_in_quarantin
 
 def shared(*, rotated: bool = False) -> tuple[EngineHarness, str]:
     """Two targets that serve the same key, which has leaked; the first may have a newer one."""
-    harness = living()
+    harness = serving_harness()
     leaked, value = harness.served_hash(), (harness.vault.current(PATH) or {})[FIELD]
     assert leaked is not None
     harness.excused.add(leaked)
@@ -304,7 +306,7 @@ def test_a_leaked_key_is_replaced_in_every_target_that_serves_it(rotated: bool) 
 
 
 def test_only_the_leaked_key_skips_its_grace_period_in_the_other_targets() -> None:
-    harness = living()
+    harness = serving_harness()
     leaked, value = harness.served_hash() or "", (harness.vault.current(PATH) or {})[FIELD]
     harness.excused.add(leaked)
     harness.targets = (*harness.targets, target("search", path="secret/search"))
@@ -348,17 +350,17 @@ def test_the_outcome_names_a_target_in_which_the_leaked_key_could_not_be_replace
 
 @pytest.mark.parametrize("kind", [Kind.REFUSED, Kind.ERROR], ids=["refused", "not in time"])
 def test_a_leaked_key_that_cannot_be_disabled_is_reported_as_still_working(kind: Kind) -> None:
-    harness = living()
+    harness = serving_harness()
     old = harness.served_hash() or ""
     harness.faults.choose = lambda _service, name, _acts: kind if name == "disable" else None
-    outcome = rotate_key(given(harness, 60.0), OperatorRequest(compromised=True))
+    outcome = rotate_key(make_operation(harness, 60.0), OperatorRequest(compromised=True))
     assert outcome.verdict is ResultCode.FAILED
     assert (outcome.old, outcome.new) == (old, harness.served_hash())
     assert outcome.detail.startswith(f"{old[:12]} still works (`rotator retire app` tries again): ")
 
 
 def test_compromised_keys_are_replaced_though_one_was_left_behind_at_an_old_path() -> None:
-    harness = moved()
+    harness = harness_with_moved_target()
     old = harness.served_hash("secret/new")
     harness.excused.add(old or "")
     outcome = rotate(harness, compromised=True)
@@ -371,7 +373,7 @@ def test_compromised_keys_are_replaced_though_one_was_left_behind_at_an_old_path
 
 
 def test_a_leaked_key_still_served_at_an_old_path_is_reported_as_still_working() -> None:
-    harness = living()
+    harness = serving_harness()
     leaked = harness.served_hash() or ""
     harness.targets = (replace(harness.targets[0], secret=SecretRef("secret/new", FIELD)),)
     harness.vault.put("secret/new", {"OTHER": "stays"})
@@ -382,12 +384,12 @@ def test_a_leaked_key_still_served_at_an_old_path_is_reported_as_still_working()
     assert outcome.detail.startswith(f"{leaked[:12]} still works, because secret/app#")
     harness.excused.add(leaked)
     harness.vault.delete(PATH)
-    assert retire_keys(given(harness), leaked[:12]).verdict is ResultCode.DONE
+    assert retire_keys(make_operation(harness), leaked[:12]).verdict is ResultCode.DONE
     assert not harness.account.accepts(leaked)
 
 
 def test_a_key_left_behind_in_a_deleted_secret_does_not_block_an_emergency() -> None:
-    harness = living(rotated=True)  # the first key has its grace period at the old path
+    harness = serving_harness(rotated=True)  # the first key has its grace period at the old path
     harness.targets = (replace(harness.targets[0], secret=SecretRef("secret/new", FIELD)),)
     harness.vault.put("secret/new", {"OTHER": "stays"})
     harness.began.clear()
@@ -400,22 +402,22 @@ def test_a_key_left_behind_in_a_deleted_secret_does_not_block_an_emergency() -> 
 
 
 def test_retire_ends_an_emergency_although_a_group_cannot_be_read() -> None:
-    harness = living()
+    harness = serving_harness()
     leaked = harness.served_hash() or ""
     harness.excused.add(leaked)
     harness.context.fleet.configure(harness.targets, complete=False)
     harness.faults.choose = lambda _, name, __: Kind.ERROR if name == "disable" else None
     assert (
-        rotate_key(given(harness, 60.0), OperatorRequest(compromised=True)).verdict
+        rotate_key(make_operation(harness, 60.0), OperatorRequest(compromised=True)).verdict
         is ResultCode.FAILED
     )
     harness.faults.choose = lambda *_: None
-    assert retire_keys(given(harness), None).verdict is ResultCode.DONE
+    assert retire_keys(make_operation(harness), None).verdict is ResultCode.DONE
     assert not harness.account.accepts(leaked)
 
 
 def test_the_advice_for_a_leak_under_a_foreign_value_keeps_the_compromised_flag() -> None:
-    harness = living()
+    harness = serving_harness()
     harness.excused.add(harness.served_hash() or "")
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: "REVOKED"})
     harness.excused.add(harness.served_hash() or "")
@@ -424,7 +426,7 @@ def test_the_advice_for_a_leak_under_a_foreign_value_keeps_the_compromised_flag(
 
 
 def test_an_emergency_waits_for_a_deferred_disable_even_if_a_key_was_left_behind() -> None:
-    harness = moved()
+    harness = harness_with_moved_target()
     old = harness.served_hash("secret/new")
     harness.excused.add(old or "")
     minted = harness.account.minted
@@ -445,105 +447,105 @@ def test_an_emergency_waits_for_a_deferred_disable_even_if_a_key_was_left_behind
 
 
 def test_a_rollback_serves_the_previous_key() -> None:
-    harness = living()
+    harness = serving_harness()
     first = harness.served_hash()
     rotate(harness)
     second = harness.served_hash()
-    outcome = roll_back_key(given(harness), None)
+    outcome = roll_back_key(make_operation(harness), None)
     assert (outcome.verdict, outcome.old, outcome.new) == (ResultCode.ROLLED_BACK, second, first)
     assert harness.served_hash() == first
 
 
 def test_a_rollback_accepts_a_hash_prefix() -> None:
-    harness = living()
+    harness = serving_harness()
     first = harness.served_hash()
     assert first is not None
     rotate(harness)
-    assert roll_back_key(given(harness), first[:8]).new == first
-    again = roll_back_key(given(harness), first[:8])
+    assert roll_back_key(make_operation(harness), first[:8]).new == first
+    again = roll_back_key(make_operation(harness), first[:8])
     assert (again.verdict, again.old, again.new) == (ResultCode.UNCHANGED, first, first)
     with pytest.raises(UnknownKeyError, match="no key whose hash begins with 'xyz'"):
-        roll_back_key(given(harness), "xyz")
+        roll_back_key(make_operation(harness), "xyz")
 
 
 def test_a_rollback_fails_without_an_older_key() -> None:
-    outcome = roll_back_key(given(living()), None)
+    outcome = roll_back_key(make_operation(serving_harness()), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.NO_OLDER_KEY)
 
 
 def test_a_rollback_needs_attention_if_the_served_key_changed_in_the_meantime() -> None:
-    harness = living(rotated=True)
+    harness = serving_harness(rotated=True)
     value = harness.vault.paths[PATH][1].data
     assert value is not None
     harness.vault.put(PATH, value)  # a person was faster, and nobody has noted it yet
-    outcome = roll_back_key(given(harness), None)
+    outcome = roll_back_key(make_operation(harness), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.VALUE_MOVED)
 
 
 def test_a_rollback_to_a_key_that_does_not_work_fails() -> None:
-    harness = living()
+    harness = serving_harness()
     first = harness.served_hash()
     assert first is not None
     rotate(harness)
     harness.account.rejected_keys.add(first)
-    outcome = roll_back_key(given(harness), None)
+    outcome = roll_back_key(make_operation(harness), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.OLD_KEY_REFUSED)
     assert harness.served_hash() != first
 
 
 def test_a_rollback_fails_if_the_secret_was_deleted() -> None:
-    harness = living(rotated=True)
+    harness = serving_harness(rotated=True)
     harness.checker.began, harness.checker.other_field_value = set(), None  # a person deletes both
     harness.vault.delete(PATH)
-    outcome = roll_back_key(given(harness), None)
+    outcome = roll_back_key(make_operation(harness), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.NO_LIVE_VERSION)
     assert harness.served_hash() is None
 
 
 def test_an_earlier_failure_does_not_fail_a_rollback() -> None:
-    harness = living(rotated=True)
-    refuse(harness, "create")
+    harness = serving_harness(rotated=True)
+    reject_call(harness, "create")
     assert rotate(harness).reason is Reason.MINT_REFUSED
     harness.faults.choose = lambda *_: None
-    assert roll_back_key(given(harness), None).verdict is ResultCode.ROLLED_BACK
+    assert roll_back_key(make_operation(harness), None).verdict is ResultCode.ROLLED_BACK
 
 
 # adopt
 
 
 def test_adopting_a_managed_key_changes_nothing() -> None:
-    harness = living()
-    outcome = adopt_key(given(harness))
+    harness = serving_harness()
+    outcome = adopt_key(make_operation(harness))
     assert (outcome.verdict, outcome.new) == (ResultCode.UNCHANGED, harness.served_hash())
     assert outcome.old == outcome.new
 
 
 def test_a_manually_created_key_is_adopted() -> None:
-    harness = by_hand()
-    outcome = adopt_key(given(harness))
+    harness = harness_with_pasted_key()
+    outcome = adopt_key(make_operation(harness))
     assert (outcome.verdict, outcome.new) == (ResultCode.ADOPTED, harness.served_hash())
 
 
 def test_an_adoption_fails_if_no_key_is_served() -> None:
-    outcome = adopt_key(given(EngineHarness()))
+    outcome = adopt_key(make_operation(EngineHarness()))
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.NOTHING_TO_ADOPT)
 
 
 def test_an_earlier_failure_does_not_fail_an_adoption() -> None:
-    harness = living()
-    refuse(harness, "create")
+    harness = serving_harness()
+    reject_call(harness, "create")
     assert rotate(harness).reason is Reason.MINT_REFUSED
     harness.faults.choose = lambda *_: None
     ledger = harness.ledger()
     assert ledger is not None
     assert ledger.failure is not None
-    assert adopt_key(given(harness)).verdict is ResultCode.UNCHANGED
+    assert adopt_key(make_operation(harness)).verdict is ResultCode.UNCHANGED
 
 
 def test_an_adoption_waits_for_the_claim_of_another_process() -> None:
-    harness = interrupted()
+    harness = harness_after_crash()
     started = harness.clock.now()
-    assert adopt_key(given(harness)).verdict is ResultCode.UNCHANGED
+    assert adopt_key(make_operation(harness)).verdict is ResultCode.UNCHANGED
     assert harness.clock.now() - started > timedelta(minutes=4)
 
 
@@ -557,7 +559,7 @@ def test_an_adoption_waits_for_the_claim_of_another_process() -> None:
 def test_an_adoption_fails_on_a_non_retryable_error(
     service: str, kind: Kind, reason: Reason
 ) -> None:
-    harness = living()
+    harness = serving_harness()
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: "what nobody knows"})
     harness.excused.add(harness.served_hash() or "")
     requested: list[str] = []
@@ -569,15 +571,15 @@ def test_an_adoption_fails_on_a_non_retryable_error(
         )  # who asked is written down
 
     harness.faults.choose = choose
-    outcome = adopt_key(given(harness))
+    outcome = adopt_key(make_operation(harness))
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, reason)
 
 
 @pytest.mark.parametrize("what", ["rotate", "roll back", "adopt"])
 def test_a_command_waits_until_vault_is_available_again(what: str) -> None:
-    harness = living(rotated=True)
-    waiting = given(harness)
-    vault_away(harness, timedelta(seconds=20))
+    harness = serving_harness(rotated=True)
+    waiting = make_operation(harness)
+    start_vault_outage(harness, timedelta(seconds=20))
     outcome = {
         "rotate": lambda: rotate_key(waiting, OperatorRequest()),
         "roll back": lambda: roll_back_key(waiting, None),
@@ -591,9 +593,9 @@ def test_a_command_waits_until_vault_is_available_again(what: str) -> None:
 
 
 def test_a_hold_returns_once_no_change_is_in_progress() -> None:
-    harness = interrupted()
+    harness = harness_after_crash()
     started = harness.clock.now()
-    assert place_hold(given(harness), "audit week").verdict is ResultCode.DONE
+    assert place_hold(make_operation(harness), "audit week").verdict is ResultCode.DONE
     assert harness.clock.now() - started >= CLAIM_TIMEOUT - timedelta(seconds=10)
     ledger = harness.ledger()
     assert ledger is not None
@@ -602,9 +604,9 @@ def test_a_hold_returns_once_no_change_is_in_progress() -> None:
 
 
 def test_a_hold_can_end_by_itself() -> None:
-    harness = living()
+    harness = serving_harness()
     first, ends = harness.served_hash(), harness.clock.now() + timedelta(hours=20)
-    place_hold(given(harness), "audit week", ends)
+    place_hold(make_operation(harness), "audit week", ends)
     harness.live(timedelta(hours=19))
     assert harness.served_hash() == first
     harness.live(timedelta(hours=2))
@@ -612,8 +614,8 @@ def test_a_hold_can_end_by_itself() -> None:
 
 
 def test_a_hold_that_times_out_waiting_for_a_claim_says_that_it_is_in_place() -> None:
-    harness = interrupted()
-    outcome = place_hold(given(harness, 20.0), "audit week")
+    harness = harness_after_crash()
+    outcome = place_hold(make_operation(harness, 20.0), "audit week")
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.CLAIMED)
     assert outcome.detail.startswith(
         "the hold is in place, but process-1 is still finishing a rotate"
@@ -621,37 +623,37 @@ def test_a_hold_that_times_out_waiting_for_a_claim_says_that_it_is_in_place() ->
 
 
 def test_a_release_ends_the_hold_and_reconciles_the_target() -> None:
-    harness = living()
+    harness = serving_harness()
     first = harness.served_hash()
-    place_hold(given(harness), "audit week")
+    place_hold(make_operation(harness), "audit week")
     harness.clock.advance(timedelta(hours=13))
     harness.run()
     assert harness.served_hash() == first
-    assert release_hold(given(harness)).verdict is ResultCode.DONE
+    assert release_hold(make_operation(harness)).verdict is ResultCode.DONE
     assert harness.served_hash() != first
 
 
 def test_a_retired_key_is_disabled_once_the_command_returns_and_a_second_one_changes_nothing() -> (
     None
 ):
-    harness = living()
+    harness = serving_harness()
     old = harness.served_hash() or ""
     rotate(harness)
     harness.excused.add(old)  # it goes without its grace
-    outcome = retire_keys(given(harness), old[:8])
+    outcome = retire_keys(make_operation(harness), old[:8])
     assert (outcome.verdict, outcome.keys) == (ResultCode.DONE, (old,))
     assert not harness.account.accepts(old)
-    assert retire_keys(given(harness), None).verdict is ResultCode.UNCHANGED
+    assert retire_keys(make_operation(harness), None).verdict is ResultCode.UNCHANGED
 
 
 def test_retire_disables_a_manually_enabled_key_that_no_reconcile_has_noticed() -> None:
-    harness = living()
+    harness = serving_harness()
     old = harness.served_hash() or ""
     harness.excused.add(old)
     rotate(harness)
-    retire_keys(given(harness), None)
+    retire_keys(make_operation(harness), None)
     harness.account.change(old, disabled=False)
-    outcome = retire_keys(given(harness), None)
+    outcome = retire_keys(make_operation(harness), None)
     assert (outcome.verdict, outcome.keys) == (ResultCode.DONE, (old,))
     assert not harness.account.accepts(old)
 
@@ -664,11 +666,11 @@ def test_retire_disables_a_manually_enabled_key_that_no_reconcile_has_noticed() 
 def test_a_key_that_cannot_be_retired_is_reported_as_still_working(
     kind: Kind, reason: Reason
 ) -> None:
-    harness = living()
+    harness = serving_harness()
     old = harness.served_hash() or ""
     rotate(harness)
     harness.faults.choose = lambda _service, name, _acts: kind if name == "disable" else None
-    outcome = retire_keys(given(harness, 60.0), None)
+    outcome = retire_keys(make_operation(harness, 60.0), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, reason)
     assert outcome.detail.startswith(f"{old[:12]} still works: ")
     assert harness.account.accepts(old)
@@ -678,7 +680,7 @@ def test_a_key_that_cannot_be_retired_is_reported_as_still_working(
 
 
 def test_a_hash_prefix_must_match_exactly_one_key() -> None:
-    harness = living(rotated=True)
+    harness = serving_harness(rotated=True)
     ledger, it = harness.ledger(), harness.targets[0]
     assert ledger is not None
     assert ledger.served is not None

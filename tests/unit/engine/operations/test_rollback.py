@@ -24,7 +24,7 @@ from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operat
 from tests.unit.engine.invariants import FIELD
 
 
-def rotated(harness: EngineHarness) -> tuple[str, str]:
+def rotate_once(harness: EngineHarness) -> tuple[str, str]:
     """Let a target be rotated once; the old key and the new one."""
     harness.run()
     old = harness.served_hash()
@@ -38,18 +38,18 @@ def rotated(harness: EngineHarness) -> tuple[str, str]:
 
 def quarantined(harness: EngineHarness) -> tuple[str, str]:
     """The same, and the old key is disabled."""
-    old, new = rotated(harness)
+    old, new = rotate_once(harness)
     while not harness.account.keys[old].disabled:
         harness.live(timedelta(minutes=10))
     return old, new
 
 
-def back(harness: EngineHarness, key: str) -> ReconcileReport:
+def roll_back(harness: EngineHarness, key: str) -> ReconcileReport:
     """The operator's command: one pass, with the demand."""
     return harness.run(demand=OperatorRequest(rollback=RollbackSelection(key)))
 
 
-def book_of(harness: EngineHarness) -> Ledger:
+def current_ledger(harness: EngineHarness) -> Ledger:
     """The ledger as it stands."""
     ledger = harness.ledger()
     assert ledger is not None
@@ -58,14 +58,14 @@ def book_of(harness: EngineHarness) -> Ledger:
 
 def served_by(harness: EngineHarness) -> ServedKey:
     """The served key as the ledger knows it."""
-    served = book_of(harness).served
+    served = current_ledger(harness).served
     assert served is not None
     return served
 
 
 def entry_of(harness: EngineHarness, key: str) -> RetiringKey:
     """A retiring key as the ledger knows it."""
-    entry = book_of(harness).find_retiring_key(key)
+    entry = current_ledger(harness).find_retiring_key(key)
     assert entry is not None
     return entry
 
@@ -88,13 +88,13 @@ def assert_rolled_back(harness: EngineHarness, old: str, new: str) -> None:
     assert newer.why is Reason.PUT_ASIDE
     assert timedelta() <= newer.since - served_by(harness).published_at < timedelta(seconds=1)
     assert newer.disabled_at is None
-    assert book_of(harness).claim is None
+    assert current_ledger(harness).claim is None
 
 
 def test_a_rollback_in_grace_serves_the_old_key_again_and_the_newer_one_retires() -> None:
     harness = EngineHarness()
-    old, new = rotated(harness)
-    report = back(harness, old)
+    old, new = rotate_once(harness)
+    report = roll_back(harness, old)
     assert report.failure is None
     assert report.plan is not None
     assert report.plan.reason is Reason.ROLLED_BACK
@@ -107,20 +107,20 @@ def test_a_rollback_in_grace_serves_the_old_key_again_and_the_newer_one_retires(
 
 def test_a_rollback_while_the_old_key_drains_finds_it_enabled_and_enables_nothing() -> None:
     harness = EngineHarness(cache=timedelta(hours=3))
-    old, new = rotated(harness)
+    old, new = rotate_once(harness)
     harness.live(timedelta(minutes=90))
     assert entry_of(harness, old).looked_at is not None, "it drains"
-    back(harness, old)
+    roll_back(harness, old)
     assert_rolled_back(harness, old, new)
     assert not [event for _, event in harness.trail.lines if isinstance(event, KeyEnable)]
 
 
 def test_a_rollback_to_a_blocked_key_serves_it() -> None:
     harness = EngineHarness(cache=timedelta(days=30))
-    old, new = rotated(harness)
+    old, new = rotate_once(harness)
     harness.live(timedelta(hours=7))
     assert harness.account.accepts(old)
-    back(harness, old)
+    roll_back(harness, old)
     assert_rolled_back(harness, old, new)
 
 
@@ -128,7 +128,7 @@ def test_a_rollback_in_quarantine_enables_verifies_and_then_publishes_the_old_ke
     harness = EngineHarness()
     old, new = quarantined(harness)
     events_before = len(harness.trail.lines)
-    assert back(harness, old).failure is None
+    assert roll_back(harness, old).failure is None
     assert_rolled_back(harness, old, new)
     steps = [
         (type(event), event.key_hash, event.reason)
@@ -143,10 +143,10 @@ def test_a_rollback_in_quarantine_enables_verifies_and_then_publishes_the_old_ke
 
 def test_repeating_a_rollback_changes_nothing() -> None:
     harness = EngineHarness()
-    old, _ = rotated(harness)
-    back(harness, old)
+    old, _ = rotate_once(harness)
+    roll_back(harness, old)
     written = len(harness.trail.lines)
-    report = back(harness, old)
+    report = roll_back(harness, old)
     assert report.plan is not None
     assert report.plan.reason is Reason.ROLLED_BACK
     assert len(harness.trail.lines) == written
@@ -154,10 +154,10 @@ def test_repeating_a_rollback_changes_nothing() -> None:
 
 def test_a_rollback_can_be_rolled_back() -> None:
     harness = EngineHarness()
-    old, new = rotated(harness)
-    back(harness, old)
+    old, new = rotate_once(harness)
+    roll_back(harness, old)
     harness.live(timedelta(minutes=10))
-    back(harness, new)
+    roll_back(harness, new)
     assert_rolled_back(harness, new, old)
     harness.live(timedelta(hours=9))
     assert harness.served_hash() == new
@@ -166,49 +166,49 @@ def test_a_rollback_can_be_rolled_back() -> None:
 
 def test_a_rollback_preserves_the_current_values_of_other_fields() -> None:
     harness = EngineHarness()
-    old, _ = rotated(harness)
+    old, _ = rotate_once(harness)
     harness.vault.put(
         PATH, {**(harness.vault.current(PATH) or {}), "THEIRS": "newer than the old value"}
     )
-    back(harness, old)
+    roll_back(harness, old)
     assert (harness.vault.current(PATH) or {})["THEIRS"] == "newer than the old value"
     assert harness.served_hash() == old
 
 
 def test_a_hold_does_not_stop_a_rollback_and_stays() -> None:
     harness = EngineHarness()
-    old, new = rotated(harness)
+    old, new = rotate_once(harness)
     place_hold(operation(harness.context, harness.targets[0]), "incident")
-    back(harness, old)
+    roll_back(harness, old)
     assert_rolled_back(harness, old, new)
-    assert book_of(harness).hold is not None
+    assert current_ledger(harness).hold is not None
 
 
 def test_a_rollback_takes_precedence_over_a_rotation_that_is_due() -> None:
     harness = EngineHarness(cache=timedelta(days=30))
-    old, new = rotated(harness)
+    old, new = rotate_once(harness)
     harness.clock.advance(timedelta(hours=13))
-    back(harness, old)
+    roll_back(harness, old)
     assert_rolled_back(harness, old, new)
 
 
 def test_rollbacks_are_never_counted_as_paste_backs() -> None:
     harness = EngineHarness()
-    old, new = rotated(harness)
+    old, new = rotate_once(harness)
     for key in (old, new, old):
-        back(harness, key)
-    assert book_of(harness).put_back is None
+        roll_back(harness, key)
+    assert current_ledger(harness).put_back is None
     value = (harness.vault.paths[PATH][2].data or {})[FIELD]
     harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: value})
     harness.run()
     assert harness.served_hash() == new
-    assert book_of(harness).put_back is not None
-    assert book_of(harness).hold is None, "the first paste-back by hand"
-    back(harness, old)
-    assert book_of(harness).put_back is not None, "nor does a rollback forget one"
+    assert current_ledger(harness).put_back is not None
+    assert current_ledger(harness).hold is None, "the first paste-back by hand"
+    roll_back(harness, old)
+    assert current_ledger(harness).put_back is not None, "nor does a rollback forget one"
     harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: value})
     harness.run()
-    hold = book_of(harness).hold
+    hold = current_ledger(harness).hold
     assert hold is not None
     assert hold.reason is Reason.CONTESTED
 
@@ -219,7 +219,7 @@ def test_a_rollback_to_a_destroyed_value_is_rejected_before_any_change() -> None
     for version in range(1, len(harness.vault.paths[PATH])):
         harness.vault.destroy(PATH, version)
     written = len(harness.trail.lines)
-    report = back(harness, old)
+    report = roll_back(harness, old)
     assert report.plan is not None
     assert report.plan.reason is Reason.VALUE_GONE
     assert len(harness.trail.lines) == written
@@ -241,7 +241,7 @@ def test_a_rollback_to_a_value_destroyed_after_it_was_read_is_rejected_before_an
 
     harness.context.secrets.read = destroying  # type: ignore[method-assign, assignment]
     written = len(harness.trail.lines)
-    report = back(harness, old)
+    report = roll_back(harness, old)
     assert report.plan is not None
     assert report.plan.reason is Reason.VALUE_GONE
     assert len(harness.trail.lines) == written
@@ -249,9 +249,9 @@ def test_a_rollback_to_a_value_destroyed_after_it_was_read_is_rejected_before_an
 
 def test_a_rollback_to_a_key_that_was_deleted_in_the_console_is_rejected() -> None:
     harness = EngineHarness()
-    old, new = rotated(harness)
+    old, new = rotate_once(harness)
     harness.account.keys.pop(old)
-    report = back(harness, old)
+    report = roll_back(harness, old)
     assert report.plan is not None
     assert report.plan.reason is Reason.OLD_KEY_GONE
     assert harness.served_hash() == new
@@ -262,7 +262,7 @@ def test_an_old_key_that_does_not_work_is_not_published_and_gets_a_full_grace() 
     old, new = quarantined(harness)
     accepts = harness.account.accepts
     harness.account.accepts = lambda key_hash: key_hash != old and accepts(key_hash)  # type: ignore[method-assign]
-    report = back(harness, old)
+    report = roll_back(harness, old)
     assert report.failure is not None
     assert report.failure.reason is Reason.OLD_KEY_REFUSED
     assert harness.served_hash() == new
@@ -277,10 +277,10 @@ def test_an_old_key_that_does_not_work_is_not_published_and_gets_a_full_grace() 
 
 def test_a_rollback_reports_an_outage_and_keeps_the_newer_key_if_no_key_verifies() -> None:
     harness = EngineHarness()
-    old, new = rotated(harness)
+    old, new = rotate_once(harness)
     accepts = harness.account.accepts
     harness.context.issuer.whoami = lambda secret: None  # type: ignore[method-assign]
-    report = back(harness, old)
+    report = roll_back(harness, old)
     assert report.failure is not None
     assert report.failure.reason is Reason.OUTAGE
     assert harness.served_hash() == new
@@ -290,7 +290,7 @@ def test_a_rollback_reports_an_outage_and_keeps_the_newer_key_if_no_key_verifies
 Write = Callable[[str, SecretFields, int], WrittenVersion]
 
 
-def meddle(harness: EngineHarness, fields: dict[str, str]) -> None:
+def write_before_publish(harness: EngineHarness, fields: dict[str, str]) -> None:
     """Right before our first publish, somebody else writes these fields."""
     write, triggered = harness.context.secrets.write, list[bool]()
 
@@ -307,15 +307,15 @@ def meddle(harness: EngineHarness, fields: dict[str, str]) -> None:
 def test_a_concurrent_write_to_another_field_causes_one_retry() -> None:
     harness = EngineHarness()
     old, new = quarantined(harness)
-    meddle(harness, {"THEIRS": "new"})
-    assert back(harness, old).failure is None
+    write_before_publish(harness, {"THEIRS": "new"})
+    assert roll_back(harness, old).failure is None
     assert_rolled_back(harness, old, new)
     assert (harness.vault.current(PATH) or {})["THEIRS"] == "new"
 
 
 def test_a_third_key_briefly_restored_during_a_rollback_gets_a_new_grace_period() -> None:
     harness = EngineHarness()
-    third, old = rotated(harness)
+    third, old = rotate_once(harness)
     harness.clock.advance(timedelta(minutes=50))
     harness.run(demand=OperatorRequest())
     values = [(version.data or {})[FIELD] for version in harness.vault.paths[PATH][1:]]
@@ -330,7 +330,7 @@ def test_a_third_key_briefly_restored_during_a_rollback_gets_a_new_grace_period(
 
     harness.context.secrets.write = meddling  # type: ignore[method-assign, assignment]
     started = harness.clock.now()
-    assert back(harness, old).failure is None
+    assert roll_back(harness, old).failure is None
     harness.run()
     assert harness.served_hash() == old
     assert entry_of(harness, third).since >= started
@@ -340,8 +340,8 @@ def test_a_concurrent_write_to_our_field_is_kept_and_the_old_key_retires_again()
     harness = EngineHarness()
     old, _ = quarantined(harness)
     third = harness.account.make(NewKeySpec("made by hand"))
-    meddle(harness, {FIELD: third.secret.reveal()})
-    report = back(harness, old)
+    write_before_publish(harness, {FIELD: third.secret.reveal()})
+    report = roll_back(harness, old)
     assert report.failure is not None
     assert report.failure.reason is Reason.FIELD_CHANGED
     assert harness.served_hash() == third.key.hash
@@ -354,12 +354,12 @@ def test_a_concurrent_write_to_our_field_is_kept_and_the_old_key_retires_again()
 
 def test_a_concurrent_write_of_the_old_value_completes_the_rollback() -> None:
     harness = EngineHarness()
-    old, new = rotated(harness)
+    old, new = rotate_once(harness)
     value = (harness.vault.paths[PATH][1].data or {})[FIELD]
-    meddle(harness, {FIELD: value})
-    assert back(harness, old).failure is None
+    write_before_publish(harness, {FIELD: value})
+    assert roll_back(harness, old).failure is None
     assert_rolled_back(harness, old, new)
-    assert book_of(harness).put_back is None
+    assert current_ledger(harness).put_back is None
 
 
 def test_the_old_key_retires_again_if_a_lost_response_is_followed_by_another_value() -> None:
@@ -376,10 +376,10 @@ def test_the_old_key_retires_again_if_a_lost_response_is_followed_by_another_val
         raise OutcomeUnknownError("vault", "write", "no answer")
 
     harness.context.secrets.write = lost  # type: ignore[method-assign, assignment]
-    report = back(harness, old)
+    report = roll_back(harness, old)
     assert report.failure is not None
     assert report.failure.reason is Reason.FIELD_CHANGED
-    ledger = book_of(harness)
+    ledger = current_ledger(harness)
     assert (ledger.claim, ledger.failure) == (None, report.failure)
     entry = entry_of(harness, old)
     assert entry.disabled_at is None
@@ -399,28 +399,28 @@ def test_a_version_that_was_recreated_with_another_value_is_not_published() -> N
         return secret_version
 
     harness.context.secrets.read = remade  # type: ignore[method-assign, assignment]
-    report = back(harness, old)
+    report = roll_back(harness, old)
     assert report.plan is not None
     assert report.plan.reason is Reason.VALUE_GONE
     assert harness.served_hash() == new
-    assert book_of(harness).claim is None
+    assert current_ledger(harness).claim is None
 
 
 def test_a_rollback_records_the_old_keys_current_expiry_in_the_ledger() -> None:
     harness = EngineHarness()
-    old, _ = rotated(harness)
+    old, _ = rotate_once(harness)
     expires_at = harness.clock.now() + timedelta(days=90)
     harness.account.change(old, expires_at=expires_at)
-    back(harness, old)
+    roll_back(harness, old)
     assert served_by(harness).expires_at == expires_at
 
 
 def test_an_expiry_of_the_old_key_that_openrouter_leaves_out_now_is_not_forgotten() -> None:
     harness = EngineHarness((target(key=KeySettings(expires_in=timedelta(days=30))),))
-    old, _ = rotated(harness)
+    old, _ = rotate_once(harness)
     expires_at = harness.account.keys[old].expires_at
     harness.account.change(old, expires_at=None)
-    back(harness, old)
+    roll_back(harness, old)
     assert expires_at is not None
     assert served_by(harness).expires_at == expires_at
 
@@ -433,7 +433,7 @@ def test_nothing_is_enabled_once_writing_the_intent_has_used_up_the_claim() -> N
     intent = names.index("openrouter.enable")
     assert names[intent - 1] == "audit.append"
     harness.faults.plan = {calls_before + intent: Kind.SLOW_AFTER}
-    report = back(harness, old)
+    report = roll_back(harness, old)
     assert report.failure is not None
     assert report.failure.reason is Reason.CLAIM_RUNNING_OUT
     assert "openrouter.enable" not in harness.faults.calls[calls_before:]
@@ -452,10 +452,10 @@ def test_a_key_that_is_deleted_just_before_it_is_enabled_is_reported_as_gone() -
         return key
 
     harness.context.issuer.get = deleting  # type: ignore[method-assign]
-    report = back(harness, old)
+    report = roll_back(harness, old)
     assert report.failure is not None
     assert report.failure.reason is Reason.OLD_KEY_GONE
-    assert book_of(harness).claim is None
+    assert current_ledger(harness).claim is None
     assert harness.served_hash() == new
 
 
@@ -465,8 +465,8 @@ def test_an_enable_that_definitely_failed_releases_the_claim(kind: Kind) -> None
     old, _ = quarantined(harness)
     before = entry_of(harness, old)
     harness.faults.choose = nth("openrouter.enable", 1, kind)
-    assert back(harness, old).failure is not None
-    assert book_of(harness).claim is None
+    assert roll_back(harness, old).failure is not None
+    assert current_ledger(harness).claim is None
     assert entry_of(harness, old) == before
 
 
@@ -475,25 +475,25 @@ def test_the_write_permit_is_acquired_before_the_claim() -> None:
     old, _ = quarantined(harness)
     claimed: list[bool] = []
     harness.context.rate_limiter.acquire = lambda *_: claimed.append(  # type: ignore[method-assign]
-        book_of(harness).claim is not None
+        current_ledger(harness).claim is not None
     )
-    back(harness, old)
+    roll_back(harness, old)
     assert claimed == [False]
 
 
 def test_a_rollback_waits_for_the_claim_of_another_process() -> None:
     harness = EngineHarness()
-    old, new = rotated(harness)
+    old, new = rotate_once(harness)
     harness.faults.choose = nth("vault.write", 1, Kind.DIE_BEFORE)
-    back(harness, old)
+    roll_back(harness, old)
     harness.faults.choose = lambda *_: None
-    assert book_of(harness).claim is not None
-    report = back(harness, old)
+    assert current_ledger(harness).claim is not None
+    report = roll_back(harness, old)
     assert report.plan is not None
     assert report.plan.reason is Reason.CLAIMED
     assert harness.served_hash() == new
     harness.clock.advance(CLAIM_TIMEOUT + timedelta(seconds=1))
-    assert back(harness, old).failure is None
+    assert roll_back(harness, old).failure is None
     assert_rolled_back(harness, old, new)
 
 
@@ -501,14 +501,14 @@ def test_a_crash_after_the_publish_is_recovered_by_promoting_the_old_key() -> No
     harness = EngineHarness()
     old, new = quarantined(harness)
     harness.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
-    back(harness, old)
+    roll_back(harness, old)
     harness.faults.choose = lambda *_: None
     assert harness.served_hash() == old
     harness.live(timedelta(minutes=7))
     assert served_by(harness).hash == old
     assert harness.clock.now() - served_by(harness).due_from < timedelta(minutes=7)
     assert entry_of(harness, new).why is Reason.PUT_ASIDE
-    assert book_of(harness).put_back is None, "the rollback was our own"
+    assert current_ledger(harness).put_back is None, "the rollback was our own"
     harness.live(timedelta(hours=9))
     assert harness.served_hash() == old
     harness.check_at_rest()
@@ -521,7 +521,7 @@ def test_a_key_that_an_interrupted_rollback_enabled_is_graced_drained_and_delete
     harness = EngineHarness()
     old, new = quarantined(harness)
     harness.faults.choose = nth(last, 1, Kind.DIE_AFTER)
-    back(harness, old)
+    roll_back(harness, old)
     harness.faults.choose = lambda *_: None
     assert harness.account.accepts(old)
     harness.live(timedelta(minutes=7))
@@ -541,7 +541,7 @@ def test_an_enable_delayed_by_hours_is_recorded_and_an_operator_can_retire_the_k
     harness.let_another_live_in_pauses()
     harness.faults.slow_by = timedelta(minutes=150)
     harness.faults.choose = nth("openrouter.enable", 1, Kind.SLOW)
-    back(harness, old)
+    roll_back(harness, old)
     assert harness.account.accepts(old)
     harness.faults.choose = lambda *_: None
     harness.live(timedelta(hours=3))
@@ -559,7 +559,7 @@ def calls(arrange: Callable[[EngineHarness], tuple[str, str]]) -> tuple[str, ...
     harness = EngineHarness()
     old, _ = arrange(harness)
     calls_before = len(harness.faults.calls)
-    back(harness, old)
+    roll_back(harness, old)
     return tuple(harness.faults.calls[calls_before:])
 
 
@@ -578,7 +578,7 @@ def test_a_fault_free_rollback_makes_every_kind_of_call() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("arrange", [rotated, quarantined])
+@pytest.mark.parametrize("arrange", [rotate_once, quarantined])
 @pytest.mark.parametrize("again", [True, False], ids=["asked again", "given up"])
 @pytest.mark.parametrize("kind", list(Kind))
 def test_a_single_fault_at_any_call_of_a_rollback_breaks_no_promise(
@@ -591,9 +591,9 @@ def test_a_single_fault_at_any_call_of_a_rollback_breaks_no_promise(
         old, new = arrange(harness)
         harness.faults.plan = {len(harness.faults.calls) + number: kind}
         try:
-            back(harness, old)
+            roll_back(harness, old)
             if again:
-                harness.live(timedelta(minutes=20), demand=harness_demand(harness, old))
+                harness.live(timedelta(minutes=20), demand=rollback_request(harness, old))
                 assert harness.served_hash() == old, "it is rolled back in the end"
             harness.live(timedelta(hours=6))
             assert harness.served_hash() in (old, new)
@@ -623,7 +623,7 @@ def test_a_rollback_that_is_paused_at_any_call_while_another_process_lives_break
         harness.faults.slow_by = pause
         harness.faults.plan = {len(harness.faults.calls) + number: kind}
         try:
-            back(harness, old)
+            roll_back(harness, old)
             harness.live(timedelta(hours=11))
             harness.come_to_rest()
         except AssertionError as error:
@@ -631,6 +631,6 @@ def test_a_rollback_that_is_paused_at_any_call_while_another_process_lives_break
     assert not broken, "\n".join(broken)
 
 
-def harness_demand(harness: EngineHarness, key: str) -> OperatorRequest:
+def rollback_request(harness: EngineHarness, key: str) -> OperatorRequest:
     """The operator's command, given again."""
     return OperatorRequest(rollback=RollbackSelection(key))

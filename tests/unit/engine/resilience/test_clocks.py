@@ -16,7 +16,7 @@ EVERY = replace(POLICY, every=1.5 * HOUR)
 CRON = replace(POLICY, every=None, cron="0 * * * *", min_age=HOUR / 2)
 
 
-def keys_made_in(harness: EngineHarness, hours: int) -> int:
+def count_keys_after(harness: EngineHarness, hours: int) -> int:
     """Look every minute for some hours, and return how many keys there were."""
     ends = harness.clock.now() + hours * HOUR
     while harness.clock.now() < ends and harness.account.minted < 20:
@@ -33,7 +33,7 @@ def test_the_clock_of_openrouter_does_not_decide_how_often_keys_are_replaced(
     harness = EngineHarness(targets=(target(policy=policy),))
     right = harness.account.now
     harness.account.now = lambda: right() - behind
-    assert keys_made_in(harness, 6) == keys
+    assert count_keys_after(harness, 6) == keys
 
 
 def test_a_key_whose_age_an_earlier_release_took_from_openrouter_is_not_rotated_early() -> None:

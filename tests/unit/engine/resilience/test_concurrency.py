@@ -48,7 +48,7 @@ def claim_in(harness: EngineHarness) -> Claim | None:
     return ledger.claim if ledger is not None else None
 
 
-def dies_in_a_rotation(harness: EngineHarness, call: str = "openrouter.create") -> Process:
+def crash_during_rotation(harness: EngineHarness, call: str = "openrouter.create") -> Process:
     """Another process claims the target for a rotation and dies right after a call."""
     rival = harness.another()
     rival.faults.choose = nth(call, 1, Kind.DIE_AFTER)
@@ -71,7 +71,7 @@ def leaked(harness: EngineHarness) -> str:
 
 def test_a_repeated_hold_does_not_extend_the_claim_of_a_crashed_process() -> None:
     harness = serving()
-    dies_in_a_rotation(harness)
+    crash_during_rotation(harness)
     died = harness.clock.now()
     while claim_in(harness) is not None and harness.clock.now() < died + 2 * CLAIM_TIMEOUT:
         place_hold(operation(harness.context, harness.targets[0], timeout=1.0), "repeated by cron")
@@ -137,7 +137,7 @@ def test_a_leaked_key_is_rejected_within_seconds_despite_a_crashed_claim_holder(
 ) -> None:
     harness = serving()
     old = leaked(harness)
-    dies_in_a_rotation(harness, call)
+    crash_during_rotation(harness, call)
     harness.excused.add(harness.served_hash() or "")
     harness.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
     started = harness.clock.now()
@@ -201,7 +201,7 @@ def test_an_emergency_creates_only_one_extra_key_if_new_keys_take_a_minute_to_wo
     assert not harness.account.accepts(older)
 
 
-def together(harness: EngineHarness, *commands: Callable[[], Outcome]) -> list[Outcome]:
+def run_concurrently(harness: EngineHarness, *commands: Callable[[], Outcome]) -> list[Outcome]:
     """Give several commands, one second after the other: while one waits, the others go on."""
     here, outcomes, clock = getcurrent(), list[Outcome](), harness.clock
     clock.sleep = here.switch  # type: ignore[method-assign]
@@ -230,7 +230,7 @@ def test_three_concurrent_reports_of_one_leak_return_the_same_new_key(works_afte
             harness, f"{service}.{name}", is_write, effect
         )
     commands = [operation(operator.context, harness.targets[0]) for operator in operators]
-    outcomes = together(
+    outcomes = run_concurrently(
         harness, *(partial(rotate_key, command, COMPROMISED) for command in commands)
     )
     assert {outcome.verdict for outcome in outcomes} == {ResultCode.ROTATED}
@@ -330,7 +330,7 @@ def test_a_leaked_key_is_replaced_in_other_targets_though_one_of_them_cannot_be_
 # Races.
 
 
-def raced(harness: EngineHarness, call: str, meanwhile: Callable[[], object]) -> None:
+def inject_before(harness: EngineHarness, call: str, meanwhile: Callable[[], object]) -> None:
     """Let something happen right before the first such call."""
     before, triggered = harness.faults.before_each, list[str]()
 
@@ -347,7 +347,7 @@ def test_the_loser_of_a_race_for_a_claim_leaves_the_rotation_to_the_winner() -> 
     harness = serving()
     harness.clock.advance(timedelta(hours=12))
     rival = harness.another()
-    raced(harness, "vault.write_ledger", rival.run)
+    inject_before(harness, "vault.write_ledger", rival.run)
     report = harness.run()
     assert report.failure is None
     assert harness.account.minted == 2
@@ -356,7 +356,7 @@ def test_the_loser_of_a_race_for_a_claim_leaves_the_rotation_to_the_winner() -> 
 def test_the_loser_of_a_race_for_the_first_ledger_creates_no_second_key() -> None:
     harness = EngineHarness()
     rival = harness.another()
-    raced(harness, "vault.write_ledger", rival.run)
+    inject_before(harness, "vault.write_ledger", rival.run)
     report = harness.run()
     assert report.failure is None
     assert harness.account.minted == 1
@@ -367,7 +367,7 @@ def test_a_key_restored_just_before_its_disable_is_enabled_again_despite_a_faile
     old, value = leaked(harness), dict(harness.vault.current(PATH) or {})
     harness.run(demand=OperatorRequest())
     leaked(harness)
-    raced(harness, "openrouter.disable", lambda: harness.vault.put(PATH, value))
+    inject_before(harness, "openrouter.disable", lambda: harness.vault.put(PATH, value))
     harness.faults.choose = nth("openrouter.enable", 1, Kind.ERROR)
     started = harness.clock.now()
     retire_keys(operation(harness.context, harness.targets[0]), None)
@@ -381,7 +381,7 @@ def test_the_loser_of_a_race_for_the_installation_uses_the_winners_id() -> None:
     harness = EngineHarness()
     theirs = replace(harness.another().context, new_id=lambda: "b" * 16)
     installations: list[Installation] = []
-    raced(
+    inject_before(
         harness,
         "vault.write_ledger",
         lambda: installations.append(open_installation(theirs, WANTED)),
@@ -395,7 +395,7 @@ def test_a_leaked_key_is_disabled_even_if_an_ordinary_rotation_wins_the_race() -
     harness = serving()
     old = leaked(harness)
     rival = harness.another()
-    raced(
+    inject_before(
         harness, "vault.write_ledger", lambda: harness.excused.add(served_after_a_rotation(rival))
     )
     outcome = rotate_key(operation(harness.context, harness.targets[0]), COMPROMISED)
@@ -417,7 +417,7 @@ def test_a_leaked_key_is_disabled_even_if_a_delayed_publish_wins_the_race() -> N
     harness.excused.update(harness.account.keys)
     harness.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
     landed = harness.clock.now() + timedelta(hours=1)
-    raced(harness, "vault.write", lambda: harness.late.land(landed))  # after the take-over
+    inject_before(harness, "vault.write", lambda: harness.late.land(landed))  # after the take-over
     outcome = rotate_key(operation(harness.context, harness.targets[0]), COMPROMISED)
     assert outcome.verdict is ResultCode.ROTATED
     assert not harness.account.accepts(old)

@@ -61,7 +61,7 @@ def watch(harness: EngineHarness) -> None:
     )
     tags: tuple[KeyTag, ...] = TAGS
 
-    def each() -> None:
+    def check_after_call() -> None:
         nonlocal key, has, tags
         check()
         new = harness.served_hash()
@@ -79,10 +79,10 @@ def watch(harness: EngineHarness) -> None:
         key, has = new, attached(harness, new)
         known.add(new)
 
-    harness.faults.after_each = harness.late.after_each = each
+    harness.faults.after_each = harness.late.after_each = check_after_call
 
 
-def broken(fault: Fault, number: int) -> str | None:
+def find_violation(fault: Fault, number: int) -> str | None:
     """Return the promise that is broken if something goes wrong at the call of a number, or None."""
     harness = due()
     watch(harness)
@@ -114,6 +114,7 @@ def test_the_table_has_every_call_about_attachments() -> None:
 def test_no_application_reads_a_key_with_less(trouble: Fault, sample) -> None:
     tried = sample(cells(trouble), one_in=8)
     failures = {
-        f"call {number} ({calls()[number - 1]})": broken(trouble, number) for number in tried
+        f"call {number} ({calls()[number - 1]})": find_violation(trouble, number)
+        for number in tried
     }
     assert not {call: error for call, error in failures.items() if error}

@@ -32,7 +32,7 @@ def due_harness() -> EngineHarness:
     return harness
 
 
-def removing(stage: str) -> EngineHarness:
+def retiring_harness(stage: str) -> EngineHarness:
     """A target whose old key can be disabled, or deleted, now."""
     harness = due_harness()
     harness.run()
@@ -167,7 +167,7 @@ def test_an_unavailable_vault_is_retried_no_longer_than_the_claim_lasts() -> Non
 def test_each_fault_in_a_removal_leaves_the_expected_failure_and_claim(
     stage: str, kind: Kind, failure: Reason, claimed: bool
 ) -> None:
-    harness = removing(stage)
+    harness = retiring_harness(stage)
     harness.faults.choose = nth(f"openrouter.{stage}", 1, kind)
     report = harness.run()
     assert report.failure is not None
@@ -185,7 +185,7 @@ def test_each_fault_in_a_removal_leaves_the_expected_failure_and_claim(
 def test_a_read_that_took_too_long_is_repeated_before_a_removal(
     stage: str, seconds: int, reads: int
 ) -> None:
-    harness = removing(stage)
+    harness = retiring_harness(stage)
     harness.faults.slow_by = timedelta(seconds=seconds)
     harness.faults.choose = nth("vault.read", 1, Kind.SLOW)
     calls = len(harness.faults.calls)
@@ -197,7 +197,7 @@ def test_a_read_that_took_too_long_is_repeated_before_a_removal(
 
 @pytest.mark.parametrize("stage", ["disable", "delete"])
 def test_a_read_that_became_stale_while_the_intent_was_written_is_repeated(stage: str) -> None:
-    harness = removing(stage)
+    harness = retiring_harness(stage)
     harness.faults.slow_by = timedelta(seconds=11)
     slow: list[int] = []
 
@@ -235,7 +235,7 @@ def test_a_read_is_fresh_for_ten_seconds_or_half_of_a_short_grace_or_quarantine(
 
 @pytest.mark.parametrize("stage", ["write_ledger", "create", "disable", "delete"])
 def test_the_next_try_honors_retry_after(stage: str) -> None:
-    harness = removing(stage) if stage in ("disable", "delete") else due_harness()
+    harness = retiring_harness(stage) if stage in ("disable", "delete") else due_harness()
 
     def busy(service: str, name: str, is_write: bool) -> Kind | None:
         if name == stage:
@@ -251,7 +251,7 @@ def test_the_next_try_honors_retry_after(stage: str) -> None:
 
 @pytest.mark.parametrize("stage", ["disable", "delete"])
 def test_a_key_that_is_gone_when_it_is_to_be_removed_is_no_failure(stage: str) -> None:
-    harness = removing(stage)
+    harness = retiring_harness(stage)
     ledger = harness.ledger()
     assert ledger is not None
     (old,) = ledger.retiring
@@ -287,7 +287,7 @@ def test_a_key_that_is_gone_when_it_is_to_be_removed_is_no_failure(stage: str) -
 def test_a_lookup_that_became_stale_in_the_write_queue_is_repeated(
     stage: str, deed: str, goes: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    harness = removing(stage)
+    harness = retiring_harness(stage)
     ledger = harness.ledger()
     assert ledger is not None
     (old,) = ledger.retiring
@@ -323,7 +323,7 @@ def test_a_lookup_that_became_stale_in_the_write_queue_is_repeated(
 
 @pytest.mark.parametrize("stage", ["disable", "delete"])
 def test_a_secret_that_is_deleted_just_before_a_removal_stops_it(stage: str) -> None:
-    harness = removing(stage)
+    harness = retiring_harness(stage)
     before = len(harness.faults.calls)
     triggered: list[str] = []
 

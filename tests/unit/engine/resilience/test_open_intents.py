@@ -24,7 +24,9 @@ def left_open(harness: EngineHarness, *names: str) -> None:
         )
 
 
-def settled(harness: EngineHarness) -> list[tuple[str, str | None, str | None, Result | None]]:
+def settled_intents(
+    harness: EngineHarness,
+) -> list[tuple[str, str | None, str | None, Result | None]]:
     """What was closed."""
     events = harness.trail.events(StepSettled.name)
     return [(event.op, event.target, event.key_hash, event.result) for event in events]
@@ -38,7 +40,7 @@ def test_open_intents_without_a_claim_are_closed_after_the_claim_timeout() -> No
     harness.clock.advance(CLAIM_TIMEOUT + SOON)
     left_open(harness, "d")
     assert close_interrupted_intents(harness.context, harness.targets) == 3
-    assert settled(harness) == [
+    assert settled_intents(harness) == [
         (f"{letter}/disable", "app", letter * 64, Result.INTERRUPTED) for letter in "abc"
     ]
     assert close_interrupted_intents(harness.context, harness.targets) == 0
@@ -54,7 +56,7 @@ def test_an_intent_under_a_claim_is_left_to_recovery_and_the_others_are_closed()
     left_open(harness, "b")
     harness.clock.advance(CLAIM_TIMEOUT + SOON)
     assert close_interrupted_intents(harness.context, harness.targets) == 2
-    assert [op for op, *_ in settled(harness)] == ["a/disable", "b/disable"]
+    assert [op for op, *_ in settled_intents(harness)] == ["a/disable", "b/disable"]
     ledger = harness.ledger()
     assert ledger is not None
     assert ledger.claim is not None
@@ -71,4 +73,4 @@ def test_no_intent_is_closed_if_the_ledger_cannot_be_read() -> None:
         close_interrupted_intents(harness.context, harness.targets)
     assert raised.value.service == "store"
     assert raised.value.detail == "vault: read_ledger: not now"
-    assert settled(harness) == []
+    assert settled_intents(harness) == []

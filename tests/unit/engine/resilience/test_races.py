@@ -30,7 +30,7 @@ def due_harness() -> EngineHarness:
     return harness
 
 
-def removing() -> tuple[EngineHarness, str, str]:
+def retiring_harness() -> tuple[EngineHarness, str, str]:
     """A target whose old key can be disabled now; that key's hash, and its plaintext."""
     harness = EngineHarness()
     harness.run()
@@ -89,7 +89,7 @@ def write_other_field(harness: EngineHarness) -> None:
 
 
 def test_an_old_value_pasted_back_while_its_key_is_being_disabled_works_again_immediately() -> None:
-    harness, old, text = removing()
+    harness, old, text = retiring_harness()
     harness.excused.add(old)
     triggered = just_before(
         harness,
@@ -131,7 +131,7 @@ def test_a_compromised_value_pasted_back_while_its_key_is_being_disabled_stays_d
 
 
 def test_a_key_that_another_target_begins_to_serve_meanwhile_is_not_disabled() -> None:
-    harness, old, _ = removing()
+    harness, old, _ = retiring_harness()
 
     def other_serves_it() -> None:
         harness.context.fleet.configure((*harness.targets, target("other")))
