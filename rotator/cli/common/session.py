@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import wraps
 from types import FrameType
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, ClassVar
 
 import click
 from click.shell_completion import CompletionItem
@@ -44,10 +44,17 @@ class InterruptFlag:
     """A flag that the first SIGINT or SIGTERM sets. Calling the object returns the flag.
 
     Services check it between steps, so that they finish the current step and start no other.
+
+    Attributes:
+        active: the flag that is catching signals now, or None.
+        is_prompting: whether the command is waiting for the operator. See `interruptible_prompt`.
     """
+
+    active: ClassVar[InterruptFlag | None] = None
 
     def __init__(self) -> None:
         self.is_set = False
+        self.is_prompting = False
 
     def __call__(self) -> bool:
         return self.is_set
@@ -61,6 +68,8 @@ class InterruptFlag:
             if self.is_set:
                 os._exit(exit_codes.FAILURE)
             self.is_set = True
+            if self.is_prompting:
+                raise KeyboardInterrupt  # otherwise Python would resume reading the response
             name = signal.Signals(signal_number).name
             message = (
                 f"rotator: {name}: finishing the current step; press Ctrl-C again to quit now\n"
@@ -71,11 +80,32 @@ class InterruptFlag:
             signal_number: signal.signal(signal_number, handle_signal)
             for signal_number in (signal.SIGINT, signal.SIGTERM)
         }
+        previous_flag, InterruptFlag.active = InterruptFlag.active, self
         try:
             yield self
         finally:
+            InterruptFlag.active = previous_flag
             for signal_number, handler in previous_handlers.items():
                 signal.signal(signal_number, handler)
+
+
+@contextmanager
+def interruptible_prompt() -> Iterator[None]:
+    """Let the first signal abort a prompt in the block, even while an `InterruptFlag` is active.
+
+    Raises:
+        click.Abort: a signal arrived during the prompt, or had already set the active flag.
+    """
+    interrupt = InterruptFlag.active or InterruptFlag()
+    interrupt.is_prompting = True
+    try:
+        if interrupt.is_set:
+            raise click.Abort
+        yield
+    except KeyboardInterrupt:
+        raise click.Abort from None
+    finally:
+        interrupt.is_prompting = False
 
 
 def terminal_caller(stopping: Callable[[], bool] = lambda: False) -> Caller:
@@ -137,7 +167,10 @@ def _open_audit_stream(config: Config, mode: str) -> AbstractContextManager[Bina
 
 def is_confirmed(question: str, *, yes: bool = False) -> bool:
     """Return True if `yes` is set, or else ask the operator. Without a terminal, return False."""
-    return yes or (os.isatty(0) and click.confirm(wrap_prompt(question), err=True))
+    if yes or not os.isatty(0):
+        return yes
+    with interruptible_prompt():
+        return click.confirm(wrap_prompt(question), err=True)
 
 
 def confirm_or_abort(question: str, *, yes: bool) -> None:

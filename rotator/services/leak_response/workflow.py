@@ -148,7 +148,9 @@ class _LeakWorkflow:
             result = self._handle(candidate, incidental=incidental)
         except UnidentifiedKeyError as error:
             return UnresolvedCandidate(label, KeyVerdict.UNIDENTIFIED, str(error))
-        except CancelledError:
+        except (CancelledError, KeyboardInterrupt):
+            # Interrupts are deferred while a key is stopped, so this candidate is unchanged. The
+            # results of the earlier candidates must still be reported.
             self._abort_cause = interrupted
             return interrupted
         except ServiceError as error:

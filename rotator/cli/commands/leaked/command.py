@@ -130,16 +130,15 @@ def leaked(
         report = respond_to_leak(
             access, candidates, terminal_caller(interrupt), console.confirm, callbacks
         )
-    if only_candidate and isinstance(result := report.results[0], UnresolvedCandidate):
-        if result.verdict is KeyVerdict.UNIDENTIFIED:
-            raise click.UsageError(result.detail)
-        return choose_exit_code(result)
     uses_vault = isinstance(access, Config) and access.store is None
     _print_report(report, as_json=as_json, single_key=single_key, uses_vault=uses_vault)
     codes = [*map(choose_exit_code, report.results)]
     if discard_late_input() or console.missed_input:
         warn(_LATE_INPUT_WARNING)
         codes.append(exit_codes.ATTENTION)
+    result = report.results[0] if only_candidate else None
+    if isinstance(result, UnresolvedCandidate) and result.verdict is KeyVerdict.UNIDENTIFIED:
+        raise click.UsageError(result.detail)
     return exit_codes.most_severe(*codes)
 
 

@@ -9,6 +9,7 @@ import click
 
 from rotator.cli.commands.leaked.input_reader import discard_late_input
 from rotator.cli.commands.leaked.report import print_stop_result
+from rotator.cli.common.session import interruptible_prompt
 from rotator.cli.output import echo, escape_controls, short_hash, warn, wrap_prompt
 from rotator.core.keys.leak_response import LeakAssessment, describe_leak
 from rotator.services.errors import CancelledError
@@ -54,6 +55,9 @@ class LeakConsole:
 
         ``--yes`` answers neither the question about a bare hash, which ``--include-hashes``
         answers, nor the one about another installation's key.
+
+        Ctrl-C only declines a forced stop, because a target may already have a new key by then,
+        which the result has to report.
         """
         try:
             match confirmation:
@@ -68,6 +72,9 @@ class LeakConsole:
                 case ConfirmOtherInstallation(target):
                     return _ask_for_target_name(target)
         except click.Abort:
+            if isinstance(confirmation, ConfirmForcedStop):
+                click.echo(err=True)
+                return False
             raise CancelledError from None
 
     def _ask(self, question: str, *, yes: bool) -> bool:
@@ -81,9 +88,11 @@ class LeakConsole:
         if yes or not os.isatty(0):
             return yes
         prompt = f"{wrap_prompt(question)} [y/N]"
-        return bool(
-            click.prompt(prompt, "n", show_default=False, err=True, value_proc=self._parse_answer)
-        )
+        with interruptible_prompt():
+            answer = click.prompt(
+                prompt, "n", show_default=False, err=True, value_proc=self._parse_answer
+            )
+        return bool(answer)
 
     def _parse_answer(self, text: str) -> bool:
         """Parse yes or no. Any longer text is probably the rest of a paste, and may contain a key.
