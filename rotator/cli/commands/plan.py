@@ -13,6 +13,7 @@ from rotator.cli.common.session import complete_target, pass_session, resolve_na
 from rotator.cli.common.status_format import (
     STATE_STYLES,
     all_option,
+    plan_report_to_json,
     print_global_warnings,
     print_groups,
     print_last_run,
@@ -20,10 +21,8 @@ from rotator.cli.common.status_format import (
     print_state_counts,
     report_row_errors,
     status_exit_code,
-    status_report_to_json,
     visible_rows,
 )
-from rotator.cli.common.target_format import plan_to_json
 from rotator.cli.output import echo, print_json, print_table
 from rotator.core.formatting import format_limit, format_local_time, format_time_until, pluralize
 from rotator.core.model.actions import RotateKey
@@ -87,12 +86,7 @@ def plan(
         config, StatusRequest(names, all_customers=everything, preview=True), terminal_caller()
     )
     if as_json:
-        print_json(
-            status_report_to_json(
-                report,
-                lambda row: plan_to_json(row.view, row.plan, row.error, row.next_attachments),
-            )
-        )
+        print_json(plan_report_to_json(report))
     else:
         print_global_warnings(report)
         if report.rows or not report.groups:

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from rotator.cli import exit_codes
-from rotator.cli.common.status_format import print_global_warnings, status_report_to_json
-from rotator.cli.common.target_format import plan_to_json
+from rotator.cli.common.status_format import plan_report_to_json, print_global_warnings
 from rotator.cli.output import echo, print_json, short_hash
 from rotator.core.formatting import format_limit, pluralize
 from rotator.core.model.actions import RotateKey
@@ -24,12 +23,7 @@ def print_preview(preview: RotationPreview, *, compromised: bool, as_json: bool)
     report = preview.report
     predictions = [target.prediction for target in preview.targets]
     if as_json:
-        print_json(
-            status_report_to_json(
-                report,
-                lambda row: plan_to_json(row.view, row.plan, row.error, row.next_attachments),
-            )
-        )
+        print_json(plan_report_to_json(report))
     else:
         print_global_warnings(report)
         for target in preview.targets:

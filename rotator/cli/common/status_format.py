@@ -11,7 +11,7 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import report_error
-from rotator.cli.common.target_format import format_failure
+from rotator.cli.common.target_format import format_failure, plan_to_json
 from rotator.cli.output import echo, is_terminal
 from rotator.config import Config
 from rotator.core.formatting import format_names, format_time_until, pluralize
@@ -223,3 +223,10 @@ def status_report_to_json(
         "question": report.question,
         "attached_error": report.attachment_error,
     }
+
+
+def plan_report_to_json(report: StatusReport) -> dict[str, Any]:
+    """Return the JSON document of ``plan``, which ``rotate --dry-run`` prints too."""
+    return status_report_to_json(
+        report, lambda row: plan_to_json(row.view, row.plan, row.error, row.next_attachments)
+    )
