@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 
 from rotator.config import Config
 from rotator.core.ledger.model import FailureRecord
 from rotator.core.model.actions import Action, summarize_actions
 from rotator.core.planner.status import TargetStatus
-from rotator.daemon.notifications import notify_operator_action_required, notify_run_result
+from rotator.daemon.notifications import (
+    notify_audit_unavailable,
+    notify_operator_action_required,
+    notify_run_result,
+)
 from rotator.daemon.once import run_once
 from rotator.daemon.secret_watch import refresh_shared_documents
 from rotator.engine.context import Context
@@ -20,6 +24,7 @@ from rotator.engine.storage.liveness import write_liveness
 from rotator.errors import (
     AuditUnavailableError,
     OperatorActionRequiredError,
+    RotatorError,
     ServiceError,
     TransientError,
 )
@@ -84,26 +89,56 @@ def reconcile_all_once(config: Config, caller: Caller) -> SingleRunResult | RunN
     Raises:
         OperatorActionRequiredError: an operator must decide which installation owns the account's
             keys. A notification is sent as well.
-        ConfigurationError, AuditUnavailableError, ServiceError: the run as a whole failed.
+        AuditUnavailableError: the audit trail cannot be written. A notification is sent as well.
+        ConfigurationError, ServiceError: the run as a whole failed.
     """
-    with open_runtime(config, "run --once", caller) as runtime:
+    with ExitStack() as stack:
+        runtime = None
         try:
-            context = runtime.context()
-        except OperatorActionRequiredError as error:
-            if runtime.notifier is not None:
-                notify_operator_action_required(
-                    runtime.notifier, runtime.context(asks=False), str(error)
-                )
+            runtime = stack.enter_context(open_runtime(config, "run --once", caller))
+            return _start_and_reconcile(runtime, caller)
+        except AuditUnavailableError as error:
+            _notify_audit_failure(config, caller, runtime, error)
             raise
-        except TransientError as error:
-            return RunNotStarted(error)
-        try:
-            runtime.audit_start(context)
-        except AuditUnavailableError:
-            # The liveness record needs no audit event, so `status` can still report this failure.
-            write_liveness(context, rules_digest=config.rules, is_daemon=False)
-            raise
-        return _reconcile_and_notify(runtime, context, caller)
+
+
+def _notify_audit_failure(
+    config: Config, caller: Caller, runtime: Runtime | None, error: AuditUnavailableError
+) -> None:
+    """Send a notification about the audit trail. A failure only warns, so that `error` is reported.
+
+    `runtime` is None if the audit file could not be opened. A read-only runtime is used then,
+    because it needs no audit trail.
+    """
+    if config.notify is None:
+        return
+    try:
+        with nullcontext(runtime) if runtime else open_runtime(config, "status", caller) as sender:
+            assert sender.notifier is not None
+            notify_audit_unavailable(sender.notifier, sender.context(asks=False), error)
+    except RotatorError as failure:
+        caller.warn(f"failed to send a notification about the audit trail: {failure}")
+
+
+def _start_and_reconcile(runtime: Runtime, caller: Caller) -> SingleRunResult | RunNotStarted:
+    """Open the installation, audit the start of the run, and reconcile all targets."""
+    try:
+        context = runtime.context()
+    except OperatorActionRequiredError as error:
+        if runtime.notifier is not None:
+            notify_operator_action_required(
+                runtime.notifier, runtime.context(asks=False), str(error)
+            )
+        raise
+    except TransientError as error:
+        return RunNotStarted(error)
+    try:
+        runtime.audit_start(context)
+    except AuditUnavailableError:
+        # The liveness record needs no audit event, so `status` can still report this failure.
+        write_liveness(context, rules_digest=runtime.config.rules, is_daemon=False)
+        raise
+    return _reconcile_and_notify(runtime, context, caller)
 
 
 def _reconcile_and_notify(runtime: Runtime, context: Context, caller: Caller) -> SingleRunResult:

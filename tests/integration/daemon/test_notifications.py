@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from rotator.adapters.audit import FileAuditTrail
 from rotator.adapters.notify import Notifier
 from rotator.core.formatting import quote_untrusted
 from rotator.core.ledger.model import LimitWarning
@@ -27,9 +28,10 @@ from rotator.daemon.notifications import (
     collect_audit_alerts,
     collect_target_alerts,
 )
+from rotator.daemon.once import run_once
 from rotator.engine.context import Context
 from rotator.engine.reconcile import ReconcileReport
-from rotator.errors import ConfigurationError, TransientError
+from rotator.errors import AuditUnavailableError, ConfigurationError, TransientError
 from rotator.secret import Secret
 from rotator.web.summary import collect_notices
 from rotator.wiring import create_runtime
@@ -509,3 +511,31 @@ def test_a_hook_can_send_a_notification_about_a_new_key(
     (message,) = receiver.messages
     assert message["title"] == "rotator: accounting has a new key"
     assert "secret/apps/accounting" in message["message"]
+
+
+@pytest.mark.parametrize("failing_step", ["open", "first event", "rotation"])
+def test_a_single_run_notifies_of_an_unwritable_audit_trail(
+    stand: Stand, receiver: Receiver, monkeypatch: pytest.MonkeyPatch, failing_step: str
+) -> None:
+    stand.path.write_text(f'{stand.path.read_text()}\n[notify]\nto = [{{ env = "NOTIFY_URL" }}]\n')
+
+    def fail(*_, **__):
+        raise AuditUnavailableError("the disk is full")
+
+    def fill_disk():
+        for method in ("append", "check"):
+            monkeypatch.setattr(FileAuditTrail, method, fail)
+
+    def fill_disk_and_run(*arguments):
+        fill_disk()
+        return run_once(*arguments)
+
+    if failing_step == "open":
+        monkeypatch.setattr(FileAuditTrail, "_open", fail)
+    elif failing_step == "first event":
+        fill_disk()
+    else:
+        monkeypatch.setattr("rotator.services.single_run.run_once", fill_disk_and_run)
+    assert stand.call("run", "--once", NOTIFY_URL=receiver.url).exit_code == 1
+    (notification,) = receiver.messages
+    assert "cannot write the audit trail: the disk is full" in notification["message"]
