@@ -7,7 +7,8 @@ thread, which calls `engine.reconcile`.
 Threads:
 
 * The main thread (`supervisor`) handles signals, reloads the configuration, reports to systemd,
-  aborts a process that hangs, and performs the shutdown.
+  aborts a process that hangs, and performs the shutdown. A reload applies its targets in a
+  short-lived thread, because that step can wait for Vault.
 * The timer thread (APScheduler's only executor, see `controller.timers`) runs the heartbeat and the
   other timers. It only starts jobs and queues targets, and never calls a service.
 * Each `BackgroundJob` has a thread while it runs: startup, key listing, resync, secret polling,

@@ -1,12 +1,14 @@
 """Reload of the configuration (SIGHUP), which is applied completely or not at all.
 
-Everything here runs in the main thread.
+Everything here runs in the main thread, except for the step that applies the targets.
 """
 
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Callable
+from concurrent.futures import Future, wait
 from contextlib import suppress
 
 from rotator.config import Config
@@ -21,10 +23,14 @@ _log = logging.getLogger(__name__)
 
 _NON_RELOADABLE_TABLES = ("openrouter", "vault", "store", "http", "audit")
 _MAX_ERROR_CHARS = 1000
+_STOP_POLL_SECONDS = 0.1
 
 
 def reload_config(
-    state: DaemonState, load: Callable[[], Config], apply_targets: Callable[[], TargetSetDiff]
+    state: DaemonState,
+    load: Callable[[], Config],
+    apply_targets: Callable[[], TargetSetDiff],
+    should_stop: Callable[[], bool] = lambda: False,
 ) -> bool:
     """Read the configuration file again, and apply it if it is valid and needs no restart.
 
@@ -34,9 +40,12 @@ def reload_config(
         state: receives the new configuration, or the reason why it was rejected.
         load: reads the file, and raises `ConfigurationError` if it is invalid.
         apply_targets: applies the targets of `state.config`, and returns how they have changed.
+        should_stop: returns whether a stop signal has arrived. The reload then no longer waits for
+            `apply_targets`, and is audited as failed.
 
     Returns:
-        Whether a new configuration is in effect. False if the file is unchanged or was rejected.
+        Whether a new configuration is in effect. False if the file is unchanged or was rejected, or
+        if the reload was interrupted.
     """
     old = state.config
     try:
@@ -63,12 +72,39 @@ def reload_config(
         _reject_reload(state, problems, new)
         return False
     state.config, state.config_at, state.reload_error = new, state.clock.now(), None
-    diff = apply_targets()
+    diff = _apply_unless_stopped(apply_targets, should_stop)
+    if diff is None:
+        _log.warning("reload interrupted by a stop signal: the next start reads the new file")
+        _audit_reload(state, Result.FAILED, new.sha256, "interrupted by a stop signal")
+        return False
     for warning in new.warnings:
         _log.warning("%s", warning)
     _log.info("configuration reloaded: %s", diff)
     _audit_reload(state, Result.DONE, new.sha256, None)
     return True
+
+
+def _apply_unless_stopped(
+    apply_targets: Callable[[], TargetSetDiff], should_stop: Callable[[], bool]
+) -> TargetSetDiff | None:
+    """Return the result of `apply_targets`, or None if a stop is requested before it has finished.
+
+    `apply_targets` needs locks that a customer sync holds while it waits for Vault. It therefore
+    runs in a daemon thread, so that a slow Vault cannot keep the main thread from shutting down.
+    """
+    diff: Future[TargetSetDiff] = Future()
+
+    def apply() -> None:
+        try:
+            diff.set_result(apply_targets())
+        except BaseException as error:  # noqa: BLE001 - raised again in the main thread
+            diff.set_exception(error)
+
+    threading.Thread(target=apply, name="reload", daemon=True).start()
+    while not wait([diff], _STOP_POLL_SECONDS).done:
+        if should_stop():
+            return None
+    return diff.result()
 
 
 def find_non_reloadable_changes(old: Config, new: Config) -> tuple[str, ...]:

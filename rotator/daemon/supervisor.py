@@ -37,18 +37,20 @@ class SignalQueue:
     Signals that arrive before `wait` is called are kept. After the block, the stop signals get
     their previous handlers back. SIGHUP and SIGUSR1 are ignored from then on, because nothing
     handles them any more, and their default action would kill the process.
+
+    Attributes:
+        has_stop_signal: whether a stop signal has arrived, even if `wait` has not returned it yet.
     """
 
     def __init__(self) -> None:
         # `SimpleQueue.put` is reentrant, so a signal handler can call it without a deadlock.
         self._received: queue.SimpleQueue[int] = queue.SimpleQueue()
+        self.has_stop_signal = False
 
     def __enter__(self) -> Self:
         caught = (*STOP_SIGNALS, RELOAD_SIGNAL, ROTATE_SIGNAL)
         self._previous_handlers = {
-            signal_number: signal.signal(
-                signal_number, lambda number, _: self._received.put(number)
-            )
+            signal_number: signal.signal(signal_number, self._handle_signal)
             for signal_number in caught
         }
         return self
@@ -58,6 +60,10 @@ class SignalQueue:
             signal.signal(number, self._previous_handlers[number])
         for number in (RELOAD_SIGNAL, ROTATE_SIGNAL):
             signal.signal(number, signal.SIG_IGN)
+
+    def _handle_signal(self, signal_number: int, _: object) -> None:
+        self.has_stop_signal |= signal_number in STOP_SIGNALS
+        self._received.put(signal_number)
 
     def wait(self, seconds: float) -> frozenset[int]:
         """Wait up to `seconds` for a signal, and return all queued signals, or an empty set."""
@@ -116,7 +122,9 @@ def _run_until_stop_signal(daemon: Daemon, signals: SignalQueue, systemd: System
             return
         if RELOAD_SIGNAL in received:
             systemd.notify_reloading()
-            daemon.reload()
+            daemon.reload(should_stop=lambda: signals.has_stop_signal)
+            if signals.has_stop_signal:
+                continue  # the next `wait` returns the signal, and the daemon is not ready again
             is_ready_sent = False
         if ROTATE_SIGNAL in received:
             daemon.rotate_all()

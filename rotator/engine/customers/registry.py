@@ -59,7 +59,7 @@ class CustomerRegistry:
 
     Thread-safe. `_lock` serializes `configure` and the syncs, and is held during their calls to
     Vault and OpenRouter. In the daemon, jobs take it in `sync`, workers in `refresh_target`, and
-    the main thread in `configure`. Readers take no lock: `_groups` and `_lists` are replaced, never
+    a reload in `configure`. Readers take no lock: `_groups` and `_lists` are replaced, never
     modified, so each read sees a complete value, although two reads may see different ones.
     """
 

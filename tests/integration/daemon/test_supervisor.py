@@ -18,7 +18,11 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.daemon.loop import Daemon
-from rotator.daemon.supervisor import SignalQueue, supervise
+from rotator.daemon.supervisor import SignalQueue, _run_until_stop_signal, supervise
+from rotator.daemon.systemd import SystemdNotifier
+from rotator.engine.customers.registry import CustomerRegistry
+from tests.integration.daemon.harness import running, wait_until_resynced
+from tests.support.stand import CALM
 
 
 class Left(Exception):
@@ -128,3 +132,25 @@ def test_the_watchdog_is_fed_once_for_each_heartbeat(tmp_path: Path, beats: bool
     assert messages[0] == "READY=1"
     assert messages.count("WATCHDOG=1") >= fed
     assert beats or messages.count("WATCHDOG=1") == fed
+
+
+def test_a_stop_signal_ends_a_reload_that_waits_for_vault(stand, monkeypatch) -> None:
+    vault_responds, applied = threading.Event(), threading.Event()
+
+    def wait_for_customer_sync(*_) -> None:
+        os.kill(os.getpid(), signal.SIGTERM)
+        vault_responds.wait(10)
+        applied.set()
+
+    stand.write(["a"], policy=CALM)
+    with running(stand) as daemon, SignalQueue() as signals:
+        wait_until_resynced(daemon)
+        stand.write(["a", "b"], policy=CALM)
+        monkeypatch.setattr(CustomerRegistry, "configure", wait_for_customer_sync)
+        signal.raise_signal(signal.SIGHUP)
+        _run_until_stop_signal(daemon, signals, SystemdNotifier({}, SystemClock()))
+        has_waited = applied.is_set()
+        vault_responds.set()
+    assert not has_waited
+    reloads = [event for event in stand.events() if event["event"] == "process.reload"]
+    assert [event["result"] for event in reloads] == ["failed"]
