@@ -239,8 +239,8 @@ def describe_missing_permissions(context: Context) -> str | None:
     Each kind that has not been listed yet is probed with one request. The warning has the form
     "problem: fix".
 
-    Only a 403 counts. If a probe fails without a rejection, the result is None regardless of
-    others.
+    Only a 403 counts. If a probe fails without a rejection, the remaining probes are skipped, and
+    the result is based on the rejections that are already known.
     """
     listings = context.fleet.attachments.all_listings()
     rejections = [
@@ -253,8 +253,7 @@ def describe_missing_permissions(context: Context) -> str | None:
         except RejectedError as error:
             rejections.append(error)
         except ServiceError:
-            # Nothing can be lost, because no key is replaced while OpenRouter is failing.
-            return None
+            break  # OpenRouter is failing, so each further probe would only add a timeout
     if not any(rejection.status == 403 for rejection in rejections):
         return None
     return (

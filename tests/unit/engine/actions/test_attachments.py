@@ -17,6 +17,7 @@ from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
 from rotator.engine.observation.attachments import describe_missing_permissions
 from rotator.engine.observation.observe import observe
+from rotator.errors import RejectedError, TransientError
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, POLICY, EngineHarness, target
@@ -527,3 +528,18 @@ def test_attachments_are_recorded_despite_a_crash_after_an_emergency_publish() -
     assert ledger.served is not None
     assert (set(ledger.served.attached), ledger.served.unguarded) == (ALL, False)
     assert attached(harness) == ALL
+
+
+def test_a_known_missing_permission_is_reported_although_a_later_probe_fails(monkeypatch) -> None:
+    harness = EngineHarness()
+    errors = [
+        RejectedError("openrouter", "list", "forbidden", status=403),
+        TransientError("openrouter", "list", "timed out"),
+    ]
+
+    def probe(*_, **__):
+        raise errors.pop(0)
+
+    monkeypatch.setattr(harness.context.issuer, "attached", probe)
+    assert "lacks a permission" in (describe_missing_permissions(harness.context) or "")
+    assert not errors
