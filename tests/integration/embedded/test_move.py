@@ -363,3 +363,16 @@ def test_a_repeated_move_fails_if_the_copy_is_gone(embedded, monkeypatch, comman
     output = run(embedded, *move, code=3)
     assert "the copy is no longer there" in output
     assert "Do not delete" in output
+
+
+@pytest.mark.parametrize("command", ["status", "store move new --dry-run"])
+def test_a_read_only_command_records_a_manual_edit_and_leaves_the_file_alone(embedded, command):
+    run(embedded, "rotate", "billing-api")
+    edited = embedded.file().read_bytes() + b"OTHER=1\n"
+    embedded.file().write_bytes(edited)
+    new = embedded.folder / "new"
+    run(embedded, *(new if word == "new" else word for word in command.split()))
+    with closing(MovingStore(embedded.store, 5, SystemClock(), ())) as store:
+        assert list(store.list_files().values()) == [edited]
+    assert embedded.file().read_bytes() == edited
+    assert not new.exists()
