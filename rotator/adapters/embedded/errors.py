@@ -27,7 +27,7 @@ def deleted_error(operation: str, database: Path) -> TransientError:
         STORE,
         operation,
         f"{database} was deleted or moved while rotator was running\n"
-        "put it back or restore it from a backup: see `rotator docs embedded-store`",
+        "put it back or restore it from a backup: see `rotator docs backup`",
     )
 
 
@@ -83,7 +83,7 @@ def damaged_error(operation: str, database: Path, cause: str) -> TransientError:
         operation,
         f"{database} is damaged ({cause})\n{_KEYS_KEEP_WORKING}. Stop rotator, and move "
         f"{database}* to another directory. Then restore a backup, or run `rotator adopt --all` "
-        "to start again from the files: see `rotator docs embedded-store`",
+        "to start again from the files: see `rotator docs backup`",
     )
 
 

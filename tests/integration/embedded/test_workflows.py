@@ -15,6 +15,7 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.cli.commands import uninstall
+from tests.deployment.guides import blocks
 from tests.support.paths import ROOT
 
 GROUP = """
@@ -180,18 +181,17 @@ def test_a_disk_that_rejects_writes_loses_no_key(embedded):
 
 @pytest.mark.parametrize("has_backup", [True, pytest.param(False, marks=pytest.mark.full)])
 def test_the_commands_in_the_manual_recover_a_damaged_database(embedded, monkeypatch, has_backup):
-    page = (ROOT / "docs" / "embedded-store.md").read_text()
-    edit, share, back_up, move_aside, restore, adopt = re.findall(r"(?s)```sh\n(.*?)```", page)
+    edit, share = blocks("embedded-store.md")
+    back_up, restore, move_aside, adopt = blocks("backup.md")
     environment = {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "STORE": str(embedded.store),
-        "BACKUP": str(embedded.folder / "backup.db"),
         "APP_GROUP": str(os.getegid()),
     }
 
     def follow(block):
         script, *commands = re.split(r"(?m)^rotator ", block)
-        subprocess.run(["sh", "-ec", script], env=environment, check=True)
+        subprocess.run(["sh", "-ec", script], env=environment, cwd=embedded.folder, check=True)
         for command in commands:
             run(embedded, *command.split())
 
