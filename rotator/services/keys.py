@@ -201,7 +201,7 @@ def _ensure_unused(owners: KeyOwners, key: IssuedKey, *, disabling: bool) -> Non
     owner, short_hash = owners.find_owner(key), key.hash[:12]
     if owner.role is KeyRole.SERVED:
         next_step = (
-            f"`rotator rotate {owner.target}` replaces it. To stop the target, see `rotator docs leaked-key`"
+            f"`rotator rotate {owner.target}` replaces it. To revoke the key, see `rotator docs leaked-key`"
             if disabling
             else f"`rotator status {owner.target}` shows why it is disabled"
         )

@@ -217,7 +217,7 @@ def format_forced_stop_advice(hashes: tuple[str, ...]) -> str:
         else "`rotator leaked` and paste the key"
     )
     return (
-        f"To stop it anyway, run {command}: that deletes the key permanently, and applications are rejected until they get a new one. "
+        f"To revoke it anyway, run {command}: that deletes the key permanently, and applications are rejected until they get a new one. "
         f"If OpenRouter's API is unavailable, delete the key at {CONSOLE_KEYS_URL}."
     )
 

@@ -63,7 +63,7 @@ def check_foreign_value(snapshot: Snapshot) -> Finding | None:
             f"{command}. Then delete it at {MANAGEMENT_KEYS_URL}; if rotator itself uses it, give rotator another one first."
         )
     elif ledger.foreign.several and is_leak:
-        detail = "It contains several keys: run `rotator leaked`, which asks for the leaked key and stops it."
+        detail = "It contains several keys: run `rotator leaked`, which asks for the leaked key and revokes it."
     elif ledger.foreign.several:
         detail = f"It contains several keys: leave only one in {target.secret}, or give each key its own field and target."
     else:

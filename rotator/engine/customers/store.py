@@ -223,8 +223,8 @@ class CustomerList:
                 by_field.setdefault(field_name, []).append(customer_id)
         for field_name, customer_ids in by_field.items():
             yield (
-                f"{quote_untrusted(field_name)} in {self.path} seems to stop access for {format_names(customer_ids, _MAX_IDS_IN_MESSAGE)}, "
-                'but rotator reads only "state", so they stay active. To stop a customer, write '
+                f"{quote_untrusted(field_name)} in {self.path} seems to cut off access for {format_names(customer_ids, _MAX_IDS_IN_MESSAGE)}, "
+                'but rotator reads only "state", so they stay active. To suspend a customer, write '
                 f'"state": "suspended", or run `rotator customer suspend {self.group.name}/{customer_ids[0]}`'
             )
 
@@ -247,9 +247,9 @@ def deferred_stops_warning(group: Group, customer_ids: tuple[str, ...]) -> Roste
     """Return the warning that these customers' stops wait for an operator to release them."""
     return RosterWarning(
         "waiting",
-        f"{format_names(customer_ids, _MAX_IDS_IN_MESSAGE)} would be stopped, but that exceeds "
+        f"{format_names(customer_ids, _MAX_IDS_IN_MESSAGE)} would be cut off, but that exceeds "
         "`max_ended` for 24 hours, so their keys keep working",
-        f"`rotator release {group.name}` stops them",
+        f"`rotator release {group.name}` cuts them off",
     )
 
 

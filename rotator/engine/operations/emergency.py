@@ -65,7 +65,7 @@ A deactivated target's keys are disabled without a replacement. For a ledger fro
 """
 
 _STILL_ENABLED_WARNING = (
-    "the leaked key is not disabled yet and may still work. To stop it without waiting for a "
+    "the leaked key is not disabled yet and may still work. To revoke it without waiting for a "
     "replacement, run `rotator leaked`"
 )
 

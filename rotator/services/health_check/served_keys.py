@@ -233,7 +233,7 @@ def _find_key_problem(row: StatusRow) -> CheckResult | None:
         and not status.rejections
     ):
         detail = f"{name}: its served key is compromised, and is not replaced yet"
-        hint = f"`rotator rotate {name} --compromised` replaces it; `rotator leaked` stops it even without a replacement"
+        hint = f"`rotator rotate {name} --compromised` replaces it; `rotator leaked` revokes it even without a replacement"
         return CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
     if (
         row.plan.reason is Reason.EXPIRING

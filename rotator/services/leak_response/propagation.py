@@ -107,7 +107,7 @@ def _recheck(context: Context, result: KeyResult) -> KeyResult:
     try:
         problem = "" if _is_rejected(context, result.key) else "OpenRouter still accepts the key"
     except ServiceError as error:
-        problem = f"The key was stopped, but that could not be verified: {error}"
+        problem = f"The key was revoked, but that could not be verified: {error}"
     stop = replace(result.stop, stopped=not problem, propagation_seconds=0.0)
     if problem:
         stop = replace(stop, detail=f"{problem}. {MANUAL_DELETE_ADVICE}")

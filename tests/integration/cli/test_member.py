@@ -218,7 +218,7 @@ def test_an_import_names_the_customers_whose_stop_awaits_release(stand: Stand) -
     file.write_text("member,state\n" + "".join(f"c{index},ended\n" for index in range(5)))
     result = stand.call("member", "import", str(file))
     assert result.exit_code == 3
-    assert "c0, c1, c2, c3, c4 would be stopped" in result.output
+    assert "c0, c1, c2, c3, c4 would be cut off" in result.output
     assert "`rotator release customers`" in result.output
 
 
@@ -337,7 +337,7 @@ def test_a_named_customer_is_stopped_immediately_while_other_stops_await_release
     assert stand.call("run", "--once").exit_code == 0
     patch(stand, **{f"c{index}": {"state": "ended"} for index in range(5)})
     shown = stand.call("status")
-    assert "c0, c1, c2, c3, c4 would be stopped" in shown.stdout
+    assert "c0, c1, c2, c3, c4 would be cut off" in shown.stdout
     result = stand.call("member", "suspend", "c7")
     assert result.exit_code == 0
     assert "customers/c7 is suspended: all its keys are disabled" in result.stdout

@@ -136,8 +136,8 @@ def test_the_preview_names_customers_whose_stop_will_await_release(stand: Stand)
     for words, code in ((["--dry-run"], 0), ([], 3)):
         result = stand.call("member", "import", file, *words)
         assert result.exit_code == code
-        assert "cut off" not in result.output
-        assert "c1, c2, c3 would be stopped, but that exceeds `max_ended`" in result.output
+        assert "cut off:" not in result.output
+        assert "c1, c2, c3 would be cut off, but that exceeds `max_ended`" in result.output
         assert result.output.count("`rotator release customers`") == 1
 
 

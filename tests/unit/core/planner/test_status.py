@@ -184,7 +184,7 @@ def test_a_change_in_progress_is_shown_with_its_end() -> None:
         ),
         (
             snapshot(ledger(served=served(compromised=True)), lookups=key_lookups(issued())),
-            "The served key is compromised and may still work: run `rotator leaked` to stop it now.",
+            "The served key is compromised and may still work: run `rotator leaked` to revoke it now.",
         ),
         (
             snapshot(
