@@ -109,3 +109,8 @@ def test_the_bulk_scripts_increase_every_limit_temporarily_and_suspend_one_plan(
     assert [customer["limit"] for customer in listed] == [12, 60, 110]
     assert listed[2]["raised_until"].startswith(later)
     assert [customer["state"] for customer in listed] == ["suspended", "active", "active"]
+
+    page = (ROOT / "docs" / "customer-plans.md").read_text(encoding="utf-8")
+    (undo,) = re.findall(r"`(xargs [^`]+)`", page)
+    subprocess.run(["bash", "-c", undo], env=environment, cwd=stand.folder, check=True)
+    assert {row["state"] for row in stand.document("member", "list")["members"]} == {"active"}

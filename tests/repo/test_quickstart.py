@@ -56,7 +56,7 @@ def test_quickstart_leads_from_a_file_to_scheduled_rotation(embedded):
     install, init, rotate, schedule = re.findall(
         r"^```sh\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE
     )
-    assert install == "pipx install .\n"  # the packaging tests run this
+    assert install == "pipx install .\n"  # not run: the tests install the package with uv and pip
     printed = run(init)
     lines = re.findall(r"\| `([^`]*/home/you[^`]*)`", PAGE)
     lines = [line.replace("/home/you", str(home)) for line in lines]

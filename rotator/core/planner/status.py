@@ -353,9 +353,7 @@ def _describe_consumer_impact(snapshot: Snapshot) -> str:
             ledger.served.hash
         ):
             return "The served key is compromised, so it is replaced and not enabled."
-        return (
-            "The served key is compromised and may still work: run `rotator leaked` to revoke it now."
-        )
+        return "The served key is compromised and may still work: run `rotator leaked` to revoke it now."
     if not snapshot.secret.live:
         return "The secret is deleted, so applications get no key."
     expires_at = ledger.served.expires_at

@@ -121,7 +121,9 @@ def test_a_downgrade_that_stops_more_than_max_ended_customers_requires_confirmat
         stand.sandbox.account.spend(key["hash"], 9.0)
     refused = stand.call("member", "set", *names[:4], "--plan", "free")
     assert refused.exit_code == 2
-    assert "This cuts off 4 of 6 customers: c0, c1, c2 and 1 more" in " ".join(refused.output.split())
+    assert "This cuts off 4 of 6 customers: c0, c1, c2 and 1 more" in " ".join(
+        refused.output.split()
+    )
     assert set(limits(stand).values()) == {50}
     cheaper = PLANS.replace("limit = 50.0", "limit = 8.0")
     stand.write([], policy=CALM, more=GROUP + cheaper)

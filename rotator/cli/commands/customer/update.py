@@ -102,7 +102,9 @@ def _terminal_callbacks() -> Iterator[tuple[Caller, ConfirmMassStop]]:
 def _confirm_mass_stop(mass_stop: MassStop) -> bool:
     """Ask before stopping more customers than `max_ended`. Without a terminal, require --yes."""
     stopped = mass_stop.stopped
-    summary = f"This cuts off {len(stopped)} of {mass_stop.total} customers: {format_names(stopped)}"
+    summary = (
+        f"This cuts off {len(stopped)} of {mass_stop.total} customers: {format_names(stopped)}"
+    )
     if not os.isatty(0):
         raise click.UsageError(f"nothing was changed. {summary}. To proceed anyway, add --yes")
     return is_confirmed(f"{summary}. Continue?")

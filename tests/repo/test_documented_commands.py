@@ -1,0 +1,378 @@
+"""The rotator commands in the manual's sentences, in short pages and in `--help` really run.
+
+Each command runs in this process, against the sandbox. Only its placeholders are replaced.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import pty
+import re
+import shlex
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from rotator.cli.app import cli
+from rotator.core.spending.usage import format_period_name
+from tests.deployment.guides import blocks
+from tests.integration.cli.test_spend import NOVEMBER
+from tests.repo.test_customers_page import blocks as samples
+from tests.repo.test_docs import SPAN, prose
+from tests.support.paths import ROOT
+from tests.support.stand import Stand, preserve_logging
+
+USER_PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+
+NO_PLANS = """
+[[group]]
+name = "{name}"
+members = "secret/{name}"
+secret = "secret/customer-keys/{{member}}"
+max_limit = 500
+"""
+
+
+@pytest.fixture(autouse=True)
+def _work_in_the_stand_s_directory(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+@contextmanager
+def standard_input(descriptor: int) -> Iterator[None]:
+    """Replace file descriptor 0, which some commands read and click's test runner leaves alone."""
+    original = os.dup(0)
+    try:
+        os.dup2(descriptor, 0)
+        yield
+    finally:
+        os.dup2(original, 0)
+        os.close(original)
+
+
+@contextmanager
+def pasted_at_a_terminal(text: str) -> Iterator[None]:
+    controller, terminal = pty.openpty()
+    try:
+        os.write(controller, f"{text}\n".encode())
+        with standard_input(terminal):
+            yield
+    finally:
+        os.close(controller)
+        os.close(terminal)
+
+
+@contextmanager
+def redirected_from(file: Path) -> Iterator[None]:
+    with file.open("rb") as opened, standard_input(opened.fileno()):
+        yield
+
+
+def run(stand: Stand, line: str, *, given: str = "", code: int = 0, **placeholders: str) -> Result:
+    """Run one rotator command without its output redirection, and check its exit code.
+
+    `given` is the input for prompts. The command must not name a path outside the stand's directory.
+    """
+    program, *words = shlex.split(re.split(r" 2?> ", line)[0], comments=True)
+    assert program == "rotator"
+    values = {"NAME": "billing-api", "CUSTOMER": "acme", "GROUP": "customers"} | placeholders
+    words = ["/".join(values.get(part, part) for part in word.split("/")) for word in words]
+    assert all(word.startswith(str(stand.folder)) for word in words if word.startswith(("/", "~")))
+    if "--key-file" in words:  # the command ignores the configuration, and so the sandbox's address
+        words += ["--base-url", stand.sandbox.openrouter_url]
+    with preserve_logging():
+        result = CliRunner().invoke(
+            cli, ["--config", str(stand.path), *words], input=given, prog_name="rotator"
+        )
+    assert result.exit_code == code, (line, result.output)
+    return result
+
+
+def confirm_at_a_terminal(monkeypatch) -> str:
+    """Make commands ask for confirmation, and return the input that confirms."""
+    monkeypatch.setattr(os, "isatty", lambda _: True)
+    return "y\n" * 2  # some commands ask twice
+
+
+# --- commands in sentences -----------------------------------------------------------------------
+
+READ_ONLY = """\
+rotator audit verify FILE
+rotator check --offline
+rotator check --strict
+rotator check NAME
+rotator docs
+rotator docs PAGE
+rotator docs install-systemd
+rotator docs operations
+rotator docs reasons
+rotator generate config
+rotator generate examples --output DIR
+rotator generate examples --output examples
+rotator help COMMAND
+rotator history NAME
+rotator keys --json
+rotator keys --key-file FILE
+rotator plan --horizon 7d
+rotator plan --json
+rotator spend GROUP
+rotator spend NAME
+rotator spend acme --json
+rotator status > /dev/null || rotator status
+rotator status GROUP/CUSTOMER
+rotator status NAME
+rotator status acme
+rotator status billing
+rotator vault-policy --read-only
+rotator vault-policy --sign-up customers
+""".splitlines()
+
+ROTATIONS = """\
+rotator rotate NAME
+rotator rotate --all
+rotator rotate NAME --compromised
+rotator rotate NAME --overwrite-foreign
+rotator rotate --overwrite-foreign NAME
+rotator rotate --all --overwrite-foreign
+""".splitlines()
+
+ROLLBACKS = ["rotator rollback NAME", "rotator rollback NAME HASH"]
+
+RETIREMENTS = ["rotator retire NAME", "rotator retire NAME HASH"]
+
+CUSTOMER_CHANGES = """\
+rotator rotate acme --compromised
+rotator customer suspend CUSTOMER
+rotator customer resume CUSTOMER
+rotator customer resume NAME
+rotator customer resume NAME --stay
+rotator release customers
+""".splitlines()
+
+GROUP_MOVE = ["rotator customer add acme --group us", "rotator customer end acme --group eu"]
+
+STORE_MOVES = ["rotator store move DIR", "rotator --config config.toml store move /var/lib/rotator"]
+
+RELEASE, ADOPT, DISABLE = "rotator release NAME", "rotator adopt NAME", "rotator keys disable HASH"
+
+MOUNT = "rotator vault-policy --mount team-a/secret"
+
+NAMES_ONLY = {"rotator demo", "rotator member", "rotator rotate --compromised"}
+"""Mentions that are not the start of a command in a shell block. Other tests run these commands."""
+
+
+def test_every_rotator_command_in_a_sentence_is_run() -> None:
+    """A sentence may also name a command that a shell block shows, which the page's test runs."""
+    tested = [*READ_ONLY, *ROTATIONS, *ROLLBACKS, *RETIREMENTS, *CUSTOMER_CHANGES, *GROUP_MOVE]
+    tested += [*STORE_MOVES, RELEASE, ADOPT, DISABLE, MOUNT, *NAMES_ONLY]
+    for page in USER_PAGES:
+        if page.name != "cli.md":
+            script = "".join(blocks(os.path.relpath(page, ROOT / "docs")))
+            tested += re.findall(r"\brotator [^\n#]+", script)
+    mentioned = {
+        " ".join(span.split())
+        for page in USER_PAGES
+        for span in SPAN.findall(prose(page))
+        if span.startswith("rotator ")
+    }
+    assert "rotator plan --horizon 7d" in mentioned
+    not_run = {
+        command
+        for command in mentioned
+        if not any(f"{line} ".startswith(f"{command} ") for line in tested)
+    }
+    assert not_run == set(), "add these commands to a test in this file"
+
+
+def test_the_read_only_commands_run_and_change_nothing(stand: Stand) -> None:
+    stand.write(["billing-api", "billing"], more=NO_PLANS.format(name="customers"))
+    run(stand, "rotator customer add acme")
+    run(stand, "rotator run --once")
+    (stand.folder / "management-key").write_text(stand.sandbox.management_key)
+    keys = set(stand.issued())
+    for line in READ_ONLY:
+        file = "management-key" if "--key-file" in line else str(stand.audit)
+        run(stand, line, FILE=file, DIR="written", PAGE="runbook", COMMAND="rotate")
+    assert set(stand.issued()) == keys
+
+
+def test_the_policy_for_a_namespace_names_the_mount(stand: Stand) -> None:
+    stand.path.write_text(stand.path.read_text().replace("secret/apps", "team-a/secret/apps"))
+    assert '"team-a/secret/data/apps/billing-api"' in run(stand, MOUNT).stdout
+
+
+@pytest.mark.full
+def test_the_commands_that_change_a_target_s_keys_run(stand: Stand, monkeypatch) -> None:
+    run(stand, "rotator run --once")
+    yes = confirm_at_a_terminal(monkeypatch)
+    for line in ROTATIONS:
+        old = stand.served()
+        if "--overwrite-foreign" in line:
+            stand.put("not a key")
+        run(stand, line, given=yes)
+        assert stand.served() != old
+        assert stand.served() in stand.issued()
+    for line in ROLLBACKS:
+        old = stand.served()
+        run(stand, "rotator rotate NAME")
+        run(stand, line, HASH=old[:12])
+        assert stand.served() == old
+    for line in RETIREMENTS:
+        old = stand.served()
+        run(stand, "rotator rotate NAME")
+        run(stand, line, given=yes, HASH=old[:12])
+        assert stand.issued()[old]["disabled"]
+
+
+def test_a_key_is_adopted_released_or_disabled(stand: Stand, monkeypatch) -> None:
+    stand.make_key()
+    (unused,) = stand.issued()
+    stand.put(stand.make_key())
+    run(stand, ADOPT)
+    run(stand, "rotator hold NAME --why test")
+    run(stand, RELEASE)
+    (target,) = stand.document("status")["targets"]
+    assert (target["state"], target["served"]["hash"]) == ("ok", stand.served())
+    run(stand, DISABLE, given=confirm_at_a_terminal(monkeypatch), HASH=unused[:12])
+    assert stand.issued()[unused]["disabled"]
+
+
+@pytest.mark.full
+def test_the_commands_that_change_a_customer_run(stand: Stand) -> None:
+    stand.write([], more=NO_PLANS.format(name="customers"))
+    run(stand, "rotator customer add acme")
+    for line in CUSTOMER_CHANGES:
+        run(stand, line, NAME="acme")
+    assert [key["disabled"] for key in stand.issued().values()] == [True, False]
+
+
+@pytest.mark.full
+def test_a_customer_who_moves_to_another_group_keeps_the_key(stand: Stand) -> None:
+    stand.write([], more=NO_PLANS.format(name="eu") + NO_PLANS.format(name="us"))
+    run(stand, "rotator customer add acme --group eu")
+    for line in GROUP_MOVE:
+        run(stand, line)
+    assert [key["disabled"] for key in stand.issued().values()] == [False]
+
+
+@pytest.mark.parametrize("line", STORE_MOVES)
+def test_the_embedded_store_is_moved(embedded, monkeypatch, line: str) -> None:
+    run(embedded, "rotator run --once")
+    (embedded.folder / "config.toml").write_text(embedded.path.read_text())
+    moved = embedded.folder / "moved"
+    line = line.replace("/var/lib/rotator", str(moved))
+    run(embedded, line, given=confirm_at_a_terminal(monkeypatch), DIR=str(moved))
+    assert embedded.value() in (moved / "secret/apps/billing-api.env").read_text()
+
+
+# --- shell blocks of pages that have no test of their own ----------------------------------------
+
+
+@pytest.mark.full
+def test_the_audit_page_s_commands_verify_a_trail_and_a_recording(stand: Stand) -> None:
+    run(stand, "rotator run --once")
+    emergency, *others = blocks("audit.md")
+    script = "".join(others).replace("/var/log/rotator/audit.jsonl*", str(stand.audit))
+    for line in script.splitlines():
+        command = line.removeprefix("docker logs rotator 2>&1 | ")
+        with redirected_from(stand.audit):
+            run(stand, command, given=stand.audit.read_text())
+
+    key_hash, found = stand.served(), stand.folder / "found.txt"
+    found.write_text(stand.value())
+    stand.write(audit=str(stand.audit / "not-writable"))
+    revoke, verify = emergency.splitlines()
+    with redirected_from(found):
+        result = run(stand, revoke.replace(" < found.txt", ""), code=3)
+    assert stand.issued()[key_hash]["disabled"]
+    (stand.folder / revoke.partition(" 2> ")[2]).write_text(result.stderr)
+    assert "key.disable" in result.stderr
+    run(stand, verify)
+
+
+def test_a_leaked_key_is_revoked_without_a_configuration(stand: Stand) -> None:
+    *_, block = blocks("leaked-key.md", "If the store is unavailable")
+    run(stand, "rotator run --once")
+    (stand.folder / "management-key").write_text(stand.sandbox.management_key)
+    with pasted_at_a_terminal(stand.value()):
+        run(stand, block, given="billing-api\n", code=3)  # the application has no working key
+    assert stand.issued()[stand.served()]["deleted"]
+
+
+def test_a_leaked_key_that_is_pasted_is_replaced(stand: Stand) -> None:
+    block, *_ = blocks("leaked-key.md")
+    run(stand, "rotator run --once")
+    leaked = stand.served()
+    with pasted_at_a_terminal(stand.value()):
+        run(stand, block, given="y\n")
+    assert stand.issued()[leaked]["disabled"]
+    assert stand.served() != leaked
+
+
+def test_the_status_after_a_rotation_shows_the_new_key_s_hash(stand: Stand) -> None:
+    block, _ = blocks("consumers.md", "Verify that an application switches")
+    *_, status = [run(stand, line) for line in block.splitlines()]
+    assert f"serves    {stand.served()}" in status.stdout
+
+
+# --- examples in the command reference, which is generated from `--help` -------------------------
+
+NOT_RUN_HERE = re.compile(
+    r"rotator (--config \S+ )?(init|demo|sandbox|selftest|leaked|notify|store move-to-vault)\b"
+    r"|rotator generate (systemd|wrapper)|rotator run *(#|$)|^eval |^kubectl "
+)
+"""Commands that need a dialog, a daemon or a system installation. Other tests run variants."""
+
+EXAMPLES = [
+    line
+    for line in dict.fromkeys("".join(blocks("cli.md")).splitlines())
+    if not NOT_RUN_HERE.search(line)
+]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("example", EXAMPLES)
+def test_each_example_in_the_command_reference_runs(request, monkeypatch, example: str) -> None:
+    stand = request.getfixturevalue("embedded" if "rotator store" in example else "stand")
+    group = NO_PLANS.format(name="customers") if "no plans" in example else samples("toml")[0]
+    stand.write(["billing-api", "search"], more=group)
+    if "--mount" in example:
+        stand.path.write_text(stand.path.read_text().replace("secret/apps", "team/kv/apps"))
+        run(stand, example)
+        return
+    run(stand, "rotator run --once")
+    if "customer add" not in example:
+        run(stand, "rotator customer add acme beta")
+    key_hash = stand.served()
+    run(stand, "rotator rotate billing-api")
+    if "rotator keys" in example:
+        known = set(stand.issued())
+        stand.make_key()
+        (key_hash,) = set(stand.issued()) - known
+    table = "member,budget\nacme,\n" if "budget" in example else "member\nacme\n"
+    (stand.folder / "customers.csv").write_text(table + "Total\n" * ("Total" in example))
+
+    now = datetime.now(UTC)
+    last_week = format_period_name("weekly", now - timedelta(days=7))
+    stand.sandbox.vault.write(f"rotator/spend/{last_week}", NOVEMBER.to_json())
+    last_line = stand.audit.read_bytes().splitlines()[-1]
+    line = example.replace("2027-", f"{now.year + 2}-")
+    for shown, real in {
+        "2026-12-28": f"{now + timedelta(days=9):%Y-%m-%d}",
+        "2026-11": f"{now:%Y-%m}",
+        "3f9a21c07b44": key_hash[:12],
+        "4c5e...": hashlib.sha256(last_line).hexdigest(),
+        "/var/log/rotator/audit.jsonl*": "audit.jsonl",
+    }.items():
+        line = line.replace(shown, real)
+    line = re.sub(r" (?=/(etc|usr|var)/)", f" {stand.folder}", line)
+    command, _, consumer = line.partition(" | ")
+    result = run(stand, command, given=confirm_at_a_terminal(monkeypatch))
+    if consumer.startswith("jq "):
+        subprocess.run(shlex.split(consumer), input=result.stdout, text=True, check=True)
