@@ -1,4 +1,4 @@
-"""The system's clock."""
+"""The system clock."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def test_now_is_aware_and_in_utc() -> None:
 
 
 def test_the_monotonic_clock_counts_the_time_that_the_machine_slept() -> None:
-    """On Linux that is the time since boot, not the time awake."""
+    """On Linux, this is the time since boot, which includes suspension."""
     clock = SystemClock()
     source = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
     before = time.clock_gettime(source)

@@ -33,7 +33,7 @@ HEALTH = b'{"initialized": true, "sealed": false, "standby": false, "version": "
 
 
 class Everything(BaseHTTPRequestHandler):
-    """OpenRouter, Vault, and who takes hooks and messages."""
+    """Stands in for OpenRouter, Vault, webhook endpoints and notification destinations."""
 
     def do_GET(self) -> None:
         self.send_response(200)
@@ -59,7 +59,7 @@ def test_a_refused_loopback_connection_hints_at_container_networking(host: str) 
 
 
 def silent(host: str, port: int) -> ExitStack:
-    """Listen, but answer no connection: the queue is full."""
+    """Listen with a full backlog, so that new connection attempts hang."""
     kept = ExitStack()
     listener = kept.enter_context(socket.socket())
     listener.bind((host, port))
@@ -73,7 +73,7 @@ def silent(host: str, port: int) -> ExitStack:
 
 @pytest.fixture
 def port(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
-    """The port of a server at one address of `two.test`, whose other address is silent."""
+    """Yield the port of a server at one address of `two.test`. The other address hangs."""
     look_up = socket.getaddrinfo
 
     def two(host: str, *args: object, **kwargs: object) -> list[object]:
@@ -117,7 +117,7 @@ def message(port: int) -> None:
 def test_an_unresponsive_address_delays_the_next_address_only_briefly(
     port: int, call: Callable[[int], None]
 ) -> None:
-    call(port)  # imports, too
+    call(port)  # Warm up, so that imports are not timed.
     started = time.monotonic()
     call(port)
     assert 0.25 < time.monotonic() - started < 2
@@ -135,7 +135,7 @@ def test_connecting_fails_within_the_timeout_if_no_address_accepts(
     monkeypatch: pytest.MonkeyPatch, first: str, second: str, kind: type[OSError]
 ) -> None:
     with socket.socket() as taken:
-        taken.bind((AWAKE, 0))  # and listens not, so that it refuses
+        taken.bind((AWAKE, 0))  # Without listen(), connections are refused.
         port = taken.getsockname()[1]
         addresses = [
             (socket.AF_INET, socket.SOCK_STREAM, 0, "", (at, port)) for at in (first, second)
@@ -172,7 +172,7 @@ def write(url: str, proxy: str | None) -> None:
 def test_a_change_was_not_sent_if_no_connection_was_made(
     change: Callable[[str, str | None], None], by_proxy: bool
 ) -> None:
-    with socket.create_server((AWAKE, 0)) as listener:  # takes connections, and says nothing
+    with socket.create_server((AWAKE, 0)) as listener:  # accepts, but never responds
         mute = f"{AWAKE}:{listener.getsockname()[1]}"
         proxy = f"http://{mute}" if by_proxy else None
         url = "https://nowhere.test" if by_proxy else f"https://{mute}"
@@ -182,7 +182,7 @@ def test_a_change_was_not_sent_if_no_connection_was_made(
 
 
 class Proxy(Loopback):
-    """Wants a password, and passes all connections on to one server."""
+    """A proxy that requires a password, and forwards every connection to one server."""
 
     def __init__(self, target: tuple[str, int]) -> None:
         super().__init__()
@@ -214,14 +214,14 @@ def copy(source: socket.socket, sink: socket.socket) -> None:
 
 @pytest.fixture(autouse=True)
 def as_usual(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hide that the environment names other authorities for messages."""
+    """Unset the variables that would override the CA bundle for notifications."""
     for name in ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):
         monkeypatch.delenv(name, raising=False)
 
 
 @pytest.fixture
 def safe() -> Iterator[HTTPServer]:
-    """The same services over TLS, with a certificate that only its own authority signed."""
+    """The same services over TLS, with a certificate that is not trusted by default."""
     server = ThreadingHTTPServer((AWAKE, 0), Everything)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(CERTIFICATE)
@@ -266,7 +266,7 @@ def test_a_changed_proxy_password_is_used_immediately(safe: HTTPServer, service:
 def test_through_a_proxy_a_dripping_response_times_out_and_the_outcome_is_unknown(
     change: Callable[[str, str | None], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both effects need rotator's own connection classes, which the libraries must also use in a tunnel."""
+    """Both require rotator's connection classes, so the libraries must use them in a tunnel too."""
     monkeypatch.setenv("SSL_CERT_FILE", str(CERTIFICATE))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(CERTIFICATE)
@@ -304,7 +304,7 @@ def tell(url: str, proxy: str) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("HTTPS_PROXY", proxy)
         patch.setenv("NO_PROXY", "")
-        patch.setenv("SSL_CERT_FILE", str(CERTIFICATE))  # as if this machine trusted it
+        patch.setenv("SSL_CERT_FILE", str(CERTIFICATE))  # Make the certificate trusted by default.
         Notifier(lambda: [Secret(f"jsons{url.removeprefix('https')}/")]).send("title", "text")
 
 

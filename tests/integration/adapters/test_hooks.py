@@ -69,7 +69,7 @@ def test_a_command_that_fails_says_why(command: tuple[str, ...], timeout: float,
 def test_a_webhook_request_is_signed_and_an_error_status_fails_the_hook(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")  # as everywhere, it has no effect
+    monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")  # rotator ignores this variable.
     requests: list[tuple[str | None, bytes]] = []
 
     class Receiver(BaseHTTPRequestHandler):
@@ -196,7 +196,7 @@ def test_a_command_that_never_stops_printing_is_killed_at_the_timeout() -> None:
 
 
 def test_a_background_process_that_a_command_starts_does_not_block_the_hook() -> None:
-    """To wait for the time-out, or for the service, takes longer than any test may."""
+    """Waiting for the timeout or for the background process would exceed the test's time limit."""
     with pytest.raises(TransientError, match=r"exit code 3: \d+") as caught:
         hook("sh", "-c", "sleep 3600 & echo $! >&2; exit 3", timeout=3600).run(FACTS)
     os.kill(int(str(caught.value).split()[-1]), signal.SIGKILL)

@@ -90,7 +90,7 @@ def test_a_probe_sends_no_message_during_or_after_another_delivery() -> None:
 
 
 def test_plugins_that_import_requests_import_no_other_way_to_send() -> None:
-    """`check` probes these plugins, and can only hold back what they send through requests."""
+    """`check` probes these plugins, and can intercept only what they send through requests."""
     other_ways = re.compile(
         r"^\s*(?:import|from) (?:aiohttp|http\.client|httpx|paho|smtplib|socket|subprocess"
         r"|urllib\.request|urllib3|websockets?)\b|\.mount\(|HTTPPolicySession",

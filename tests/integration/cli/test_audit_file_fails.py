@@ -31,11 +31,14 @@ def refused(path, *rest, **more):
 os.open = refused
 run_cli()
 """
-"""What the service's account meets once `sudo` has made the file. Root itself would meet no refusal."""
+"""Simulates an audit file that `sudo` created and the service account cannot open.
+
+Real file permissions would have no effect if the tests run as root.
+"""
 
 
 def on_a_full_disk(stand: Stand, *words: str, given: str = "") -> subprocess.CompletedProcess[str]:
-    """Run a command that can make no file larger than the audit trail is now."""
+    """Run a command that cannot grow any file beyond the current size of the audit trail."""
     process = stand.start(*words, python=FULL.format(size=stand.audit.stat().st_size))
     out, err = process.communicate(given, timeout=240)
     return subprocess.CompletedProcess(words, process.returncode, out, err)

@@ -22,7 +22,7 @@ def served(stand: Stand) -> Stand:
 
 
 def served_keys_report(stand: Stand, *words: str, code: int) -> str:
-    """What `check` says of keys, on one line."""
+    """Return the "served keys" section of the output of `check`, on one line."""
     result = stand.call("check", *words)
     assert result.exit_code == code, result.output
     return " ".join(result.stdout.partition("served keys: ")[2].split())
@@ -102,7 +102,7 @@ def test_an_exhausted_workspace_budget_is_found_by_probing_a_key(served: Stand) 
 
 
 def test_one_rejected_probe_is_a_warning_and_two_need_attention(served: Stand) -> None:
-    """The account demands that keys end. No listing shows whom that refuses."""
+    """The account requires keys to expire. The listing does not show which keys it rejects."""
     served.sandbox.account.max_lifetime = timedelta(days=90)
     assert "OpenRouter rejects keys that the account lists as enabled" in served_keys_report(
         served, code=0

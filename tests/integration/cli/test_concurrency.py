@@ -32,11 +32,11 @@ STORY: tuple[tuple[tuple[str, ...], int, str], ...] = (
     (("rollback", "search"), 1, ""),
     (("rotate", "--all"), 0, "billing-api: OLD -> NEW (version N)\nsearch: OLD -> NEW (version N)"),
 )
-"""What is typed, the exit code, and what is printed."""
+"""The arguments of each command, with its expected exit code and output."""
 
 
 def anonymous(text: str) -> str:
-    """The text without what differs from one life to the next."""
+    """Replace the hashes and versions that differ between runs, and sort the lines."""
     text = re.sub(r"[0-9a-f]{12} -> [0-9a-f]{12}", "OLD -> NEW", text)
     text = re.sub(r"[0-9a-f]{12}", "OLD", text)
     lines = re.sub(r"version \d+", "version N", text).strip().splitlines()
@@ -44,7 +44,7 @@ def anonymous(text: str) -> str:
 
 
 def daemon(stand: Stand) -> Process:
-    """A daemon that has looked at everything once."""
+    """Start a daemon, and wait until its first resync has finished."""
     process = stand.start("run")
     assert process.stderr is not None
     for line in process.stderr:
@@ -55,7 +55,7 @@ def daemon(stand: Stand) -> Process:
 
 @pytest.fixture(params=["alone", "beside one", "beside two", "beside one that hangs"])
 def beside(request: pytest.FixtureRequest, stand: Stand) -> Iterator[Stand]:
-    """Two targets that serve a key, and the daemons of the parameter."""
+    """Two targets that each serve a key, and the daemons that the parameter specifies."""
     stand.write(NAMES, policy=CALM, timeout="10s", claim_timeout="40s")
     stand.call("run", "--once")
     count = {"alone": 0, "beside two": 2}.get(request.param, 1)

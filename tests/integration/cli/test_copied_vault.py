@@ -39,7 +39,7 @@ class Places:
         staging.path.write_text(text)
 
     def run(self, times: int = 1) -> None:
-        """Let both run for some hours."""
+        """Run both installations `times` times, an hour apart."""
         for _ in range(times):
             self.production.times.shift += timedelta(hours=1)
             for stand in (self.production, self.staging):

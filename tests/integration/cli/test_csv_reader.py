@@ -43,7 +43,7 @@ def parse_errors(text: str | bytes) -> list[str]:
 def test_every_separator_encoding_and_line_ending_gives_the_same_customers(
     separator: str, encoding: str
 ) -> None:
-    for end, dialect in product(("\n", "\r\n", "\r"), ("excel", "unix")):  # that quotes all cells
+    for end, dialect in product(("\n", "\r\n", "\r"), ("excel", "unix")):  # "unix" quotes all cells
         text = StringIO(newline="")
         csv.writer(text, dialect, delimiter=separator, lineterminator=end).writerows(ROWS)
         listed = parse_customer_file(text.getvalue().encode(encoding))

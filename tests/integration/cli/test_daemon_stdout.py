@@ -34,7 +34,7 @@ def events(output: str) -> list[dict[str, Any]]:
 
 
 def started(output: str) -> list[str]:
-    """The commands that wrote into this output that they started."""
+    """Return the mode of each `process.start` event in the output."""
     return [event["mode"] for event in events(output) if event["event"] == "process.start"]
 
 
@@ -119,7 +119,7 @@ def test_a_daemon_on_a_terminal_is_found_and_one_with_a_file_is_not(stand: Stand
         eventually(lambda: serves(stand), "the first key")
         assert open_daemon_stdout(stand.path) is None
     terminal, end = pty.openpty()
-    # A process has no command line yet at the very moment of its start.
+    # Immediately after its start, a process has no command line yet.
     open_stdout = partial(open_daemon_stdout, stand.path)
     with daemon(end), eventually(open_stdout, "a daemon on a terminal") as stream:
         assert os.path.sameopenfile(stream.fileno(), end)

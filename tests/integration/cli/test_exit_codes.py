@@ -38,7 +38,7 @@ def foreign(stand: Stand) -> None:
 
 
 def blocked(stand: Stand) -> None:
-    """The old key was made by hand: that nobody used it so far proves nothing."""
+    """The old key was created manually, so the absence of usage does not prove that it is idle."""
     stand.write(policy=BLOCKING)
     stand.put(stand.make_key())
     served(stand)
@@ -47,7 +47,7 @@ def blocked(stand: Stand) -> None:
 
 
 def overdue(stand: Stand) -> None:
-    """An adopted key from long ago, held, older than max_age."""
+    """An adopted key that is older than `max_age`, in a target that is on hold."""
     stand.times.shift = -timedelta(days=50)
     stand.put(stand.make_key())
     stand.times.shift = timedelta()
@@ -251,7 +251,7 @@ def test_check_finds_an_unreachable_destination_without_sending_a_notification(
     assert checked.exit_code == 0, checked.output
     assert "`rotator notify test` sends a test notification" in checked.stdout
     assert receiver.messages == []
-    with requests.Session() as vault:  # hvac's are such, too
+    with requests.Session() as vault:  # hvac uses such a session too.
         assert type(vault.get_adapter("http://")) is HTTPAdapter
     receiver.server.shutdown()
     receiver.server.server_close()

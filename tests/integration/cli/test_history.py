@@ -21,7 +21,7 @@ secret = "secret/apps/customers/{member}"
 
 
 def history_sentences(stand: Stand, *words: str) -> list[str]:
-    """Run the installed command; return its sentences without their times."""
+    """Run `history` as a subprocess, and return its lines without their timestamps."""
     result = stand.run("history", *words)
     assert result.returncode == 0, result.stderr
     return [re.sub(r"^[ \d]\d \w{3} \d\d:\d\d  ", "", line) for line in result.stdout.splitlines()]
@@ -29,7 +29,7 @@ def history_sentences(stand: Stand, *words: str) -> list[str]:
 
 @pytest.fixture
 def rotated(stand: Stand) -> Stand:
-    """Two targets, of which one was replaced and held."""
+    """Two targets, one of which was rotated, held and released."""
     stand.write(["billing-api", "search"])
     for words in (
         ("run", "--once"),
@@ -75,7 +75,7 @@ def test_a_killed_rotation_appears_once_recovery_has_determined_its_outcome(stan
     killed.wait()
     new = f"{old[:12]} -> {stand.served()[:12]}"
     assert not any(new in line for line in history_sentences(stand, "billing-api"))
-    stand.times.shift = timedelta(minutes=1)  # its claim is over
+    stand.times.shift = timedelta(minutes=1)  # The claim has expired.
     assert stand.call("run", "--once").exit_code == 0
     assert any(new in line for line in history_sentences(stand, "billing-api"))
 

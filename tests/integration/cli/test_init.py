@@ -35,7 +35,7 @@ from tests.support.stand import eventually, preserve_logging
 
 
 class Newcomer:
-    """Somebody with an account, a Vault and an empty directory."""
+    """A new user with an OpenRouter account, a Vault and an empty directory."""
 
     def __init__(self, folder: Path, sandbox: Sandbox, vault: str | None = None) -> None:
         self.folder = folder
@@ -87,13 +87,13 @@ class Newcomer:
         return output
 
     def make_key(self, name: str = "by hand", **other: Any) -> str:
-        """Make a key as a person would, and return its plaintext."""
+        """Create a key manually, and return its plaintext."""
         bearer = f"Bearer {self.sandbox.management_key}"
         key: str = self.sandbox.account.create_key(bearer, {"name": name, **other})["key"]
         return key
 
     def everything(self) -> str:
-        """Return all that both services hold, as text to compare."""
+        """Return the state of both services as text, for comparison."""
         secrets = {path: len(versions) for path, versions in self.sandbox.vault.secrets.items()}
         return json.dumps([secrets, self.sandbox.account.all_keys()], default=str, sort_keys=True)
 
@@ -169,7 +169,7 @@ def test_a_first_key_does_not_go_into_a_folder(newcomer: Newcomer) -> None:
 def test_an_api_style_path_is_corrected_unless_a_folder_called_data_exists(
     newcomer: Newcomer, there: str
 ) -> None:
-    """Those write `secret/data/apps`; somebody may also really have a folder `data`."""
+    """API paths have the form `secret/data/apps`, but a folder may really be called `data`."""
     newcomer.sandbox.vault.write(there, {"PORT": "80"})
     assert newcomer.call("--yes", "secret/data/apps/").exit_code == 0
     (target,) = load(newcomer.file).targets
@@ -222,7 +222,7 @@ def test_the_token_file_of_vault_login_is_used(newcomer: Newcomer) -> None:
 
 
 def test_quotes_around_variable_values_are_stripped(newcomer: Newcomer) -> None:
-    """`docker run --env-file` keeps them."""
+    """`docker run --env-file` keeps the quotes."""
     newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key()})
     names = ("VAULT_ADDR", "VAULT_TOKEN", MANAGEMENT_KEY_ENV_VAR)
     in_quotes: dict[str, str | None] = {name: f'"{newcomer.environment[name]}"' for name in names}
@@ -313,7 +313,7 @@ def test_the_suggested_command_gives_each_user_of_a_shared_key_its_own(
 
 
 def elsewhere(newcomer: Newcomer) -> dict[str, str]:
-    """Have the next call write another file."""
+    """Make the next call write a different configuration file."""
     newcomer.file = newcomer.folder / "other.toml"
     return {}
 
@@ -355,7 +355,7 @@ def test_an_interrupted_search_keeps_its_results_and_can_be_resumed(
     result = newcomer.call(*more[1].split())
     assert result.exit_code == 0, result.output
     assert [target.name for target in load(newcomer.file).targets] == ["599"]
-    assert 600 <= read() < 800  # and a few tries while Vault was away
+    assert 600 <= read() < 800  # includes a few retries during the outage
 
 
 def test_on_a_terminal_it_asks_for_what_is_missing(newcomer: Newcomer) -> None:
@@ -482,7 +482,7 @@ def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
 
 
 def _try_write(write: Callable[[tuple[str, str]], None], place: tuple[str, str]) -> bool:
-    """Vault needs a moment for a new engine."""
+    """Try to write a secret. A new engine rejects writes for a moment after it is mounted."""
     try:
         write(place)
     except hvac.exceptions.InvalidRequest:

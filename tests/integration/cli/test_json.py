@@ -24,7 +24,7 @@ OLD_FIELDS = {
     "first_broken", "problems[].where", "tears", "open", "files",
     *(f"chains[].{field}" for field in ("first_line", "first_seq", "last_seq", "first_ts", "last_ts", "prev", "start")),
 }  # fmt: skip
-"""What only scripts for the first release need: no sample shows it."""
+"""Fields that exist only for scripts written for release 1. The samples omit them."""
 OLD_WORDS = [
     row.split(" | ")
     for row in re.findall(
@@ -36,7 +36,7 @@ OLD_WORDS = [
 
 
 def assert_same_shape(real: Any, shown: Any, place: str = "") -> None:
-    """The same fields everywhere but for old names, and where both have a value, of the same kind."""
+    """Assert that both have the same fields, except `OLD_FIELDS`, and values of the same types."""
     if real is None or shown is None:
         return
     assert type(real) is type(shown), place
@@ -51,7 +51,7 @@ def assert_same_shape(real: Any, shown: Any, place: str = "") -> None:
 
 
 def test_the_samples_cover_exactly_the_commands_that_accept_json() -> None:
-    """What several commands of a group print in the same shape is shown once, under its name."""
+    """Subcommands with the same output shape share one sample, under their group's name."""
     commands = (
         name for name, options in api_snapshot.commands(cli, "rotator") if "--json" in options
     )

@@ -18,7 +18,7 @@ Later = Callable[[timedelta], None]
 
 @pytest.fixture
 def later(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> Later:
-    """Moves all clocks on."""
+    """Return a function that advances all clocks."""
     monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
 
     def moved(by: timedelta) -> None:
@@ -28,7 +28,7 @@ def later(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> Later:
 
 
 def give(stand: Stand, life: timedelta) -> datetime:
-    """Let the application have a key that somebody made for a while. Return when it ends."""
+    """Serve a manually created key that expires after `lifetime`, and return its expiry time."""
     ends = (stand.times() + life).replace(microsecond=0)
     body = {"name": "by hand", "expires_at": f"{ends:%Y-%m-%dT%H:%M:%SZ}"}
     stand.put(
@@ -57,7 +57,7 @@ def test_a_target_keeps_an_application_supplied(
 
 
 def served_keys_report(stand: Stand, *, code: int, state: str) -> str:
-    """Ask how the target is, and return what `check` says of keys, on one line."""
+    """Check the target's state, and return the "served keys" section of `check` on one line."""
     assert stand.document("status", code=code)["targets"][0]["state"] == state
     result = stand.call("check")
     assert result.exit_code == code, result.output
@@ -94,7 +94,7 @@ def test_check_warns_of_an_expiring_key_that_has_not_been_replaced(
 
 
 def ending(stand: Stand, day: datetime | None) -> None:
-    """Let access end on a day, or go on."""
+    """Configure the day on which access ends, or no end if `day` is None."""
     key = f'key = {{ ends = "{day:%Y-%m-%d}" }}' if day is not None else ""
     stand.write()
     stand.path.write_text(f"{stand.path.read_text()}{key}\n")
@@ -136,7 +136,7 @@ def test_access_ends_on_the_configured_day(stand: Stand, later: Later, again: st
 def test_check_reports_access_that_release_3_would_have_let_expire(
     stand: Stand, later: Later
 ) -> None:
-    """Its ledger calls the key temporary. The next key has no such mark."""
+    """Release 3 marked the key as temporary in the ledger. The next key has no such mark."""
     ends = give(stand, 20 * DAY)
     stand.call("run", "--once")
     ledger = stand.sandbox.vault.read("rotator/targets/billing-api")["data"]

@@ -33,7 +33,7 @@ def call(sandbox: Sandbox, *words: str) -> Result:
 
 
 def make(sandbox: Sandbox, name: str, **other: Any) -> str:
-    """Make a key in the console, and return its hash."""
+    """Create a key as the console would, and return its hash."""
     bearer = f"Bearer {sandbox.management_key}"
     response = sandbox.account.create_key(bearer, {"name": name, **other})
     return str(response["data"]["hash"])

@@ -29,7 +29,7 @@ Ran = subprocess.CompletedProcess[str]
 
 
 def run(text: str, *words: str, folder: Path, **environment: str) -> Ran:
-    """Run the command with a text on its standard input; no part of a key may come out."""
+    """Run the command with `text` on standard input, and check that it prints no unmasked key."""
     process = ForkedCommand(words, {"PATH": os.environ["PATH"], **environment}, folder)
     stdout, stderr = process.communicate(text, timeout=240)
     result = subprocess.CompletedProcess(words, process.returncode, stdout, stderr)
@@ -110,7 +110,7 @@ def test_a_key_that_several_targets_serve_is_replaced_in_each(stand: Stand) -> N
     stand.write(names)
     stand.call("run", "--once")
     leaked_key = stand.value()
-    stand.call("rotate", "billing-api")  # it is an old key there, and served elsewhere
+    stand.call("rotate", "billing-api")  # The key is now retiring in this target.
     stand.put(leaked_key, "search")
     stand.put(leaked_key, "chat")
     report = json.loads(leaked(stand, leaked_key, "--yes", "--json").stdout)
@@ -176,7 +176,7 @@ def test_a_hold_does_not_block_the_leak_response(stand: Stand) -> None:
 def on_a_terminal(
     stand: Stand, *typed: str, words: tuple[str, ...] = ("leaked",)
 ) -> tuple[int, str]:
-    """Type one text after each question, and return the exit code and all that was shown."""
+    """Respond to each prompt with one text, and return the exit code and the terminal output."""
     program = str(EXECUTABLE)
     words = (program, "--config", str(stand.path), *words)
     pid, terminal = pty.fork()
@@ -186,7 +186,7 @@ def on_a_terminal(
     while select.select([terminal], [], [], 60)[0]:
         try:
             shown += os.read(terminal, 65536)
-        except OSError:  # the command has ended
+        except OSError:  # The command has exited.
             break
         if answers and shown.endswith(b": "):
             os.write(terminal, answers.pop(0).encode())
@@ -280,7 +280,7 @@ def test_without_permission_to_read_other_ledgers_the_other_configuration_gets_a
     assert "`rotator vault-policy`" in result.stderr
     stand.environment["STAND_VAULT_TOKEN"] = root
     stand.write(("search",))
-    if made_by == "rotator":  # the key's name says for whom
+    if made_by == "rotator":  # The key's name identifies its target.
         assert result.returncode == 3
         assert "`rotator rotate search`, with its configuration," in result.stderr
         assert stand.call("run", "--once").exit_code == 0
@@ -394,7 +394,7 @@ def test_a_key_of_another_account_is_reported_as_out_of_reach(stand: Stand) -> N
     with Sandbox(seed=8) as other:
         bearer = f"Bearer {other.management_key}"
         leaked_key = other.account.create_key(bearer, {"name": "x"})["key"]
-    # Both accounts are at one OpenRouter: the key works there, and the listing lacks it.
+    # Simulate one OpenRouter with both accounts: the key works, but is not in the listing.
     stand.sandbox.faults.add(
         Fault(
             kind=FaultKind.ERROR,

@@ -24,14 +24,14 @@ SIGN = f"rotator/{LIVENESS_DOCUMENT}"
 
 
 def harness_without_intents() -> EngineHarness:
-    """Return a harness that lets a process write without an audit event, as this one document is."""
+    """Return a harness that allows writes without an audit event, as liveness records need."""
     harness = EngineHarness()
     harness.faults.before_each = lambda *_: None
     return harness
 
 
 def line(stand: Stand, sign: LastRun) -> tuple[str, dict[str, Any]]:
-    """Return what `status` and `check` say of a sign of life. Both must exit with 0."""
+    """Store a liveness record, and return how `status` and `check` report it. Both must succeed."""
     stand.sandbox.vault.write(SIGN, sign.to_json())
     status = stand.call("status")
     checks = [check for check in stand.document("check")["checks"] if check["name"] == "last run"]
@@ -54,7 +54,7 @@ def test_status_and_check_warn_if_rotator_has_not_run_recently(stand: Stand) -> 
     )
     assert checked["warning"]
     assert "start the daemon" in checked["hint"]
-    assert not line(stand, LastRun(now - timedelta(hours=26), "web-1"))[1]["warning"]  # each night
+    assert not line(stand, LastRun(now - timedelta(hours=26), "web-1"))[1]["warning"]  # nightly
     last_line, checked = line(
         stand, LastRun(now, "web-1", can_write_audit=False, next_at=now + LIVENESS_INTERVAL)
     )
@@ -92,7 +92,7 @@ def test_a_daemon_writes_its_liveness_record_at_startup_and_status_shows_it(stan
 
 
 def test_commands_warn_if_the_daemon_has_not_reloaded_a_changed_configuration(stand: Stand) -> None:
-    """It must be told to read its file again, and not everybody knows that."""
+    """Operators may not know that the daemon needs a reload to read the changed file."""
     with running(stand) as daemon:
         eventually(lambda: SIGN in stand.sandbox.vault.secrets, "it gave its sign of life")
         text = stand.path.read_text()
@@ -115,7 +115,7 @@ def test_several_processes_write_no_more_often_than_one() -> None:
     assert (
         write_liveness(harness.context, rules_digest="", is_daemon=True)
         == LIVENESS_INTERVAL.total_seconds()
-    )  # now one comes again
+    )  # The daemon writes a record again.
     assert written() == 2
     harness.clock.advance(timedelta(minutes=2))
     assert 0 < write_liveness(harness.context, rules_digest="", is_daemon=True) <= 180

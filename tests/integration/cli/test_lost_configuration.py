@@ -27,7 +27,7 @@ LIMITS = {"acme": 5.0, "beta": 50.0, "gamma": 5.0, "llm": 5.0}
 
 @pytest.fixture
 def newcomer(tmp_path: Path) -> Iterator[Newcomer]:
-    """Somebody whose rotator looks after an application and four customers on two lists, one with a plan."""
+    """A user with one application, and four customers on two lists. One customer has a plan."""
     with Sandbox(seed=7) as sandbox:
         newcomer = Newcomer(tmp_path, sandbox)
         sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key(limit=50.0)})

@@ -18,7 +18,7 @@ def _group(stand: Stand) -> None:
 
 
 def have(stand: Stand, number: int) -> list[str]:
-    """Have so many customers, and return their names."""
+    """Add `number` customers with keys, and return their names."""
     names = [f"c{index}" for index in range(number)]
     patch(stand, **{name: {} for name in names})
     assert stand.call("run", "--once").exit_code == 0
@@ -26,13 +26,13 @@ def have(stand: Stand, number: int) -> list[str]:
 
 
 def off(stand: Stand) -> set[str]:
-    """Return the customers whose keys are off."""
+    """Return the customers whose keys are disabled or missing."""
     names = stand.sandbox.vault.read("customers")["data"]
     return {name for name in names if (key_of(stand, name) or {"disabled": True})["disabled"]}
 
 
 def written(stand: Stand) -> list[int]:
-    """Return how often the customers and their roster were written."""
+    """Return the current versions of the customer list and of its roster."""
     paths = ("customers", "rotator/groups/customers/secret/customers")
     return [stand.sandbox.vault.metadata(path)["current_version"] for path in paths]
 
@@ -112,7 +112,7 @@ def test_a_customers_full_name_selects_the_group(stand: Stand) -> None:
 def test_a_customer_without_a_key_gets_its_validation_error_instead_of_a_name_suggestion(
     stand: Stand,
 ) -> None:
-    """Not with another customer whose name is like theirs."""
+    """The error must not suggest another customer with a similar name."""
     stand.call("member", "add", "acme1")
     patch(stand, acme2={"limit": "much"})
     for words in (

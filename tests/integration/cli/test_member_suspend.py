@@ -15,7 +15,7 @@ TWO = GROUP.replace('"secret/customers"', '["secret/one", "secret/two"]')
 
 
 def off(stand: Stand, *names: str) -> list[bool]:
-    """Return whether OpenRouter refuses the key of each customer."""
+    """Return whether the key of each customer is disabled."""
     return [(key_of(stand, name) or {})["disabled"] for name in names]
 
 
@@ -107,7 +107,7 @@ def test_without_vault_the_key_is_found_by_its_name(customers: Stand, away: str)
     assert off(customers, "acme", "beta") == [True, False]
     assert suspensions(customers) == ["customers/acme"]
     assert "its keys are disabled" in result.output
-    # One record is enough: the list says it if the ledger cannot.
+    # One record is enough: if the ledger write fails, the customer list has the suspension.
     assert result.exit_code == (3 if away == "sealed" else 0), result.output
     customers.sandbox.faults.clear()
     customers.call("run", "--once")

@@ -26,7 +26,7 @@ def _groups(stand: Stand) -> None:
 
 
 def lists(stand: Stand, **groups: dict[str, Any]) -> None:
-    """Write customers' lists, and let rotator follow them."""
+    """Write the customer list of each group, and run rotator once."""
     for group, members in groups.items():
         stand.sandbox.vault.write(group, members)
     result = stand.call("run", "--once")

@@ -23,7 +23,7 @@ def ledger(stand: Stand) -> dict[str, Any]:
 
 @pytest.fixture
 def upgraded(stand: Stand) -> Stand:
-    """Two targets, of which a newer rotator looked after one."""
+    """Two targets, one of which has a ledger that a newer release wrote."""
     stand.write(["billing-api", "search"])
     stand.call("run", "--once")
     written = ledger(stand)
@@ -33,7 +33,7 @@ def upgraded(stand: Stand) -> Stand:
 
 
 def on_a_terminal(stand: Stand, answer: str, *words: str) -> tuple[int, str, str]:
-    """Run a command that may ask, and return its exit code and what it printed."""
+    """Run a command with `answer` typed on a terminal. Return its exit code, stdout and stderr."""
     master, slave = pty.openpty()
     os.write(master, answer.encode())
     result = subprocess.run(

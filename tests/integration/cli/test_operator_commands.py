@@ -38,7 +38,7 @@ def test_a_hold_expires_on_the_given_day(stand: Stand) -> None:
     assert "  on hold  " in stand.call("status").output
     assert stand.call(*words, "2099-12-28").exit_code == 0
     until = stand.document("status")["targets"][0]["hold"]["until"]
-    assert until.startswith("2099-12-2")  # by this machine's time zone
+    assert until.startswith("2099-12-2")  # in the local time zone
     for wrong in ("someday", "2020-01-01", "2600-01-01"):
         assert stand.call(*words, wrong).exit_code == 2
 
@@ -112,7 +112,7 @@ def test_a_forged_trail_lacks_the_heads_that_the_ledgers_record(stand: Stand) ->
             )
             position = ChainPosition(position.chain, position.seq + 1, hash_line(line))
             forged += line + b"\n"
-    stand.audit.write_bytes(forged)  # nobody is there who remembers the lines
+    stand.audit.write_bytes(forged)  # No running process remembers the original lines.
     stand.call("run", "--once")
     assert stand.call(*files).exit_code == 0
     result = stand.call(*files, "--ledgers")
@@ -163,7 +163,7 @@ def test_status_costs_one_listing_and_two_reads_of_vault_for_each_target(stand: 
     assert stand.call("status").exit_code == 0
     assert stand.sandbox.calls.count("openrouter", "GET", "*/v1/keys") == 1
     assert stand.sandbox.calls.count("openrouter") == 5, "three about rights, and the credit"
-    month = stand.sandbox.calls.count("vault", "GET", "*/spend/2*")  # in the first days of the next
+    month = stand.sandbox.calls.count("vault", "GET", "*/spend/2*")  # only early in a month
     assert stand.sandbox.calls.count("vault", "GET", "*/data/*") == len(names) + 5 + month
     calls = stand.sandbox.calls.count("vault")
     assert calls <= 2 * len(names) + 6 + month

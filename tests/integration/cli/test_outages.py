@@ -39,7 +39,7 @@ def token_revoked(stand: Stand) -> None:
 
 
 def struck(api: str, kind: FaultKind, status: int = 500) -> Arrange:
-    """Every call of one API goes wrong."""
+    """Return a setup function that makes every call to one API fail."""
 
     def arrange(stand: Stand) -> None:
         stand.sandbox.faults.add(Fault(kind=kind, api=api, status=status, count=None))

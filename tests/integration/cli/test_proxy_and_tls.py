@@ -29,7 +29,7 @@ run_cli()
 
 
 class Tls(Loopback):
-    """Adds TLS to a server, with a certificate that only its own authority signed."""
+    """Adds TLS to a server, with a certificate that is not trusted by default."""
 
     def __init__(self, url: str) -> None:
         super().__init__()
@@ -49,7 +49,7 @@ class Tls(Loopback):
 
 
 def add(stand: Stand, lines: str) -> None:
-    """Write some settings into the tables of both services."""
+    """Add settings to both the `[openrouter]` and the `[vault]` table."""
     text = stand.path.read_text()
     for table in ("[openrouter]\n", "[vault]\n"):
         text = text.replace(table, table + lines)
@@ -70,7 +70,7 @@ def found(stand: Stand) -> str:
 
 @pytest.fixture
 def behind_tls(stand: Stand, found: str) -> Iterator[tuple[Tls, Tls]]:
-    del found  # it is made before
+    del found  # Requested only so that the key is created first.
     box = stand.sandbox
     with Tls(box.openrouter_url) as openrouter, Tls(box.vault_url) as vault:
         stand.write(

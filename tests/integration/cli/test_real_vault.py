@@ -15,7 +15,7 @@ NOTHING = 'path "secret/data/elsewhere" { capabilities = ["read"] }'
 
 
 def prepared(stand: Stand, server: VaultServer, policy: str = NOTHING) -> tuple[hvac.Client, str]:
-    """Point the stand at a real Vault, with a token of a policy; return hands and the prefix."""
+    """Point the stand at a real Vault with a `policy` token. Return a root client and prefix."""
     admin = hvac.Client(url=server.address, token=server.root_token)
     prefix = uuid.uuid4().hex
     admin.sys.create_or_update_policy(prefix, policy.replace("PREFIX", prefix))

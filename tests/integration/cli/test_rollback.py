@@ -16,7 +16,7 @@ PUBLISHED = Fault(
 
 
 def rotated(stand: Stand) -> tuple[str, str]:
-    """Rotate a target once; the old key and the new one."""
+    """Rotate a target once, and return the hashes of the old key and the new key."""
     assert stand.call("run", "--once").exit_code == 0
     old = stand.served()
     assert stand.call("rotate", "billing-api").exit_code == 0
@@ -24,7 +24,7 @@ def rotated(stand: Stand) -> tuple[str, str]:
 
 
 def quarantined(stand: Stand) -> tuple[str, str]:
-    """The same, and the old key is disabled."""
+    """Rotate a target once, disable the old key, and return the old and new hashes."""
     old, new = rotated(stand)
     assert stand.call("retire", "billing-api").exit_code == 0
     assert stand.issued()[old]["disabled"]
@@ -230,7 +230,7 @@ def test_rollback_fails_at_the_timeout_if_vault_stays_unavailable(
 
 @pytest.mark.usefixtures("instant_sleep")
 def test_rollback_waits_for_the_claim_of_a_crashed_process_to_expire(stand: Stand) -> None:
-    """The other one is killed right after its own rollback's publish: that is promoted."""
+    """The other process is killed right after it publishes a rollback, which is then promoted."""
     stand.write(policy=BLOCKING, timeout="1s", claim_timeout="25s")
     old, new = rotated(stand)
     fault = stand.sandbox.faults.add(PUBLISHED)

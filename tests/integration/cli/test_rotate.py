@@ -46,14 +46,14 @@ def test_rotate_makes_exactly_the_expected_vault_calls(stand: Stand) -> None:
     calls = [call for call in stand.sandbox.calls.last() if call.api == "vault"]
     secret, ledger = "apps/billing-api", "rotator/targets/billing-api"
     assert [f"{call.method} {call.path.removeprefix('/v1/secret/')}" for call in calls] == [
-        "GET /v1/sys/internal/ui/mounts/secret/rotator/installation",  # once for each process
-        "GET data/rotator/installation",  # this, too
+        "GET /v1/sys/internal/ui/mounts/secret/rotator/installation",  # once per process
+        "GET data/rotator/installation",  # also once per process
         f"GET data/{ledger}",
         f"GET metadata/{secret}",
         f"POST data/{ledger}",  # the claim
         f"GET data/{secret}",
         f"POST data/{secret}",
-        f"GET data/{secret}",  # the proof
+        f"GET data/{secret}",  # reads the published key back
         f"POST data/{ledger}",
     ]
 
@@ -193,7 +193,7 @@ def test_rotate_fails_at_the_timeout_if_vault_stays_unavailable(stand: Stand) ->
 
 @pytest.mark.usefixtures("instant_sleep")
 def test_rotate_waits_for_the_claim_of_a_crashed_process_to_expire(stand: Stand) -> None:
-    """The other one is killed with a key in hand: its claim must run out. The next run finds the key."""
+    """The other process is killed while it creates a key. The next run deletes that orphan."""
     stand.write(policy=BLOCKING, timeout="1s", claim_timeout="4s")
     stand.call("run", "--once")
     old = stand.served()
@@ -204,7 +204,7 @@ def test_rotate_waits_for_the_claim_of_a_crashed_process_to_expire(stand: Stand)
     dying.communicate()
     stand.sandbox.faults.clear()
     eventually(lambda: len(stand.issued()) == 2, "the lost key was made")
-    # In this process: on a busy machine, another one would start when the claim has run out.
+    # Run in process: on a busy machine, a subprocess might start only after the claim has expired.
     result = stand.call("rotate", "billing-api", "--timeout", "60s")
     assert result.exit_code == 0, result.stderr
     assert "waiting: A change to the target is in progress." in result.stderr
@@ -324,7 +324,7 @@ def test_rotate_all_next_to_a_daemon_continues_after_a_target_with_an_unreadable
 
 
 def test_rotate_all_asks_for_confirmation_on_a_terminal(stand: Stand) -> None:
-    """The shell may still have the configuration of another installation."""
+    """The shell's environment may still select the configuration of another installation."""
     stand.write(["billing", "search"])
     assert stand.call("run", "--once").exit_code == 0
     before = stand.state()
@@ -340,7 +340,7 @@ def test_rotate_all_asks_for_confirmation_on_a_terminal(stand: Stand) -> None:
 def test_the_daemon_logs_a_key_that_a_command_published(
     stand: Stand, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Somebody reads it to see what happened last night."""
+    """Operators read the daemon's log to learn what happened overnight."""
     caplog.set_level("INFO")
     stand.write(daemon='watch = "1s"')
     with running(stand) as daemon:

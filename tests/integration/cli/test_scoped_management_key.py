@@ -10,7 +10,7 @@ from tests.support.stand import Stand
 
 @pytest.fixture
 def elsewhere(stand: Stand) -> str:
-    """A working key in another workspace than the one that the management key sees."""
+    """A working key in a workspace that the management key cannot access."""
     account = stand.sandbox.account
     second = account.add_workspace("Research", "research")
     bearer = f"Bearer {stand.sandbox.management_key}"

@@ -95,7 +95,7 @@ def having(report: dict, verdict: str) -> set[str]:
 
 
 def after_call(monkeypatch, method: str, number: int, action) -> None:
-    """Run an action when the nth call of a method of the probe has its response."""
+    """Run an action after the nth call to a method of the probe has returned."""
     original, count = getattr(OpenRouterProbe, method), iter(range(1, 1000))
 
     def wrapped(*args):

@@ -99,7 +99,7 @@ def test_a_key_shared_with_another_configuration_is_found_through_the_ledgers(
 
 
 def in_two_files(stand: Stand, policy: str) -> str:
-    """Have chat and search in one file and reports in another, with one key, and return its hash."""
+    """Share one key between two configurations (chat and search; reports), and return its hash."""
     old = shared(stand, "reports", "chat", "search")
     for names in (["reports"], ["chat", "search"]):
         stand.write(names, policy=policy)

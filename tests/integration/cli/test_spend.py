@@ -47,7 +47,7 @@ NOVEMBER = PeriodUsage(
 
 @pytest.fixture
 def november(stand: Stand) -> Stand:
-    """A stand with the report of a month that is over."""
+    """A stand with the spending report of a past month."""
     stand.sandbox.vault.write("rotator/spend/2025-11", NOVEMBER.to_json())
     return stand
 
@@ -118,14 +118,14 @@ STRANGERS = BACKGROUND.replace("background", "team").replace("secret/customers",
 
 
 def rows(stand: Stand, *words: str) -> dict[str, dict[str, str]]:
-    """Return the table for spreadsheets, by name."""
+    """Return the rows of `spend --csv`, by name."""
     result = stand.call("spend", *words, "--csv")
     assert result.exit_code == 0, result.output
     return {row["name"]: row for row in csv.DictReader(io.StringIO(result.stdout))}
 
 
 def test_a_customer_with_two_keys_has_one_sum(november: Stand) -> None:
-    """But not with who has the same name on another list: that is somebody else."""
+    """A customer with the same name on another list is a different customer."""
     more = {"background/acme": SpendAmount(1.0, 0.5), "background/cora": SpendAmount(2.0)}
     whole = replace(NOVEMBER, targets={**NOVEMBER.targets, **more, "team/acme": SpendAmount(9.0)})
     november.sandbox.vault.write("rotator/spend/2025-11", whole.to_json())
@@ -216,7 +216,7 @@ def test_a_single_customers_report_shows_spending_against_the_limit(stand: Stand
 
 
 def test_the_stored_allowances_document_keeps_its_shape() -> None:
-    """It is on the page on spending, and programs of others read it."""
+    """The documentation shows this document, and third-party programs read it."""
     shown = SO_FAR_SHOWN
     assert shown["allowances"]["customers/acme"].keys() == {"spent", "limit", "until"}
     assert UsageSnapshot.from_json(shown).to_json() == shown
@@ -257,7 +257,7 @@ def test_the_example_for_web_applications_reads_the_document_with_the_line_that_
 
 @pytest.fixture
 def three(stand: Stand) -> Stand:
-    """Three targets, of which one has a ledger that cannot be used, and one is refused by Vault."""
+    """Three targets: one is healthy, one has an unusable ledger, and Vault denies access to one."""
     stand.write(["billing-api", "newer", "refused"])
     stand.call("run", "--once")
     stand.sandbox.account.spend(stand.served(), 2.25)
@@ -315,7 +315,7 @@ def test_a_damaged_report_says_what_to_do(stand: Stand) -> None:
 
 @pytest.mark.slow
 def test_the_documented_spending_commands_run(november: Stand, tmp_path: Path) -> None:
-    """With other keys and months than it names."""
+    """The keys and months in the documentation are replaced with those of the test."""
     november.call("run", "--once")
     last_week = format_period_name("weekly", datetime.now(UTC) - timedelta(days=7))
     november.sandbox.vault.write(f"rotator/spend/{last_week}", NOVEMBER.to_json())

@@ -19,13 +19,13 @@ SHARED = ("billing-api", "payroll", "search")
 
 @pytest.fixture(autouse=True)
 def at_any_hour(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Around midnight figures are unsure, and not kept: these tests must not depend on that."""
+    """Make the tests independent of the time of day: figures read near midnight are discarded."""
     for module in (model, limits, usage, engine_usage):
         monkeypatch.setattr(module, "RESET_LAG", timedelta())
 
 
 def acme_spends(stand: Stand, limit: str, spent: float) -> None:
-    """Let a customer spend something with a key that is deleted in the console after a listing."""
+    """Let a customer spend with a key, record the spending, and delete the key in the console."""
     stand.write([], more=GROUP)
     assert stand.call("member", "add", "acme", "--limit", limit).exit_code == 0
     stand.call("run", "--once")
@@ -134,7 +134,7 @@ def test_a_shared_key_counts_once_even_after_some_targets_have_left_it(
     assert "3 targets spent $71 so far." in output
     assert "payroll and search use the key of billing-api" in output
     rotated = " ".join(stand.call("rotate", "payroll", "search").output.split())
-    for name in ("payroll", "search"):  # whichever is first still sees the other one
+    for name in ("payroll", "search"):  # The target that rotates first also names the other.
         assert (
             f"{name}: its limit of $100/month now applies separately to each of billing-api, "
             in rotated

@@ -35,7 +35,7 @@ def customers(stand: Stand) -> dict[str, Any]:
 
 @pytest.fixture
 def form(stand: Stand) -> dict[str, Any]:
-    """Return the list as a person read it, before it was changed four times."""
+    """Return a copy of the customer list that was read before four later changes."""
     stand.write([], policy=CALM, more=GROUP + PLANS)
     assert stand.call("member", "add", *FIRST, "--plan", "pro").exit_code == 0
     read = customers(stand)

@@ -92,7 +92,7 @@ def shown(key: KeySettings, **changes: Any) -> dict[str, str]:
 
 
 def test_the_next_rotation_is_shown_in_the_zone_of_its_schedule(stand: Stand) -> None:
-    """Who wrote `0 2 * * *` must see "02:00", and where that is."""
+    """An operator who configured `0 2 * * *` must see "02:00" and the time zone."""
     nightly = 'cron = "0 2 * * *"\ntimezone = "Asia/Kolkata"'
     stand.write(["billing-api"], nightly)
     stand.call("run", "--once")

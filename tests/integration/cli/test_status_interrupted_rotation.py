@@ -29,7 +29,7 @@ from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, target
 
 
 def shown(harness: EngineHarness) -> TargetStatus:
-    """What `status` shows of the target now, in another process that may read no value."""
+    """Return the target's status as seen by another process that may not read secret values."""
     context = harness.another("status").context
     snapshot = observe(context, harness.targets[0], may_read_values=False).snapshot
     return build_target_status(snapshot, plan_target(snapshot))
@@ -41,7 +41,7 @@ def status_details(harness: EngineHarness) -> dict[str, str]:
 
 
 def due(harness: EngineHarness) -> EngineHarness:
-    """The harness at the moment at which its rotation is due."""
+    """Create the first key, and advance the harness until a rotation is due."""
     harness.run()
     harness.clock.advance(timedelta(hours=12))
     return harness
@@ -54,7 +54,7 @@ FAILING = {
     "the publish is refused": ("vault.write", Kind.REFUSED, Reason.REFUSED),
     "the management key is refused": ("openrouter.create", Kind.UNAUTHORISED, Reason.UNAUTHORISED),
 }
-"""By what fails, the call, how, and the reason that is told."""
+"""For each scenario: the call that fails, the kind of fault, and the reported reason."""
 
 
 @pytest.mark.parametrize("name", FAILING)
@@ -81,7 +81,7 @@ def test_a_failed_step_is_shown_with_its_cause_time_impact_and_next_retry(name: 
 @pytest.mark.parametrize("number", range(1, 26))
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.ERROR, Kind.UNSETTLED])
 def test_wherever_a_rotation_stops_status_says_so(kind: Kind, number: int) -> None:
-    """Either it went through all the same, or there is a claim or a failure, and a time for each."""
+    """If the rotation started but did not finish, the status has a claim or a failure."""
     harness = due(EngineHarness())
     old = harness.served_hash()
     harness.faults.plan = {len(harness.faults.calls) + number: kind}
@@ -166,7 +166,7 @@ def test_a_new_key_that_is_rejected_leaves_the_old_one_working() -> None:
 
 @pytest.mark.parametrize("alter", [forbidden, sealed])
 def test_the_report_has_the_failure_even_if_vault_cannot_store_it(alter: object) -> None:
-    """The daemon keeps what the ledger cannot; a `status` that reads Vault is told so itself."""
+    """The daemon keeps the failure in memory, and `status` gets the same error from Vault."""
     harness = due(EngineHarness())
     for_a_while(alter)(harness, len(harness.faults.calls) + 1)  # type: ignore[arg-type]
     report = harness.run()

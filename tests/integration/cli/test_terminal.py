@@ -326,7 +326,7 @@ def test_verifying_a_large_audit_trail_shows_progress(stand: Stand, tmp_path: Pa
 
 
 def test_terminal_output_states_the_result_and_how_to_undo_it(stand: Stand) -> None:
-    """Only to a person: scripts read the lines before."""
+    """Only on a terminal, because scripts parse the preceding lines."""
     stand.write(more=GROUP)
     stand.call("member", "add", "acme", "--limit", "60/month")
     stand.call("run", "--once")

@@ -20,7 +20,7 @@ STATE = "rotator/"
 
 
 def left(stand: Stand) -> list[str]:
-    """Return what Vault has of rotator, also what is deleted but still there."""
+    """Return the paths of rotator's state in Vault, including soft-deleted secrets."""
     return [path for path in stand.sandbox.vault.secrets if path.startswith(STATE)]
 
 
@@ -35,7 +35,7 @@ def test_uninstall_lists_confirms_and_removes_state_but_keeps_keys_in_use(stand:
     assert f"{len(before) - 1} documents at secret/rotator" in result.stdout
     assert "contain them: billing, search" in result.stdout
     assert re.search("search  [0-9a-f]{64}  enabled", result.stdout)
-    assert stand.call("uninstall").exit_code == 1  # nobody is there to say yes
+    assert stand.call("uninstall").exit_code == 1  # There is no terminal to confirm on.
     assert left(stand) == before
     assert stand.call("uninstall", "--yes").exit_code == 0
     assert left(stand) == [f"{STATE}staging/installation"]

@@ -21,13 +21,13 @@ from tests.support.stand import FIELD, Stand, eventually
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """A stand that logs in by AppRole at the real Vault, with the rights that it needs.
+    """A stand that logs in to a real Vault with AppRole, and has only the required capabilities.
 
     Attributes:
         stand: the stand.
-        hands: a person with all rights.
-        mount: where AppRole is mounted.
-        file: the file with the secret id.
+        admin: a client with the root token.
+        mount: the mount path of the AppRole auth method.
+        file: the file that contains the secret ID.
     """
 
     stand: Stand
@@ -43,7 +43,7 @@ class Role:
         wrapped: bool = False,
         names: Sequence[str] = ("billing-api",),
     ) -> None:
-        """Write the configuration, and the policy that it asks for."""
+        """Write the configuration, and install the policy that `vault-policy` prints for it."""
         response = self.hands.auth.approle.read_role_id("rotator", mount_point=self.mount)
         auth = (
             f'auth = {{ method = "approle", mount = "{self.mount}", '
@@ -57,7 +57,7 @@ class Role:
         self.hands.sys.create_or_update_policy(prefix, self.stand.call("vault-policy").stdout)
 
     def secret_id(self, wrap_ttl: str | None = None) -> str:
-        """Make a secret id, or a token that holds one."""
+        """Generate a secret ID, or a wrapping token for one if `wrap_ttl` is given."""
         response = self.hands.auth.approle.generate_secret_id(
             "rotator", mount_point=self.mount, wrap_ttl=wrap_ttl
         )
@@ -120,7 +120,7 @@ def test_no_command_leaves_a_vault_token_behind(
     for words in (("run", "--once"), ("status",), ("check",), ("rotate", "billing-api")):
         result = role.stand.call(*words)
         assert result.exit_code == 0, result.output
-    with pytest.raises(hvac.exceptions.InvalidPath):  # so Vault says that there are none
+    with pytest.raises(hvac.exceptions.InvalidPath):  # Vault's response if there are no leases
         role.hands.adapter.list(f"/v1/sys/leases/lookup/auth/{role.mount}/login")
 
 
@@ -183,7 +183,7 @@ listener "tcp" {{
 def test_an_agent_in_front_of_vault_does_the_login(
     role: Role, real_vault: VaultServer, vault_binary: Path, prefix: str, mode: str
 ) -> None:
-    """As docs/configuration.md says: with the agent's sink file, or any word if the agent replaces it."""
+    """rotator uses the agent's sink file, or any text if the agent replaces the token."""
     stand, folder, agent = role.stand, role.stand.folder, f"127.0.0.1:{free_port()}"
     role.configure(real_vault, prefix)
     role.file.write_text(role.secret_id())

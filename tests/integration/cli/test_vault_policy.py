@@ -30,14 +30,14 @@ Policy = dict[str, set[str]]
 
 @dataclass(frozen=True, slots=True)
 class Home:
-    """A stand whose Vault is the real one, with all of it under a path of a test's own.
+    """A stand that uses a real Vault, under a path that is unique to the test.
 
     Attributes:
         stand: the stand.
-        address: Vault's.
-        hands: a person with all rights.
-        prefix: a name that no other test uses.
-        mount: the KV engine that everything lies in.
+        address: Vault's address.
+        admin: a client with the root token.
+        prefix: a path prefix that no other test uses.
+        mount: the KV engine that contains all of the test's secrets.
     """
 
     stand: Stand
@@ -47,7 +47,7 @@ class Home:
     mount: str
 
     def begin(self, part: str, policy: str = CALM) -> str:
-        """Point the configuration to a place where nothing is yet, and return that place."""
+        """Point the configuration at an unused Vault path, and return that path."""
         location = f"{self.mount}/{self.prefix}/{part}"
         key = f'{{ vault = "{location}/root#key" }}'
         text = self.stand.write(policy=policy, vault=self.address, management_key=key).read_text()
@@ -61,7 +61,7 @@ class Home:
         return location
 
     def printed(self, *words: str) -> str:
-        """Return what the command prints."""
+        """Return the output of `vault-policy`."""
         result = self.stand.call("vault-policy", *words)
         assert result.exit_code == 0, result.output
         return result.stdout
@@ -93,7 +93,7 @@ def as_text(policy: Policy) -> str:
 
 
 def without_one(policy: Policy) -> Iterator[tuple[str, Policy]]:
-    """Every policy that lacks one right of the given one."""
+    """Yield each policy that results from removing one capability from `policy`."""
     for path, capabilities in policy.items():
         for capability in sorted(capabilities):
             less = {**policy, path: capabilities - {capability}}
@@ -135,7 +135,7 @@ def documents(
 
 
 def works(home: Home, place: str, token: str) -> bool:
-    """Whether all that takes a right of its own still works, from nothing on."""
+    """Return whether every operation that needs a capability works on a new installation."""
     for words in (("run", "--once"), ("rotate", "billing-api"), ("status",), ("check",)):
         result = home.stand.call(*words)
         if result.exit_code != 0 or (words == ("check",) and "may not look up" in result.output):
@@ -144,7 +144,7 @@ def works(home: Home, place: str, token: str) -> bool:
     ledgers, client = documents(home, place, token, clock)
     try:
         ledgers.read(INSTALLATION)
-        for passed in (61, 3000):  # asks how long the token lives, and renews it in time
+        for passed in (61, 3000):  # looks up the token's TTL, and then renews the token
             clock.seconds += passed
             client.stay_logged_in()
     except ServiceError:
@@ -226,7 +226,7 @@ def test_the_read_only_policy_is_minimal_and_cannot_read_values(
 ) -> None:
     location = home.begin("looking", QUICK)
     home.allow(home.printed())
-    # An old key that is about to go makes `plan` look at it, for which it asks OpenRouter.
+    # If an old key is about to be retired, `plan` looks it up at OpenRouter.
     for words in (("run", "--once"), ("rotate", "billing-api")):
         assert home.stand.call(*words).exit_code == 0
     eventually(lambda: "in 1s" not in home.stand.call("plan").output, "the grace is over")

@@ -19,7 +19,7 @@ from tests.unit.web.samples import Sample
 @pytest.mark.slow
 def test_after_a_429_listings_take_half_as_many_calls() -> None:
     harness = EngineHarness()
-    for number in range(700):  # eight calls list them
+    for number in range(700):  # Listing them takes eight calls.
         harness.account.make(NewKeySpec(f"made by hand {number}"))
     state = Sample().state(harness.clock)
     state.context = harness.context

@@ -46,7 +46,7 @@ def spent_last_week(dollars: float) -> PeriodUsage:
 
 
 def test_one_busy_day_does_not_inflate_the_daily_spend_rate() -> None:
-    """$2 a day, $20 on one Monday: $68 last for two weeks at least, on each of the next days."""
+    """At $2 a day plus $20 on one Monday, $68 must not trigger an alert on any day of that week."""
     for day in range(1, 8):
         pace = compute_daily_spend(
             usage_snapshot(MONDAY + timedelta(days=day - 0.01), 18.0 + 2 * day), spent_last_week(14)
@@ -71,7 +71,7 @@ def test_one_busy_day_does_not_inflate_the_daily_spend_rate() -> None:
         (1, 300.0, 304.0, 300.0, 120.0, True),
         (1, 300.0, 304.0, 300.0, 3000.0, False),
         (2, 300.0, 308.0, 304.0, None, True),  # in rotator's first month
-        (22, 25.0, 50.0, 50.0, None, False),  # a target that began yesterday
+        (22, 25.0, 50.0, 50.0, None, False),  # a target that was added yesterday
     ],
 )
 def test_a_spend_anomaly_is_distinguished_from_high_regular_spending(
@@ -138,7 +138,7 @@ def test_status_reports_a_spend_anomaly_without_notifications_configured(
 ) -> None:
     monkeypatch.setattr(
         "rotator.engine.usage.is_near_daily_reset", lambda _: False
-    )  # around midnight
+    )  # The test may run near midnight.
     stand.call("run", "--once")
     assert "It has no `limit`" not in stand.call("status").output
     now = datetime.now(UTC)

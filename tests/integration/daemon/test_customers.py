@@ -26,11 +26,11 @@ limit_reset = "monthly"
 limit = 50.0
 limit_reset = "monthly"
 """
-"""Of the group above."""
+"""Plans for `GROUP`."""
 
 
 def patch(stand: Stand, **members: dict[str, Any] | None) -> None:
-    """Change members as a sign-up service does."""
+    """Update customers in the customer list, as a sign-up service would."""
     vault = stand.sandbox.vault
     data = dict(vault.read("customers")["data"]) if "customers" in vault.secrets else {}
     for name, settings in members.items():
@@ -39,7 +39,7 @@ def patch(stand: Stand, **members: dict[str, Any] | None) -> None:
 
 
 def key_of(stand: Stand, member: str) -> dict[str, Any] | None:
-    """Return what OpenRouter says of the key that a member is served, or None."""
+    """Return OpenRouter's record of a customer's served key, or None."""
     import hashlib
 
     if f"keys/{member}" not in stand.sandbox.vault.secrets:
@@ -81,7 +81,7 @@ policy = "later"
 
 @pytest.mark.slow
 def test_a_suspension_does_not_wait_for_new_limits(stand: Stand) -> None:
-    """On the first of a month, many may change their plans at once."""
+    """On the first of a month, many customers may change their plans at the same time."""
     policy, daemon = 'cron = "0 12 29 2 *"', 'watch = "1s"\nworkers = 1'
     stand.write([], policy=policy, daemon=daemon, more=GROUP + PLANS + LATER)
     others = [f"c{index}" for index in range(9)]
@@ -113,7 +113,7 @@ def test_an_unreadable_group_does_not_block_other_targets(stand: Stand) -> None:
         result = stand.call("rotate", "billing-api")
         assert result.exit_code == 0, result.output
         assert "skipping the customers of a group" in result.output
-        # Who knows if one of them uses the old key?
+        # A customer of the unreadable group might use the old key, so it must stay enabled.
         daemon.rotate_all()
         eventually(lambda: not daemon.state.registry.pending_requests(), "all are rotated")
         assert not stand.issued()[old]["disabled"]

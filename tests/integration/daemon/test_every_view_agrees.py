@@ -32,7 +32,7 @@ REASONS = {
     "expired": {"expired", "access_over", "suspended", "ended"},
     "no key": {"secret_deleted", "withdrawn", "suspended", "ended", "over_limit"},
 }
-"""For each cause that the sandbox knows, the reasons that name it or the decision behind it."""
+"""For each cause that the sandbox knows, the reasons that a view may report for it."""
 
 DECLARED = {
     "suspended": "suspended",
@@ -40,7 +40,7 @@ DECLARED = {
     "over_limit": "at their spending limit",
     "limit_spent": "at their spending limit",
 }
-"""Reasons that fail no command, and the words in which `check` counts them."""
+"""Reasons that do not fail a command, and the phrases with which `check` counts them."""
 
 CONFIGURED_LIMITS = (
     "",

@@ -17,12 +17,12 @@ VAULT_AWAY = Fault(kind=FaultKind.ERROR, api="vault", path="*", status=503, coun
 
 
 def table(port: int = 0, more: str = "", host: str = "127.0.0.1") -> str:
-    """The configuration of the server; port 0 takes any free one, which the log tells."""
+    """Return the `[http]` table. With port 0, the daemon picks a free port and logs it."""
     return f'\n[http]\nlisten = "{host}:{port}"\n{more}\n'
 
 
 def http_get(port: int, path: str) -> tuple[int, str]:
-    """Status and body, or (0, "") where nobody answers."""
+    """Return the status and body, or (0, "") if the connection fails."""
     try:
         with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=60) as response:
             return response.status, response.read().decode()
@@ -33,7 +33,7 @@ def http_get(port: int, path: str) -> tuple[int, str]:
 
 
 def running(stand: Stand) -> tuple[Process, int]:
-    """A daemon that serves, and its port."""
+    """Start a daemon with an HTTP server, and return the process and its port."""
     process = stand.start("run")
     assert process.stderr is not None
     for line in iter(process.stderr.readline, ""):

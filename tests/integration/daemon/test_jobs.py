@@ -18,7 +18,7 @@ from rotator.daemon.jobs import BackgroundJob
 
 
 class Hands(SystemClock):
-    """A clock that moves only by hand."""
+    """A clock that advances only when a test sets `seconds`."""
 
     def __init__(self) -> None:
         self.seconds = 100.0
@@ -31,12 +31,12 @@ class Hands(SystemClock):
 
 
 def lateness(clock: Hands, progress: ActivityTracker) -> list[bool]:
-    """Whether each busy thread hangs."""
+    """Return whether each tracked activity is past its deadline."""
     return [activity.deadline < clock.monotonic() for activity in progress.activities()]
 
 
 class Port:
-    """Stands for a port."""
+    """A fake port whose calls take simulated time."""
 
     def __init__(self, clock: Hands, progress: ActivityTracker) -> None:
         self.clock, self.progress = clock, progress
@@ -71,7 +71,7 @@ def test_a_call_is_late_only_past_its_own_outer_deadline() -> None:
 
 
 def test_a_job_may_wait_for_hours_but_not_in_one_call() -> None:
-    """It waits for Vault at the start, and a resync for all that its workers do."""
+    """The startup job waits for Vault, and a resync waits for all of its workers."""
     clock = Hands()
     progress = ActivityTracker(clock)
     port = Port(clock, progress)

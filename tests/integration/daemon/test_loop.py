@@ -40,7 +40,7 @@ WATCHFUL = 'resync = "1h"\nwatch = "200ms"'
 
 
 class Settable(SystemClock):
-    """The system's clock, whose wall time somebody may set."""
+    """The system clock, with a wall time that a test can shift by setting `step`."""
 
     def __init__(self) -> None:
         self.step = timedelta()
@@ -50,7 +50,7 @@ class Settable(SystemClock):
 
 
 def silent(stand: Stand, daemon: Daemon) -> bool:
-    """Tell whether some heartbeats come without a call."""
+    """Return whether five heartbeats pass without any call to a service."""
     stand.sandbox.calls.reset()
     beat(daemon, 5)
     return stand.sandbox.calls.last() == []
@@ -139,7 +139,7 @@ def test_a_rotation_by_another_process_is_noticed_by_the_listing(stand: Stand) -
 
 
 def beat(daemon: Daemon, count: int) -> None:
-    """Wait for some heartbeats."""
+    """Wait for `count` heartbeats."""
     for _ in range(count):
         last = daemon.state.heartbeat_at
 
@@ -168,7 +168,7 @@ def test_the_vault_token_of_an_idle_daemon_is_renewed_with_a_heartbeat(
 
         clock.shift = timedelta(minutes=45)
         eventually(lambda: token_calls() == ["lookup-self"], "it asks how long the token lives")
-        # Any task that used the token may be the one that asked.
+        # Any task that uses the token may have sent the lookup, so wait for all of them.
         eventually(lambda: not daemon.state.watchdog.activities(), "it has the answer")
         clock.shift = timedelta(minutes=90)
         eventually(lambda: "renew-self" in token_calls(), "the token is renewed")
@@ -253,7 +253,7 @@ def test_a_clock_step_triggers_a_reconcile_of_every_target(
 
 
 class Hand:
-    """Sets the machine's clock, as APScheduler reads it by itself, and we."""
+    """Shifts the wall time for both APScheduler, which reads the time itself, and rotator."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.step = timedelta()
@@ -288,7 +288,7 @@ def test_a_clock_jump_of_years_does_not_replay_all_missed_timer_runs(
     schedule.start()
     try:
         assert job_ran.acquire(timeout=240)
-        hand.step = timedelta(days=3650)  # six thousand million runs
+        hand.step = timedelta(days=3650)  # six billion missed runs
         for _ in range(5):
             assert job_ran.acquire(timeout=240)
     finally:
@@ -427,10 +427,10 @@ def test_shutdown_lets_a_rotation_in_progress_finish(stand: Stand) -> None:
 
 
 def test_an_old_key_is_retired_by_timers_without_waiting_for_a_resync(stand: Stand) -> None:
-    """A resync an hour away: grace, look and quarantine are met by wake-ups alone."""
+    """The next resync is an hour away, so only timers can trigger the steps of the retirement."""
     stand.write(policy=QUICK)
     with running(stand) as daemon:
-        wait_until_resynced(daemon)  # a first key that is still under way would do for the command
+        wait_until_resynced(daemon)  # Otherwise, the first key could satisfy `rotate`.
         assert stand.call("rotate", "billing-api").exit_code == 0
         stand.call("status")
     with running(stand):

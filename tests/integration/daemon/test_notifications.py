@@ -56,7 +56,7 @@ from tests.unit.engine.harness import EngineHarness
 
 
 class Receiver:
-    """Takes messages as a chat would, or refuses them."""
+    """A notification destination that records messages, or rejects them."""
 
     def __init__(self) -> None:
         self.messages: list[dict[str, Any]] = []
@@ -93,18 +93,18 @@ BLOCKED = "The old key is still used."
 
 
 def blocked_alerts(*names: str, text: str = BLOCKED, minutes: int = 0) -> dict[str, AlertSet]:
-    """The same trouble of some targets, seen so many minutes from now."""
+    """Return the same alert for each target, observed `minutes` after `NOW`."""
     return {name: AlertSet(NOW + minutes * MINUTE, {"blocked": text}) for name in names}
 
 
 def well(*names: str, minutes: int = 0) -> dict[str, AlertSet]:
-    """Some targets with which nothing is wrong."""
+    """Return an empty alert set for each target, observed `minutes` after `NOW`."""
     return {name: AlertSet(NOW + minutes * MINUTE) for name in names}
 
 
 @pytest.fixture
 def context() -> Context:
-    """A process beside others on the same Vault, at the time `NOW`."""
+    """An engine context whose clock is at `NOW`."""
     harness = EngineHarness()
     harness.clock.advance(NOW - harness.clock.now())
     return harness.context
@@ -142,7 +142,7 @@ def test_an_id_in_a_notification_cannot_become_a_mention_or_a_link(
     )
     text = receiver.messages[0]["message"]
     assert "evil.example" not in text
-    assert text.count("@everyone") == 1  # in a command, to be copied
+    assert text.count("@everyone") == 1  # kept in the command, so that it can be copied
     foreign = (
         "a` @everyone",
         "[Sign in](http://203.0.113.7/login)",
@@ -163,7 +163,7 @@ def test_no_process_repeats_an_alert_until_it_has_resolved_and_recurred(
     for step, count in (
         (blocked_alerts("billing"), 1),
         (blocked_alerts("billing"), 1),
-        (well("billing", minutes=-5), 1),  # somebody who looked before that does not know it
+        (well("billing", minutes=-5), 1),  # an older observation does not resolve the alert
         (blocked_alerts("billing"), 1),
         (well("billing", minutes=5), 1),
         (blocked_alerts("billing", minutes=6), 2),
@@ -264,7 +264,7 @@ def test_only_one_of_two_daemons_notifies_that_vault_has_recovered(receiver: Rec
     away = {"*vault": AlertSet(NOW, {"away": "Vault is sealed"})}
     for daemon in daemons:
         daemon.send_new_alerts(harness.context, away)
-    assert len(receiver.messages) == 2  # without Vault, neither hears of the other
+    assert len(receiver.messages) == 2  # Without Vault, the daemons cannot deduplicate.
     harness.faults.choose = lambda service, name, is_write: None
     harness.clock.advance(NOW + MINUTE - harness.clock.now())
     back = {"*vault": AlertSet(harness.clock.now(), resolved_message="It is back")}
@@ -295,7 +295,7 @@ def test_a_notification_that_is_too_long_for_its_destination_is_split(
     monkeypatch.setattr("apprise.plugins.custom_json.NotifyJSON.body_maxlen", 100)
     text = "\n".join(f"customers/c{number}: The old key is still used." for number in range(20))
     assert Notifier(lambda: [Secret(receiver.url)]).send("title", text) == ""
-    assert len(receiver.messages) == 1  # so few characters: it pages people
+    assert len(receiver.messages) == 1  # A destination with such a short limit is a pager.
     monkeypatch.setattr("rotator.adapters.notify._MAX_PAGER_BODY_CHARS", 50)
     assert Notifier(lambda: [Secret(receiver.url)]).send("title", text) == ""
     assert len(receiver.messages) > 5
@@ -405,7 +405,7 @@ def test_a_failure_becomes_an_alert_after_an_hour() -> None:
 
 
 def unasked() -> Context:
-    """Return the ports while nobody knows whose keys there are, which is not so here."""
+    """Fail if called: this context is only needed while an operator's decision is pending."""
     raise AssertionError
 
 
@@ -502,7 +502,7 @@ def test_an_error_in_the_customer_list_appears_in_output_page_notification_and_l
 def test_a_hook_can_send_a_notification_about_a_new_key(
     receiver: Receiver, stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Somebody restarts the old accounting program by hand."""
+    """For example, an operator has to restart a legacy accounting program manually."""
     monkeypatch.setenv("CHAT", receiver.url)
     more = '[notify]\nto = [{ env = "CHAT" }]\n[[hook]]\non = "published"\ntargets = ["accounting"]\ncall = "notify"\n'
     stand.write(["accounting", "search"], more=more)

@@ -30,7 +30,7 @@ def reloads(stand: Stand) -> list[dict[str, object]]:
 
 
 def refusal(daemon: Daemon) -> str | None:
-    """Why the last reload was refused."""
+    """Return the error of the last reload."""
     return daemon.state.reload_error
 
 
@@ -211,14 +211,14 @@ def test_a_reload_while_vault_is_unavailable_takes_effect_when_it_recovers(stand
 
 
 def all_looked_at(context: Context) -> bool:
-    """Whether it is known of every target which key it serves."""
+    """Return whether the served key of every target is known."""
     return not context.fleet.index.targets_not_observed_since(0.0)
 
 
 def test_nothing_is_disabled_after_a_reload_until_every_target_was_observed(
     stand: Stand,
 ) -> None:
-    """A key that an added target serves may be another one's old key."""
+    """An added target may serve a key that is an old key of another target."""
     stand.write(["a"], policy=CALM)
     with running(stand) as daemon:
         wait_until_resynced(daemon)
@@ -247,7 +247,7 @@ def test_a_target_renamed_during_a_reconcile_is_not_blocked_by_its_former_name(
         slow = stand.sandbox.faults.add(
             Fault(kind=FaultKind.LATENCY, api="vault", path="*/metadata/apps/a", seconds=600)
         )
-        clock.step = timedelta(seconds=30)  # it looks at every target again
+        clock.step = timedelta(seconds=30)  # Every target is reconciled again.
         eventually(lambda: stand.sandbox.faults.hits(slow), "a pass of the old name is under way")
         stand.path.write_text(stand.path.read_text().replace('name = "a"', 'name = "b"'))
         daemon.reload()
@@ -306,7 +306,7 @@ def test_rotate_all_during_a_reconcile_is_executed_after_it(stand: Stand) -> Non
         slow = stand.sandbox.faults.add(
             Fault(kind=FaultKind.LATENCY, api="vault", path="*/metadata/apps/a", seconds=600)
         )
-        clock.step = timedelta(seconds=30)  # it looks at every target again
+        clock.step = timedelta(seconds=30)  # Every target is reconciled again.
         eventually(lambda: stand.sandbox.faults.hits(slow), "a pass is under way")
         daemon.rotate_all()
         assert len(daemon.state.registry.pending_requests()) == 1

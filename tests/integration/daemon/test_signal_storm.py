@@ -21,13 +21,13 @@ MOST_GROWTH = 12 * 1024
 
 
 def resident(process: Process) -> int:
-    """Return how much of a process is in memory, in KiB."""
+    """Return the resident memory of a process, in KiB."""
     status = Path(f"/proc/{process.pid}/status").read_text()
     return next(int(line.split()[1]) for line in status.splitlines() if line.startswith("VmRSS"))
 
 
 def drained(process: Process, lines: list[str]) -> threading.Thread:
-    """Read what a process logs, so that it is never held up by a full pipe."""
+    """Read a process's log in a thread, so that a full pipe never blocks the process."""
     assert process.stderr is not None
     pipe = process.stderr
     thread = threading.Thread(target=lambda: lines.extend(iter(pipe.readline, "")), daemon=True)
@@ -36,7 +36,7 @@ def drained(process: Process, lines: list[str]) -> threading.Thread:
 
 
 def paced(count: int, a_second: float) -> Iterator[int]:
-    """Count at a rate."""
+    """Yield `count` numbers at the given rate."""
     pause = threading.Event()
     for number in range(count):
         yield number
@@ -57,7 +57,7 @@ def test_a_signal_storm_causes_no_crash_and_no_more_rotations_than_requested(
     for number in paced(SIGNALS, A_SECOND):
         if number == SIGNALS // 5:
             before = resident(process)
-        if number % 100 == 50:  # now another file, now a broken one, now the first again
+        if number % 100 == 50:  # Alternate between a changed, an invalid and the original file.
             text = (whole.replace('grace = "10ms"', 'grace = "20ms"'), whole + "[", whole)
             fresh = stand.folder / "fresh.toml"
             fresh.write_text(text[number // 100 % 3])

@@ -23,7 +23,7 @@ MINTING = Fault(
 
 
 def started(stand: Stand) -> Process:
-    """Start a daemon and wait until it has made the first key."""
+    """Start a daemon, and wait until it has created the first key."""
     process = stand.start("run")
     eventually(lambda: any(e["event"] == "resync" for e in stand.events()), "the first resync")
     return process
@@ -47,7 +47,7 @@ def test_a_stop_signal_shuts_down_an_idle_daemon_gracefully(
 
 
 def logged(process: Process, text: str) -> str:
-    """Read what a process logs up to a line that holds a text, and return that line."""
+    """Read a process's log up to the first line that contains `text`, and return that line."""
     assert process.stderr is not None
     for line in iter(process.stderr.readline, ""):
         if text in line:
@@ -87,7 +87,7 @@ CliSession.load_config = config
 atexit.register(raised)
 main()
 """
-"""The command line, with signals while the configuration is read and while the process ends."""
+"""Runs the CLI, and raises signals while it loads the configuration and while it exits."""
 
 
 def test_sighup_and_sigusr1_do_not_kill_the_process_during_startup_or_shutdown(
@@ -133,7 +133,7 @@ def test_a_shutdown_that_times_out_exits_with_an_error(stand: Stand) -> None:
 
 
 PATIENT = {"shutdown_grace": "4s", "timeout": "60s", "claim_timeout": "4m"}
-"""A service may be silent for far longer than a stop may take."""
+"""Timeouts that let a call hang for much longer than a shutdown may take."""
 
 
 def test_shutdown_does_not_wait_for_a_listing(stand: Stand) -> None:
@@ -169,7 +169,7 @@ def test_shutdown_is_graceful_while_vault_is_unresponsive(stand: Stand) -> None:
 
 
 def queued(pipe: IO[str]) -> int:
-    """Return how many bytes of a pipe nobody has read."""
+    """Return the number of unread bytes in a pipe."""
     return int.from_bytes(fcntl.ioctl(pipe, termios.FIONREAD, bytes(4)), sys.byteorder)
 
 

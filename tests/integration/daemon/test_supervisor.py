@@ -26,7 +26,7 @@ from tests.support.stand import CALM
 
 
 class Left(Exception):
-    """The process was left at once."""
+    """Raised in place of `os._exit`."""
 
 
 def leave(code: int) -> NoReturn:
@@ -34,7 +34,7 @@ def leave(code: int) -> NoReturn:
 
 
 class Loop:
-    """Stands for a daemon. After some looks at it somebody stops it."""
+    """A fake daemon that raises SIGTERM after `polls` health checks."""
 
     def __init__(self, *, trouble: str | None = None, beats: bool = True, looks: int = 3) -> None:
         self._trouble, self._beats, self._looks = trouble, beats, looks
@@ -68,7 +68,7 @@ class Loop:
 
 @pytest.fixture(autouse=True)
 def as_before(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """What a process that ends leaves ignored is not left so in this one."""
+    """Poll quickly, and restore the signal handlers that the supervisor disables on exit."""
     monkeypatch.setattr("rotator.daemon.supervisor._HEALTH_POLL_SECONDS", 0.01)
     numbers = (signal.SIGHUP, signal.SIGUSR1)
     before = [signal.getsignal(number) for number in numbers]

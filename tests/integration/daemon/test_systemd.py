@@ -15,11 +15,11 @@ from rotator.daemon.systemd import SystemdNotifier
 from tests.support.stand import CALM, Stand, eventually
 
 START = 90.0
-"""Seconds that a process may take to start on a busy machine, before which it cannot say a word."""
+"""The seconds that a process may need on a busy machine to start and send its first message."""
 
 
 class Manager:
-    """Stands for systemd: the socket, and what was sent to it."""
+    """A stand-in for systemd: the notification socket and the messages that it received."""
 
     def __init__(self, address: str) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)

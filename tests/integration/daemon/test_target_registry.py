@@ -28,14 +28,14 @@ NAME = target().name
 
 
 def waiting() -> tuple[TargetRegistry, OperatorRequest]:
-    """A table of one target, of which a rotation is waited for."""
+    """Return a registry with one target, and that target's pending rotation request."""
     table = TargetRegistry([target()])
     assert table.request_rotation_of_all() == [NAME]
     return table, table.pending_requests()[NAME]
 
 
 def anchored(table: TargetRegistry, demand: OperatorRequest) -> OperatorRequest:
-    """Note a pass that failed, and by which the request names the key that was served."""
+    """Record a failed reconcile that sets the baseline, and return the updated request."""
     known = replace(demand, baseline=RequestBaseline(A))
     failed = resting(snapshot(ledger(failure=FAILURE), request=known))
     table.record_report(target(), failed, SOON, demand)
@@ -44,7 +44,7 @@ def anchored(table: TargetRegistry, demand: OperatorRequest) -> OperatorRequest:
 
 
 def resting(observed: Snapshot) -> ReconcileReport:
-    """The report of a pass that took no step."""
+    """Return the report of a reconcile that took no action."""
     chosen = plan(observed, NOW)
     assert chosen.action is None
     failure = observed.ledger.failure
@@ -82,7 +82,7 @@ def test_a_request_is_complete_once_another_key_is_served() -> None:
 
 
 def test_a_request_stays_pending_through_a_failed_reconcile() -> None:
-    """One that gave its key up forgets the request, so that the next key is not made at once."""
+    """A reconcile that abandons its key drops the request, to avoid an immediate retry."""
     table, demand = waiting()
     assert (
         table.record_report(target(), resting(snapshot(ledger(failure=FAILURE))), SOON)

@@ -18,7 +18,7 @@ from rotator.web.server import open_listener, run_server_thread
 Address = tuple[str, int]
 
 MANY = 4_000_000
-"""So many lines fit into no socket's buffers."""
+"""A number of lines that exceeds any socket's buffers."""
 
 
 class Echo:
@@ -47,7 +47,7 @@ def connected(address: Address) -> socket.socket:
 
 
 def read_until_closed(connection: socket.socket) -> bytes:
-    """Everything that comes until the other side ends; a reset is an end too."""
+    """Read until the peer closes or resets the connection."""
     parts = []
     try:
         while part := connection.recv(65536):

@@ -24,14 +24,14 @@ from tests.integration.adapters.audit.test_file_sink import file_size_limit
 
 
 class Unread(io.BytesIO):
-    """A pipe that nobody reads any more."""
+    """A pipe whose reader has exited."""
 
     def write(self, data: object, /) -> int:
         raise BrokenPipeError(32, "Broken pipe")
 
 
 class Emergency:
-    """An emergency's trail, what it wrote on standard error, and what it told."""
+    """An emergency audit trail, with its standard error and the failures that it reported."""
 
     def __init__(self, path: Path, clock: TickingClock, lines: io.BytesIO | None = None) -> None:
         self.lines = io.BytesIO() if lines is None else lines
@@ -56,7 +56,7 @@ def test_the_sink_switches_to_the_fallback_once_and_both_chains_verify(
         emergency.trail.append(outcome())
         assert clock.elapsed == pytest.approx(3, abs=0.2)
         emergency.trail.append(intent("c2/disable"))
-    # There is room again, and the intent of this outcome is not in the file.
+    # The disk has space again, but the intent of this outcome is not in the file.
     emergency.trail.append(outcome("c2/disable"))
     assert clock.elapsed == pytest.approx(3, abs=0.2)
     assert len(emergency.told) == 1

@@ -63,7 +63,7 @@ def test_the_file_is_readable_by_its_owner_only(trail: FileAuditTrail, path: Pat
 def test_a_line_is_on_the_disk_before_append_returns(
     path: Path, clock: TickingClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The file's data at every append, and the directory's when the file is made."""
+    """The file is synced on every append, and the directory when the file is created."""
     synced: list[tuple[str, int]] = []
 
     def record(fd: int) -> None:
@@ -91,7 +91,7 @@ def test_a_second_process_continues_the_same_chain(path: Path, clock: TickingClo
 def test_processes_continue_the_chain_after_an_overlong_line_from_release_1(
     path: Path, clock: TickingClock
 ) -> None:
-    """Its texts had up to 1,000 characters, each of which may need six bytes."""
+    """Release 1 wrote texts of up to 1,000 characters, and each may need six bytes."""
     line = encode_trail((attention_event("$"),)).replace(b"$", b"\\u6f22" * 1000)
     assert len(line) > MAX_LINE_BYTES
     path.write_bytes(line)
@@ -131,7 +131,7 @@ def test_events_of_waiting_threads_are_synced_to_disk_in_one_batch(
         first = pool.submit(trail.append, attention_event())
         assert started.wait(60)
         others = [pool.submit(trail.append, attention_event()) for _ in range(3)]
-    assert len(syncs) == (3 if trouble else 2)  # one more after the lines were taken back
+    assert len(syncs) == (3 if trouble else 2)  # One more sync follows the rollback.
     assert {type(future.exception()) for future in others} == {
         AuditUnavailableError if trouble else NoneType
     }
@@ -147,7 +147,7 @@ def test_the_trail_is_named_by_host_and_path(trail: FileAuditTrail, path: Path) 
     assert trail.head() == AuditHead(name, head)
 
 
-# --- renaming ------------------------------------------------------------------------------------
+# --- log rotation ---------------------------------------------------------------------------------
 
 
 def test_after_a_file_is_renamed_the_new_file_links_to_its_head(
@@ -167,7 +167,7 @@ def test_after_a_file_is_renamed_the_new_file_links_to_its_head(
 def test_a_process_that_begins_a_file_continues_the_newest_renamed_one(
     path: Path, clock: TickingClock
 ) -> None:
-    """With cron instead of a daemon, a month that somebody removes would not be missed else."""
+    """Otherwise, with cron instead of a daemon, a deleted file would leave no detectable gap."""
     files = []
     for number in range(3):
         trail = FileAuditTrail(path, instance="prod", clock=clock)
@@ -182,7 +182,7 @@ def test_a_process_that_begins_a_file_continues_the_newest_renamed_one(
 def test_processes_that_share_a_renamed_file_share_the_new_one(
     path: Path, clock: TickingClock
 ) -> None:
-    """Also what one of them wrote after another had looked is named by the new file."""
+    """The new file links to the last line of the old one, even if another process wrote it."""
     first, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
     first.append(attention_event())
     head = other.append(attention_event())
@@ -242,7 +242,7 @@ def test_a_renamed_file_with_a_torn_end_is_linked_by_its_last_whole_line(
 
 
 def without_line(path: Path, number: int) -> bytes:
-    """The file without one of its lines, the others chained anew, as a forger would write it."""
+    """Return the file without one line, and with the chain recomputed as a forger would."""
     position, lines = new_chain(), b""
     for record in [entry for entry in records(path) if entry["seq"] != number]:
         line = dump_canonical_json({**record, "seq": position.seq + 1, "prev": position.head})
@@ -349,7 +349,7 @@ def test_a_lock_held_by_another_process_fails_appends_and_is_logged_once(
 
 
 class Waiting(TickingClock):
-    """A clock whose sleepers wake when the test says so."""
+    """A clock whose `sleep()` blocks until the test sets `wake`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -383,7 +383,7 @@ def test_threads_share_one_lock_timeout_instead_of_waiting_in_turn(
 
 @contextmanager
 def file_size_limit(size: int) -> Iterator[None]:
-    """No file may grow past this, as on a full disk; the last write before it is a short one."""
+    """Limit the size of files to simulate a full disk. The write that hits the limit is partial."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
     try:
@@ -509,7 +509,7 @@ WRITER = textwrap.dedent("""
 def test_two_processes_that_are_killed_while_they_write_leave_a_trail_that_verifies(
     path: Path,
 ) -> None:
-    """Every head that was reported as durable is found again."""
+    """Every chain head that a writer reported as durable must be in the file."""
     promised: set[str] = set()
 
     def life(lines: int) -> None:

@@ -59,7 +59,7 @@ def sentences(*events: Event, books: Ledger | None = None) -> list[str]:
 def rotation(
     op: str, key: str = NEW, reason: str = "every", name: str = "billing-api"
 ) -> list[Event]:
-    """All lines of a rotation, each with its intent."""
+    """Return the events of one rotation: an intent and an outcome for each step."""
     who: dict[str, Any] = {**DONE, "target": name, "reason": reason, "key_hash": key}
     about: dict[str, Any] = {"path": "secret/apps/billing", "field": "KEY", "base_version": 3}
     steps: Iterable[Event] = (
@@ -193,7 +193,7 @@ def test_a_stale_read_or_a_lost_check_and_set_race_is_not_a_failure_entry() -> N
 
 
 def test_an_outcome_that_recovery_determined_later_is_included() -> None:
-    unfinished = rotation("a1")[:7]  # it died after the intent to publish
+    unfinished = rotation("a1")[:7]  # The process crashed after the intent to publish.
 
     def step_settled(result: Result) -> StepSettled:
         about = {"target": "billing-api", "reason": "every", "key_hash": NEW}

@@ -15,7 +15,7 @@ from rotator.events import Event, KeyDisable
 from tests.integration.adapters.audit.samples import START, encode_trail, outcome
 
 MANY = 3000
-"""Events, one a minute: some 1.2 MB."""
+"""The number of events: one per minute, about 1.2 MB in total."""
 
 
 def events(count: int = MANY, first: int = 0) -> tuple[Event, ...]:
@@ -27,7 +27,7 @@ def ops(found: AuditHistory, **choice: float) -> list[str]:
 
 
 def at(number: int) -> datetime:
-    """When an event was written."""
+    """Return the timestamp of the event with this number."""
     return START + number * timedelta(minutes=1, seconds=1)
 
 
@@ -43,7 +43,7 @@ def test_the_reader_returns_exactly_the_events_since_the_given_time(path: Path) 
 
 def test_the_reader_seeks_to_the_start_time_instead_of_scanning_the_file(path: Path) -> None:
     data = encode_trail(events(), minutes=1)
-    # If the whole file were read, these lines would be found: their time is in the future.
+    # These lines get future timestamps, so a reader that scanned the whole file would return them.
     damaged = data[:300_000].replace(b'"ts":"2026', b'"ts":"2099') + data[300_000:]
     path.write_bytes(damaged)
     assert ops(open_audit_history(path, at(MANY - 10))) == [

@@ -51,7 +51,7 @@ def test_the_docs_explain_every_result() -> None:
 
 
 def test_the_documented_examples_form_a_trail_that_verifies() -> None:
-    """An example that was not renewed after an event has changed is noticed."""
+    """Detects an example that was not regenerated after its event type changed."""
     assert verify_contents(EXAMPLES.encode()).findings == ()
     shown = {record["event"]: record for record in map(json.loads, EXAMPLES.splitlines())}
     for event in EVENT_TYPES:

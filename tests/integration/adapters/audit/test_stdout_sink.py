@@ -30,7 +30,7 @@ from tests.integration.adapters.audit.samples import (
 
 
 class Limited(io.BytesIO):
-    """Takes so many bytes, and then nothing more."""
+    """A stream that accepts `room` more bytes, and then none."""
 
     room = 0
 
@@ -55,7 +55,7 @@ def test_each_process_writes_a_chain_of_its_own() -> None:
         rest = verify_contents(b"".join(lines[:gone] + lines[gone + 1 :]), recording=True)
         if lines[gone] == logged:
             assert rest.findings == ()
-        elif gone < 2:  # the log may have been begun in the middle
+        elif gone < 2:  # A log may start in the middle of a chain.
             assert finding_kinds(rest)[0][1] is AuditFindingKind.EARLIER
         else:
             assert finding_kinds(rest)[0][1] is AuditFindingKind.TAMPERED
@@ -71,12 +71,12 @@ def test_the_stream_sink_implements_the_protocol_and_reports_no_unsettled_intent
 
 @pytest.mark.parametrize("missing", [1, 2, 100, 10_000])
 def test_a_partially_written_line_does_not_corrupt_the_next(missing: int) -> None:
-    """An event that lacks only its newline is out."""
+    """An event that lacks only its newline counts as written."""
     stream = Limited()
     trail = StreamAuditTrail(stream, instance="prod", clock=TickingClock())
     size = len(encode_trail((attention_event(),)))
     for _ in range(3):
-        stream.room = size + 1  # a newline may come first
+        stream.room = size + 1  # The sink may write a newline first.
         trail.append(attention_event())
         stream.room = max(0, size - missing)
         if missing == 1:

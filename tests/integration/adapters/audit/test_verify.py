@@ -95,7 +95,7 @@ def test_a_changed_byte_is_found_in_its_line_or_the_one_after(offset: int, byte:
     problem_lines = {
         problem.line for problem in problems if problem.kind is not AuditFindingKind.CUT
     }
-    # A change in the last line, or of the newline above it, shows by the head alone.
+    # Only the chain head reveals a change to the last line, or to the newline before it.
     at_the_end = offset >= len(VALID) - len(LINES[-1]) - 1
     assert problem_lines & {line, line + 1} or (at_the_end and problems)
 
@@ -109,7 +109,7 @@ def test_a_line_that_was_removed_is_tampering(data: st.DataObject) -> None:
 
 @given(st.data())
 def test_a_line_that_was_inserted_is_tampering(data: st.DataObject) -> None:
-    """Whether it is a copy, a line of another trail, a chain's first line or no event at all."""
+    """The line is a duplicate, a line of another trail, a chain's first line, or not an event."""
     index = data.draw(st.integers(0, len(LINES) - 1))
     other = lines_of(encode_trail((attention_event("forged"),) * 9, chain="f" * 16))
     line = data.draw(st.sampled_from([*LINES, *other, b"{}\n", b"\n", b"x\n"]))
@@ -146,11 +146,14 @@ def test_the_digest_of_any_line_is_accepted_as_an_expected_head() -> None:
     assert finding_kinds(verify_contents(heads=heads[:1])) == [(":0", AuditFindingKind.CUT)]
 
 
-# --- a line that a crash cut short and the first release sealed -----------------------------------
+# --- a torn line that release 1 sealed ------------------------------------------------------------
 
 
 def sealed(torn: bytes, above: bytes | None = None) -> bytes:
-    """A trail with a seal and one more event, below the lines that it seals or others."""
+    """Return a trail with a torn line, its seal and one more event.
+
+    If `above` is given, it replaces the torn line but the seal stays the same.
+    """
     *before, closing, last = lines_of(encode_trail((*HISTORY, seal(torn), attention_event())))
     return b"".join((*before, torn + b"\n" if above is None else above, closing, last))
 
@@ -203,7 +206,7 @@ def test_a_seal_covers_only_what_it_sealed(above: bytes) -> None:
 
 @pytest.mark.parametrize("line", range(len(LINES)))
 def test_an_event_truncated_under_a_forged_seal_is_detected(line: int) -> None:
-    """In the middle the next line misses it, at the end the heads that Vault remembers."""
+    """The next line reveals the loss. For the last event, the head stored in Vault does."""
     events = (*HISTORY[:line], seal(CUT_SHORT))
     *before, forged = lines_of(encode_trail(events))
     data = b"".join((*before, CUT_SHORT + b"\n", forged, *LINES[line + 1 :]))
@@ -217,7 +220,7 @@ def test_an_event_truncated_under_a_forged_seal_is_detected(line: int) -> None:
 
 
 def rotated(folder: Path, *parts: tuple[Event, ...], forget: bool = False) -> list[Path]:
-    """Files of one trail, oldest first, as renaming leaves them."""
+    """Write one trail with a log rotation after each part, and return its files, oldest first."""
     path = folder / "audit.jsonl"
     clock = TickingClock()
     trail = FileAuditTrail(path, instance="prod", clock=clock)
@@ -268,7 +271,7 @@ def test_two_files_that_continue_from_the_same_line_are_detected(tmp_path: Path)
         path.rename(tmp_path / f"audit.{number}")
         trail.append(attention_event())
     path.rename(tmp_path / "audit.2")
-    (tmp_path / "audit.1").rename(path)  # `forged` never saw it
+    (tmp_path / "audit.1").rename(path)  # `forged` has never seen this file.
     report = verify_paths(tmp_path / "audit.0", path, tmp_path / "audit.2")
     assert "continues from the same line" in report.problems[0].detail
 
@@ -338,7 +341,7 @@ def test_an_open_intent_in_a_stdout_recording_is_not_a_problem() -> None:
 
 
 def chained(payload: bytes) -> bytes:
-    """Three lines whose chain is right, whatever else is wrong with the second one."""
+    """Return three correctly chained lines, of which the second is `payload`."""
     first, position = encode_event(
         attention_event(),
         ChainPosition("4be1c0de4be1c0de", 0, GENESIS_DIGEST),

@@ -41,7 +41,7 @@ log = logging.getLogger("rotator.test")
 
 @pytest.fixture(autouse=True)
 def logging_as_it_was() -> Iterator[None]:
-    """Put the process's logging back after each test."""
+    """Restore the logging configuration after each test."""
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     levels = {name: logging.getLogger(name).level for name in NOISY_LOGGERS}
@@ -72,7 +72,7 @@ def fail(error: Exception) -> NoReturn:
     raise error
 
 
-# --- form ----------------------------------------------------------------------------------------
+# --- formats --------------------------------------------------------------------------------------
 
 
 def test_a_line_is_a_json_object_with_the_fields_of_the_call() -> None:
@@ -140,7 +140,7 @@ def test_noisy_libraries_log_only_warnings_and_above(name: str) -> None:
 
 
 def on_terminal(environment: dict[str, str]) -> str:
-    """What a process with a terminal as its standard error writes to it."""
+    """Return what a process logs when its standard error is a terminal."""
     parent, child = pty.openpty()
     code = (
         "import logging; from rotator.adapters.logs import configure_logging\n"
@@ -212,7 +212,7 @@ def test_hashes_and_names_of_keys_stay_readable() -> None:
 
 
 class Careless:
-    """Prints its token, as many a client object does."""
+    """An object whose repr contains its token, as with many API clients."""
 
     def __repr__(self) -> str:
         return f"<Client {VAULT_CANARY}>"
@@ -252,7 +252,7 @@ def test_a_secret_prints_as_a_mask() -> None:
 
 
 class _Echo(BaseHTTPRequestHandler):
-    """Answers everything with 403 and the credentials that it was given."""
+    """Responds to every request with 403 and the credentials that the request contained."""
 
     def do_GET(self) -> None:
         given = f"{self.headers['Authorization']} {self.headers['X-Vault-Token']}"
@@ -308,11 +308,11 @@ def test_libraries_at_debug_level_show_no_canary(echo: str) -> None:
     assert not [canary for canary in CANARIES if canary[10:] in shown]
 
 
-# --- it never disturbs ---------------------------------------------------------------------------
+# --- logging never breaks the program -------------------------------------------------------------
 
 
 class Hostile:
-    """Cannot be printed."""
+    """An object that cannot be formatted."""
 
     def __repr__(self) -> str:
         raise RuntimeError("no")
@@ -394,7 +394,7 @@ def test_a_broken_pipe_changes_neither_the_program_flow_nor_the_exit_code() -> N
 
 @contextmanager
 def unread(room: int = 65_536) -> Iterator[tuple[int, io.TextIOWrapper]]:
-    """A pipe: the end that nobody reads yet, and the other as a stream for logs."""
+    """Yield a pipe's read end, which nothing reads yet, and its write end as a log stream."""
     reader, writer = os.pipe()
     fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, room)
     with os.fdopen(writer, "w") as out:

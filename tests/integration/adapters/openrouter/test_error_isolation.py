@@ -78,7 +78,7 @@ BEFORE_SENDING = {
 
 
 def raised(kind: type[Exception], request: httpx.Request) -> Exception:
-    """An exception as httpx would raise it: with the request, and its header in the message."""
+    """Build an exception as httpx would: with the request, and a header value in the message."""
     message = f"Illegal header value b'{request.headers['authorization']}'"
     if issubclass(kind, httpx.HTTPStatusError):
         return kind(message, request=request, response=httpx.Response(500, request=request))
@@ -95,7 +95,7 @@ def raised(kind: type[Exception], request: httpx.Request) -> Exception:
 
 
 class Breaks(httpx.SyncByteStream):
-    """A body that ends with an exception."""
+    """A response body that raises an exception partway through."""
 
     def __init__(self, failure: Exception) -> None:
         self.failure = failure
@@ -158,7 +158,7 @@ CANARIES = ("CANARYmanagement", "CANARYplaintext")
 
 
 def values_in(value: object, seen: set[int], depth: int = 0) -> Iterator[object]:
-    """Everything that a value holds, as a crash reporter would walk it."""
+    """Yield a value and everything that it references, as a crash reporter would collect it."""
     if id(value) in seen or depth > 6:
         return
     seen.add(id(value))
@@ -176,7 +176,7 @@ def values_in(value: object, seen: set[int], depth: int = 0) -> Iterator[object]
 
 
 def frames_of(trace: TracebackType | None) -> Iterator[dict[str, Any]]:
-    """The locals of every frame that lies in the adapter."""
+    """Return the local variables of each traceback frame that belongs to the adapter."""
     while trace is not None:
         if "rotator/adapters" in trace.tb_frame.f_code.co_filename:
             yield trace.tb_frame.f_locals
@@ -184,7 +184,7 @@ def frames_of(trace: TracebackType | None) -> Iterator[dict[str, Any]]:
 
 
 def assert_clean(failure: BaseException) -> None:
-    """One line, and no canary and nothing of httpx in an exception or in what hangs on it."""
+    """Assert that the message is one line, and that no canary or httpx object is reachable."""
     assert str(failure).isprintable()
     assert failure.__cause__ is None
     assert failure.__context__ is None or failure.__suppress_context__

@@ -39,7 +39,7 @@ OFF, ON = key(disabled=True), key(disabled=False)
 
 
 def outcome(call: Any, *arguments: Any) -> object:
-    """What a call returns, or the type of what it raises."""
+    """Return the result of a call, or the type of the exception that it raises."""
     try:
         return call(*arguments)
     except ServiceError as failed:
@@ -228,7 +228,7 @@ def test_retries_stop_when_the_timeout_expires(
     server: RawServer, issuer: OpenRouterIssuer, clock: FrozenClock
 ) -> None:
     server.will(hang_up(), OFF)
-    clock.ticks = [0.0, 10.0]  # the first try, the second
+    clock.ticks = [0.0, 10.0]  # The start times of the first and second attempts.
     assert issuer.set_disabled(HASH, True).disabled is True
     assert server.calls == [PATCH, GET]
 
@@ -237,7 +237,7 @@ def test_a_change_that_times_out_is_followed_by_a_confirming_read(
     server: RawServer, short_timeout_issuer: OpenRouterIssuer, clock: FrozenClock
 ) -> None:
     server.will(silence())
-    clock.ticks = [0.0, 1.0, 0.0, 1.0]  # no time is left for a second try of either
+    clock.ticks = [0.0, 1.0, 0.0, 1.0]  # Neither call has time left for a retry.
     assert outcome(short_timeout_issuer.delete, HASH) is OutcomeUnknownError
     assert server.wait_for_calls(2) == [DELETE, GET]
 

@@ -39,7 +39,7 @@ def hash_of(number: int) -> str:
 
 @dataclass
 class Account:
-    """An account whose keys change while they are listed; it answers through httpx's own transport."""
+    """An account whose keys can change during a listing, served through a mock transport."""
 
     keys: dict[str, list[int]]
     size: int = 100
@@ -292,7 +292,7 @@ def test_a_malformed_or_failed_workspace_listing_raises_an_error(
 
 @given(data=st.data())
 def test_no_key_that_was_there_throughout_is_missed(data: Any) -> None:
-    """Whatever is made and deleted between two pages, a listing holds all that stayed, or is none."""
+    """If keys change between pages, a listing either fails or has every key that remained."""
     keys = list(range(data.draw(st.integers(0, 12), label="keys")))
     stayed, next_key = set(keys), 1000
     size = 4

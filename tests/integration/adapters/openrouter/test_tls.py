@@ -81,6 +81,6 @@ def test_sslkeylogfile_is_ignored(
 def test_an_authority_that_this_machine_trusts_is_trusted(
     tls_server: RawServer, issuer_for: IssuerFor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("SSL_CERT_FILE", str(CERTIFICATE))  # where OpenSSL finds the machine's
+    monkeypatch.setenv("SSL_CERT_FILE", str(CERTIFICATE))  # OpenSSL's default trust store
     tls_server.will(send_response(201, {"key": PLAINTEXT, "data": key_json()}))
     assert issuer_for(tls_server.url).create(NEW).key.hash == HASH

@@ -40,14 +40,14 @@ POLICY = 'path "secret/data/methods/*" { capabilities = ["create", "update", "re
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A Vault with a policy, and a path for one login method.
+    """A real Vault with a policy, and a mount path for one auth method.
 
     Attributes:
-        address: Vault's.
-        root: a person with all rights.
+        address: Vault's address.
+        root: a client with the root token.
         policy: the policy's name.
-        mount: a path of a test's own, with a slash in it.
-        connect: makes clients.
+        mount: a mount path that is unique to the test and contains a slash.
+        make: the factory for clients.
     """
 
     address: str
@@ -57,11 +57,11 @@ class Place:
     make: Connect
 
     def connect(self, login: LoginMethod, clock: ManualClock | None = None) -> VaultClient:
-        """Return a client, as a process has it at its start."""
+        """Return a new client, as a process creates it at startup."""
         return self.make(self.address, login, clock=clock or ManualClock())
 
     def enable(self, kind: str, **settings: object) -> None:
-        """Mount a login method and configure it."""
+        """Enable and configure an auth method."""
         self.root.sys.enable_auth_method(kind, path=self.mount)
         if settings:
             self.root.write_data(f"auth/{self.mount}/config", data=settings)
@@ -72,7 +72,7 @@ class Place:
         self.root.write_data(f"auth/{self.mount}/role/rotator", data=role_settings)
 
     def facts(self, client: VaultClient) -> Any:
-        """Return what Vault knows of a client's token."""
+        """Return Vault's metadata for a client's token."""
         return self.root.auth.token.lookup(token_of(client))["data"]
 
 
@@ -88,11 +88,11 @@ def token_of(client: VaultClient) -> str:
     return client._token_manager.get_token().grant.token.reveal()
 
 
-# --- tokens that somebody signs ----------------------------------------------------------------------
+# --- signed tokens --------------------------------------------------------------------------------
 
 
 class Signer:
-    """Signs tokens with a key that Vault's transit engine makes for a test."""
+    """Signs JWTs with a key from Vault's transit engine."""
 
     def __init__(self, root: hvac.Client) -> None:
         self._root = root
@@ -157,7 +157,7 @@ def test_a_jwt_file_is_read_again_at_each_login(
 
 
 class ApiServer:
-    """What Vault's Kubernetes method asks: a TokenReview for the tokens that are known here."""
+    """A fake Kubernetes API server that responds to Vault's TokenReview requests."""
 
     def __init__(self, accounts: dict[str, str]) -> None:
         self.accounts = accounts
@@ -177,7 +177,7 @@ class ApiServer:
                 self.wfile.write(text)
 
             def log_message(self, *args: object) -> None:
-                """Say nothing."""
+                """Suppress request logging."""
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.address = f"http://127.0.0.1:{self._server.server_address[1]}"
@@ -253,7 +253,7 @@ def test_a_service_accounts_token_is_reviewed_and_read_again_at_each_login(
 
 
 class Authority:
-    """A certificate authority of a test's own, in Vault's PKI engine."""
+    """A certificate authority for one test, in Vault's PKI engine."""
 
     def __init__(self, root: hvac.Client, name: str) -> None:
         self._root = root
@@ -286,7 +286,7 @@ def certified(server: VaultServer, login: LoginMethod, folder: Path) -> Iterator
 
 
 def put(folder: Path, certificate: str, key: str) -> None:
-    """Write a certificate and its key as cert-manager does: each takes the place of the old one."""
+    """Replace the certificate file and the key file, each atomically, as cert-manager does."""
     for name, text in (("tls.crt", certificate), ("tls.key", key)):
         (folder / "new").write_text(text)
         (folder / "new").replace(folder / name)
@@ -323,13 +323,13 @@ def test_a_certificate_logs_in_and_a_new_one_is_taken_up_without_a_restart(
             store.read("secret/methods/a")
         put(tmp_path, *old)
         assert store.read("secret/methods/a").version == 0
-        # The certificate of the next hour, beside the key of the last one.
+        # Midway through a renewal, the new certificate is paired with the old key.
         (tmp_path / "tls.crt").write_text(new[0])
         assert store.read("secret/methods/a").version == 0
         put(tmp_path, *new)
         root.write_data("auth/team/cert/certs/web", data=role | {"allowed_common_names": ["new"]})
         assert CertLogin("web", "team/cert").log_in(client._connection).renewable
-        # While the pair is replaced again and again, no call fails and no login is refused.
+        # While the pair is replaced repeatedly, no call fails and no login is rejected.
         pairs = [trusted.issue("new") for _ in range(2)]
         finished = threading.Event()
 
@@ -355,7 +355,7 @@ def test_a_certificate_logs_in_and_a_new_one_is_taken_up_without_a_restart(
 
 @pytest.fixture
 def approle(place: Place) -> str:
-    """A role "rotator"; its role id."""
+    """Create the role "rotator", and return its role ID."""
     place.enable("approle")
     place.role()
     response = place.root.auth.approle.read_role_id("rotator", mount_point=place.mount)
@@ -378,7 +378,7 @@ def wrapped_secret_id(place: Place) -> str:
 
 @pytest.fixture
 def by_wrapped(approle: str, place: Place, tmp_path: Path) -> Callable[[], AppRoleLogin]:
-    """Makes logins as a process does at each start, with the token in the file ``wrapped``."""
+    """Return a factory for logins that read a wrapping token from the file ``wrapped``."""
     file = tmp_path / "wrapped"
 
     def make() -> AppRoleLogin:
@@ -420,7 +420,7 @@ def test_a_secret_id_that_was_already_unwrapped_is_reported_as_leaked(
     with pytest.raises(UnauthorizedError, match="the secret ID has leaked") as caught:
         place.connect(by_wrapped()).token()
     assert token not in str(caught.value)
-    # The thief puts a token of his own there, so that nothing seems amiss.
+    # The thief wraps the stolen secret ID in a new token to hide the theft.
     thief.token = place.root.token
     again = thief.sys.wrap(payload={"secret_id": stolen["secret_id"]}, ttl=300)
     (tmp_path / "wrapped").write_text(again["wrap_info"]["token"])
@@ -432,7 +432,7 @@ def test_a_secret_id_that_was_already_unwrapped_is_reported_as_leaked(
 def test_threads_that_share_a_limited_use_token_never_exceed_its_uses(
     place: Place, approle: str
 ) -> None:
-    """To one too many, Vault answers with a 500 while others are under way."""
+    """If concurrent requests exceed the token's uses, Vault responds with a 500."""
     place.role(token_num_uses=10)
     secret = secret_id(place)
     store = VaultSecretStore(
@@ -473,7 +473,7 @@ def test_a_token_is_renewed_until_its_max_ttl_is_near_and_then_replaced(
     assert store.read("secret/methods/a").version == 0
     assert token_of(client) == first
     assert place.facts(client)["last_renewal_time"] > 0
-    # From here on a renewal gives less than the hour before, as at a token's last end.
+    # From now on, a renewal grants less than an hour, as it does near a token's maximum TTL.
     place.role(token_ttl="50m", token_max_ttl="50m")
     clock.seconds += 2401
     assert store.read("secret/methods/a").version == 0

@@ -1,4 +1,4 @@
-"""Several nodes behind one address, of which some are sealed or lag behind."""
+"""Several Vault nodes behind one address, some of which are sealed or lagging."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def test_while_no_node_works_each_request_is_sent_once_and_a_rejected_write_is_n
 def test_the_address_of_a_sealed_node_is_tried_last(
     vault: RawVault, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The name has an address for each node, always in the same order."""
+    """The host name resolves to one address per node, always in the same order."""
     port = int(vault.address.rpartition(":")[2])
 
     class SecondAddress(socket.socket):

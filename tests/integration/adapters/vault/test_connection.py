@@ -49,7 +49,7 @@ FIELDS = SecretFields({"k": "v"})
 
 
 def instance(kind: type[Exception]) -> Exception:
-    """An exception that holds what must not be told, made without its own constructor."""
+    """Build an exception that contains a canary, without calling its constructor."""
     error = kind.__new__(kind)
     error.args = ("CANARY", "CANARY", 0)
     return error
@@ -105,7 +105,7 @@ def test_certificates_that_cannot_be_used_are_all_named(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def tls_vault() -> Iterator[tuple[str, Path]]:
-    """A real Vault with a certificate of its own making: its address and authority."""
+    """Yield the address and CA file of a real Vault that generates its own certificate."""
     binary = find_program("vault")
     port = free_port()
     with tempfile.TemporaryDirectory() as folder:
@@ -143,7 +143,7 @@ def test_a_certificate_of_the_given_authority_is_accepted(tls_vault: tuple[str, 
     assert client.check().version
     assert client.token().policies == {"root"}
     tls = client._connection._session._pool.conn_kw["ssl_context"]
-    assert len(tls.get_ca_certs()) == 1  # the given authority, and no other beside it
+    assert len(tls.get_ca_certs()) == 1  # only the configured CA
     client.close()
 
 
@@ -193,9 +193,9 @@ def test_a_proxy_that_rejects_the_connection_is_named_in_the_error(
 
 
 class Forwarder:
-    """Listens on 127.0.0.2 and passes bytes on to a port of 127.0.0.1, both ways, once.
+    """Forwards one connection from 127.0.0.2 to a port of 127.0.0.1, in both directions.
 
-    With `proxy`, it is an HTTP proxy that gives this answer first.
+    If `proxy` is given, it acts as an HTTP proxy and sends that response first.
     """
 
     def __init__(self, target: int, proxy: bytes = b"") -> None:

@@ -188,18 +188,18 @@ def test_a_token_without_the_default_policy_works_but_cannot_query_its_capabilit
         client.capabilities(["secret/data/login/x"])
 
 
-# --- scripted answers ----------------------------------------------------------------------------
+# --- scripted responses ---------------------------------------------------------------------------
 
 
 class Tokens:
-    """A Vault that knows one living token, and issues a new one at each AppRole login."""
+    """A scripted Vault that tracks valid tokens, and issues one for each AppRole login."""
 
     def __init__(self, vault: RawVault, ttl: int = 3600) -> None:
         self.vault, self.ttl = vault, ttl
         self.alive: set[str] = set()
         self.issued = 0
         self.renewable = True
-        self.renewed: int | None = None  # seconds that a renewal gives; None refuses it
+        self.renewed: int | None = None  # the TTL that a renewal grants, or None to reject it
         self.denied: tuple[str, ...] = ()
         vault.scripted = lambda request: True
         vault.respond = self.usually
@@ -288,7 +288,7 @@ def test_threads_that_wait_for_one_login_share_its_failure(
     arrived = threading.Event()
 
     def slow(server: Loopback, connection: Any) -> None:
-        # Long enough for the other threads to queue, as before a server that says nothing.
+        # Delay the response so that the other threads queue up behind this login.
         arrived.wait(0.5)
         errors(503, "Vault is sealed")(server, connection)
 
@@ -339,7 +339,7 @@ def test_a_token_is_renewed_in_time_for_as_long_as_it_is_renewed_in_full(
         clock.seconds += 2401
         store.read("secret/a")
     assert (tokens.issued, tokens.count("renew-self")) == (1, 5)
-    # Vault rounds, and cuts a renewal at the token's last end.
+    # Vault rounds the TTL, and caps a renewal at the token's maximum TTL.
     tokens.renewed = 3590
     clock.seconds += 2401
     store.read("secret/a")
@@ -419,7 +419,7 @@ def test_a_rewritten_token_file_is_used_before_the_old_token_is_rejected(
     assert used() == "old"
     file.write_text("new")
     assert used() == "new"
-    # Between two writes the file may be empty or gone: the token in hand still lives.
+    # The file may be empty or missing between two writes. The cached token is still valid.
     file.write_text("")
     assert used() == "new"
     file.unlink()
@@ -448,7 +448,7 @@ def test_an_invalid_new_credential_does_not_prevent_token_renewal(
     client.stay_logged_in()
     stamp[0] = "bad"
     for _ in range(1000):
-        clock.seconds += 15  # the heartbeat, and no other call between
+        clock.seconds += 15  # one heartbeat interval, without any other call
         client.stay_logged_in()
     assert tokens.issued == 1
     assert tokens.count("renew-self") >= 4

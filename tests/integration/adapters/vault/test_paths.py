@@ -180,7 +180,7 @@ def test_a_missing_mount_is_an_error_and_not_an_absent_secret(
 
 @pytest.mark.parametrize("named", ["admin/team-a/kv/", "team-a/kv/"])
 def test_an_engine_in_a_child_namespace_is_found(vault: RawVault, named: str) -> None:
-    """Vault Enterprise and OpenBao name it with all its namespaces, one without them with its own name."""
+    """Vault Enterprise and OpenBao report the mount's path with or without parent namespaces."""
 
     def respond(asked: RecordedRequest) -> Reply:
         if asked.path.startswith("sys/internal/ui/mounts/"):

@@ -1,4 +1,4 @@
-"""The search through KV engines, with a token that may not see everything."""
+"""Searching KV engines with a token that has limited capabilities."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def go_on() -> bool:
 
 
 class Somebody(NamedTuple):
-    """A search with few rights, and the prefix of its secrets."""
+    """A search whose token has limited capabilities, and the path prefix of its secrets."""
 
     search: VaultSearch
     prefix: str
@@ -128,7 +128,7 @@ def test_only_kv_engines_of_version_two_are_read(real_vault: VaultServer) -> Non
 
 
 class Hasty(SystemClock):
-    """A clock on which no time passes while somebody waits."""
+    """A clock whose `sleep()` advances monotonic time without waiting."""
 
     def __init__(self) -> None:
         self.slept = 0.0

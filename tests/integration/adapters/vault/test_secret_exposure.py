@@ -54,7 +54,7 @@ def echo(status: int, part: str, asked: RecordedRequest) -> Reply:
 
 
 def everything_about(error: BaseException) -> str:
-    """What a careless log could print of an error, its causes included."""
+    """Return all text that a log could print for an error, including its causes."""
     texts, waiting = [], [error]
     while waiting:
         exception = waiting.pop()
@@ -187,7 +187,7 @@ PROBE = textwrap.dedent("""
 
 
 def probe(address: str, token: str, home: Path, **variables: str) -> str:
-    """What a process of its own says that reads one secret in a hostile environment."""
+    """Read a secret in a subprocess with the given environment, and return the output."""
     result = subprocess.run(
         [sys.executable, "-c", PROBE, address, token],
         env={"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "HOME": str(home), **variables},
