@@ -118,6 +118,7 @@ def _rewrite_assignment(line: Binding, value: Any) -> str | None:
 
 
 def _count_common_prefix(first: str, second: str) -> int:
+    """Return the number of leading characters that the two strings share."""
     return len(os.path.commonprefix([first, second]))  # noqa: RUF071 - these are not paths
 
 

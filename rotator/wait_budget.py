@@ -41,7 +41,7 @@ class WaitBudget:
 
     @contextmanager
     def charge_wait(self, *, only_on_error: bool = False) -> Iterator[None]:
-        """Subtract the time spent in the block from the budget.
+        """Return a context manager that subtracts the time spent in its block from the budget.
 
         With `only_on_error`, the time is charged only if the block raises. Time during which
         several threads wait concurrently is charged once.

@@ -98,7 +98,7 @@ def format_key_path(path: KeyPath) -> str:
 
 
 def unknown_key_problem(path: KeyPath, known_keys: Iterable[str]) -> ConfigProblem:
-    """Build the problem for an unknown key. Suggest a similar key, or else list the valid keys."""
+    """Return the problem for an unknown key, with a similar key or the valid keys as a hint."""
     known_keys = sorted(known_keys)
     hint = format_suggestion(str(path[-1]), known_keys) or f"valid keys: {', '.join(known_keys)}"
     return ConfigProblem(path, f"unknown key; {hint}")

@@ -199,7 +199,7 @@ def _render_existing_limit(key: IssuedKey, *, is_group: bool) -> Iterator[str]:
 
 
 def _render_comment(sentence: str) -> list[str]:
-    """Wrap a sentence into TOML comment lines, without splitting a command in backticks.
+    """Return a sentence as a list of TOML comment lines, without splitting a command in backticks.
 
     Control characters are escaped, so that the text cannot end the comment and inject a setting.
     """

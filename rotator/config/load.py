@@ -170,7 +170,7 @@ TABLE_MODELS: dict[str, type[ConfigTable]] = {
 
 
 def load(path: Path, *, forgiving: bool = False) -> Config:
-    """Read and validate a configuration file.
+    """Read and validate a configuration file, and return the `Config` with its warnings.
 
     Args:
         forgiving: load leniently. Invalid targets, groups, hooks, policies and optional settings
@@ -190,7 +190,7 @@ def load(path: Path, *, forgiving: bool = False) -> Config:
 
 
 def parse(content: bytes, source: Path, *, forgiving: bool = False) -> Config:
-    """Parse and validate the content of a configuration file.
+    """Validate the content of a configuration file, and return the `Config` with its warnings.
 
     Args:
         source: the path that messages name as the file.
@@ -422,7 +422,11 @@ class _ConfigBuilder:
         return validate_table(model, value, (key,), self.problems)
 
     def _read_store_tables(self) -> tuple[VaultConfig | None, StoreConfig | None]:
-        """Read ``[vault]`` or ``[store]``. A configuration must have exactly one of them."""
+        """Return the ``[vault]`` and ``[store]`` tables, with None for an absent or unusable one.
+
+        A configuration must have exactly one of them. If it has both, only ``[vault]`` is read.
+        Errors are added to `problems`.
+        """
         has_vault, has_store = "vault" in self._document, "store" in self._document
         if has_vault and has_store:
             message = "cannot be combined with [vault]: remove one of the two tables"

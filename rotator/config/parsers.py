@@ -47,7 +47,7 @@ def strip_quotes(text: str) -> str:
 
 
 def parse_name(text: str) -> str:
-    """Validate the name of an instance, target, group, policy or plan."""
+    """Validate the name of an instance, target, group, policy or plan, and return it unchanged."""
     if not _NAME_PATTERN.fullmatch(text):
         raise ValueError(
             "must be 1 to 63 lower-case letters, digits, dots, underscores and hyphens, "
@@ -57,7 +57,7 @@ def parse_name(text: str) -> str:
 
 
 def parse_environment_name(text: str) -> str:
-    """Validate the name of an environment variable, without looking the variable up."""
+    """Validate the name of an environment variable, and return the name, not its value."""
     if not _ENVIRONMENT_NAME_PATTERN.fullmatch(text):
         raise ValueError(
             "must be the name of an environment variable (letters, digits and underscores), "
@@ -67,14 +67,14 @@ def parse_environment_name(text: str) -> str:
 
 
 def parse_credential_name(text: str) -> str:
-    """Validate the name of a systemd credential, as given to ``LoadCredential=``."""
+    """Validate a systemd credential's name, as in ``LoadCredential=``, and return it unchanged."""
     if not _CREDENTIAL_NAME_PATTERN.fullmatch(text):
         raise ValueError("must be a credential's name as in systemd's LoadCredential=, not a path")
     return text
 
 
 def parse_absolute_path(text: str) -> Path:
-    """Validate that a path is one line and starts with a slash. The path need not exist."""
+    """Return the text as a `Path` if it is one line and starts with a slash. It need not exist."""
     parse_single_line(text)
     if not text.startswith("/"):
         raise ValueError("must be an absolute path, which starts with /")
@@ -82,7 +82,7 @@ def parse_absolute_path(text: str) -> Path:
 
 
 def parse_vault_path(text: str) -> str:
-    """Validate a ``mount/path`` and normalize it, so that each secret has exactly one spelling."""
+    """Validate a ``mount/path`` and return it normalized, so that each secret has one spelling."""
     parts = [part for part in parse_single_line(text).split("/") if part not in {"", "."}]
     if ".." in parts:
         raise ValueError('must not contain ".."')
@@ -94,7 +94,7 @@ def parse_vault_path(text: str) -> str:
 
 
 def parse_customer_path_template(text: str) -> str:
-    """Validate and normalize a path in which exactly one whole segment is ``{member}``."""
+    """Validate a path in which exactly one whole segment is ``{member}``; return it normalized."""
     parts = text.split("/")
     if parts.count(CUSTOMER_PLACEHOLDER) != 1 or text.count("{") != 1:
         raise ValueError(
@@ -113,7 +113,7 @@ def parse_vault_field(text: str) -> SecretRef:
 
 
 def parse_auth_mount(text: str) -> str:
-    """Validate and normalize the mount path of a Vault auth method, relative to ``auth/``."""
+    """Validate a Vault auth method's mount path, relative to ``auth/``; return it normalized."""
     parts = [part for part in parse_single_line(text).split("/") if part not in {"", "."}]
     if not parts or ".." in parts:
         raise ValueError('must be the mount\'s path, as in "approle" or "team/approle"')
@@ -125,7 +125,10 @@ def parse_auth_mount(text: str) -> str:
 
 
 def parse_url(text: str) -> str:
-    """Validate an HTTP(S) URL without credentials, query or fragment. Strip trailing slashes."""
+    """Validate an HTTP(S) URL, and return it without trailing slashes.
+
+    The URL must have no credentials, query or fragment.
+    """
     try:
         parts = urlsplit(parse_single_line(text))
         usable = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
@@ -141,7 +144,7 @@ def parse_url(text: str) -> str:
 
 
 def parse_proxy_url(text: str) -> str:
-    """Validate a proxy URL that is written inline, and therefore must not contain a password."""
+    """Return a proxy URL as `parse_url` does. It is written inline, so it must have no password."""
     if "@" in text:
         raise ValueError(
             "must not contain a password: put the URL into a file or a variable, and write "
@@ -151,7 +154,7 @@ def parse_proxy_url(text: str) -> str:
 
 
 def parse_secure_url(text: str) -> str:
-    """Validate a URL to which a secret will be sent: it must use TLS or a loopback address."""
+    """Return a URL as `parse_url` does. A secret is sent to it, so it must use TLS or loopback."""
     url = parse_url(text)
     if is_unencrypted(url):
         raise ValueError("must start with https://, because a secret is sent to this URL")
@@ -252,7 +255,7 @@ def parse_day(text: str) -> datetime:
 
 
 def parse_uuid(text: str, resource: str) -> str:
-    """Normalize a UUID. `resource` is what the UUID identifies, for the error message."""
+    """Return a UUID in canonical form. `resource` is what it identifies, for the error message."""
     try:
         return str(uuid.UUID(text))
     except ValueError:

@@ -98,6 +98,7 @@ def _parse_duration_setting(value: str) -> timedelta:
 
 
 def _parse_positive_duration(value: str) -> timedelta:
+    """Parse a duration, and raise `ValueError` if it is zero."""
     duration = _parse_duration_setting(value)
     if not duration:
         raise ValueError('must be longer than zero, as in "1s"')
@@ -110,6 +111,7 @@ def parse_key_lifetime(value: str) -> timedelta:
 
 
 def _parse_heartbeat_interval(value: str) -> timedelta:
+    """Parse a duration, and raise `ValueError` unless it is from 100ms to 1m."""
     duration = _parse_positive_duration(value)
     if not MIN_HEARTBEAT_INTERVAL <= duration <= MAX_HEARTBEAT_INTERVAL:
         raise ValueError("must be at least 100ms and at most 1m")
@@ -154,7 +156,7 @@ def _parse_audit_path(value: str) -> Path | None:
 
 
 def normalize_cron(value: str) -> str:
-    """Limit a cron expression's length and collapse its whitespace, without checking syntax."""
+    """Return a cron expression with whitespace collapsed. Checks its length, but not its syntax."""
     if len(value) > _MAX_CRON_CHARS:
         raise ValueError(
             f"must have at most {_MAX_CRON_CHARS} characters; write */5 instead of a long list"
@@ -207,7 +209,7 @@ class SecretSource(ConfigTable):
     @model_validator(mode="before")
     @classmethod
     def _reject_plaintext(cls, value: object) -> object:
-        """Reject any value that is not a table, because it may be the secret itself."""
+        """Return a table unchanged. Reject any other value, because it may be the secret itself."""
         if not isinstance(value, dict):
             raise ValueError(  # noqa: TRY004 - pydantic expects ValueError
                 "must be a reference, because the secret itself does not belong in this file: "
@@ -217,6 +219,7 @@ class SecretSource(ConfigTable):
 
     @model_validator(mode="after")
     def _require_exactly_one_source(self) -> Self:
+        """Return the reference if exactly one source is set, or else raise `ValueError`."""
         if len([name for name in self.model_fields_set if getattr(self, name) is not None]) != 1:
             raise ValueError("must have exactly one of file, env, credential and vault")
         return self
@@ -227,7 +230,7 @@ class SecretSource(ConfigTable):
 
 
 def _text_or_reference_tag(value: object) -> str:
-    """Select the union member for a setting that is either a string or a secret reference."""
+    """Return the union tag of a setting: "reference" for a secret reference, otherwise "text"."""
     return "reference" if isinstance(value, dict | SecretSource) else "text"
 
 

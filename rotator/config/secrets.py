@@ -132,7 +132,7 @@ def _resolve_file_path(source: SecretSource, label: str, env: Mapping[str, str])
 
 
 def _read_secret_text(file: Path, label: str) -> str:
-    """Read a secret file as UTF-8, or raise `ConfigurationError` with `label` as the prefix."""
+    """Return a secret file's UTF-8 text, or raise `ConfigurationError` prefixed with `label`."""
     try:
         return read_secret(file).decode()
     except OSError as error:

@@ -35,7 +35,11 @@ def index_key_lines(document: str) -> Mapping[KeyPath, int]:
 
 
 def index_value_spans(document: str) -> Mapping[KeyPath, slice]:
-    """Map each value to its characters. A table that has a header or dotted keys is not included."""
+    """Return the slice of the document that each value occupies, by key path.
+
+    A table that has a header or dotted keys is not included. If the scanner meets syntax that it
+    cannot handle, the result contains the values that it has found up to that point.
+    """
     scanner = _TomlScanner(document)
     with suppress(IndexError, ValueError, RecursionError):
         scanner.scan_document()

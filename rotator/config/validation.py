@@ -127,7 +127,7 @@ def _has_cron_time_in_window(policy: RotationPolicy) -> bool:
 
 
 def find_policy_warnings(path: KeyPath, table: PolicyTable) -> Iterator[ConfigProblem]:
-    """Warn about an `every` below one hour, and about jitter that can overshoot a window."""
+    """Yield warnings about an `every` below one hour, and jitter that can overshoot a window."""
     policy = table.to_policy()
     # This compares with the default min_age: with an explicit one, validation has already failed.
     if policy.every and policy.every < policy.min_age:
@@ -212,7 +212,7 @@ def iter_auth_sources(auth: VaultAuth) -> Iterator[tuple[KeyPath, SecretSource]]
 
 
 def _validate_encryption(path: KeyPath, url: str, insecure: bool) -> Iterator[ConfigProblem]:  # noqa: FBT001
-    """Reject a plain HTTP URL for another machine, unless `insecure` is set."""
+    """Yield an error for a plain HTTP URL to another machine, unless `insecure` is set."""
     if not insecure and is_unencrypted(url):
         yield ConfigProblem(
             path,
@@ -345,7 +345,7 @@ def _validate_customer_plans(
 def validate_hooks(
     hooks: Mapping[int, HookTable], *, has_destinations: bool
 ) -> Iterator[ConfigProblem]:
-    """Reject a signing secret on a hook without a URL, and a notify hook without destinations."""
+    """Yield errors for a signing secret without a URL, and a notify hook without destinations."""
     for index, table in hooks.items():
         if (
             isinstance(table.call, tuple) or table.call == NOTIFY_HOOK
@@ -366,7 +366,7 @@ def find_hook_warnings(
     targets: Mapping[int, TargetTable],
     groups: Mapping[int, GroupTable],
 ) -> Iterator[ConfigProblem]:
-    """Warn about a hook's pattern that matches no target and no group."""
+    """Yield a warning for each hook pattern that matches no target and no group."""
     names = {target.name for target in targets.values()}
     for index, hook in hooks.items() if targets or groups else ():
         for pattern in hook.targets:
@@ -403,7 +403,7 @@ def _validate_policy_reference(
     *,
     reference_path: KeyPath | None = None,
 ) -> Iterator[ConfigProblem]:
-    """Reject an unknown policy name, and an `expires_in` that is too short for the policy.
+    """Yield errors for an unknown policy, and an `expires_in` that is too short for the policy.
 
     Args:
         path: the key path of the target or group.
@@ -430,7 +430,7 @@ def _validate_policy_reference(
 
 
 def find_target_warnings(targets: Mapping[int, TargetTable]) -> Iterator[ConfigProblem]:
-    """Warn about a secret that too many targets share, and about ``data/`` after the mount."""
+    """Yield warnings about a secret that too many targets share, and ``data/`` after the mount."""
     targets_per_secret = Counter(table.secret for table in targets.values())
     for index, table in targets.items():
         if (count := targets_per_secret.pop(table.secret, 0)) > VAULT_DEFAULT_MAX_VERSIONS:
@@ -452,7 +452,7 @@ def find_target_warnings(targets: Mapping[int, TargetTable]) -> Iterator[ConfigP
 def find_excessive_limit_warnings(
     kind: str, tables: Mapping[int, TargetTable] | Mapping[int, GroupTable]
 ) -> Iterator[ConfigProblem]:
-    """Warn about limits above OpenRouter's maximum. `kind` is ``"target"`` or ``"group"``.
+    """Yield warnings about limits above OpenRouter's maximum. `kind` is "target" or "group".
 
     These are not errors, because earlier releases accepted such limits.
     """
@@ -482,7 +482,7 @@ def find_missing_reset_warnings(targets: Mapping[int, TargetTable]) -> Iterator[
 
 
 def find_group_warnings(groups: Mapping[int, GroupTable]) -> Iterator[ConfigProblem]:
-    """Warn about groups that share a secret path, and about customers who could get no limit."""
+    """Yield warnings about groups that share a secret path, and customers who may get no limit."""
     first_group_by_secret: dict[tuple[str, str], int] = {}
     for index, table in groups.items():
         if (
@@ -511,7 +511,7 @@ def find_group_warnings(groups: Mapping[int, GroupTable]) -> Iterator[ConfigProb
 def find_path_template_warnings(
     groups: Mapping[int, GroupTable], own_secret_paths: Iterable[str]
 ) -> Iterator[ConfigProblem]:
-    """Warn if a group's path template matches another group's customer list or rotator's secrets.
+    """Yield a warning if a path template matches another group's list or rotator's secrets.
 
     Args:
         own_secret_paths: the Vault paths of rotator's own secrets, such as the management key.

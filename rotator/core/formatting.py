@@ -130,7 +130,7 @@ def format_target_count(count: int) -> str:
 
 
 def format_until_reset(at: datetime | None) -> str:
-    """Say how long a limit stays exhausted, such as ``until 1 January``; None means no reset."""
+    """Return text such as ``until 1 January``, or ``until you raise the limit`` for None."""
     return f"until {at.day} {at:%B}" if at is not None else "until you raise the limit"
 
 

@@ -139,7 +139,7 @@ class Group:
         return min(limit, cap)  # `max_limit` may have been lowered since the limit was accepted
 
     def max_limit_for_period(self, reset: str | None) -> float:
-        """Convert `max_limit` to the given period, rounded down to cents. Infinite if unset."""
+        """Return `max_limit` for the given period, rounded down to cents, or infinity if unset."""
         if self.max_limit is None:
             return inf
         factor = (
@@ -164,9 +164,10 @@ class Group:
         return replace(key, limit=limit, limit_reset=reset) if limit < inf else key
 
     def apply_cap(self, customer: Customer) -> Customer:
-        """Set `capped` for a customer with new settings, if `max_limit` would reduce their limit.
+        """Return a copy of the customer, with `capped` set if `max_limit` would reduce their limit.
 
-        A limit that comes from a plan is exempt, because the operator configured it.
+        Call this for a customer with new settings. A limit that comes from a plan is exempt,
+        because the operator configured it.
         """
         uncapped, capped = replace(customer, capped=False), replace(customer, capped=True)
         has_plan_limit = (

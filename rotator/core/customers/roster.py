@@ -87,7 +87,7 @@ class Roster:
     stale_write: StaleWrite | None = None
 
     def find_lookalike_ids(self, names: Iterable[str]) -> dict[str, str]:
-        """Map new ids to existing ids that differ only in case or leading zeros.
+        """Return a map from new ids to existing ids that differ only in case or leading zeros.
 
         Spreadsheets tend to turn ``acme`` into ``Acme``, and ``007`` into ``7``.
         """
@@ -123,7 +123,7 @@ class SyncResult:
 def fit_to_size_limit(
     before: Roster, result: SyncResult, max_bytes: int = MAX_SECRET_BYTES
 ) -> SyncResult:
-    """Reject the changes that would make a roster too large to store, and report them as errors.
+    """Return `result` with the changes that would make its roster too large turned into errors.
 
     An oversized roster could not be written at all, which would block every change. Suspensions and
     ends are always accepted, and changes to existing customers take precedence over new customers.
@@ -154,6 +154,7 @@ def fit_to_size_limit(
 
 
 def _encode_customers(roster: Roster) -> dict[str, Any]:
+    """Return the stored form of each customer, by id."""
     return {name: _encode_customer(customer) for name, customer in roster.customers.items()}
 
 
@@ -186,7 +187,7 @@ def next_scheduled_change(roster: Roster, now: datetime) -> datetime | None:
 def encode_roster(
     roster: Roster, version: int = 0, max_bytes: int = MAX_SECRET_BYTES
 ) -> dict[str, Any]:
-    """Encode a roster as compact JSON, with as much of its write history as fits.
+    """Return a roster as a compact JSON object, with as much of its write history as fits.
 
     The record of a stale write is also omitted if it does not fit. Customers are never omitted.
 
@@ -323,4 +324,5 @@ def _default_stopped_at(access: AccessState, since: datetime) -> datetime | None
 
 
 def _encode_timestamp(at: datetime) -> str:
+    """Return the time as ISO 8601 text, in whole seconds."""
     return at.isoformat(timespec="seconds")

@@ -119,7 +119,7 @@ def schedule_value(
 
 
 def format_upcoming_changes(schedules: Mapping[str, str], now: datetime) -> str:
-    """Describe the upcoming changes, as in ``plan free from 2027-02-01 00:00 UTC``."""
+    """Return text such as ``plan free from 2027-02-01 00:00 UTC``, or "" if no change is coming."""
     return "; ".join(
         f"{name} {_format_value(value)} from {starts_at:%Y-%m-%d %H:%M} UTC"
         for starts_at, name, value in upcoming_changes(schedules, now)

@@ -115,7 +115,7 @@ def merge_settings(
 
 
 def parse_settings(value: Any) -> Mapping[str, Any]:
-    """Parse a customer's list entry, which is an object or a string that contains a JSON object.
+    """Return the unvalidated settings in a list entry: an object, or a string with a JSON object.
 
     Raises:
         InvalidSettingError: the entry is neither.
@@ -255,6 +255,7 @@ def _parse_limit(value: Any) -> float:
 
 
 def _parse_limit_reset(value: Any) -> LimitReset | Literal["never"]:
+    """Return the value if it is a reset period or "never". Raises `InvalidSettingError`."""
     if value not in _LIMIT_RESETS:
         raise InvalidSettingError(
             'limit_reset must be "daily", "weekly", "monthly", "never" or "default"'
@@ -263,14 +264,14 @@ def _parse_limit_reset(value: Any) -> LimitReset | Literal["never"]:
 
 
 def _parse_policy(value: Any) -> str:
-    """Require a string, without checking that a policy of that name exists."""
+    """Return the value if it is a string, without checking that a policy of that name exists."""
     if not isinstance(value, str):
         raise InvalidSettingError(UNKNOWN_POLICY_MESSAGE)
     return value
 
 
 def _parse_plan(value: Any) -> str:
-    """Require a string, without checking that a plan of that name exists."""
+    """Return the value if it is a string, without checking that a plan of that name exists."""
     if not isinstance(value, str):
         raise InvalidSettingError("plan must be the name of a plan")
     return value

@@ -191,7 +191,7 @@ def may_lower_limits(group: Group, before: Roster, after: Roster) -> bool:
 def _advance_schedules(
     group: Group, name: str, customer: Customer | None, now: datetime
 ) -> Customer | None:
-    """Apply the scheduled changes that are due, and end an expired limit increase.
+    """Return the customer with due scheduled changes applied and an expired limit increase ended.
 
     These changes do not count as new stops, because they were accepted when they were written. If
     the scheduled settings are no longer valid, only the scheduled state is applied, and the other
@@ -313,7 +313,7 @@ def _apply_settings(
     now: datetime,
     spending: SpendingReading | None,
 ) -> Customer:
-    """Validate a list entry and apply it to a customer. Omitted settings stay unchanged.
+    """Return a copy of `previous` with a list entry applied. Omitted settings stay unchanged.
 
     If `previous` is None, the customer is new, and active by default. Schedules are evaluated at
     `now`. A group that is not primary applies only the state. For a customer on a plan, an
@@ -360,7 +360,7 @@ def _apply_settings(
 def _apply_limit_increase(
     group: Group, customer: Customer, increase: LimitIncrease | None
 ) -> Customer:
-    """Grant a temporary limit increase, or end the current one if `increase` is None.
+    """Return a copy of the customer with the temporary limit increase; None ends the current one.
 
     Raises:
         InvalidSettingError: the amount is not allowed, or is not above the regular limit.
@@ -402,7 +402,7 @@ def _validate_limit(
 
 
 def _assign_plan(group: Group, customer: Customer, plan: str | None) -> Customer:
-    """Put a customer on a plan, or on none. A change resets the limit, period and policy.
+    """Return the customer on `plan`, or on none. A change resets the limit, period and policy.
 
     Raises:
         InvalidSettingError: the group has no such plan.
@@ -426,7 +426,7 @@ def _apply_individual_settings(
     *,
     prepaid: bool = False,
 ) -> Customer:
-    """Apply a customer's own limit, period and policy.
+    """Return a copy of the customer with the limit, period and policy from `settings`.
 
     In a group with plans, these settings can only be reset with "default", unless `prepaid` is
     true.

@@ -82,9 +82,10 @@ def propose_targets(
     installation: Installation | None,
     now: datetime,
 ) -> DiscoveryResult:
-    """Propose a target for each field that contains exactly one key, which the account lists.
+    """Return a proposed target for each field with exactly one key, which the account lists.
 
-    Keys of other installations and keys of customers get no target, only a note.
+    The result also has the summary sentences to print. Keys of other installations and keys of
+    customers get no target, only a note.
 
     Args:
         locations: every field that contains something that looks like a key.
@@ -165,7 +166,7 @@ def propose_empty_target(secret: str, field: str) -> ProposedTarget:
 def _assign_target_names(
     locations: Collection[KeyLocation], markers: Mapping[KeyLocation, KeyMarker | None]
 ) -> dict[KeyLocation, str]:
-    """Choose a unique target name for each location.
+    """Return a unique target name for each location.
 
     The name in the key's marker comes first, because a ledger exists under that name. Otherwise the
     name is the path without its mount and without the folders that all paths share. Names that
@@ -334,10 +335,12 @@ def _is_unlimited(key: IssuedKey) -> bool:
 
 
 def _format_locations(locations: Collection[KeyLocation]) -> str:
+    """Return the first locations and a count of the rest, such as ``a, b, c and 4 more``."""
     return format_names([str(location) for location in locations])
 
 
 def _format_date(at: datetime) -> str:
+    """Return a date such as ``1 March 2026``."""
     return f"{at.day} {at:%B %Y}"
 
 

@@ -61,5 +61,5 @@ def exclude_mirrored_policies(
 
 
 def describe_opt_outs(types: Iterable[AttachmentKind]) -> str:
-    """Name the default policies that a key has opted out of, as in "the default budget policy"."""
+    """Return text such as "the default budget policy" for a key's opt-outs, or "" for none."""
     return " and ".join(f"the default {kind.replace('_', ' ')}" for kind in sorted(types))

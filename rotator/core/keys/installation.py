@@ -128,7 +128,7 @@ def create_installation(
 def recover_installation_from_keys(
     config: InstallationConfig, keys: Iterable[IssuedKey], now: datetime, new_id: str
 ) -> Installation:
-    """Rebuild a lost installation document from the markers of the account's valid keys.
+    """Return a lost installation, rebuilt from the markers of the account's valid keys.
 
     A copy's id is derived from its original's id, so a copy is recovered together with
     `copied_from`, even if it has no keys yet. If no key reveals the id, `new_id` is used.

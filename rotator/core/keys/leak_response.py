@@ -243,7 +243,7 @@ def format_unmanaged_refs_advice(fields: Mapping[SecretRef, str]) -> str:
 
 
 def describe_leak(leak: LeakAssessment) -> str:
-    """Describe whether a leaked key still works, and who owns it."""
+    """Return sentences that say whether a leaked key still works, and who owns it."""
     validity = "The key works." if leak.works else "OpenRouter already rejects the key."
     return f"{validity} {_describe_owner(leak)}"
 

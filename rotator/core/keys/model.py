@@ -117,7 +117,7 @@ class SpendCounters:
     def _combine(
         self, other: SpendCounters, operation: Callable[[float | None, float | None], float | None]
     ) -> SpendCounters:
-        """Apply `operation` to each pair of corresponding counters, where None means unknown."""
+        """Return new counters from `operation` on each corresponding pair. None means unknown."""
         return SpendCounters(
             operation(self.total, other.total),
             operation(self.daily, other.daily),

@@ -73,7 +73,7 @@ class KeyOwners:
 def infer_owners_from_marker(
     key: IssuedKey, instance: str | None, targets: Collection[str]
 ) -> KeyOwners:
-    """Build an owner index from a key's marker alone, for use when the store is unavailable.
+    """Return an owner index that names only possible owners, for when the store is unavailable.
 
     If the marker names this instance, only the marker's target may be serving the key. Otherwise
     any target may be.

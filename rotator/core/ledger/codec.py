@@ -125,7 +125,10 @@ def decode_ledger(document: Mapping[str, Any], *, lenient: bool = False) -> Ledg
 
 
 def _migrate_schema_1(content: dict[str, Any]) -> dict[str, Any]:
-    """Convert a document of schema 1 to the current schema, dropping obsolete fields."""
+    """Return a schema 1 document in the current schema, without obsolete fields.
+
+    `content` is also modified, so the caller must pass a copy.
+    """
     for obsolete in ("request", "answers"):
         content.pop(obsolete, None)
     if "pending" not in content:
@@ -143,7 +146,10 @@ def _migrate_schema_1(content: dict[str, Any]) -> dict[str, Any]:
 
 
 def _migrate_schema_1_retiring_key(entry: Any) -> Any:
-    """Add the fields to a retiring key's entry that schema 1 derived from its `why`."""
+    """Return a copy of a retiring key's entry with the fields that schema 1 derived from `why`.
+
+    An entry that is not an object is returned unchanged.
+    """
     if not isinstance(entry, Mapping):
         return entry
     why, removal = entry.get("why"), RemovalMode.AFTER_GRACE
@@ -160,14 +166,17 @@ def _migrate_schema_1_retiring_key(entry: Any) -> Any:
 
 
 def _mark_limits_kept(ledger: Ledger) -> Ledger:
-    """Exempt existing keys from the target's limit, which release 1 applied only to new keys."""
+    """Return a copy of the ledger in which every key is exempt from the target's limit.
+
+    Release 1 applied that limit only to new keys.
+    """
     served = replace(ledger.served, limit_kept=True) if ledger.served is not None else None
     retiring = tuple(replace(key, limit_kept=True) for key in ledger.retiring)
     return replace(ledger, served=served, retiring=retiring)
 
 
 def _encode_value(value: Any) -> Any:
-    """Encode one value by its run-time type."""
+    """Return the JSON-compatible form of a value, chosen by its run-time type."""
     if value is None or type(value) in _JSON_SCALAR_TYPES:
         return value
     if isinstance(value, Enum):

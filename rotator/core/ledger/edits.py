@@ -55,7 +55,7 @@ class LedgerEdit(Protocol):
 def to_retiring_key(
     served: ServedKey, secret: SecretRef, *, since: datetime, why: Reason
 ) -> RetiringKey:
-    """Convert a served key to a retiring key whose grace period begins at `since`.
+    """Return a retiring key for the served key, with a grace period that begins at `since`.
 
     A compromised key is due for immediate removal. A key that stays served at a former path
     (`Reason.LEFT_BEHIND`) is otherwise never removed.
@@ -69,7 +69,7 @@ def to_retiring_key(
 
 
 def _retire_served_key(ledger: Ledger, *, since: datetime, why: Reason) -> Ledger:
-    """Move the served key, if any, to the retiring keys. A borrowed key is only forgotten.
+    """Return the ledger with its served key, if any, retiring. A borrowed key is only forgotten.
 
     A borrowed key that leaked does retire. If a key is withdrawn after rotator disabled it for a
     deactivation, it retires as disabled since that deactivation.
@@ -92,7 +92,7 @@ def retire_withdrawn_key(ledger: Ledger) -> Ledger:
 
 
 def _update_retiring_key(ledger: Ledger, key: str, **changes: object) -> Ledger:
-    """Set fields of a retiring key. Does nothing if the key is no longer retiring."""
+    """Return the ledger with fields of a retiring key set; unchanged if the key is not retiring."""
     entry = ledger.find_retiring_key(key)
     return ledger if entry is None else ledger.with_retiring_key(replace(entry, **changes))  # type: ignore[arg-type]
 
@@ -112,9 +112,10 @@ def _is_awaiting_disable(entry: RetiringKey) -> bool:
 
 
 def _restart_grace(entry: RetiringKey, at: datetime) -> RetiringKey:
-    """Restart the grace period of a key that may have been served until `at`; keep its deadline.
+    """Return a copy of the key with its grace period restarted at `at`, and the same deadline.
 
-    The start never moves back. The time since which the key's spending was unchanged is cleared.
+    The key may have been served until `at`. The start never moves back. The time since which the
+    key's spending was unchanged is cleared.
     """
     if at > entry.since and _is_awaiting_disable(entry):
         entry = replace(entry, first_since=entry.first_since or entry.since)
@@ -137,9 +138,10 @@ class MarkCompromised:
     all_keys: bool = True
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Flag the served key as leaked, and with `all_keys` the retiring keys too.
+        """Return the ledger with the served key flagged as leaked.
 
-        Those become due for immediate removal. A key left behind at a former path is not flagged.
+        With `all_keys`, the retiring keys are flagged too. They become due for immediate removal.
+        A key left behind at a former path is not flagged.
         """
         if ledger.served is not None:
             ledger = replace(ledger, served=replace(ledger.served, compromised=True))
@@ -157,7 +159,7 @@ class MarkKeyCompromised:
     key: str
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Flag the served or retiring key as leaked. An untracked key changes nothing.
+        """Return the ledger with the key flagged as leaked; unchanged if the key is untracked.
 
         A retiring key becomes due for immediate removal. A key left behind at a former path is not
         flagged.
@@ -185,10 +187,10 @@ class ClearKeyCompromised:
 
 
 def _mark_retiring_key_compromised(ledger: Ledger, entry: RetiringKey) -> Ledger:
-    """Mark a retiring key for immediate removal, unless it is still served at a former path.
+    """Return the ledger with a retiring key marked for immediate removal.
 
-    The key is also flagged as leaked, and an earlier disable is forgotten, so that the key is
-    disabled again.
+    The ledger is returned unchanged if the key is still served at a former path. Otherwise the key
+    is also flagged as leaked, and an earlier disable is forgotten, so that it is disabled again.
     """
     if entry.removal is RemovalMode.NEVER:
         return ledger
@@ -222,6 +224,7 @@ class SetFields:
     key: str | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with the values set; unchanged if `key` names no retiring key."""
         if self.key is not None:
             return _update_retiring_key(ledger, self.key, **self.values)
         return replace(ledger, **self.values)  # type: ignore[arg-type]
@@ -321,8 +324,9 @@ class AcquireClaim:
     mark_compromised: MarkCompromised | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Record the claim, and flag the keys as leaked or the claim's key as being removed.
+        """Return a copy of the ledger with the claim recorded.
 
+        The copy flags the keys as leaked, or the claim's key as being removed, if the edit says so.
         A disable claim also forgets an earlier disable of a retiring key. A delete claim also
         records the key's spending.
         """
@@ -365,7 +369,10 @@ class RenewClaim:
     value_sha256: str | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Rebase the claim, if there is one, and record any new key hash and digest."""
+        """Return the ledger with the claim rebased, and any new key hash and digest recorded.
+
+        A ledger without a claim is returned unchanged.
+        """
         if ledger.claim is None:
             return ledger
         claim = replace(
@@ -388,7 +395,7 @@ class TakeOverClaim:
     at: datetime
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Change the claim's holder, and restart its timeout. Does nothing without a claim."""
+        """Return the ledger with a new claim holder and start time; unchanged if unclaimed."""
         if ledger.claim is None:
             return ledger
         claim = replace(ledger.claim, holder=self.holder, started_at=self.at, written_at=None)
@@ -411,7 +418,7 @@ class ReleaseClaim:
     nonce: str | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Clear the claim, and record any failure and the nonce of an unresolved attempt."""
+        """Return the ledger with no claim, and any failure and unresolved nonce recorded."""
         if self.nonce is not None:
             ledger = ledger.with_abandoned_nonce(f"?{self.nonce}")
         return replace(ledger, claim=None, failure=self.failure or ledger.failure)
@@ -452,7 +459,7 @@ class PromoteKey:
     clears_compromised: bool = False
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Serve the key, retire its predecessor, and clear the claim and any failure.
+        """Return the ledger with the key served, its predecessor retiring, and no claim or failure.
 
         If the field was empty, the grace period and deadline of the last retired key restart,
         unless that key is due for immediate removal. The claim's `lost_limit` moves to the ledger.
@@ -517,7 +524,7 @@ class RecordSecretDrift:
     lost_limit: LostLimit | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Record what the field now contains, and retire the key that it no longer contains.
+        """Return the ledger with the field's new content recorded, and a displaced key retiring.
 
         The keys in `restart_grace_for` get a new grace period. A hold that is in force is kept. If
         rotator created the served key but has no record of it, the spending history is marked as
@@ -566,7 +573,7 @@ class RecordPathChange:
     at: datetime
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Switch to the new path, and retire the served key as left behind at the former one."""
+        """Return the ledger with the new path, and the served key left behind at the former one."""
         ledger = _retire_served_key(ledger, since=self.at, why=Reason.LEFT_BEHIND)
         return replace(ledger, secret=self.secret, foreign=None, vacant=None, put_back=None)
 
@@ -591,7 +598,7 @@ class AbandonAttempt:
     failure: FailureRecord | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Record the nonce as abandoned, release the claim, and add any failure and created key."""
+        """Return the ledger with the nonce abandoned, no claim, and any failure and created key."""
         ledger = replace(
             ledger.with_abandoned_nonce(self.nonce),
             claim=None,
@@ -615,7 +622,7 @@ class AddRetiringKeys:
     failure: FailureRecord | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Add the untracked keys as retiring keys, release the claim, and record any failure."""
+        """Return the ledger with the untracked keys retiring, no claim, and any new failure."""
         for key in self.keys:
             if not ledger.tracks_key(key.hash):
                 ledger = ledger.with_retiring_key(key)
@@ -643,9 +650,9 @@ class RecordKeyDisabled:
     at: datetime
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Start a retiring key's quarantine, release the claim, and normally clear the failure.
+        """Return the ledger with a retiring key in quarantine, no claim, and normally no failure.
 
-        For the served key of a deactivated target, record instead that rotator disabled it.
+        For the served key of a deactivated target, it records instead that rotator disabled the key.
         """
         failure = _get_remaining_failure(ledger, ledger.find_retiring_key(self.key))
         ledger = replace(ledger, claim=None, failure=failure)
@@ -669,6 +676,7 @@ class ClearPendingDisable:
     audit_name: ClassVar[str] = "no_longer_threatened"
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with the flag cleared; unchanged if no key is served."""
         served = ledger.served
         return replace(ledger, served=replace(served, disable_claimed=False)) if served else ledger
 
@@ -676,10 +684,11 @@ class ClearPendingDisable:
 def _add_deleted_spending(
     ledger: Ledger, spending: SpendingReading, *, counts_against_limit: bool
 ) -> Ledger:
-    """Add a deleted key's spending to `deleted_spending`, or to `uncounted` if it was exempt.
+    """Return the ledger with a deleted key's spending in `deleted_spending` or `uncounted`.
 
-    Exempt spending from before the current week and month no longer affects a periodic limit, so it
-    is merged into `deleted_spending`.
+    The spending goes to `uncounted` if it was exempt from the limit. Exempt spending from before
+    the current week and month no longer affects a periodic limit, so it is merged into
+    `deleted_spending`.
     """
     counted, uncounted, now = ledger.deleted_spending, ledger.uncounted, spending.seen_at
     periods_start = min(
@@ -723,7 +732,7 @@ class RecordKeyDeleted:
     spent: SpendingReading | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Drop the retiring key, release the claim, and normally clear the failure.
+        """Return the ledger without the retiring key, the claim and, normally, the failure.
 
         The key's spending is added to that of the deleted keys. If the key may have been served, it
         is remembered in `Ledger.deleted`, and unknown spending marks the history as incomplete.
@@ -765,7 +774,7 @@ class MarkLeftBehind:
     key: str
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Mark the retiring key as never to be removed, and release the claim."""
+        """Return the ledger with the retiring key marked as never to be removed, and no claim."""
         return _update_retiring_key(
             replace(ledger, claim=None),
             self.key,
@@ -786,7 +795,7 @@ class RecordOtherRefs:
     refs: tuple[SecretRef, ...]
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Replace the `elsewhere` references of the served or retiring key."""
+        """Return the ledger with the key's `elsewhere` replaced; unchanged for an untracked key."""
         served = ledger.served
         if served is not None and served.hash == self.key:
             return replace(ledger, served=replace(served, elsewhere=self.refs))
@@ -814,7 +823,7 @@ class RestartGrace:
     keeps_deadline: bool = False
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Restart the key's grace period, release the claim, and record any failure.
+        """Return the ledger with the key's grace period restarted, no claim, and any new failure.
 
         An earlier disable is forgotten. So is a pending immediate removal, unless the key leaked.
         """
@@ -859,7 +868,7 @@ class SetDeactivation:
     already_disabled: frozenset[str] = frozenset()
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Set or clear the deactivation. Replacing a locked deactivation keeps the lock.
+        """Return the ledger with the deactivation set or cleared. A replacement keeps the lock.
 
         A served key that is in `already_disabled` is recorded as disabled by rotator.
         """
@@ -881,7 +890,7 @@ class RecordHooksRun:
     key: str
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Record the key for which the hooks ran, and clear the failure if it was a hook's."""
+        """Return the ledger with the key recorded as announced, and a hook's failure cleared."""
         failure = ledger.failure
         hook_failed = failure is not None and failure.reason is Reason.HOOK_FAILED
         return replace(ledger, announced=self.key, failure=None if hook_failed else failure)
@@ -907,7 +916,7 @@ class RecordAttachments:
     is_pending: bool = False
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Record the attachments if the key is still served.
+        """Return the ledger with the attachments; unchanged if the key is no longer served.
 
         Unless they are pending, this also clears a failure to attach the key.
         """
@@ -932,6 +941,7 @@ class RecordLimitWarning:
     warning: LimitWarning
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Return a copy of the ledger with the warning as `warned`."""
         return replace(ledger, warned=self.warning)
 
 
@@ -944,6 +954,7 @@ class RecordByokWarning:
     warning: LimitWarning
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Return a copy of the ledger with the warning as `byok_warned`."""
         return replace(ledger, byok_warned=self.warning)
 
 
@@ -957,7 +968,7 @@ class RecordKeyTerms:
     terms: KeyTerms
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Replace the key's recorded terms, if the key is still served."""
+        """Return the ledger with the key's new terms; unchanged if the key is no longer served."""
         if ledger.served is None or ledger.served.hash != self.key:
             return ledger
         return replace(ledger, served=replace(ledger.served, terms=self.terms))
@@ -972,6 +983,7 @@ class MarkLostLimitReported:
     at: datetime
 
     def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with the time of the report; unchanged if it has no lost limit."""
         if ledger.lost_limit is None:
             return ledger
         return replace(ledger, lost_limit=replace(ledger.lost_limit, reported_at=self.at))
@@ -989,7 +1001,10 @@ class ForceRetireKeys:
     keys: frozenset[str]
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Mark the keys for immediate removal. A manually enabled key counts as not disabled."""
+        """Return the ledger with the keys marked for immediate removal.
+
+        A manually enabled key counts as not disabled.
+        """
         for entry in ledger.retiring:
             if entry.hash in self.keys:
                 retired = replace(
@@ -1015,7 +1030,7 @@ class AdoptServedKey:
     at: datetime
 
     def apply(self, ledger: Ledger) -> Ledger:
-        """Count the key's age from `at` for the schedule, if the key is still served."""
+        """Return the ledger with the key's schedule starting at `at`; unchanged if not served."""
         if ledger.served is None or ledger.served.hash != self.key:
             return ledger  # the key was replaced concurrently
         return replace(ledger, served=replace(ledger.served, due_from=self.at))

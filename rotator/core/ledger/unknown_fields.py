@@ -7,10 +7,10 @@ from typing import Any
 
 
 def merge_preserving_unknown_fields(document: Any, before: Any, after: Any) -> Any:
-    """Apply the difference between `before` and `after` to a stored document (a three-way merge).
+    """Return `document` with the changes from `before` to `after` applied (a three-way merge).
 
-    Unknown fields are preserved at every depth. Only those in the entry of a key that is removed or
-    replaced are dropped, together with that entry.
+    No argument is modified. Unknown fields are preserved at every depth. Only those in the entry of
+    a key that is removed or replaced are dropped, together with that entry.
 
     Args:
         document: the stored JSON value.

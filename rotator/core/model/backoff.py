@@ -116,7 +116,7 @@ def build_next_failure(
 def shorten_wait_before_expiry(
     wait: timedelta, expires_at: datetime | None, now: datetime
 ) -> timedelta:
-    """Shorten a backoff so that many more retries fit in before the served key expires.
+    """Return `wait`, shortened so that many more retries fit in before the served key expires.
 
     The wait is unchanged if the key never expires (None) or has already expired.
     """

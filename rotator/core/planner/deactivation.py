@@ -89,7 +89,7 @@ def _is_left_behind(key: ServedKey | RetiringKey) -> bool:
 def _plan_key_deactivation(
     snapshot: Snapshot, deactivation: Deactivation, key: ServedKey | RetiringKey
 ) -> Plan:
-    """Plan to disable one key of a deactivated target, unless another field uses the key.
+    """Return a plan to disable one key of a deactivated target, unless another field uses the key.
 
     An old key that is already disabled or has expired is only recorded as disabled. An unobserved
     key is looked up first. A deleted key, or a served key that is already invalid, gets an idle
@@ -117,7 +117,7 @@ def _plan_key_deactivation(
 def _plan_cleanup(
     snapshot: Snapshot, deactivation: Deactivation, key_findings: list[Finding]
 ) -> Plan:
-    """Plan to retire a deactivated target's old keys, and to remove an ended target's field.
+    """Return a plan to retire a deactivated target's old keys, or remove an ended target's field.
 
     The field is removed after the quarantine. That turns the served key into a retiring key, which
     a later plan deletes. The field stays if it has other text around the key, if the secret is

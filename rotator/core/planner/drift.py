@@ -55,7 +55,7 @@ from rotator.core.target import AccessState, OnDisabledAction
 
 
 def plan_first_ledger(snapshot: Snapshot) -> Plan | None:
-    """Plan to create the ledger of a new target, or to replace a lost one; None if one exists.
+    """Return a plan to create a new target's ledger or replace a lost one; None if one exists.
 
     A key of the account that is in the field is adopted, and any other value is recorded as
     foreign. After a loss, the next key listing finds the old keys by their markers, and each gets a
@@ -298,7 +298,7 @@ def _was_secret_history_deleted(snapshot: Snapshot) -> bool:
 def _plan_record_value(
     snapshot: Snapshot, served: ServedKey | None, reason: Reason, nonce: str | None = None
 ) -> Plan:
-    """Plan to record which key the field holds now, or that the field is empty.
+    """Return a plan to record which key the field holds now, or that the field is empty.
 
     The edit also restarts the grace period of keys that skipped versions may have held, and records
     a lost limit or a recreated secret. An active target's empty field adds a finding.
@@ -337,7 +337,7 @@ def _plan_record_value(
 
 
 def _plan_record_foreign_value(snapshot: Snapshot) -> Plan | None:
-    """Plan to record that the field holds a foreign value; None if the record is up to date."""
+    """Return a plan to record the field's foreign value; None if the record is up to date."""
     recorded = snapshot.ledger.foreign
     foreign = _build_foreign_value(
         snapshot, recorded.since if recorded is not None else snapshot.now
@@ -350,7 +350,7 @@ def _plan_record_foreign_value(snapshot: Snapshot) -> Plan | None:
 
 
 def _plan_record_put_back(snapshot: Snapshot, served: ServedKey) -> Plan:
-    """Plan to record that another writer put an old key back into the field.
+    """Return a plan to record that another writer put an old key back into the field.
 
     The second time within one rotation period, the field is marked as contested, which stops
     scheduled rotations. Restoring the last served key after the field was empty or foreign does not
@@ -384,7 +384,7 @@ def _plan_record_put_back(snapshot: Snapshot, served: ServedKey) -> Plan:
 
 
 def _plan_adopt_new_value(snapshot: Snapshot, key: IssuedKey) -> Plan:
-    """Plan to adopt a key of the account that is in the field but not in the ledger.
+    """Return a plan to adopt a key of the account that is in the field but not in the ledger.
 
     If it replaces a served key, its schedule starts now. Otherwise it starts at the key's creation.
     If the previous key's limit may be lost, the plan first requests a lookup of that key.

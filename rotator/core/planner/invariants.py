@@ -138,7 +138,7 @@ def _find_violation(snapshot: Snapshot, action: Action) -> str | None:
 
 
 def _check_rotation(snapshot: Snapshot, reason: Reason) -> str | None:
-    """Check that a scheduled rotation does not replace a key that rotator has just published."""
+    """Return a violation if a scheduled rotation would replace a just-published key, else None."""
     served = snapshot.ledger.served
     if reason not in SCHEDULED_REASONS or served is None or served.claimed_at is None:
         return None
@@ -148,7 +148,7 @@ def _check_rotation(snapshot: Snapshot, reason: Reason) -> str | None:
 
 
 def _check_new_claim(snapshot: Snapshot, claim: Claim, kind: ClaimKind) -> str | None:
-    """Check that the target is unclaimed, and that the new claim is of the expected kind."""
+    """Return a violation if the target is claimed or the new claim is not of `kind`, else None."""
     if snapshot.claim is not None:
         return "another change is in progress"
     return None if claim.kind is kind else f"a {claim.kind} claim does not allow this action"
@@ -175,7 +175,7 @@ def _check_ledger_edit(snapshot: Snapshot, edit: LedgerEdit) -> str | None:
 
 
 def _check_claim_recovery(snapshot: Snapshot, action: RecoverClaim) -> str | None:
-    """Check that the claim may be recovered, and that the recovery's fence and edit are valid."""
+    """Return why the claim cannot be recovered with this fence and edit, or None if it can."""
     if not snapshot.is_claim_recoverable():
         return "the claim has not expired"
     if action.fence and not snapshot.secret.live:
@@ -186,7 +186,10 @@ def _check_claim_recovery(snapshot: Snapshot, action: RecoverClaim) -> str | Non
 
 
 def _check_limit_change(snapshot: Snapshot, action: SetKeyLimit) -> str | None:
-    """Check that the target alone controls the key's limit, and stays within the configured one."""
+    """Return why the key's limit must not be changed, or None if the change is allowed.
+
+    The target alone must control the key's limit, and must stay within the configured limit.
+    """
     ledger, configured_limit = snapshot.observed_ledger.ledger, snapshot.target.key.limit
     if snapshot.claim is not None:
         return "another change is in progress"
@@ -207,7 +210,7 @@ def _check_limit_change(snapshot: Snapshot, action: SetKeyLimit) -> str | None:
 
 
 def _check_rollback(snapshot: Snapshot, action: RollBackKey) -> str | None:
-    """Check that an old key may be served again."""
+    """Return why the old key must not be served again, or None if it may be."""
     key = action.claim.key
     entry = snapshot.ledger.find_retiring_key(key) if key is not None else None
     lookup = snapshot.lookups.get(key) if key is not None else None
@@ -234,7 +237,10 @@ def _is_compromised_in_peer_ledger(snapshot: Snapshot, key: str) -> bool:
 
 
 def _check_deactivation(snapshot: Snapshot, claim: Claim) -> str | None:
-    """Check that the target is deactivated, and that the key is its own and used nowhere else."""
+    """Return why the key must not be disabled for a deactivation, or None if it may be.
+
+    The target must be deactivated, and the key must be its own and used nowhere else.
+    """
     if snapshot.ledger.paused is None:
         return "a served key is disabled only if the target is deactivated"
     if claim.key is None or not snapshot.ledger.tracks_key(claim.key):

@@ -242,7 +242,7 @@ def _plan_missing_attachments(snapshot: Snapshot, idle_plan: Plan) -> Plan:
 
 
 def _plan_expired_claim(snapshot: Snapshot) -> Plan:
-    """Plan the recovery of an interrupted action. A read-only command only gets a finding."""
+    """Return a plan to recover an interrupted action; for a read-only command, only a finding."""
     if not snapshot.may_read_values:
         claim = snapshot.claim
         assert claim is not None
@@ -323,7 +323,7 @@ def _plan_orphaned_keys(snapshot: Snapshot) -> Plan | None:
 
 
 def _plan_requested_adoption(snapshot: Snapshot) -> Plan:
-    """Plan `rotator adopt`: keep the served key, and restart its schedule if it is overdue.
+    """Return the plan for `rotator adopt`: keep the served key, and restart an overdue schedule.
 
     The drift step adopts every key of the account automatically, and for this request it has also
     checked a foreign value again. What remains is to keep a key that rotator did not create from
@@ -349,7 +349,7 @@ def _plan_requested_adoption(snapshot: Snapshot) -> Plan:
 
 
 def _plan_rotation_or_retirement(snapshot: Snapshot) -> Plan:
-    """Plan a rotation if one can start, and otherwise the next step for a retiring key.
+    """Return a plan to rotate if a rotation can start, or else for a retiring key's next step.
 
     Without a rotation, the plan has the findings of both steps and the earlier of their wake times.
     A target that is no longer configured is never rotated. If a configured target has nothing left
@@ -412,7 +412,7 @@ def _merge_findings(first: tuple[Finding, ...], second: tuple[Finding, ...]) -> 
 
 
 def _plan_rotation(snapshot: Snapshot) -> Plan:
-    """Plan a rotation if the served key is invalid, compromised or due, and nothing blocks it.
+    """Return a plan to rotate an invalid, compromised or due key, if nothing blocks the rotation.
 
     Otherwise the plan says what blocks the rotation, or when it is due. If an invalid or
     compromised key has displaced a working key, this plans a rollback to that key instead. The plan

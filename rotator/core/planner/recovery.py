@@ -45,7 +45,7 @@ MAX_VERSIONS_PER_POLL = 20
 
 
 def plan_claim_recovery(snapshot: Snapshot) -> Plan:
-    """Plan to end the ledger's claim, which the caller has found to be recoverable.
+    """Return a plan to end the ledger's claim, which the caller has found to be recoverable.
 
     A disable or delete claim is simply released. For any other claim, the plan may first request
     observations. A rotation or rollback whose key was published is completed; otherwise the claim
@@ -98,7 +98,7 @@ def _build_needs_plan(*needs: ObservationNeed) -> Plan:
 
 
 def _plan_rotation_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
-    """Plan to record an interrupted rotation's key if it was published, or else to abandon it.
+    """Return a plan to record an interrupted rotation's key if published, or else to abandon it.
 
     An unknown key in the field is looked up first. Abandoning the attempt records a failure, and
     fences the secret if possible. The attempt's key loses its grace period only if there is a
@@ -157,7 +157,7 @@ def _can_fence(snapshot: Snapshot) -> bool:
 
 
 def _plan_rollback_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
-    """Plan to complete an interrupted rollback if the old key was published, or else to drop it.
+    """Return a plan to complete an interrupted rollback if its key was published, or to drop it.
 
     Dropping the rollback fences the secret if possible, and restarts the old key's grace period if
     the key is still retiring.

@@ -50,7 +50,7 @@ from rotator.core.scheduling.windows import find_next_opening
 
 
 def plan_retirement(snapshot: Snapshot, blocker: Finding | None = None) -> Plan:
-    """Plan the next lookup, disable or delete for the first retiring key that has one due.
+    """Return a plan with the lookup, disable or delete of the first retiring key that has one due.
 
     If none is due, the plan has the keys' findings and the earliest time at which one will be.
 
@@ -76,7 +76,7 @@ def plan_retirement(snapshot: Snapshot, blocker: Finding | None = None) -> Plan:
 def _plan_retiring_key(
     snapshot: Snapshot, entry: RetiringKey, served_key_blocker: Finding | None
 ) -> Plan:
-    """Plan the next step for one retiring key: a lookup, a reading, a disable, a delete or a wait.
+    """Return the plan for a retiring key's next step: lookup, reading, disable, delete or wait.
 
     A drain check takes two rounds. The first plan needs a lookup. With its result, the second plan
     either disables the key or records the reading. If a due step is blocked, the plan has only the
@@ -265,7 +265,7 @@ def _find_next_allowed_time(
 
 
 def _plan_missing_key(snapshot: Snapshot, entry: RetiringKey) -> Plan:
-    """Plan to record that a retiring key which OpenRouter does not know was deleted.
+    """Return a plan to record that a retiring key which OpenRouter does not know was deleted.
 
     To a management key of the wrong account, every key looks deleted, and the ledger would forget a
     key that still works. So a lookup must first find one of up to three other known keys. The plan

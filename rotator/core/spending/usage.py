@@ -338,7 +338,7 @@ def _get_total_spent(key: KeyUsage) -> float:
 def _pack_reading(
     reading: SpendingReading, at: datetime, *, exact: bool = True
 ) -> list[float | None]:
-    """Encode a reading as a short list, so that thousands fit in a document of 1 MiB.
+    """Return a reading as a short list, so that thousands fit in a document of 1 MiB.
 
     The list has the reading's age at `at` in seconds, and up to six rounded figures: total, weekly
     and monthly, for credits and then BYOK. If `exact`, it continues with what rounding removed from
@@ -366,11 +366,12 @@ def _pack_reading(
 
 
 def _round_amount(figure: float | None, digits: int = _STORED_DECIMALS) -> float | None:
+    """Return the figure rounded to `digits` decimals. None (unknown) stays None."""
     return None if figure is None else round(float(figure), digits)
 
 
 def _round_reading(reading: SpendingReading) -> SpendingReading:
-    """Round a reading to the stored precision.
+    """Return a copy of the reading, rounded to the stored precision.
 
     Otherwise a stored figure that was rounded up would seem to be ahead of the same unrounded
     figure in the next listing.
@@ -588,7 +589,7 @@ def _index_targets_by_key(
 def compute_last_period(
     length: PeriodLength, before: UsageSnapshot, after: UsageSnapshot
 ) -> PeriodUsage:
-    """Compute the spending of the most recently completed week or month.
+    """Return each target's spending in the most recently completed week or month.
 
     If `before` is from an even earlier period, the result covers everything since the start of that
     period. If `before` has no readings of keys, targets that it lacks are omitted.
