@@ -652,7 +652,7 @@ class RecordKeyDisabled:
     def apply(self, ledger: Ledger) -> Ledger:
         """Return the ledger with a retiring key in quarantine, no claim, and normally no failure.
 
-        For the served key of a deactivated target, it records instead that rotator disabled the key.
+        For the served key of a deactivated target, the result records that rotator disabled it.
         """
         failure = _get_remaining_failure(ledger, ledger.find_retiring_key(self.key))
         ledger = replace(ledger, claim=None, failure=failure)
