@@ -1,4 +1,4 @@
-"""``python -m tests.chaos MINUTES MODE SEED``: do a chaos run and check every invariant."""
+"""``python -m tests.chaos MINUTES MODE SEED``: run a chaos test and check every invariant."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from tests.compatibility.history import COMMITS, HistoryMissingError, Release, u
 from tests.support.programs import find_program
 
 MODES = ("single", "raft", "releases", "embedded")
-"""One Vault, three whose leader is killed, earlier releases running too, or the embedded store."""
+"""One Vault node, a Raft cluster, earlier releases alongside this one, or the embedded store."""
 
 
 def main(arguments: list[str]) -> int:
-    """Do the runs of a mode, and return 0 if no invariant was violated."""
+    """Run the chaos tests of a mode, and return 0 if no invariant was violated."""
     minutes = float(arguments[0]) if arguments else 5.0
     mode = arguments[1] if len(arguments) > 1 else MODES[0]
     seed = int(arguments[2]) if len(arguments) > 2 else random.randrange(1_000_000)

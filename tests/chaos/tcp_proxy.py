@@ -22,7 +22,7 @@ class LinkState(StrEnum):
     CUT = "cut"
     """Open connections are closed, and new connections are closed immediately."""
     RESET = "reset"
-    """The same, but with a TCP reset."""
+    """Like `CUT`, but with a TCP reset."""
     STALLED = "stalled"
     """No data is forwarded. Data that is sent meanwhile arrives when the link is open again."""
 

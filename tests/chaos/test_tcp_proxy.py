@@ -66,8 +66,8 @@ def test_an_open_proxy_forwards_data_in_both_directions(server: Server) -> None:
 
 def test_the_proxy_skips_a_server_that_refuses_connections(server: Server) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        nobody = taken.getsockname()
-    with TcpProxy(lambda: [nobody, server.address]) as proxy:
+        closed_address = taken.getsockname()
+    with TcpProxy(lambda: [closed_address, server.address]) as proxy:
         for _ in range(8):
             with connected(proxy) as client:
                 assert client.recv(100) == b"one"
@@ -75,19 +75,19 @@ def test_the_proxy_skips_a_server_that_refuses_connections(server: Server) -> No
 
 def test_a_proxy_without_servers_closes_the_connection() -> None:
     with TcpProxy(list) as proxy:
-        assert _refused(proxy)
+        assert _is_rejected(proxy)
 
 
-@pytest.mark.parametrize("line", [LinkState.CUT, LinkState.RESET])
+@pytest.mark.parametrize("state", [LinkState.CUT, LinkState.RESET])
 def test_a_cut_proxy_closes_old_and_new_connections_until_it_is_reopened(
-    server: Server, line: LinkState
+    server: Server, state: LinkState
 ) -> None:
     with TcpProxy(lambda: [server.address]) as proxy:
         with connected(proxy) as client:
             assert client.recv(100) == b"one"
-            proxy.set(line)
+            proxy.set(state)
             assert _is_closed(client)
-        assert _refused(proxy)
+        assert _is_rejected(proxy)
         proxy.set(LinkState.OPEN)
         with connected(proxy) as client:
             assert client.recv(100) == b"one"
@@ -114,7 +114,7 @@ def test_data_sent_during_a_stall_arrives_even_if_the_client_has_disconnected(
         assert server.received.wait(30)
 
 
-def _refused(proxy: TcpProxy) -> bool:
+def _is_rejected(proxy: TcpProxy) -> bool:
     """Return whether a new connection is closed immediately, or reset while it is being made."""
     try:
         with connected(proxy) as client:

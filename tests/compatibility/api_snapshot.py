@@ -72,7 +72,7 @@ def snapshot(stand: Stand) -> dict[str, Any]:
         "audit events": audit_events(),
         "metrics": metrics,
         "routes": routes,
-        "words": {name: enum_values(*where) for name, where in WORDS.items()} | plan_words(),
+        "words": {name: enum_values(*where) for name, where in WORDS.items()} | plan_values(),
         "chart": sorted(chart()),
         "stored documents": {
             name: sorted(set(fields(document))) for name, document in full_documents().items()
@@ -207,7 +207,7 @@ def enum_values(package: str, *names: str) -> list[str]:
     return []
 
 
-def plan_words() -> dict[str, list[str]]:
+def plan_values() -> dict[str, list[str]]:
     """Return the values of `change` and `needs`, as `plan --json` prints them."""
     observed = builders.snapshot()
     plan = builders.plan(observed)

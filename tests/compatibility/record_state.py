@@ -30,13 +30,13 @@ CUSTOMER_COMMANDS = (
 
 def bring_to_stages(stand: Stand) -> None:
     """Leave the sandbox's Vault with a document of each kind."""
-    program, scene = Program(stand), UpgradeScenario(stand, 'watch = "1s"', customers=True)
-    daemon = scene.begin(program)
-    with scene.applications() as applications:
+    program, scenario = Program(stand), UpgradeScenario(stand, 'watch = "1s"', customers=True)
+    daemon = scenario.begin(program)
+    with scenario.applications() as applications:
         eventually(
-            lambda: len(applications.report().calls_by_key) >= len(scene.calling), "first calls"
+            lambda: len(applications.report().calls_by_key) >= len(scenario.calling), "first calls"
         )
-        scene.bring_to_stages(program, daemon)
+        scenario.bring_to_stages(program, daemon)
     for command in CUSTOMER_COMMANDS:
         program.do(command)
     program.do("rotate in-grace --compromised")
@@ -58,7 +58,7 @@ def save(stand: Stand, folder: Path) -> None:
 
 def main(release: str) -> None:
     times = ShiftedClock()
-    # No seed: a test that restores this state must not be issued the same keys again.
+    # No seed, so that a test that restores this state is not issued the same keys again.
     with TemporaryDirectory() as folder, Sandbox(now=times) as sandbox:
         stand = Stand(Path(folder), sandbox, times)
         try:

@@ -156,7 +156,7 @@ class UpgradeScenario:
     customers: bool
 
     @property
-    def everyone(self) -> tuple[str, ...]:
+    def all_targets(self) -> tuple[str, ...]:
         """All targets except `FIRST`, which is added last."""
         return (*TARGETS, *(CUSTOMERS if self.customers else ()))
 
@@ -165,9 +165,9 @@ class UpgradeScenario:
         """The targets whose applications call continuously."""
         return (*CALLING, *(CUSTOMERS[:1] if self.customers else ()))
 
-    def configure(self, policy: str, *targets: str, staying: bool = False) -> None:
-        """Write the configuration. With `staying`, it includes the policies of `STAGE_POLICIES`."""
-        own_policies = STAGE_POLICIES if staying else {}
+    def configure(self, policy: str, *targets: str, stage_policies: bool = False) -> None:
+        """Write the configuration, optionally with the policies of `STAGE_POLICIES`."""
+        own_policies = STAGE_POLICIES if stage_policies else {}
         tables = [
             f'[policy.{name}]\nevery = "30d"\nmin_age = "10ms"\n{lines}\n[[target]]\n'
             f'name = "{name}"\nsecret = "secret/apps/{name}"\npolicy = "{name}"\n'
@@ -183,7 +183,7 @@ class UpgradeScenario:
         )
 
     def applications(self) -> ConsumerFleet:
-        """Return an application for each calling target, with a cache shorter than any grace."""
+        """Return an application for each calling target. Its cache expires within any grace."""
         return ConsumerFleet(
             [ConsumerTarget(name, "secret", f"apps/{name}", FIELD) for name in self.calling],
             openrouter_url=self.stand.sandbox.openrouter_url,
@@ -202,9 +202,9 @@ class UpgradeScenario:
         if self.customers:
             names = [name.removeprefix("customers/") for name in CUSTOMERS]
             stand.sandbox.vault.write("customers", {name: {} for name in names})
-        self.configure(LONG_GRACE, *TARGETS, staying=True)
+        self.configure(LONG_GRACE, *TARGETS, stage_policies=True)
         daemon = program.start("run")
-        paths, secrets = {f"apps/{name}" for name in self.everyone}, stand.sandbox.vault.secrets
+        paths, secrets = {f"apps/{name}" for name in self.all_targets}, stand.sandbox.vault.secrets
         eventually(lambda: paths <= secrets.keys() or daemon.poll() is not None, "first keys", 120)
         assert daemon.poll() is None, daemon.communicate()
         return daemon
@@ -212,9 +212,9 @@ class UpgradeScenario:
     def bring_to_stages(self, program: Program, daemon: Process) -> None:
         """Bring each target to its stage, and leave no process of the program running."""
         stand, account = self.stand, self.stand.sandbox.account
-        first = {name: stand.served(name) for name in self.everyone if name != "foreign"}
-        # The wait after an increase in spending starts by the later of the two clocks, so it would
-        # last `CLOCK_LAG` longer. Free calls avoid it.
+        first = {name: stand.served(name) for name in self.all_targets if name != "foreign"}
+        # The wait after an increase in spending is measured from the later of the two clocks, so it
+        # would last `CLOCK_LAG` longer. Calls that cost nothing avoid that wait.
         cost, account.completion_cost = account.completion_cost, 0.0
         daemon.send_signal(signal.SIGUSR1)
         for name, key in first.items():
@@ -227,7 +227,7 @@ class UpgradeScenario:
         account.completion_cost = cost
         for name in ("in-drain", "blocked"):
             eventually(partial(self.looked_at, name), f"a lookup of the old key of {name}", 120)
-        self.configure(LONG_GRACE, *TARGETS, FIRST, staying=True)
+        self.configure(LONG_GRACE, *TARGETS, FIRST, stage_policies=True)
         self.kill(partial(send_reload, daemon), method="POST", path=KEYS)
 
         account.set_disabled(stand.served("refused"), disabled=True)

@@ -23,7 +23,7 @@ secret = "secret/keys/{member}"
 
 
 def fixtures_of(release: int | str) -> Path:
-    """Return the folder with what was recorded of a release."""
+    """Return the directory with a release's recorded fixtures."""
     return FIXTURES / f"release-{release}"
 
 

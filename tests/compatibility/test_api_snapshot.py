@@ -15,12 +15,12 @@ from tests.compatibility.api_snapshot import fields, snapshot
 from tests.compatibility.stored_state import FIXTURES, GROUP, restore
 from tests.support.stand import Stand
 
-RECORDS = {
+SNAPSHOTS = {
     file.parent.name.removeprefix("release-"): json.loads(file.read_bytes())
     for file in sorted(FIXTURES.glob("*/api.json"))
 }
 
-GONE_ON_PURPOSE = {
+REMOVED_ON_PURPOSE = {
     "1: json: status: leader.": "`leader` is null, as it was without a leader",
     "1: json: status: targets[].request.": "`request` is null, as it was without one",
     "1: metrics: rotator_account_keys: kind: all": "CHANGELOG.md names its successor",
@@ -33,29 +33,29 @@ From release 2 on, nothing is renamed or removed: keep the old name next to the 
 """
 
 
-def printed(stand: Stand) -> dict[str, set[str]]:
-    """Return the fields that the documents of each command really have."""
+def printed_fields(stand: Stand) -> dict[str, set[str]]:
+    """Run each command with `--json`, and return the fields in its output, by command."""
     fields_by_command: dict[str, set[str]] = {}
 
-    def ask(command: str, *words: str) -> None:
+    def record_fields(command: str, *words: str) -> None:
         stdout_lines = stand.call(*command.split(), *words, "--json").stdout.splitlines()
         fields_by_command.setdefault(command, set()).update(fields(json.loads(stdout_lines[-1])))
 
     restore(stand, "2", "newer")
     stand.sandbox.vault.write("rotator/targets/newer", {"schema": 99})
-    ask("status", "--all")
-    ask("plan", "--all")
-    ask("spend")
+    record_fields("status", "--all")
+    record_fields("plan", "--all")
+    record_fields("spend")
     stand.write(more=GROUP)
-    ask("run --once")
-    ask("status")  # now it says who ran last
+    record_fields("run --once")
+    record_fields("status")  # the output now includes the last run
     stand.sandbox.account.add_guardrail(*stand.issued())
-    ask("plan")
+    record_fields("plan")
     for command in ("rotate", "rollback", "retire", "adopt"):
-        ask(command, "billing-api")
-    ask("member", "add", "umbrella", "--limit", "20", "--until", "2099-01-01")
+        record_fields(command, "billing-api")
+    record_fields("member", "add", "umbrella", "--limit", "20", "--until", "2099-01-01")
     for command in ("member list", "spend", "keys", "check", "vault-policy", "history"):
-        ask(command)
+        record_fields(command)
     leaked = stand.run("leaked", "--yes", "--json", given=stand.value())
     fields_by_command["leaked"] = set(fields(json.loads(leaked.stdout)))
     # The demo takes too long to run here. test_installed_package.py checks its real output.
@@ -63,36 +63,36 @@ def printed(stand: Stand) -> dict[str, set[str]]:
     fields_by_command["demo"] = set(fields(demo.to_json()))
     lines = stand.audit.read_text().splitlines(keepends=True)
     last_intent = max(number for number, line in enumerate(lines) if '"phase":"intent"' in line)
-    del lines[last_intent + 2 :], lines[3]  # one is gone, one intent is open
-    stand.audit.write_text("".join(lines)[:-20])  # the last line is torn
-    ask("audit verify", str(stand.audit))
-    stand.sandbox.faults.add(Fault(kind=FaultKind.CUT, method="POST"))  # so that a key may remain
+    del lines[last_intent + 2 :], lines[3]  # remove an event, and cut the trail after an intent
+    stand.audit.write_text("".join(lines)[:-20])  # truncate the last line
+    record_fields("audit verify", str(stand.audit))
+    stand.sandbox.faults.add(Fault(kind=FaultKind.CUT, method="POST"))  # may leave a key behind
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ProbeCallRunner, "sleep", lambda *_: None)
-        ask("selftest", "--yes")
+        record_fields("selftest", "--yes")
     return fields_by_command
 
 
-def missing(before: Any, now: Any, place: str) -> Iterator[str]:
+def missing_entries(before: Any, now: Any, path: str) -> Iterator[str]:
     """Yield the entries of an earlier snapshot that a later one lacks."""
     for entry in before:
         if entry not in now:
-            yield f"{place}: {entry}"
+            yield f"{path}: {entry}"
         elif isinstance(before, dict):
-            yield from missing(before[entry], now[entry], f"{place}: {entry}")
+            yield from missing_entries(before[entry], now[entry], f"{path}: {entry}")
 
 
 def test_the_public_interface_of_every_release_still_exists(stand: Stand) -> None:
     shown = snapshot(stand)
-    today = {**shown, "json": printed(stand)}
-    records = {
-        **RECORDS,
-        "docs/json-samples.json": {"json": shown["json"]},
-    }  # the next release's record
-    gone = [entry for name in records for entry in missing(records[name], today, name)]
-    broken = [entry for entry in gone if not entry.startswith(tuple(GONE_ON_PURPOSE))]
+    today = {**shown, "json": printed_fields(stand)}
+    # The samples in the docs are checked too, because they become the next release's snapshot.
+    records = {**SNAPSHOTS, "docs/json-samples.json": {"json": shown["json"]}}
+    gone = [entry for name in records for entry in missing_entries(records[name], today, name)]
+    broken = [entry for entry in gone if not entry.startswith(tuple(REMOVED_ON_PURPOSE))]
     assert not broken, "\n".join(["these have what is missing in today's program:", *broken])
     back = [
-        prefix for prefix in GONE_ON_PURPOSE if not any(entry.startswith(prefix) for entry in gone)
+        prefix
+        for prefix in REMOVED_ON_PURPOSE
+        if not any(entry.startswith(prefix) for entry in gone)
     ]
     assert not back, f"nothing of this is missing, so take it off the list: {back}"

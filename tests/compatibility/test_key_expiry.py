@@ -16,10 +16,10 @@ from tests.support.stand import Stand
 __all__ = ["later"]
 
 STEP = 3 * DAY
-PROMISED = "access continues after"
+ACCESS_CONTINUES = "access continues after"
 
 
-@pytest.mark.parametrize("life", [20 * DAY, 40 * DAY], ids=["short", "long"])
+@pytest.mark.parametrize("lifetime", [20 * DAY, 40 * DAY], ids=["short", "long"])
 @pytest.mark.parametrize("release", side_by_side())
 @pytest.mark.slow
 def test_after_an_upgrade_an_application_with_an_expiring_key_always_has_a_working_key(
@@ -27,15 +27,17 @@ def test_after_an_upgrade_an_application_with_an_expiring_key_always_has_a_worki
     released: Callable[[int], Path],
     later: Later,
     release: int,
-    life: timedelta,
+    lifetime: timedelta,
 ) -> None:
-    give(stand, life)
+    give(stand, lifetime)
     result = Program(stand, released(release)).run("run", "--once")
     assert result.returncode == 0, result.stderr
-    promised = release == 3 and life == 20 * DAY
-    assert (PROMISED in served_keys_report(stand, code=0, state="ok")) is promised
-    for _ in range(2 * life // STEP):
+    reports_continued_access = release == 3 and lifetime == 20 * DAY
+    assert (
+        ACCESS_CONTINUES in served_keys_report(stand, code=0, state="ok")
+    ) is reports_continued_access
+    for _ in range(2 * lifetime // STEP):
         stand.call("run", "--once")
         assert works(stand)
         later(STEP)
-    assert PROMISED not in stand.call("check").stdout
+    assert ACCESS_CONTINUES not in stand.call("check").stdout

@@ -11,7 +11,7 @@ from tests.compatibility.stages import Program
 from tests.integration.daemon.test_customers import GROUP
 from tests.support.stand import Stand
 
-pytestmark = pytest.mark.full  # Later releases know this feature.
+pytestmark = pytest.mark.full  # Later releases support scheduled settings.
 
 TRIAL = {"state": "active until 2099-01-15 then ended"}
 

@@ -11,7 +11,7 @@ from tests.compatibility.stages import Program
 from tests.integration.daemon.test_customers import GROUP
 from tests.support.stand import Stand
 
-pytestmark = pytest.mark.full  # Later releases know this feature.
+pytestmark = pytest.mark.full  # Later releases detect stale customer lists.
 
 Released = Callable[[int], Path]
 
@@ -19,7 +19,7 @@ FIRST = {name: {"state": "active"} for name in ("acme", "beta", "gamma")}
 CHANGES = ("member suspend acme", "member end beta")
 
 
-def off(stand: Stand) -> set[str]:
+def disabled_customers(stand: Stand) -> set[str]:
     """Return the customers whose keys are disabled."""
     return {key["name"].split("/")[-2] for key in stand.issued().values() if key["disabled"]}
 
@@ -34,15 +34,15 @@ def test_a_list_counts_as_stale_only_after_this_version_has_seen_two_changes(
     earlier.do("run --once")
     for change in CHANGES:
         earlier.do(change)
-    assert off(stand) == {"acme", "beta"}
+    assert disabled_customers(stand) == {"acme", "beta"}
     vault.write("customers", FIRST)
     today.do("run --once")
-    assert not off(stand)
+    assert not disabled_customers(stand)
     for change in CHANGES:
         today.do(change)
     vault.write("customers", FIRST)
     assert "outdated copy" in today.run("run", "--once").stderr
-    assert off(stand) == {"acme", "beta"}
+    assert disabled_customers(stand) == {"acme", "beta"}
 
 
 @pytest.mark.parametrize("release", [2, 3])
@@ -55,9 +55,9 @@ def test_a_change_by_an_earlier_release_does_not_make_a_list_stale(
     today.do("run --once")
     for change in CHANGES:
         today.do(change)
-    today.do("run --once")  # sees that the list says the same as the person who suspended acme
+    today.do("run --once")  # records that the list agrees with the operator's suspension of acme
     earlier.do("member suspend gamma")
-    assert off(stand) == set(FIRST)
+    assert disabled_customers(stand) == set(FIRST)
     vault.write("customers", {**FIRST, "gamma": {"state": "suspended"}})
     today.do("run --once")
-    assert off(stand) == {"gamma"}
+    assert disabled_customers(stand) == {"gamma"}

@@ -45,26 +45,26 @@ def documents_of(releases: Iterable[str], folder: str = "") -> dict[str, Any]:
 
 
 LEDGERS = documents_of(["1", "2"], "targets")
-IN_TODAYS_FORMAT = documents_of(release for release in RELEASES_WITH_STATE if release != "1")
+IN_CURRENT_FORMAT = documents_of(release for release in RELEASES_WITH_STATE if release != "1")
 ROSTERS = documents_of(RELEASES_WITH_STATE, "groups")
 AUDIT_TRAILS = sorted(str(file.relative_to(FIXTURES)) for file in FIXTURES.glob("*/*.jsonl"))
 
 
-def objects(value: Any, place: str = "") -> Iterator[tuple[str, ...]]:
-    """Yield the place of each JSON object, with the names of its fields."""
+def objects(value: Any, path: str = "") -> Iterator[tuple[str, ...]]:
+    """Yield the path of each JSON object, with the names of its fields."""
     if isinstance(value, dict):
-        yield place, *sorted(value)
+        yield path, *sorted(value)
         for name, inner in value.items():
-            yield from objects(inner, f"{place}.{name}")
+            yield from objects(inner, f"{path}.{name}")
     elif isinstance(value, list):
         for inner in value:
-            yield from objects(inner, f"{place}[]")
+            yield from objects(inner, f"{path}[]")
 
 
 KNOWN_TO_RELEASE_2 = {
     node for ledger in documents("2", "targets/").values() for node in objects(ledger)
 }
-"""Release 2 refuses a ledger if an object has one field more or less."""
+"""Release 2 rejects a ledger if any of its objects has an extra or a missing field."""
 
 
 @pytest.mark.parametrize("file", LEDGERS)
@@ -74,14 +74,15 @@ def test_a_ledger_can_be_changed_and_release_2_can_still_read_it(file: str) -> N
     written = encode_ledger(changed)
     assert decode_ledger(written) == changed
     for key in (written["served"], *written["retiring"]):
-        # Release 2 can read it again once the keys of release 1, which keep their limits, are gone.
+        # Only keys from release 1 have `limit_kept`. Release 2 can read the ledger again once those
+        # keys are gone.
         assert key is None or key.pop("limit_kept", False) is file.startswith("1/")
     assert set(objects(written)) - KNOWN_TO_RELEASE_2 == set()
     assert written["schema"] == 2
 
 
-def again(file: str, document: Any) -> Any:
-    """Read a document and return it as this version writes it."""
+def round_trip(file: str, document: Any) -> Any:
+    """Decode a document, and return it as this version encodes it."""
     match file.split("/")[1:]:
         case ["targets", _]:
             return encode_ledger(decode_ledger(document))
@@ -102,9 +103,11 @@ def again(file: str, document: Any) -> Any:
     return document
 
 
-@pytest.mark.parametrize("file", IN_TODAYS_FORMAT)
+@pytest.mark.parametrize("file", IN_CURRENT_FORMAT)
 def test_documents_from_release_2_on_are_unchanged_by_a_round_trip(file: str) -> None:
-    assert json.loads(json.dumps(again(file, IN_TODAYS_FORMAT[file]))) == IN_TODAYS_FORMAT[file]
+    assert (
+        json.loads(json.dumps(round_trip(file, IN_CURRENT_FORMAT[file]))) == IN_CURRENT_FORMAT[file]
+    )
 
 
 @pytest.mark.parametrize("name", AUDIT_TRAILS)

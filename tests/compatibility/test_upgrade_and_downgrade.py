@@ -17,7 +17,7 @@ from tests.support.stand import Stand, eventually
 
 Released = Callable[[int], Path]
 
-WHICH = "import rotator; print(rotator.__file__)"
+PRINT_SOURCE_PATH = "import rotator; print(rotator.__file__)"
 
 
 def test_an_earlier_release_runs_from_its_own_source_and_not_from_the_installed_one(
@@ -25,8 +25,8 @@ def test_an_earlier_release_runs_from_its_own_source_and_not_from_the_installed_
 ) -> None:
     files = released(PREVIOUS)
     earlier, today = Program(stand, files), Program(stand)
-    assert earlier.run(python=WHICH).stdout == f"{files}/rotator/__init__.py\n"
-    assert today.run(python=WHICH).stdout == f"{ROOT}/rotator/__init__.py\n"
+    assert earlier.run(python=PRINT_SOURCE_PATH).stdout == f"{files}/rotator/__init__.py\n"
+    assert today.run(python=PRINT_SOURCE_PATH).stdout == f"{ROOT}/rotator/__init__.py\n"
 
 
 def test_without_the_history_the_error_says_how_to_get_it(tmp_path: Path) -> None:
@@ -40,7 +40,7 @@ def test_without_the_history_the_error_says_how_to_get_it(tmp_path: Path) -> Non
 def test_an_upgrade_finishes_every_stage_without_a_failed_application_call(
     stand: Stand, released: Released, release: int
 ) -> None:
-    hand_over(stand, Program(stand, released(release)), Program(stand), of_release_1=release == 1)
+    hand_over(stand, Program(stand, released(release)), Program(stand), from_release_1=release == 1)
 
 
 @pytest.mark.slow
@@ -49,36 +49,44 @@ def test_an_upgrade_finishes_every_stage_without_a_failed_application_call(
 def test_a_downgrade_finishes_every_stage_without_a_failed_application_call(
     stand: Stand, released: Released, release: int
 ) -> None:
-    hand_over(stand, Program(stand), Program(stand, released(release)), of_release_1=False)
+    hand_over(stand, Program(stand), Program(stand, released(release)), from_release_1=False)
 
 
-def hand_over(stand: Stand, before: Program, after: Program, *, of_release_1: bool) -> None:
-    """Let one program leave a target in each stage, and check that the other one finishes all."""
-    scene = UpgradeScenario(
-        stand, 'lease = "1s"' if of_release_1 else 'watch = "1s"', not of_release_1
+def hand_over(stand: Stand, before: Program, after: Program, *, from_release_1: bool) -> None:
+    """Let `before` leave a target in each stage, and check that `after` finishes them all."""
+    scenario = UpgradeScenario(
+        stand, 'lease = "1s"' if from_release_1 else 'watch = "1s"', not from_release_1
     )
-    daemon = scene.begin(before)
-    with scene.applications() as calling:
-        eventually(lambda: len(calling.report().calls_by_key) >= len(scene.calling), "first calls")
-        scene.bring_to_stages(before, daemon)
-        stages = {name: stage for name, stage in STAGES.items() if name in scene.everyone}
+    daemon = scenario.begin(before)
+    with scenario.applications() as calling:
+        eventually(
+            lambda: len(calling.report().calls_by_key) >= len(scenario.calling), "first calls"
+        )
+        scenario.bring_to_stages(before, daemon)
+        stages = {name: stage for name, stage in STAGES.items() if name in scenario.all_targets}
         assert after.stages() == stages
-        assert of_release_1 or before.stages() == stages
+        assert from_release_1 or before.stages() == stages
 
-        scene.configure(QUICK, *TARGETS, FIRST)
+        scenario.configure(QUICK, *TARGETS, FIRST)
         after.do(
             "release on-hold",
             "release failing",
             "retire blocked",
             "rotate foreign --overwrite-foreign",
             "rotate refused",
-            *(("member resume suspended", "member set over --limit 50") if scene.customers else ()),
+            *(
+                ("member resume suspended", "member set over --limit 50")
+                if scenario.customers
+                else ()
+            ),
         )
         after.start("run")
-        eventually(lambda: not scene.unfinished(), "the end of all old keys", 240)
+        eventually(lambda: not scenario.unfinished(), "the end of all old keys", 240)
     assert calling.report().failures == ()
     left = {key for key, shown in stand.issued().items() if not shown["deleted"]}
-    served = {stand.served(name) for name in (*scene.everyone, FIRST) if name != "customers/ended"}
+    served = {
+        stand.served(name) for name in (*scenario.all_targets, FIRST) if name != "customers/ended"
+    }
     assert left == served
     assert all(map(stand.sandbox.account.works, served))
     for program in (before, after):

@@ -58,7 +58,7 @@ def test_the_quickstart_leads_from_an_empty_directory_to_a_first_key(
         rotate=rotate,
     )
     output = _run_in_namespace(script, home, {**environment, "HOME": str(home)})
-    assert "sk-or-v1-" in output  # what the service reads
+    assert "sk-or-v1-" in output  # the key that an application would read
     assert "1 target: 1 ok" in output
 
 
@@ -72,7 +72,7 @@ def test_rotator_can_be_tried_without_an_account(tmp_path: Path) -> None:
         f"set -euo pipefail\nip link set lo up\n{serve}\n{ready}\n{second}", tmp_path
     )
     assert "billing-api" in output
-    assert "rolled back by " in output  # `rotator history`
+    assert "rolled back by " in output  # the output of `rotator history`
 
 
 def _run_in_namespace(

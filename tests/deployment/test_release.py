@@ -36,7 +36,7 @@ def test_each_action_is_pinned_to_a_commit() -> None:
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """A repository of its own with the source as it is now, and something to release."""
+    """A new git repository with the current source, and an unreleased section in its changelog."""
     folder = tmp_path / "checkout"
     folder.mkdir()
     run_program(["sh", "-c", COPY, str(folder)])
@@ -57,7 +57,7 @@ def git(folder: Path, *words: str) -> str:
 
 
 def make(folder: Path, *words: str, **environment: str) -> subprocess.CompletedProcess[str]:
-    """Run make with the environment that the tests run in, which it must not install anew."""
+    """Run make with the tests' virtual environment, and keep make from reinstalling it."""
     return subprocess.run(
         ["make", "--no-print-directory", f"VENV={sys.prefix}", "-o", f"{sys.prefix}/.installed", *words],
         cwd=folder, env=os.environ | environment, capture_output=True, text=True, check=False,

@@ -224,7 +224,7 @@ class RotatorProcess:
         fork: bool,
         module: Sequence[str] = ("rotator",),
     ) -> None:
-        """Start it from the fork server if `fork` is set and possible, else with `python -m`."""
+        """Start the process from the fork server if `fork` is set and the environment allows it."""
         self._out, self._err = stem.with_suffix(".out"), stem.with_suffix(".err")
         with self._out.open("wb") as out, self._err.open("wb") as err:
             if fork and can_fork(environment):

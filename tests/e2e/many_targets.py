@@ -30,7 +30,7 @@ IDLE_AFTER = 8.0
 This is the grace period plus `quiet_for`, plus one second for the resolution of Vault's clock.
 """
 LOOKUP_VALID_FOR = 2.5
-"""Seconds for which a lookup justifies a disable or delete: half of grace and of quarantine."""
+"""Seconds for which a lookup justifies a disable or delete: half the grace period or quarantine."""
 CACHE_FOR = 1.0
 """Seconds for which consumers cache a key, which is well within the grace period."""
 

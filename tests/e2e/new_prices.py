@@ -318,7 +318,7 @@ class PlanLimitScenario:
         )
 
     def change_limit(self, plan: str, limit: float) -> float:
-        """Set a plan's limit in the current daemon's configuration, and return when it reloaded."""
+        """Change a plan's limit, reload the current daemon, and return when the reload began."""
         self.limits[plan] = limit
         self.current.configure(self.limits)
         started = time.monotonic()
@@ -332,7 +332,7 @@ class PlanLimitScenario:
             name for name in self.customers_on(plan) if keys[name]["limit"] != self.limits[plan]
         ]
 
-    def wait_for_limit(self, plan: str, began: float, step: str) -> None:
+    def wait_for_limit(self, plan: str, started: float, step: str) -> None:
         """Wait until every key on a plan has the plan's limit."""
         within = self.shop.options.timeout
         # Release 2 reads the roster once a heartbeat, so its next listing can come first.
@@ -343,7 +343,7 @@ class PlanLimitScenario:
             self.problems.append(
                 f"{step}: {len(self.customers_with_wrong_limit(plan))} keys never had the new limit"
             )
-        self.log_duration(step, len(self.customers_on(plan)), time.monotonic() - began)
+        self.log_duration(step, len(self.customers_on(plan)), time.monotonic() - started)
 
     def raise_limit(self) -> None:
         self.wait_for_limit("pro", self.change_limit("pro", RAISED_LIMIT), "a higher limit")

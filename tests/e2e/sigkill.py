@@ -26,9 +26,9 @@ POLICY = {
 }
 DAEMON = {"claim_timeout": '"12s"', "resync": '"3s"', "heartbeat": '"1s"'}
 TIMEOUT = "3s"
-WITHIN = 240.0
+WAIT_SECONDS = 240.0
 """The timeout of each wait, in seconds. An idle machine needs a tenth of it."""
-PAUSE = 0.3
+POLL_INTERVAL = 0.3
 """Seconds between polls. It is long because several of these rotations run concurrently."""
 
 STEPS = (
@@ -132,7 +132,7 @@ def rotate_and_kill(
     killer = KillAtStep(StepClassifier(installation), step, after, daemon.kill)
     openrouter.meddle = vault.meddle = killer
     installation.configure(every=DUE)
-    daemon.reload(WITHIN)
+    daemon.reload(WAIT_SECONDS)
     with ConsumerFleet(
         [installation.consumer_of(TARGET)],
         openrouter_url=installation.sandbox.url,
@@ -148,7 +148,7 @@ def rotate_and_kill(
         _wait_for(lambda: killer.triggered or rotated(), "another key, or the fatal step")
         if rotated():
             installation.configure(every=NOT_DUE)
-            daemon.reload(WITHIN)
+            daemon.reload(WAIT_SECONDS)
         if step is not None:
             _wait_for(lambda: killer.triggered and not daemon.alive(), "the fatal step")
             openrouter.meddle = vault.meddle = pass_through
@@ -158,14 +158,14 @@ def rotate_and_kill(
             _wait_for(rotated, "another key")
             if due:
                 installation.configure(every=NOT_DUE)
-                daemon.reload(WITHIN)
+                daemon.reload(WAIT_SECONDS)
         _wait_for(
             lambda: installation.is_idle(TARGET) and not installation.leftovers(TARGET),
             "a clean end",
         )
         served, problems = installation.served(TARGET).hash, installation.leftovers(TARGET)
         _wait_for(lambda: not has_open_intents(installation.audit), "an outcome for every intent")
-        stopped = daemon.stop(WITHIN)
+        stopped = daemon.stop(WAIT_SECONDS)
     return RecoveryResult(
         steps=tuple(dict.fromkeys(killer.steps_seen)),
         first=first,
@@ -179,4 +179,4 @@ def rotate_and_kill(
 
 
 def _wait_for(probe: Callable[[], bool], what: str) -> None:
-    eventually(probe, what, WITHIN, pause=PAUSE)
+    eventually(probe, what, WAIT_SECONDS, pause=POLL_INTERVAL)

@@ -67,7 +67,7 @@ def _run_case(
 
 
 @pytest.fixture(scope="module")
-def aftermath(
+def recoveries(
     tmp_path_factory: pytest.TempPathFactory, sandbox: SandboxProcess, vault_session: VaultServer
 ) -> Iterator[dict[Case, Future[RecoveryResult]]]:
     """The future result of each case. A few cases run at a time."""
@@ -80,28 +80,28 @@ def aftermath(
         }
 
 
-def _assert_recovered(found: RecoveryResult) -> None:
-    assert found.problems == (), found.logs
-    assert found.served != found.first, found.logs
-    assert found.consumers.failures == (), found.logs
-    assert found.consumers.calls > 20
-    assert found.stopped.code == 0, found.logs
-    verdict = verify_audit_files([found.audit])
+def _assert_recovered(recovery: RecoveryResult) -> None:
+    assert recovery.problems == (), recovery.logs
+    assert recovery.served != recovery.first, recovery.logs
+    assert recovery.consumers.failures == (), recovery.logs
+    assert recovery.consumers.calls > 20
+    assert recovery.stopped.code == 0, recovery.logs
+    verdict = verify_audit_files([recovery.audit])
     assert verdict.code == 0, verdict.out
 
 
 def test_an_undisturbed_rotation_takes_exactly_the_steps_at_which_other_tests_kill(
-    aftermath: dict[Case, Future[RecoveryResult]],
+    recoveries: dict[Case, Future[RecoveryResult]],
 ) -> None:
-    recovery = aftermath[UNDISTURBED].result()
+    recovery = recoveries[UNDISTURBED].result()
     assert recovery.steps == STEPS, recovery.logs
     _assert_recovered(recovery)
 
 
 @pytest.mark.parametrize(("step", "after"), KILLS)
 def test_a_restarted_daemon_recovers_from_a_kill_at_any_step(
-    aftermath: dict[Case, Future[RecoveryResult]], step: str, after: bool
+    recoveries: dict[Case, Future[RecoveryResult]], step: str, after: bool
 ) -> None:
-    recovery = aftermath[step, after].result()
+    recovery = recoveries[step, after].result()
     assert recovery.steps == STEPS[: STEPS.index(step) + 1], recovery.logs
     _assert_recovered(recovery)

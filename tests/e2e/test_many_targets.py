@@ -46,8 +46,8 @@ def test_targets_rotate_under_load_without_failed_calls_orphaned_keys_or_excess_
     assert load_report.orphans == []
     assert load_report.samples > SECONDS / 5, "the watcher was hardly running"
     assert load_report.unattributed == []
-    lives = Counter(rotation.target for rotation in load_report.rotations)
-    assert all(lives[target] >= MIN_ROTATIONS for target in targets), lives
+    rotation_counts = Counter(rotation.target for rotation in load_report.rotations)
+    assert all(rotation_counts[target] >= MIN_ROTATIONS for target in targets), rotation_counts
     assert [rotation.describe() for rotation in load_report.rotations if rotation.over_budget] == []
     assert any(rotation.busy <= 1 for rotation in load_report.rotations), (
         "no old key was quiet at the second look"

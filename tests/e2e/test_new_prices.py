@@ -14,6 +14,6 @@ from tests.e2e.new_prices import RunOptions, run_plan_limit_scenario
 def test_a_new_plan_limit_reaches_every_key_and_release_2_does_not_revert_it(
     vault_binary: Path, tmp_path: Path, released: Callable[[int], Path]
 ) -> None:
-    wanted = RunOptions(40, writes_per_minute=6000, heartbeat="1s", watch="2s", timeout=60)
-    problems = run_plan_limit_scenario(wanted, vault_binary, released(2), tmp_path, print)
+    options = RunOptions(40, writes_per_minute=6000, heartbeat="1s", watch="2s", timeout=60)
+    problems = run_plan_limit_scenario(options, vault_binary, released(2), tmp_path, print)
     assert not problems, "\n".join(problems)

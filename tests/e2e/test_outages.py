@@ -30,7 +30,7 @@ DUE_SOON = POLICY | {
     "drain": '{ quiet_for = "1s", deadline = "6s", then = "disable", evidence = "usage" }',
 }
 EXPIRING = 'key = { expires_in = "1m" }'
-"""A retry comes earlier if the served key expires soon. The key must outlive the outage."""
+"""Makes retries come sooner, because the served key expires soon. It must outlive the outage."""
 
 JSON = {"Content-Type": "application/json"}
 HTML = {"Content-Type": "text/html"}
@@ -48,7 +48,7 @@ def _hang_up(request: Request, forward: Forward) -> Response | None:
 DENIED = b'{"errors": ["1 error occurred:\\n\\t* permission denied\\n\\n"]}'
 
 
-def _without_the_secret(request: Request, forward: Forward) -> Response | None:
+def _forbid_secret(request: Request, forward: Forward) -> Response | None:
     if "/apps/" in request.route:
         return Response(403, JSON, DENIED)
     return forward()
@@ -91,7 +91,7 @@ OUTAGES = {
     "Vault refuses the token": Outage(
         "vault", _respond_with(403, JSON, DENIED), r"vault: .*rejects the token"
     ),
-    "Vault forbids the secret": Outage("vault", _without_the_secret, r"vault: .*denie[sd]"),
+    "Vault forbids the secret": Outage("vault", _forbid_secret, r"vault: .*denie[sd]"),
     "Vault limits the rate": Outage(
         "vault",
         _respond_with(
@@ -178,7 +178,7 @@ def _run_through_outage(
 
 
 @pytest.fixture(scope="module")
-def stories(
+def outage_results(
     tmp_path_factory: pytest.TempPathFactory, sandbox: SandboxProcess, vault_session: VaultServer
 ) -> Iterator[dict[str, Future[OutageResult]]]:
     """The future result of each outage. They run concurrently, and during the first two tests."""
@@ -193,11 +193,11 @@ def stories(
         }
 
 
-@pytest.mark.usefixtures("stories")
+@pytest.mark.usefixtures("outage_results")
 def test_a_manual_rotation_whose_key_cannot_be_verified_creates_one_key_and_deletes_it(
     make_installation: Callable[..., Installation],
 ) -> None:
-    def nobody_is_known(request: Request, forward: Forward) -> Response | None:
+    def fail_key_verification(request: Request, forward: Forward) -> Response | None:
         if request.route == "/api/v1/key":
             return Response(500, JSON, b'{"error": {"code": 500, "message": "Out of order"}}')
         return forward()
@@ -207,7 +207,7 @@ def test_a_manual_rotation_whose_key_cannot_be_verified_creates_one_key_and_dele
         installation.openrouter = openrouter.url
         assert installation.run("run", "--once").code == 0
         before = installation.served("billing")
-        openrouter.meddle = nobody_is_known
+        openrouter.meddle = fail_key_verification
         result = installation.run("rotate", "billing", "--timeout", "1s", "--json")
     assert (result.code, result.json["targets"][0]["reason"]) == (1, "outage")
     assert installation.served("billing") == before
@@ -218,7 +218,7 @@ def test_a_manual_rotation_whose_key_cannot_be_verified_creates_one_key_and_dele
     assert stored_ledger["retiring"] == []
 
 
-@pytest.mark.usefixtures("stories")
+@pytest.mark.usefixtures("outage_results")
 def test_a_forbidden_publish_leaves_the_secret_unchanged_and_no_extra_key(
     make_installation: Callable[..., Installation],
 ) -> None:
@@ -253,17 +253,17 @@ def test_a_forbidden_publish_leaves_the_secret_unchanged_and_no_extra_key(
 @pytest.mark.parametrize("name", OUTAGES)
 @pytest.mark.full
 def test_an_outage_is_reported_in_one_line_and_rotation_resumes_afterwards(
-    stories: dict[str, Future[OutageResult]], name: str
+    outage_results: dict[str, Future[OutageResult]], name: str
 ) -> None:
-    story, cause = stories[name].result(), OUTAGES[name].cause
-    assert story.untouched
-    assert story.command.code == 1, story.command
-    lines = story.command.err.splitlines()
+    result, cause = outage_results[name].result(), OUTAGES[name].cause
+    assert result.untouched
+    assert result.command.code == 1, result.command
+    lines = result.command.err.splitlines()
     assert any(re.match(f"rotator: .*{cause}", line) for line in lines), lines
-    assert "Traceback" not in story.command.err + story.log
-    assert story.stopped.code == 0, story.log
-    assert story.orphans == []
-    assert story.consumers.failures == ()
+    assert "Traceback" not in result.command.err + result.log
+    assert result.stopped.code == 0, result.log
+    assert result.orphans == []
+    assert result.consumers.failures == ()
 
 
 def test_a_sealed_vault_is_reported_as_sealed_and_nothing_changes(
@@ -272,7 +272,7 @@ def test_a_sealed_vault_is_reported_as_sealed_and_nothing_changes(
     installation = make_installation(policy=POLICY)
     assert installation.run("run", "--once").code == 0
     before = installation.served("billing")
-    # The log goes on where an earlier test restarted the server, which then had another key.
+    # If an earlier test restarted the server, the log has several unseal keys. The last is valid.
     unseal_key = re.findall(r"Unseal Key: (\S+)", real_vault.log)[-1]
     installation.client.call("PUT", "/v1/sys/seal")
     try:
@@ -281,8 +281,8 @@ def test_a_sealed_vault_is_reported_as_sealed_and_nothing_changes(
             for command in (("status",), ("rotate", "billing"), ("check",))
         ]
     finally:
-        with closing(JsonClient(real_vault.address)) as anybody:
-            anybody.call("PUT", "/v1/sys/unseal", {"key": unseal_key})
+        with closing(JsonClient(real_vault.address)) as unauthenticated:
+            unauthenticated.call("PUT", "/v1/sys/unseal", {"key": unseal_key})
     eventually(
         lambda: installation.client.call("GET", "/v1/sys/health")[0] == 200, "an unsealed Vault"
     )

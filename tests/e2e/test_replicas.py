@@ -19,7 +19,7 @@ from tests.support.tiers import FULL
 
 pytestmark = pytest.mark.slow
 
-TRIES = 20 if FULL else 3
+KILL_COUNT = 20 if FULL else 3
 TIMEOUT = "1500ms"
 
 TARGETS = ("billing", "search", "support")
@@ -89,7 +89,7 @@ def test_three_daemons_share_the_work_and_continue_when_one_is_killed(
     eventually(lambda: all(installation.served(target).hash for target in TARGETS), "first keys")
     watcher = OrphanWatcher(installation)
     with consumers_of(installation) as fleet:
-        for _ in range(TRIES):
+        for _ in range(KILL_COUNT):
             wait_for_rotation(installation)
             running.pop(0).kill()
             running.append(installation.start("run"))
@@ -110,7 +110,7 @@ def test_a_daemon_that_was_paused_until_its_claims_expired_does_no_harm_when_res
     watcher = OrphanWatcher(installation)
     with consumers_of(installation) as fleet:
         pause(running[0].process, installation.audit)
-        for _ in range(2):  # the second lies past any claim of the paused one
+        for _ in range(2):  # the second rotation outlasts any claim of the paused daemon
             wait_for_rotation(installation)
         running[0].process.send_signal(signal.SIGCONT)
         wait_for_rotation(installation)

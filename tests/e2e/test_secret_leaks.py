@@ -41,7 +41,7 @@ REPORTS = (("status",), ("plan", "--json"), ("check",))
 
 Commands = tuple[tuple[str, ...], ...]
 
-FOR_EACH_TARGET: dict[str, Commands] = {
+PER_TARGET_ROUTES: dict[str, Commands] = {
     "look": (("plan",), ROTATE),
     "mint": (ROTATE,),
     "verify": ((*ROTATE, "--json"),),
@@ -69,11 +69,11 @@ ONCE: dict[str, Commands] = {
 MAX_UNTESTED = 0 if FULL else 8
 """How many kinds of corruption may stay untested on a route in `ONCE`. None in a full run."""
 
-BY_APPROLE = {"login", "token", "health", "capabilities-self", "ledger read", "read", ANYWHERE}
+APPROLE_ROUTES = {"login", "token", "health", "capabilities-self", "ledger read", "read", ANYWHERE}
 """The routes whose installation logs in with an AppRole. The others use a token."""
 
 CASES = [
-    *((route, True) for route in (*FOR_EACH_TARGET, *ONCE, ANYWHERE)),
+    *((route, True) for route in (*PER_TARGET_ROUTES, *ONCE, ANYWHERE)),
     ("mint", False),
     (ANYWHERE, False),
 ]
@@ -127,7 +127,7 @@ def _run_case(
             management_key=echo.management_key[0],
         )
         stack.callback(installation.close)
-        if route in BY_APPROLE:
+        if route in APPROLE_ROUTES:
             echo.secrets.add(installation.use_approle())
         else:
             echo.secrets.add(server.root_token)
@@ -153,10 +153,10 @@ def _run_commands(installation: Installation, echo: EchoInterceptor, route: str)
             WAIT_SECONDS,
         )
         daemon.stop()
-    commands = itertools.cycle(FOR_EACH_TARGET.get(route) or ONCE.get(route) or ())
-    least = len(FOR_EACH_TARGET.get(route, ()))
+    commands = itertools.cycle(PER_TARGET_ROUTES.get(route) or ONCE.get(route) or ())
+    min_commands = len(PER_TARGET_ROUTES.get(route, ()))
     for number, command in zip(range(4 * len(CORRUPTIONS)), commands, strict=False):
-        if number >= least and len(unapplied_corruptions(echo, route)) <= (
+        if number >= min_commands and len(unapplied_corruptions(echo, route)) <= (
             MAX_UNTESTED if route in ONCE else 0
         ):
             break
@@ -164,7 +164,7 @@ def _run_commands(installation: Installation, echo: EchoInterceptor, route: str)
 
 
 @pytest.fixture(scope="module")
-def found(
+def case_results(
     tmp_path_factory: pytest.TempPathFactory, sandbox: SandboxProcess, vault_session: VaultServer
 ) -> Iterator[dict[tuple[str, bool], Future[CaseResult]]]:
     """The future result of each case. A few cases run at a time."""
@@ -181,9 +181,9 @@ def found(
 
 @pytest.mark.parametrize(("route", "mask"), CASES)
 def test_no_secret_is_leaked_when_a_server_echoes_it(
-    found: dict[tuple[str, bool], Future[CaseResult]], route: str, mask: bool
+    case_results: dict[tuple[str, bool], Future[CaseResult]], route: str, mask: bool
 ) -> None:
-    captured = found[route, mask].result()
+    captured = case_results[route, mask].result()
     assert find_leaks(captured.secrets, captured.texts) == []
     assert len(unapplied_corruptions(captured.echo, route)) <= (
         MAX_UNTESTED if route in ONCE else 0

@@ -1,4 +1,4 @@
-"""`rotator sandbox`, also as `python -m sandbox`, writes a configuration that is enough to try rotator."""
+"""`rotator sandbox` (or `python -m sandbox`) writes a configuration for trying out rotator."""
 
 from __future__ import annotations
 
@@ -20,24 +20,24 @@ COMMAND = [sys.executable, "-m", "sandbox"]
 
 
 @pytest.fixture
-def served(tmp_path: Path) -> Iterator[str]:
-    """What the command printed before it began to serve."""
+def startup_output(tmp_path: Path) -> Iterator[str]:
+    """The sandbox's startup output. The sandbox runs until the end of the test."""
     with serving(COMMAND, tmp_path) as output:
         yield output
 
 
 @pytest.mark.slow
 def test_the_printed_commands_rotate_a_key_in_the_simulated_vault(
-    served: str, tmp_path: Path
+    startup_output: str, tmp_path: Path
 ) -> None:
     env = {**os.environ, "PATH": f"{EXECUTABLE.parent}{os.pathsep}{os.environ['PATH']}"}
-    assert " -> " in run_printed_commands(served, "Or, to rotate a key in", tmp_path, env)
+    assert " -> " in run_printed_commands(startup_output, "Or, to rotate a key in", tmp_path, env)
 
 
 def test_additions_to_the_generated_configuration_survive_a_restart(
-    served: str, tmp_path: Path
+    startup_output: str, tmp_path: Path
 ) -> None:
-    config = Path(re.findall(r"export ROTATOR_CONFIG=(/\S+)", served)[0])
+    config = Path(re.findall(r"export ROTATOR_CONFIG=(/\S+)", startup_output)[0])
     mine = '\n[[target]]\nname = "mine"\nsecret = "secret/mine"\nfield = "KEY"\n'
     before = config.read_text()
     config.write_text(before + mine)
@@ -47,8 +47,8 @@ def test_additions_to_the_generated_configuration_survive_a_restart(
     assert config.read_text() != before + mine, "the ports are others"
 
 
-def test_an_occupied_port_is_reported_in_one_line(served: str) -> None:
-    port = re.findall(r":(\d+)/", served)[0]
+def test_an_occupied_port_is_reported_in_one_line(startup_output: str) -> None:
+    port = re.findall(r":(\d+)/", startup_output)[0]
     second = subprocess.run(
         [*COMMAND, "--openrouter-port", port],
         capture_output=True,

@@ -13,12 +13,12 @@ from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.server import Sandbox
 
 TARGET = ConsumerTarget("billing", "secret", "apps/billing", "KEY")
-PATIENCE = 30.0
-"""Seconds after which a test gives up waiting for what must come."""
+WAIT_SECONDS = 30.0
+"""The timeout of each wait, in seconds."""
 
 
 def serve_new_key(sandbox: Sandbox, target: ConsumerTarget = TARGET) -> str:
-    """Mint a key, put it into the target's secret, and return its hash."""
+    """Create a key, write it to the target's secret, and return its hash."""
     authorization = f"Bearer {sandbox.management_key}"
     created = sandbox.account.create_key(authorization, {"name": target.name})
     sandbox.vault.write(target.path, {target.field: created["key"]})
@@ -47,8 +47,8 @@ def fleet(
 
 
 def wait_for(running: ConsumerFleet, condition: Callable[[Report], bool]) -> Report:
-    """Return the first report in which it is seen."""
-    end = time.monotonic() + PATIENCE
+    """Poll the fleet's report until it meets the condition, and return that report."""
+    end = time.monotonic() + WAIT_SECONDS
     while not condition(report := running.report()):
         assert time.monotonic() < end, report
         time.sleep(0.01)
@@ -121,8 +121,8 @@ def test_a_read_that_times_out_delays_calls_only_briefly(sandbox: Sandbox) -> No
 
 def test_without_a_key_every_call_fails_with_no_key(sandbox: Sandbox) -> None:
     serve_new_key(sandbox)
-    stranger = sandbox.vault.add_token(("none",))
-    with fleet(sandbox, token=stranger) as running:
+    unauthorized_token = sandbox.vault.add_token(("none",))
+    with fleet(sandbox, token=unauthorized_token) as running:
         report = wait_for(running, lambda report: len(report.failures) >= 2)
 
     assert {(f.status, f.what, f.key_hash) for f in report.failures} == {(0, "no key", None)}

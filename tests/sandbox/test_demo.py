@@ -31,14 +31,14 @@ from rotator.sandbox.demo.result import DemoResult, check_outcome
 from rotator.sandbox.demo.targets import TARGET_NAMES, create_initial_keys
 from rotator.sandbox.server import Sandbox
 
-PATIENCE = 90.0
-"""Seconds after which a test gives up; a demo of a few seconds may go on for 40 more."""
+WAIT_SECONDS = 90.0
+"""The timeout of each wait, in seconds. A demo may run 40 seconds longer than requested."""
 
 NO_FAILURES = re.compile(r"applications, 0 failed\s+0 orphaned keys, audit trail intact")
 
 
 def environment(tmp_path: Path) -> dict[str, str]:
-    """The process's variables, with a folder for temporary files of its own."""
+    """Return the environment for a demo, with its own temporary directory."""
     folder = tmp_path / "temporary"
     folder.mkdir()
     kept = {name: value for name, value in os.environ.items() if name not in {"LINES", "COLUMNS"}}
@@ -57,7 +57,7 @@ def start_demo(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
 
 @pytest.fixture
 def processes() -> Iterator[list[subprocess.Popen[Any]]]:
-    """Processes that are ended with the test, however it went."""
+    """A list for the test's processes. Any that still run are killed when the test ends."""
     running: list[subprocess.Popen[Any]] = []
     yield running
     for process in running:
@@ -85,7 +85,7 @@ def test_on_a_terminal_of_80_columns_every_frame_fits(
     processes.append(process)
     os.close(theirs)
     output = read_all(ours)
-    assert process.wait(PATIENCE) == 0, output
+    assert process.wait(WAIT_SECONDS) == 0, output
     frames = frames_of(output)
     assert len(frames) > 1, "it is drawn again and again, as often as the machine can"
     assert max(len(frame) for frame in frames) == 23
@@ -111,7 +111,7 @@ def test_the_crash_and_the_recovery_are_called_out(
 ) -> None:
     process = start_demo(tmp_path, "--seconds", "15")
     processes.append(process)
-    output, _ = process.communicate(timeout=PATIENCE)
+    output, _ = process.communicate(timeout=WAIT_SECONDS)
     assert process.returncode == 0, output
     pattern = r"CRASH: .* created key (\w+) .* deleted \1 .*RECOVERY: .* key \1 .* and recovered"
     assert re.search(pattern, " ".join(output.split()))
@@ -119,12 +119,12 @@ def test_the_crash_and_the_recovery_are_called_out(
 
 
 def read_all(terminal: int) -> str:
-    """What a process writes to its terminal until it ends."""
+    """Read a process's output from its terminal until the process exits."""
     output = b""
     while True:
         try:
             part = os.read(terminal, 65536)
-        except OSError:  # the other end is closed
+        except OSError:  # the process has closed the terminal
             part = b""
         if not part:
             os.close(terminal)
@@ -133,7 +133,7 @@ def read_all(terminal: int) -> str:
 
 
 def frames_of(output: str) -> list[list[str]]:
-    """The rows of every frame; each begins where the cursor is sent up again."""
+    """Split terminal output into frames at each cursor-up sequence, and return their rows."""
     parts = re.split(r"(?:\r?\x1b\[\d*[AK])+", output)
     plain = [re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", part) for part in parts]
     return [
@@ -142,7 +142,7 @@ def frames_of(output: str) -> list[list[str]]:
 
 
 def call_api(method: str, url: str, headers: dict[str, str], body: object = None) -> Any:
-    """The answer of one of the sandbox's APIs."""
+    """Send a request to one of the sandbox's APIs, and return the decoded body."""
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(url, data, headers, method=method)
     with urllib.request.urlopen(request, timeout=60) as response:
@@ -150,8 +150,8 @@ def call_api(method: str, url: str, headers: dict[str, str], body: object = None
 
 
 def wait_for(path: Path, text: str) -> None:
-    """Return once a file holds a text."""
-    end = time.monotonic() + PATIENCE
+    """Wait until a file contains `text`."""
+    end = time.monotonic() + WAIT_SECONDS
     while not path.exists() or text not in path.read_text():
         assert time.monotonic() < end, f"{path} never held {text}"
         time.sleep(0.02)
@@ -172,7 +172,7 @@ def test_the_demo_fails_and_says_why_when_a_served_key_is_disabled_manually(
     management = {"Authorization": f"Bearer {(folder / 'management-key').read_text()}"}
     base = config["openrouter"]["base_url"]
     call_api("PATCH", f"{base}/keys/{served}", management, {"disabled": True})
-    output, _ = process.communicate(timeout=PATIENCE)
+    output, _ = process.communicate(timeout=WAIT_SECONDS)
     assert process.returncode == 1
     text = " ".join(output.split())
     assert "Result: FAILED" in text
@@ -193,7 +193,7 @@ def test_control_c_stops_the_daemon_gracefully_and_still_prints_the_summary(
     processes.append(process)
     wait_for(folder / "audit.jsonl", '"target":"evals"')
     process.send_signal(signal.SIGINT)
-    output, _ = process.communicate(timeout=PATIENCE)
+    output, _ = process.communicate(timeout=WAIT_SECONDS)
     assert process.returncode == 1
     assert "Result: interrupted" in output
     assert NO_FAILURES.search(output)
@@ -208,23 +208,23 @@ def test_the_demo_does_not_write_into_a_directory_that_is_not_empty(
     (tmp_path / "precious").write_text("mine")
     process = start_demo(tmp_path, "--keep", str(tmp_path))
     processes.append(process)
-    output, _ = process.communicate(timeout=PATIENCE)
+    output, _ = process.communicate(timeout=WAIT_SECONDS)
     assert process.returncode == 2
     assert "is not empty" in output
 
 
-# --- the verdict, on states that a good run never leaves -----------------------------------------
+# --- the final check, on states that a successful run never produces -----------------------------
 
 
 def check_idle_sandbox(sandbox: Sandbox, folder: Path) -> DemoResult:
-    """The verdict on a sandbox in which nothing ran."""
+    """Return the result of the demo's final check for a sandbox in which no daemon ran."""
     audit = folder / "audit.jsonl"
     return check_outcome(sandbox, audit, AuditFollower(audit), Report(), None)
 
 
 @pytest.fixture
 def idle(tmp_path: Path) -> Iterator[Sandbox]:
-    """A sandbox whose targets serve hand-made keys, with an audit trail of two lines."""
+    """A sandbox whose targets serve manually created keys, and an audit trail of two lines."""
     trail = FileAuditTrail(tmp_path / "audit.jsonl", instance="demo", clock=SystemClock())
     for op in ("1/stop", "2/stop"):
         trail.append(ProcessStop(phase=Phase.OUTCOME, op=op, result=Result.DONE, holder="host"))

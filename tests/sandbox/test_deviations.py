@@ -27,7 +27,7 @@ def status(call: Callable[..., object], *arguments: Any, **keywords: Any) -> int
 
 
 def created_key_probe(field: str, **sent: Any) -> Probe:
-    """Observe a field of a key that was created with these settings."""
+    """Return a probe that creates a key with the given settings and reads one of its fields."""
     return lambda caller, _: caller.get(caller.create(**sent)[1]).get(field, "missing")
 
 
@@ -138,7 +138,7 @@ def daily_usage_at_midnight(caller: Caller, clock: ManualClock) -> list[float]:
     return before_and_after_a_minute(clock, lambda: caller.get(key)["usage_daily"])
 
 
-# Switch: its value, a probe, and what the probe observes without and with the switch.
+# By switch: its value, a probe, and what the probe observes without and with the switch.
 CASES: dict[str, tuple[Any, Probe, Any, Any]] = {
     "last_used_at_frozen": (True, use_is_shown("a/b"), [True, True], [False, False]),
     "last_used_at_lag_seconds": (60, use_is_shown("a/b"), [True, True], [False, True]),

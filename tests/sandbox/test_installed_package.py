@@ -90,7 +90,7 @@ def install(source: str, folder: Path) -> dict[str, str]:
     return env
 
 
-def check_demo_story(rotator: Path, folder: Path, env: dict[str, str]) -> None:
+def check_demo_text(rotator: Path, folder: Path, env: dict[str, str]) -> None:
     temporary = folder / "temporary"
     temporary.mkdir()
     output = run(
@@ -137,7 +137,7 @@ def test_the_wheel_and_the_git_url_each_run_the_demo_and_a_rotation(
     with ThreadPoolExecutor() as pool:  # concurrently, because the demo mostly waits
         wheel = str(next(dist.glob("*.whl")))
         runs = [
-            pool.submit(install_and_use, wheel, tmp_path / "wheel", check_demo_story),
+            pool.submit(install_and_use, wheel, tmp_path / "wheel", check_demo_text),
             pool.submit(install_and_use, git_url(tmp_path), tmp_path / "git", check_demo_json),
         ]
     for future in runs:

@@ -202,7 +202,7 @@ def test_the_first_exhausted_budget_rejects_calls_and_get_key_names_it(
     assert caught.value.metadata["limit_source"] == "openrouter_workspace_budget"
     assert caught.value.metadata["resets_at"] == "2026-04-01T00:00:00.000Z"
     account.spend(key["hash"], 7)
-    assert budgets()[1] == "api_key"  # both are spent, and a guardrail's is checked first
+    assert budgets()[1] == "api_key"  # both are exhausted; a guardrail's budget is checked first
     assert caller.get(key)["limit_remaining"] > 0
     clock.advance(days=30)
     account.budgets.pop(1)

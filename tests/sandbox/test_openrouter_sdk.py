@@ -15,7 +15,7 @@ from tests.sandbox.conftest import ManualClock
 from tests.sandbox.published import ValidatingClient
 from tests.sandbox.sdk import client, listed_keys
 
-# The SDK warns of deprecated fields while it reads an answer that holds them.
+# The SDK warns about deprecated fields when it parses a response that contains them.
 pytestmark = pytest.mark.filterwarnings("ignore:.*DEPRECATED:DeprecationWarning")
 
 

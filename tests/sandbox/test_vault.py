@@ -98,7 +98,9 @@ AS_ROOT: list[Step] = [
     ("GET", "sys/seal-status", None),
     ("POST", "auth/approle/login", {"role_id": "x", "secret_id": "y"}),
 ]
-RIGHTS = {"paths": ["secret/data/sim/a", "secret/data/sim/new/n", "secret/data/other"]}
+CAPABILITIES_REQUEST = {
+    "paths": ["secret/data/sim/a", "secret/data/sim/new/n", "secret/data/other"]
+}
 AS_ROLE: list[Step] = [
     ("GET", "auth/token/lookup-self", None),
     ("POST", "auth/token/renew-self", {}),
@@ -108,11 +110,11 @@ AS_ROLE: list[Step] = [
     ("POST", "secret/data/sim/new/n", {"data": {}}),
     ("POST", "secret/data/sim/new/n", {"data": {}}),
     ("GET", "sys/internal/ui/mounts/secret/b", None),
-    ("POST", "sys/capabilities-self", RIGHTS),
+    ("POST", "sys/capabilities-self", CAPABILITIES_REQUEST),
 ]
-AS_NOBODY = AS_ROLE[:3]
+AS_UNAUTHENTICATED = AS_ROLE[:3]
 AS_ROLE += [("POST", "auth/token/revoke-self", None), ("GET", "auth/token/lookup-self", None)]
-UNLIKE = {"id", "client_token", "ttl", "lease_duration"}
+COMPARED_BY_TYPE = {"id", "client_token", "ttl", "lease_duration"}
 
 
 def call(
@@ -137,31 +139,31 @@ def call(
     return response.status, json.loads(raw) if raw else None, response_headers
 
 
-def differences(ours: Any, real: Any, place: str = "") -> list[str]:
-    """Say where our answer is not part of the real one.
+def differences(ours: Any, real: Any, location: str = "") -> list[str]:
+    """Describe where the simulated response is not a subset of the real response.
 
-    Times, identifiers and the version of Vault need only the same form.
+    Timestamps, identifiers and Vault's version only need to have the same format.
     """
     if isinstance(ours, dict) and isinstance(real, dict):
         return [
             problem
             for key, value in ours.items()
-            for problem in differences(value, real.get(key, "missing"), f"{place}.{key}")
+            for problem in differences(value, real.get(key, "missing"), f"{location}.{key}")
         ]
-    if place == ".errors" and ours and real and len(ours) == len(real):
+    if location == ".errors" and ours and real and len(ours) == len(real):
         return [
             f"{mine!r} is not {its!r}"
             for mine, its in zip(ours, real, strict=True)
             if mine not in its
         ]
-    if place.rpartition(".")[2] in UNLIKE:
-        return [] if type(ours) is type(real) else [f"{place}: {ours!r} is not {real!r}"]
+    if location.rpartition(".")[2] in COMPARED_BY_TYPE:
+        return [] if type(ours) is type(real) else [f"{location}: {ours!r} is not {real!r}"]
     if isinstance(ours, str) and isinstance(real, str):
         time, identifier = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z", r"[0-9a-f-]{36}"
         for form in (time, identifier, r"1\.\d+\.\d+"):
             if re.fullmatch(form, ours) and re.fullmatch(form, real):
                 return []
-    return [] if ours == real else [f"{place}: {ours!r} is not {real!r}"]
+    return [] if ours == real else [f"{location}: {ours!r} is not {real!r}"]
 
 
 def instant(text: str) -> datetime:
@@ -176,7 +178,7 @@ class Pair:
         self.root = (sandbox.vault_token, real.root_token)
 
     def compare(self, steps: list[Step], tokens: tuple[str | None, str | None]) -> None:
-        """Send each step to both; fail if the answers differ."""
+        """Send each request to both servers, and fail if any responses differ."""
         mismatches = {}
         for number, (method, path, body) in enumerate(steps):
             ours = call(self.sandbox.vault_url, tokens[0], method, path, body)
@@ -189,7 +191,7 @@ class Pair:
 
 @pytest.fixture
 def pair(sandbox: Sandbox) -> Iterator[Pair]:
-    """The real server is one that no other test uses: these tests seal it."""
+    """A sandbox and a dedicated real Vault, because some of these tests seal the server."""
     binary = find_program("vault")
     with VaultServer(binary) as server:
         yield Pair(sandbox, server)
@@ -224,8 +226,8 @@ def test_the_simulated_vault_responds_as_the_real_one_does(pair: Pair) -> None:
     assert differences(*logins) == []
     ours, real = (login["auth"]["client_token"] for login in logins)
     pair.compare(AS_ROLE, (ours, real))
-    pair.compare(AS_NOBODY, (None, None))
-    pair.compare(AS_NOBODY, ("hvs.unknown", "hvs.unknown"))
+    pair.compare(AS_UNAUTHENTICATED, (None, None))
+    pair.compare(AS_UNAUTHENTICATED, ("hvs.unknown", "hvs.unknown"))
 
 
 def test_a_sealed_simulated_vault_responds_as_a_sealed_real_one_does(pair: Pair) -> None:
@@ -325,7 +327,7 @@ def test_a_corrupted_path_returns_500_as_in_the_real_vault(
         real.call("POST", "secret/data/bad", {"data": {}})
         (stored,) = set(tmp_path.rglob("metadata/*")) - before
         stored.write_text(json.dumps({**json.loads(stored.read_text()), "Value": "AAAA"}))
-        real.restart(real.nodes[0], kill=False)  # it has the right one in memory
+        real.restart(real.nodes[0], kill=False)  # Vault has cached the intact entry
         pair = Pair(sandbox, real)
         for method, path in (("GET", "metadata"), ("GET", "data"), ("POST", "data")):
             step: Step = (method, f"secret/{path}/bad", {"data": {}} if method == "POST" else None)
@@ -340,7 +342,7 @@ def test_a_corrupted_path_returns_500_as_in_the_real_vault(
 def test_a_standby_redirects_as_in_the_real_vault(
     sandbox: Sandbox, vault_binary: Path, tmp_path: Path
 ) -> None:
-    """A standby hands calls on to the active server, unless it cannot; here it is told not to."""
+    """A standby redirects only if it cannot forward a request, so a header disables forwarding."""
     step: Step = ("POST", "secret/data/a?x=1", {"data": {}})
     sandbox.faults.add(Fault(kind=FaultKind.ERROR, api="vault", status=307))
     ours = call(sandbox.vault_url, sandbox.vault_token, *step)

@@ -16,11 +16,11 @@ from tests.support.programs import find_program
 
 RULES = ROOT / "deploy" / "prometheus" / "rules.yaml"
 
-WHO = 'job="rotator",instance="a"'
-ONE = f'target="billing-api",{WHO}'
+INSTANCE = 'job="rotator",instance="a"'
+PER_TARGET = f'target="billing-api",{INSTANCE}'
 LABELS = {"job": "rotator", "instance": "a"}
 TARGET = {**LABELS, "target": "billing-api"}
-UP = {f'rotator_build_info{{version="1",{WHO}}}': "1x6000"}
+UP = {f'rotator_build_info{{version="1",{INSTANCE}}}': "1x6000"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,80 +49,80 @@ def flat(value: float) -> str:
 
 
 def attention(reason: str) -> dict[str, str]:
-    return {f'rotator_target_attention{{reason="{reason}",{ONE}}}': "_x100 1x6000"}
+    return {f'rotator_target_attention{{reason="{reason}",{PER_TARGET}}}': "_x100 1x6000"}
 
 
 HOURS, DAYS = 3600, 86400
 CASES = [
     Case("RotatorAbsent", {}, 6, 4, {}),
-    Case("RotatorDeadLoop", {f"rotator_heartbeat_timestamp_seconds{{{WHO}}}": flat(60)}, 8, 5),
-    Case("RotatorDeadLoop", {f"rotator_workers_wedged{{{WHO}}}": "0x10 1x6000"}, 14, 12),
-    Case("RotatorNotReady", {f"rotator_ready{{{WHO}}}": "0x6000"}, 16, 14),
+    Case("RotatorDeadLoop", {f"rotator_heartbeat_timestamp_seconds{{{INSTANCE}}}": flat(60)}, 8, 5),
+    Case("RotatorDeadLoop", {f"rotator_workers_wedged{{{INSTANCE}}}": "0x10 1x6000"}, 14, 12),
+    Case("RotatorNotReady", {f"rotator_ready{{{INSTANCE}}}": "0x6000"}, 16, 14),
     Case(
         "RotatorManagementKeyRefused",
-        {f"rotator_management_key_refused{{{WHO}}}": "0x10 1x6000"}, 17, 14,
+        {f"rotator_management_key_refused{{{INSTANCE}}}": "0x10 1x6000"}, 17, 14,
     ),
     Case(
         "RotatorManagementKeyExpiring",
-        {f"rotator_management_key_expiry_timestamp_seconds{{{WHO}}}": flat(15 * DAYS)},
+        {f"rotator_management_key_expiry_timestamp_seconds{{{INSTANCE}}}": flat(15 * DAYS)},
         24 * 60 + 1, 24 * 60 - 1,
     ),
     Case(
         "RotatorCreditEnding",
-        {f"rotator_account_credit_end_timestamp_seconds{{{WHO}}}": flat(7 * DAYS + HOURS)},
+        {f"rotator_account_credit_end_timestamp_seconds{{{INSTANCE}}}": flat(7 * DAYS + HOURS)},
         184, 178,
     ),
-    Case("RotatorCreditEnded", {f"rotator_account_credit_ended{{{WHO}}}": "0x10 1x6000"}, 12, 10),
-    Case("RotatorKeyChangesEnding", {f"rotator_account_changes_share{{{WHO}}}": "0x10 0.9x6000"}, 12, 9),
-    Case("RotatorAuditFailing", {f"rotator_audit_failing{{{WHO}}}": "0x10 1x6000"}, 17, 14),
-    Case("RotatorReloadFailing", {f"rotator_config_reload_failing{{{WHO}}}": "1x6000"}, 16, 14),
+    Case("RotatorCreditEnded", {f"rotator_account_credit_ended{{{INSTANCE}}}": "0x10 1x6000"}, 12, 10),
+    Case("RotatorKeyChangesEnding", {f"rotator_account_changes_share{{{INSTANCE}}}": "0x10 0.9x6000"}, 12, 9),
+    Case("RotatorAuditFailing", {f"rotator_audit_failing{{{INSTANCE}}}": "0x10 1x6000"}, 17, 14),
+    Case("RotatorReloadFailing", {f"rotator_config_reload_failing{{{INSTANCE}}}": "1x6000"}, 16, 14),
     Case(
-        "RotatorResyncFailing", {f"rotator_resync_failing{{{WHO}}}": "1x6000"}, 121, 119
+        "RotatorResyncFailing", {f"rotator_resync_failing{{{INSTANCE}}}": "1x6000"}, 121, 119
     ),
     Case(
         "RotatorOrphanedKeys",
-        {f'rotator_account_keys{{kind="orphan",{WHO}}}': "3x6000"},
+        {f'rotator_account_keys{{kind="orphan",{INSTANCE}}}': "3x6000"},
         181, 179, {**LABELS, "kind": "orphan"}, "3",
     ),
     Case(
         "RotatorTargetsWithoutSeries",
-        {f"rotator_targets_without_series{{{WHO}}}": "7x6000"}, 61, 59, LABELS, "7",
+        {f"rotator_targets_without_series{{{INSTANCE}}}": "7x6000"}, 61, 59, LABELS, "7",
     ),
     Case(
         "RotatorCustomersNeedAttention",
-        {f'rotator_group_members{{group="customers",state="foreign",{WHO}}}': "2x6000"},
+        {f'rotator_group_members{{group="customers",state="foreign",{INSTANCE}}}': "2x6000"},
         61, 59, {**LABELS, "group": "customers", "state": "foreign"}, "2",
     ),
     Case(
-        "RotatorCustomerListNeedsAttention", {f"rotator_group_attention{{{WHO}}}": "1x6000"}, 16, 14
+        "RotatorCustomerListNeedsAttention", {f"rotator_group_attention{{{INSTANCE}}}": "1x6000"}, 16, 14
     ),
     Case(
         "RotatorTargetPastMaxAge",
-        {f"rotator_target_max_age_timestamp_seconds{{{ONE}}}": flat(2 * HOURS)}, 136, 133, TARGET,
+        {f"rotator_target_max_age_timestamp_seconds{{{PER_TARGET}}}": flat(2 * HOURS)}, 136, 133, TARGET,
     ),
     Case(
         "RotatorTargetOverdue",
         {
-            f"rotator_target_next_due_timestamp_seconds{{{ONE}}}": flat(HOURS),
-            f"rotator_target_held{{{ONE}}}": "0x6000",
+            f"rotator_target_next_due_timestamp_seconds{{{PER_TARGET}}}": flat(HOURS),
+            f"rotator_target_held{{{PER_TARGET}}}": "0x6000",
         },
         196, 193, TARGET,
     ),
     Case(
         "RotatorServedKeyExpiring",
         {
-            f"rotator_target_expiry_timestamp_seconds{{{ONE}}}": flat(DAYS + HOURS),
-            f"rotator_target_next_due_timestamp_seconds{{{ONE}}}": flat(60),
+            f"rotator_target_expiry_timestamp_seconds{{{PER_TARGET}}}": flat(DAYS + HOURS),
+            f"rotator_target_next_due_timestamp_seconds{{{PER_TARGET}}}": flat(60),
         },
         77, 74, TARGET,
     ),
     Case(
         "RotatorTargetFailing",
-        {f"rotator_target_failing_timestamp_seconds{{{ONE}}}": flat(60)}, 67, 64, TARGET,
+        {f"rotator_target_failing_timestamp_seconds{{{PER_TARGET}}}": flat(60)}, 67, 64, TARGET,
     ),
     Case(
         "RotatorTargetNearLimit",
-        {f"rotator_target_limit_share{{{ONE}}}": "0.5x100 0.95x6000"}, 107, 104, TARGET,
+        {f"rotator_target_limit_share{{{PER_TARGET}}}": "0.5x100 0.95x6000"}, 107, 104, TARGET,
     ),
     Case("RotatorOldKeyBlocked", attention("blocked"), 162, 159, {**TARGET, "reason": "blocked"}),
     Case(
@@ -141,24 +141,24 @@ CASES = [
 
 QUIET = {
     "0 is none and never": {
-        f"rotator_heartbeat_timestamp_seconds{{{WHO}}}": "0x6000",
-        f"rotator_management_key_expiry_timestamp_seconds{{{WHO}}}": "0x6000",
-        f"rotator_account_credit_end_timestamp_seconds{{{WHO}}}": "0x6000",
-        f"rotator_target_limit_share{{{ONE}}}": "0x6000",
-        f"rotator_target_max_age_timestamp_seconds{{{ONE}}}": "0x6000",
-        f"rotator_target_next_due_timestamp_seconds{{{ONE}}}": "0x6000",
-        f"rotator_target_expiry_timestamp_seconds{{{ONE}}}": "0x6000",
-        f"rotator_target_failing_timestamp_seconds{{{ONE}}}": "0x6000",
+        f"rotator_heartbeat_timestamp_seconds{{{INSTANCE}}}": "0x6000",
+        f"rotator_management_key_expiry_timestamp_seconds{{{INSTANCE}}}": "0x6000",
+        f"rotator_account_credit_end_timestamp_seconds{{{INSTANCE}}}": "0x6000",
+        f"rotator_target_limit_share{{{PER_TARGET}}}": "0x6000",
+        f"rotator_target_max_age_timestamp_seconds{{{PER_TARGET}}}": "0x6000",
+        f"rotator_target_next_due_timestamp_seconds{{{PER_TARGET}}}": "0x6000",
+        f"rotator_target_expiry_timestamp_seconds{{{PER_TARGET}}}": "0x6000",
+        f"rotator_target_failing_timestamp_seconds{{{PER_TARGET}}}": "0x6000",
     },
     "a held target is not overdue": {
-        f"rotator_target_next_due_timestamp_seconds{{{ONE}}}": flat(HOURS),
-        f"rotator_target_held{{{ONE}}}": "1x6000",
+        f"rotator_target_next_due_timestamp_seconds{{{PER_TARGET}}}": flat(HOURS),
+        f"rotator_target_held{{{PER_TARGET}}}": "1x6000",
     },
     "a key that is replaced before it ends": {
-        f"rotator_target_expiry_timestamp_seconds{{{ONE}}}": flat(95 * HOURS),
-        f"rotator_target_next_due_timestamp_seconds{{{ONE}}}": flat(90 * HOURS),
+        f"rotator_target_expiry_timestamp_seconds{{{PER_TARGET}}}": flat(95 * HOURS),
+        f"rotator_target_next_due_timestamp_seconds{{{PER_TARGET}}}": flat(90 * HOURS),
     },
-    "a heart that beats": {f"rotator_heartbeat_timestamp_seconds{{{WHO}}}": "0+60x6000"},
+    "a heart that beats": {f"rotator_heartbeat_timestamp_seconds{{{INSTANCE}}}": "0+60x6000"},
 }
 
 
@@ -167,16 +167,16 @@ def rules() -> dict[str, dict[str, Any]]:
     return {rule["alert"]: rule for group in document["groups"] for rule in group["rules"]}
 
 
-def filled_in(rule: dict[str, Any], case: Case) -> dict[str, str]:
-    """The annotations with the values of a case in them."""
+def expected_annotations(rule: dict[str, Any], case: Case) -> dict[str, str]:
+    """Return a rule's annotations, with the case's labels and value substituted."""
 
-    def filled(text: str) -> str:
+    def substitute(text: str) -> str:
         text = re.sub(
             r"\{\{ \$labels\.(\w+) \}\}", lambda match: case.labels.get(match[1], ""), text
         )
         return text.replace("{{ $value }}", case.value)
 
-    return {name: filled(text) for name, text in rule["annotations"].items()}
+    return {name: substitute(text) for name, text in rule["annotations"].items()}
 
 
 def run_promtool(promtool: str, folder: Path, tests: list[dict[str, Any]]) -> str:
@@ -223,7 +223,7 @@ def test_an_alert_fires_when_it_should_and_not_earlier(case: Case, tmp_path: Pat
     series = case.series if case.alert == "RotatorAbsent" else {**UP, **case.series}
     expected = {
         "exp_labels": {**case.labels, **rule["labels"]},
-        "exp_annotations": filled_in(rule, case),
+        "exp_annotations": expected_annotations(rule, case),
     }
     checks = [check(case.alert, case.fires, [expected])]
     if case.silent is not None:

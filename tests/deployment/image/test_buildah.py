@@ -11,7 +11,7 @@ import pytest
 from tests.deployment import buildah
 from tests.deployment.containers import BUILDAH
 
-STAND_IN = """\
+FAKE_BUILDAH = """\
 #!/bin/sh
 echo "$@" >> tries
 test "$(wc -l < tries)" -gt {fails} || {{ echo "Close_Fd {why}" >&2; {end}; }}
@@ -33,7 +33,7 @@ def test_a_build_is_retried_only_after_a_seal_error(
     tmp_path: Path, fails: int, why: str, end: str, *, tries: int, code: int
 ) -> None:
     program = tmp_path / "buildah"
-    program.write_text(STAND_IN.format(fails=fails, why=why, end=end), encoding="utf-8")
+    program.write_text(FAKE_BUILDAH.format(fails=fails, why=why, end=end), encoding="utf-8")
     program.chmod(0o755)
     result = subprocess.run(
         [*BUILDAH, "--tag", "some:name", "."],

@@ -22,29 +22,34 @@ from tests.support.stand import eventually
 
 DEPLOY = ROOT / "deploy"
 COMPOSE = DEPLOY / "compose/compose.yaml"
-SERVED = f"docker.io/hashicorp/vault:{VAULT_VERSION}.0"
-VAULT_IMAGE = """\
+VAULT_IMAGE_NAME = f"docker.io/hashicorp/vault:{VAULT_VERSION}.0"
+VAULT_DOCKERFILE = """\
 FROM {base}
 COPY vault /usr/bin/vault
 ENTRYPOINT ["/bin/sh", "-c", \
 "exec vault $* -dev-root-token-id=$VAULT_DEV_ROOT_TOKEN_ID -dev-listen-address=$VAULT_DEV_LISTEN_ADDRESS", "sh"]
 """
-# The machine's own network in the place of one that compose would make; all else is as it is.
-HERE = "services: {vault: {network_mode: host}}\n"
+# Use the host's network instead of one that Compose would create. Nothing else is overridden.
+OVERRIDES = "services: {vault: {network_mode: host}}\n"
 
 COMMAND = "docker compose -f deploy/compose/compose.yaml"
 
 
 @pytest.fixture(scope="module")
 def vault_image(tmp_path_factory: pytest.TempPathFactory) -> None:
-    """An image that stands for the published one, whose entry point takes the same variables."""
+    """A substitute for the published Vault image, whose entry point takes the same variables."""
     vault = find_program("vault")
-    if containers.run_program(["podman", "image", "exists", SERVED], check=False).returncode == 0:
+    if (
+        containers.run_program(
+            ["podman", "image", "exists", VAULT_IMAGE_NAME], check=False
+        ).returncode
+        == 0
+    ):
         return
     folder = tmp_path_factory.mktemp("vault-image")
     shutil.copy(vault, folder / "vault")
-    (folder / "Dockerfile").write_text(VAULT_IMAGE.format(base=containers.base_image()))
-    containers.run_program([*containers.BUILDAH, "--tag", SERVED, "."], cwd=folder)
+    (folder / "Dockerfile").write_text(VAULT_DOCKERFILE.format(base=containers.base_image()))
+    containers.run_program([*containers.BUILDAH, "--tag", VAULT_IMAGE_NAME, "."], cwd=folder)
 
 
 @pytest.fixture
@@ -56,8 +61,8 @@ def shell(vault_image: None, context: Path, tmp_path: Path) -> Iterator[GuideShe
         own = str(free_port())
         for file in folder.iterdir():
             file.write_text(re.sub(rf"\b{port}\b", own, file.read_text(encoding="utf-8")))
-    (folder / "here.yaml").write_text(HERE, encoding="utf-8")
-    containers.run_program(["chmod", "-R", "o=", str(checkout)])  # cloned where that is the rule
+    (folder / "here.yaml").write_text(OVERRIDES, encoding="utf-8")
+    containers.run_program(["chmod", "-R", "o=", str(checkout)])  # as if cloned with umask 027
     tools = tmp_path / "bin"
     tools.mkdir()
     for name in ("docker", "podman"):
@@ -69,7 +74,7 @@ def shell(vault_image: None, context: Path, tmp_path: Path) -> Iterator[GuideShe
 
 def test_the_compose_file_pins_vault_drops_capabilities_and_publishes_only_on_loopback() -> None:
     services: dict[str, Any] = yaml.safe_load(COMPOSE.read_text(encoding="utf-8"))["services"]
-    assert services["vault"]["image"] == SERVED
+    assert services["vault"]["image"] == VAULT_IMAGE_NAME
     for name in ("openrouter", "rotator"):
         assert (services[name]["read_only"], services[name]["cap_drop"]) == (True, ["ALL"])
     published = [port for service in services.values() for port in service.get("ports", [])]

@@ -71,20 +71,20 @@ def test_following_the_guide_leads_to_a_daemon_that_rotates(
     shell: GuideShell, own_vault: VaultServer, no_container_left: None
 ) -> None:
     find_program("unshare")
-    given = iter(
+    guide_blocks = iter(
         block for block in blocks("install-container.md") if "docker compose" not in block
-    )  # what is of the try-out is given in test_compose.py
+    )  # test_compose.py runs the Compose blocks
     port = free_port()
     with Sandbox(with_vault=False) as sandbox:
         run_quickstart(shell.folder, own_vault, sandbox)
         first = served(own_vault)
-        shell.run_until(given, until="> rotator-home/config.toml")
+        shell.run_until(guide_blocks, until="> rotator-home/config.toml")
         config = shell.folder / "rotator-home/config.toml"
         text = config.read_text(encoding="utf-8")
         config.write_text(text.replace(":9464", f":{port}"), encoding="utf-8")
 
-        shell.run_until(given, until="docker run --detach")
-        outputs = shell.run_until(given, until="docker logs")
+        shell.run_until(guide_blocks, until="docker run --detach")
+        outputs = shell.run_until(guide_blocks, until="docker logs")
         (block,) = outputs
         assert "billing-api" in outputs[block]
         assert '"event":"key.create"' in outputs[block].replace(" ", "")
@@ -94,13 +94,13 @@ def test_following_the_guide_leads_to_a_daemon_that_rotates(
         for path in ("/healthz", "/readyz", "/metrics"):
             with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=60) as response:
                 assert response.status == 200
-        shell.run_until(given, until="docker kill --signal HUP")
+        shell.run_until(guide_blocks, until="docker kill --signal HUP")
         assert eventually(
             lambda: "nothing has changed in" in shell.run_block("docker logs rotator"),
             "the daemon heard the signal",
         )
-        stop = next(given)
-        assert list(given) == []
+        stop = next(guide_blocks)
+        assert list(guide_blocks) == []
         (preview,) = blocks("uninstall.md", "Preview the removal")
         allow = suggested_command(shell.run_block(f"{stop}{preview.strip()} || true"))
         (again,) = (line for line in stop.splitlines() if line.startswith("rotator()"))

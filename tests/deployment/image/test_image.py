@@ -36,12 +36,12 @@ def inspected(image: str) -> dict[str, Any]:
 
 
 def shell(image: str, script: str) -> str:
-    """Run a script by the image's shell and return what it printed."""
+    """Run a script with the image's shell, and return its standard output."""
     command = run_command("-c", script, options=["--entrypoint", "sh"])
     return run_program(command).stdout
 
 
-# --- what is in it -------------------------------------------------------------------------------
+# --- contents ------------------------------------------------------------------------------------
 
 
 def test_hadolint_finds_nothing() -> None:
@@ -85,8 +85,8 @@ def test_the_manual_is_included(image: str) -> None:
 
 
 def test_the_runtime_user_owns_no_file_and_cannot_write_to_the_installation(image: str) -> None:
-    looked = "find /opt/rotator ! -type l -writable; find / -xdev -user 10001 2>/dev/null || true"
-    assert shell(image, looked) == ""
+    script = "find /opt/rotator ! -type l -writable; find / -xdev -user 10001 2>/dev/null || true"
+    assert shell(image, script) == ""
 
 
 def test_every_module_is_precompiled_because_the_file_system_is_read_only(image: str) -> None:
@@ -97,7 +97,7 @@ def test_every_module_is_precompiled_because_the_file_system_is_read_only(image:
     assert {path.parent.parent / f"{path.name.split('.')[0]}.py" for path in compiled} == sources
 
 
-# --- from the lock, and the same again -----------------------------------------------------------
+# --- locked dependencies and reproducibility -----------------------------------------------------
 
 
 def test_the_bill_of_materials_is_valid_and_names_what_the_lock_pins(image: str) -> None:
@@ -125,7 +125,7 @@ def test_a_second_build_from_the_same_source_is_the_same_image(
 ) -> None:
     name = "localhost/openrouter-rotator:again"
     elsewhere = tmp_path / "checkout"
-    shutil.copytree(context, elsewhere, copy_function=shutil.copy)  # same modes, other times
+    shutil.copytree(context, elsewhere, copy_function=shutil.copy)  # same modes, new mtimes
     containers.build(elsewhere, name)
     (again,) = json.loads(run_program(["podman", "image", "inspect", name]).stdout)
     assert again["RootFS"] == inspected["RootFS"]  # the digests of its layers
@@ -143,20 +143,20 @@ def test_the_locked_versions_are_not_known_to_be_vulnerable(
         ],
         check=False,
     )  # fmt: skip
-    answered = result.stdout.startswith("{")
-    judged = json.loads(result.stdout)["dependencies"] if answered else []
-    known = [entry for entry in judged if "vulns" in entry]
-    if len(known) < len(judged) or not judged:
+    has_report = result.stdout.startswith("{")
+    dependencies = json.loads(result.stdout)["dependencies"] if has_report else []
+    audited = [entry for entry in dependencies if "vulns" in entry]
+    if len(audited) < len(dependencies) or not dependencies:
         record_property(
             NOT_DONE,
-            f"the lock was NOT audited, or not wholly ({len(known)} of {len(judged) or 'all'}): "
+            f"the lock was NOT audited, or not wholly ({len(audited)} of {len(dependencies) or 'all'}): "
             "pip-audit could not reach its data",
         )
-    assert answered or "Error" in result.stderr, result.stderr
-    assert [entry["name"] for entry in known if entry["vulns"]] == []
+    assert has_report or "Error" in result.stderr, result.stderr
+    assert [entry["name"] for entry in audited if entry["vulns"]] == []
 
 
-# --- it works ------------------------------------------------------------------------------------
+# --- running the image ---------------------------------------------------------------------------
 
 CONFIG = """\
 instance = "image"
@@ -190,7 +190,7 @@ field = "OPENROUTER_API_KEY"
 
 @pytest.fixture
 def mounted(tmp_path: Path, real_vault: VaultServer) -> Iterator[tuple[list[str], str]]:
-    """Options that give a container its configuration and secrets, and where its secret lies."""
+    """Options that mount the configuration and credentials, and the target's path in Vault."""
     with Sandbox(with_vault=False) as sandbox:
         prefix = uuid.uuid4().hex
         files = {

@@ -24,9 +24,9 @@ from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 
 CHART = ROOT / "deploy/helm"
-OF_THE_OPERATOR = ("ServiceMonitor", "PrometheusRule")
+OPERATOR_KINDS = ("ServiceMonitor", "PrometheusRule")
 VERSIONS = ("1.27", "1.30", "1.34", "1.37")
-SWITCHES = {
+VARIANTS = {
     "plain": (),
     "job": ("schedule=*/15 * * * *",),
     "secret": ("secret=rotator-secrets",),
@@ -53,7 +53,7 @@ def config(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def helm(kubectl: Path, config: Path, tmp_path: Path) -> Helm:
-    """Call helm with the chart, an image and the guide's configuration."""
+    """A function that runs helm with the chart, an image and the guide's configuration."""
 
     def call(
         verb: str, *settings: str, check: bool = True, file: Path = config
@@ -63,9 +63,9 @@ def helm(kubectl: Path, config: Path, tmp_path: Path) -> Helm:
         ]
         name = ["rotator"] if verb == "template" else []
         words = [str(kubectl.with_name("helm")), verb, *name, str(CHART), *given]
-        how = "--values=" if file.suffix == ".yaml" else "--set-file=config="
+        file_option = "--values=" if file.suffix == ".yaml" else "--set-file=config="
         return containers.run_program(
-            ["env", f"HOME={tmp_path}", *words, f"{how}{file}"], check=check
+            ["env", f"HOME={tmp_path}", *words, f"{file_option}{file}"], check=check
         )
 
     return call
@@ -77,13 +77,13 @@ def rendered(helm: Helm, *settings: str) -> list[dict[str, Any]]:
     ]
 
 
-def one(documents: list[dict[str, Any]], kind: str) -> dict[str, Any]:
+def only_manifest(documents: list[dict[str, Any]], kind: str) -> dict[str, Any]:
     (manifest,) = (document for document in documents if document["kind"] == kind)
     return manifest
 
 
-def pod_of(documents: list[dict[str, Any]]) -> dict[str, Any]:
-    """The pod template of the daemon or the job."""
+def pod_template(documents: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return the pod template of the Deployment or the CronJob."""
     for document in documents:
         if document["kind"] == "CronJob":
             document = document["spec"]["jobTemplate"]  # noqa: PLW2901 - the same, one level down
@@ -94,20 +94,20 @@ def pod_of(documents: list[dict[str, Any]]) -> dict[str, Any]:
     raise AssertionError("nothing here makes pods")
 
 
-@pytest.mark.parametrize("switches", SWITCHES)
-def test_helm_finds_nothing_wrong_with_the_chart(helm: Helm, switches: str) -> None:
-    result = helm("lint", *SWITCHES[switches])
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_helm_finds_nothing_wrong_with_the_chart(helm: Helm, variant: str) -> None:
+    result = helm("lint", *VARIANTS[variant])
     assert "0 chart(s) failed" in result.stdout
     assert "[WARNING]" not in result.stdout
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-@pytest.mark.parametrize("switches", SWITCHES)
-def test_what_helm_renders_is_valid(helm: Helm, switches: str, version: str) -> None:
-    documents = rendered(helm, *SWITCHES[switches])
-    judged = [manifest for manifest in documents if manifest["kind"] not in OF_THE_OPERATOR]
-    assert len(judged) >= 3
-    for document in judged:
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_what_helm_renders_is_valid(helm: Helm, variant: str, version: str) -> None:
+    documents = rendered(helm, *VARIANTS[variant])
+    built_in = [manifest for manifest in documents if manifest["kind"] not in OPERATOR_KINDS]
+    assert len(built_in) >= 3
+    for document in built_in:
         kubernetes_validate.validate(document, version, strict=True)
 
 
@@ -115,8 +115,8 @@ def test_the_guide_s_configuration_loads_and_fits_the_pod(helm: Helm, config: Pa
     assert load(config).warnings == ()
     text = config.read_text(encoding="utf-8")
     documents = rendered(helm)
-    assert one(documents, "ConfigMap")["data"] == {"config.toml": text}
-    spec = pod_of(documents)["spec"]
+    assert only_manifest(documents, "ConfigMap")["data"] == {"config.toml": text}
+    spec = pod_template(documents)["spec"]
     (container,) = spec["containers"]
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
     (token,) = spec["volumes"][1]["projected"]["sources"]
@@ -126,7 +126,7 @@ def test_the_guide_s_configuration_loads_and_fits_the_pod(helm: Helm, config: Pa
 
 
 @pytest.mark.parametrize(
-    ("settings", "told"),
+    ("settings", "message"),
     [
         (("image=",), "Name the image: --set image="),
         (("replica=2",), "replica"),
@@ -134,10 +134,12 @@ def test_the_guide_s_configuration_loads_and_fits_the_pod(helm: Helm, config: Pa
         (("networkPolicy.ports={vault}",), "networkPolicy"),
     ],
 )
-def test_an_error_in_the_values_is_named(helm: Helm, settings: tuple[str, ...], told: str) -> None:
+def test_an_error_in_the_values_is_named(
+    helm: Helm, settings: tuple[str, ...], message: str
+) -> None:
     result = helm("template", *settings, check=False)
     assert result.returncode != 0
-    assert told in result.stderr
+    assert message in result.stderr
 
 
 def test_a_configuration_that_is_missing_or_has_no_web_server_is_rejected(
@@ -150,7 +152,7 @@ def test_a_configuration_that_is_missing_or_has_no_web_server_is_rejected(
     for change in (("[http]\nlisten", "# listen"), ('"0.0.', '"127.0.')):
         without.write_text(text.replace(*change), encoding="utf-8")
         assert "needs an [http] table" in helm("template", check=False, file=without).stderr
-    assert helm("template", *SWITCHES["job"], file=without).returncode == 0  # it has no probes
+    assert helm("template", *VARIANTS["job"], file=without).returncode == 0  # a job has no probes
 
 
 def test_argo_cd_renders_the_same_from_a_file_of_values_that_has_the_configuration(
@@ -168,8 +170,8 @@ def test_argo_cd_renders_the_same_from_a_file_of_values_that_has_the_configurati
 
 
 def test_the_job_is_as_hardened_as_the_daemon(helm: Helm) -> None:
-    daemon, documents = pod_of(rendered(helm))["spec"], rendered(helm, *SWITCHES["job"])
-    job = pod_of(documents)["spec"]
+    daemon, documents = pod_template(rendered(helm))["spec"], rendered(helm, *VARIANTS["job"])
+    job = pod_template(documents)["spec"]
     assert "Deployment" not in {document["kind"] for document in documents}
     assert job.pop("restartPolicy") == "Never"
     assert job["containers"][0].pop("args") == ["run", "--once"]
@@ -178,10 +180,10 @@ def test_the_job_is_as_hardened_as_the_daemon(helm: Helm) -> None:
     assert job == daemon
 
 
-@pytest.mark.parametrize("switches", SWITCHES)
-def test_every_selector_matches_exactly_the_labels_of_the_pods(helm: Helm, switches: str) -> None:
-    documents = rendered(helm, *SWITCHES[switches])
-    labels = pod_of(documents)["metadata"]["labels"]
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_every_selector_matches_exactly_the_labels_of_the_pods(helm: Helm, variant: str) -> None:
+    documents = rendered(helm, *VARIANTS[variant])
+    labels = pod_template(documents)["metadata"]["labels"]
     assert labels == {"app.kubernetes.io/name": "rotator", "app.kubernetes.io/instance": "rotator"}
     for document in documents:
         spec = document.get("spec", {})
@@ -193,7 +195,9 @@ def test_every_selector_matches_exactly_the_labels_of_the_pods(helm: Helm, switc
 def test_only_the_named_namespaces_reach_the_metrics(helm: Helm) -> None:
     def admitted(*settings: str) -> list[str]:
         names = set()
-        for rule in one(rendered(helm, *settings), "NetworkPolicy")["spec"].get("ingress", []):
+        for rule in only_manifest(rendered(helm, *settings), "NetworkPolicy")["spec"].get(
+            "ingress", []
+        ):
             for peer in rule["from"]:
                 (named,) = peer["namespaceSelector"]["matchExpressions"]
                 names.update(named["values"])
@@ -205,33 +209,33 @@ def test_only_the_named_namespaces_reach_the_metrics(helm: Helm) -> None:
 
 
 def test_an_existing_secret_is_mounted_as_files(helm: Helm) -> None:
-    spec = pod_of(rendered(helm, "secret=mine"))["spec"]
+    spec = pod_template(rendered(helm, "secret=mine"))["spec"]
     assert spec["volumes"][-1]["secret"]["secretName"] == "mine"
     mount = spec["containers"][0]["volumeMounts"][-1]
     assert mount == {"name": "secret", "mountPath": "/run/secrets/rotator", "readOnly": True}
 
 
 def test_openshift_can_choose_the_user(helm: Helm) -> None:
-    pod = json.dumps(pod_of(rendered(helm, "user=auto")))
+    pod = json.dumps(pod_template(rendered(helm, "user=auto")))
     assert "runAsNonRoot" in pod
     assert not any(field in pod for field in ("runAsUser", "runAsGroup", "fsGroup"))
 
 
 def test_the_values_of_an_older_release_keep_the_user(helm: Helm) -> None:
-    """`helm upgrade --reuse-values` gives the template nothing that is new."""
-    security = pod_of(rendered(helm, "user=null"))["spec"]["securityContext"]
+    """`helm upgrade --reuse-values` leaves values unset that the chart has added since."""
+    security = pod_template(rendered(helm, "user=null"))["spec"]["securityContext"]
     assert {security[field] for field in ("runAsUser", "runAsGroup", "fsGroup")} == {10001}
 
 
 def test_values_can_add_to_the_pod_spec(helm: Helm) -> None:
-    spec = pod_of(rendered(helm, "pod.nodeSelector.disk=ssd"))["spec"]
+    spec = pod_template(rendered(helm, "pod.nodeSelector.disk=ssd"))["spec"]
     assert spec["nodeSelector"] == {"disk": "ssd"}
 
 
 def test_the_prometheus_rule_contains_the_rules_that_promtool_tests(helm: Helm) -> None:
     rules = yaml.safe_load((ROOT / "deploy/prometheus/rules.yaml").read_text())
-    assert one(rendered(helm, *SWITCHES["operator"]), "PrometheusRule")["spec"] == rules
+    assert only_manifest(rendered(helm, *VARIANTS["operator"]), "PrometheusRule")["spec"] == rules
     address = "https://example.com/rotator/"
-    documents = rendered(helm, *SWITCHES["operator"], f"prometheusRule.runbook={address}")
-    text = json.dumps(one(documents, "PrometheusRule")["spec"])
+    documents = rendered(helm, *VARIANTS["operator"], f"prometheusRule.runbook={address}")
+    text = json.dumps(only_manifest(documents, "PrometheusRule")["spec"])
     assert text == json.dumps(rules).replace('"docs/runbook.md', f'"{address}docs/runbook.md')

@@ -20,7 +20,7 @@ EXAMPLES = sorted((ROOT / "examples/kubernetes").glob("*.yaml"))
 
 @pytest.fixture(scope="module")
 def operators(cluster: KubernetesServer) -> KubernetesServer:
-    """The cluster, after both operators' definitions were installed."""
+    """The cluster, with the CRDs of both operators installed."""
     for definition in json.loads(OPERATORS.read_bytes())["definitions"]:
         file = cluster.home / "definition.json"
         file.write_text(json.dumps(definition), encoding="utf-8")

@@ -24,11 +24,11 @@ def test_the_chart_installs_into_the_guide_s_namespace_without_a_warning(
 ) -> None:
     output = installed.output_of("helm install")
     assert "STATUS: deployed" in output
-    assert "Warning" not in output  # Pod Security warns of a template that it would refuse
+    assert "Warning" not in output  # Pod Security warns about a template that it would reject
 
 
 def pod(installed: ClusterInstallation, name: str) -> dict[str, Any]:
-    """The pod that the Deployment's template makes."""
+    """Return a Pod manifest that is built from the Deployment's template."""
     template = copy.deepcopy(installed.node.template())
     return {
         "apiVersion": "v1", "kind": "Pod", "spec": template["spec"],
@@ -62,9 +62,9 @@ def test_a_pod_of_the_template_is_admitted_under_pod_security_restricted(
 def test_a_pod_with_more_privileges_is_rejected(
     installed: ClusterInstallation, what: str, change: dict[str, Any]
 ) -> None:
-    wanting = pod(installed, f"wants-{what}")
-    wanting["spec"]["containers"][0]["securityContext"] |= change
-    code, output = create(installed, wanting)
+    privileged = pod(installed, f"wants-{what}")
+    privileged["spec"]["containers"][0]["securityContext"] |= change
+    code, output = create(installed, privileged)
     assert code != 0
     assert "forbidden" in output
     assert "violates PodSecurity" in output
@@ -156,9 +156,8 @@ def test_an_upgrade_in_the_middle_of_a_rotation_loses_nothing(
     before, node = installed.served(), installed.node
     slow = Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=3, effect=True)
     number = installed.sandbox.faults.add(slow)
-    containers.run_program(
-        containers.podman("kill", "--signal=USR1", node.container(1))
-    )  # rotate all
+    # SIGUSR1 rotates all targets.
+    containers.run_program(containers.podman("kill", "--signal=USR1", node.container(1)))
     assert eventually(lambda: installed.sandbox.faults.hits(number), "a key is being made")
     (upgrade,) = (block for block in blocks("install-kubernetes.md") if "helm upgrade" in block)
     installed.shell.run_block(upgrade)
@@ -184,16 +183,16 @@ def test_the_rest_of_the_guide_changes_the_configuration_and_uninstalls(
     installed.follow_guide(until="helm upgrade")
     after = installed.node.template()["spec"]
     names = [spec["volumes"][0]["configMap"]["name"] for spec in (before, after)]
-    assert names[0] != names[1]  # so the pods are replaced
+    assert names[0] != names[1]  # a new ConfigMap name makes Kubernetes replace the pods
     assert after["containers"][0]["image"] == before["containers"][0]["image"]
     installed.follow_guide(until="helm uninstall")
     assert list(installed.remaining) == []
-    first_hour = (
+    quickstart_variables = (
         f"ROTATOR_CONFIG=config.toml OPENROUTER_MANAGEMENT_KEY={installed.sandbox.management_key}"
     )
     (preview,) = blocks("uninstall.md", "Preview the removal")
     assert "documents at rotator/main" in installed.shell.run_block(
-        f"export {first_hour}\n{preview}"
+        f"export {quickstart_variables}\n{preview}"
     )
     words = ("get", "deployment,configmap,serviceaccount,networkpolicy", "--namespace", NAMESPACE)
     left = installed.cluster.kubectl(*words, "--selector=app.kubernetes.io/name=rotator")

@@ -25,21 +25,21 @@ from tests.support.servers.kubernetes_server import KubernetesServer
 
 OVERLAY = "deploy/kubernetes/overlays/prod"
 APPLICATION = ConsumerTarget("billing-api", "secret", "apps/billing", "OPENROUTER_API_KEY")
-OF_RELEASE_1 = """
+RELEASE_1_DAEMON = """
 [daemon]
 heartbeat = "1s"
 lease = "3s"
 adopt_over = "0s"
 """
-OF_THE_OPERATOR = {"ServiceMonitor": "servicemonitors", "PrometheusRule": "prometheusrules"}
+OPERATOR_KINDS = {"ServiceMonitor": "servicemonitors", "PrometheusRule": "prometheusrules"}
 SETTINGS = "--set secret=rotator-files,serviceMonitor.enabled=true,prometheusRule.enabled=true"
 """The options that the guide tells a user with this setup to add."""
 
-LABELLED = "--selector=app.kubernetes.io/name=rotator"
+SELECTOR = "--selector=app.kubernetes.io/name=rotator"
 
 
 @dataclass(frozen=True, slots=True)
-class Moved:
+class Migration:
     """An installation of the first release that was migrated to the chart.
 
     Attributes:
@@ -49,24 +49,24 @@ class Moved:
         seen: the application's report, from before the migration until after it.
     """
 
-    now: ClusterInstallation
+    installation: ClusterInstallation
     before: dict[str, Any]
     after: dict[str, Any]
-    seen: Report
+    consumer_report: Report
 
 
 def status(installed: ClusterInstallation) -> dict[str, Any]:
-    """The one target, as a pod shows it."""
+    """Return the status of the only target, as `status --json` prints it in a pod."""
     (target,) = json.loads(installed.node.exec_in_pod(0, "rotator", "status", "--json"))["targets"]
     assert isinstance(target, dict)
     return target
 
 
-def know_the_operator(cluster: KubernetesServer) -> None:
-    """Let the API server take the objects of the Prometheus operator, whatever is in them."""
+def install_prometheus_crds(cluster: KubernetesServer) -> None:
+    """Install CRDs for the Prometheus operator's kinds, with a schema that accepts any content."""
     schema = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
     version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema}}
-    for kind, plural in OF_THE_OPERATOR.items():
+    for kind, plural in OPERATOR_KINDS.items():
         group = "monitoring.coreos.com"
         names = {"kind": kind, "plural": plural, "singular": kind.lower()}
         spec = {"group": group, "scope": "Namespaced", "names": names, "versions": [version]}
@@ -79,10 +79,10 @@ def know_the_operator(cluster: KubernetesServer) -> None:
 
 
 @pytest.fixture(scope="module")
-def moved(
+def migration(
     kubectl: Path, engine: None, context: Path, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Moved]:
-    """Follow the first release's own guide, then today's section."""
+) -> Iterator[Migration]:
+    """Follow the first release's guide, and then the current guide's migration section."""
     workdir = tmp_path_factory.mktemp("move")
     checkout = unpack(1, workdir)
     given = blocks("install-kubernetes.md", root=checkout)
@@ -90,9 +90,9 @@ def moved(
         KubernetesServer(kubectl.parent) as cluster,
         prepare_installation(cluster, workdir, checkout, given, ["127.0.0.4"]) as installation,
     ):
-        know_the_operator(cluster)
+        install_prometheus_crds(cluster)
         installation.follow_guide(until="cp -r deploy/kubernetes/overlays/example")
-        installation.insert_addresses(f"{OVERLAY}/config.toml", OF_RELEASE_1)
+        installation.insert_addresses(f"{OVERLAY}/config.toml", RELEASE_1_DAEMON)
         installation.edit(f"{OVERLAY}/config.toml", ("# ca_cert", "ca_cert"))
         (checkout / OVERLAY / "ca.pem").write_text(cluster.ca_cert, encoding="utf-8")
         installation.edit(
@@ -110,7 +110,7 @@ def moved(
         cluster.kubectl("create", "secret", "generic", "mine", "--namespace", NAMESPACE)
         before = status(installation)
 
-        # What a pull does: all files are today's, but the overlay is the reader's own.
+        # Simulate `git pull`: every file is replaced, except for the user's own overlay.
         overlay = shutil.move(checkout / OVERLAY, workdir / "overlay")
         shutil.rmtree(checkout)
         containers.copy_of_context(checkout, context)
@@ -132,43 +132,49 @@ def moved(
             installation.follow_guide(until="rotator check")
             after = status(installation)
         assert list(installation.remaining) == []
-        yield Moved(installation, before, after, application.report())
+        yield Migration(installation, before, after, application.report())
 
 
 @pytest.mark.full
-def test_no_call_of_the_application_fails(moved: Moved) -> None:
-    assert moved.seen.failures == ()
-    assert moved.seen.counts_for(APPLICATION.name)[0] > 0
+def test_no_call_of_the_application_fails(migration: Migration) -> None:
+    assert migration.consumer_report.failures == ()
+    assert migration.consumer_report.counts_for(APPLICATION.name)[0] > 0
 
 
 @pytest.mark.full
-def test_the_new_pod_continues_with_the_keys_of_the_old_pod(moved: Moved) -> None:
-    assert moved.before["retiring"], "the first release has rotated, and the old key still works"
-    assert moved.after["served"]["hash"] == moved.before["served"]["hash"]
+def test_the_new_pod_continues_with_the_keys_of_the_old_pod(migration: Migration) -> None:
+    assert migration.before["retiring"], (
+        "the first release has rotated, and the old key still works"
+    )
+    assert migration.after["served"]["hash"] == migration.before["served"]["hash"]
     hashes = [
         [key["hash"] for key in target_status["retiring"]]
-        for target_status in (moved.before, moved.after)
+        for target_status in (migration.before, migration.after)
     ]
     assert hashes[0] == hashes[1]
 
 
 @pytest.mark.full
-def test_the_new_pod_can_rotate_with_the_vault_role_of_the_first_release(moved: Moved) -> None:
-    before = moved.now.served()
-    moved.now.node.exec_in_pod(0, "rotator", "rotate", "billing-api")
-    assert moved.now.served() != before
+def test_the_new_pod_can_rotate_with_the_vault_role_of_the_first_release(
+    migration: Migration,
+) -> None:
+    before = migration.installation.served()
+    migration.installation.node.exec_in_pod(0, "rotator", "rotate", "billing-api")
+    assert migration.installation.served() != before
 
 
 @pytest.mark.full
-def test_helm_manages_all_of_rotator_s_objects_and_unrelated_objects_remain(moved: Moved) -> None:
-    cluster = moved.now.cluster
+def test_helm_manages_all_of_rotator_s_objects_and_unrelated_objects_remain(
+    migration: Migration,
+) -> None:
+    cluster = migration.installation.cluster
     kinds = cluster.kubectl("api-resources", "--namespaced", "--verbs=list", "--output=name")
     words = ("get", ",".join(kinds.stdout.split()), "--namespace", NAMESPACE, "--output=json")
-    resources = json.loads(cluster.kubectl(*words, LABELLED).stdout)["items"]
+    resources = json.loads(cluster.kubectl(*words, SELECTOR).stdout)["items"]
     assert {manifest["kind"] for manifest in resources} >= {
         "Deployment",
         "ConfigMap",
-        *OF_THE_OPERATOR,
+        *OPERATOR_KINDS,
     }
     for document in resources:
         owner = document["metadata"]["labels"].get("app.kubernetes.io/managed-by")

@@ -51,7 +51,7 @@ def test_a_service_that_a_timer_restarts_never_fails(
             machine.systemctl("start", "billing-key.timer", "billing.service")
             rotate_under(stand, lambda: machine.journal("billing.service", 10_000))
 
-            # The same without the timer: the hook's command, as rotator's service would run it.
+            # Repeat without the timer, and run the hook's command as rotator's service would.
             machine.systemctl("stop", "billing-key.timer")
             machine.run("mkdir", "-p", "/var/lib/private/rotator")
             machine.run("ln", "-s", "private/rotator", "/var/lib/rotator")

@@ -52,7 +52,7 @@ EnvironmentFile=/srv/billing/.env
 DynamicUser=yes
 """
 
-STAND_INS = {
+FAKE_PROGRAMS = {
     "gh": 'echo "$* with $GH_TOKEN: $(cat)" > /var/lib/rotator/gh-call',
     "docker": """echo "$* with $(cat $(grep env_file compose.yaml | cut -d: -f2))" > /run/docker-call""",
 }
@@ -62,7 +62,7 @@ def key_hash(key: str) -> str:
     return sha256(key.encode()).hexdigest()
 
 
-def wrote(host: SystemdHost, text: str) -> str:
+def output_of(host: SystemdHost, text: str) -> str:
     """Return the output of the block that contains a text."""
     return next(written for block, written in host.outputs.items() if text in block)
 
@@ -71,16 +71,16 @@ def test_following_the_guide_installs_a_service_that_rotates_and_then_removes_it
     installed: SystemdHost,
 ) -> None:
     host, machine = installed, installed.machine
-    assert "rotator, version" in wrote(host, "rotator --version")
-    assert "billing-api" in wrote(host, "rotator plan")
-    assert "active (running)" in wrote(host, "systemctl status --no-pager")
+    assert "rotator, version" in output_of(host, "rotator --version")
+    assert "billing-api" in output_of(host, "rotator plan")
+    assert "active (running)" in output_of(host, "systemctl status --no-pager")
     first = host.wait_for_key("billing")
     assert host.sandbox.account.works(key_hash(first)), "the key from the quickstart"
     machine.run("tar", "-cPf", "/opt/kept.tar", "/etc/rotator", *INSTALLED)
     host.follow(host.remaining_blocks, until="rotator status")
     second = host.wait_for_key("billing", other_than=first)
     assert host.sandbox.account.works(key_hash(second))
-    assert "billing-api" in wrote(host, "rotator status")
+    assert "billing-api" in output_of(host, "rotator status")
     known = machine.run("rotator", "status", "--json").stdout
     assert key_hash(first) in known, "the quickstart's key is not forgotten"
     host.follow(host.remaining_blocks, until="systemctl reload")
@@ -100,7 +100,7 @@ def test_following_the_guide_installs_a_service_that_rotates_and_then_removes_it
     assert host.value("billing") is not None
     assert next(host.remaining_blocks, None) is None
     assert set(host.outputs) == set(vault_blocks()), "no command was left out"
-    machine.run("tar", "-xPf", "/opt/kept.tar")  # for other tests
+    machine.run("tar", "-xPf", "/opt/kept.tar")  # restore the installation for other tests
     host.allow_everything()
     machine.systemctl("daemon-reload")
     eventually(lambda: machine.property("LoadState") == "loaded", "it is there again")
@@ -108,7 +108,7 @@ def test_following_the_guide_installs_a_service_that_rotates_and_then_removes_it
 
 @pytest.fixture
 def program_only(host: SystemdHost) -> Iterator[SystemdHost]:
-    """The machine with nothing of rotator but /opt/rotator. The rest is restored afterwards."""
+    """The machine with only /opt/rotator installed. The other files are restored afterwards."""
     machine = host.machine
     configured = ("/etc/rotator", *INSTALLED[1:])
     state = ("/var/lib/rotator", "/var/lib/private/rotator", "/var/log/private/rotator")
@@ -199,7 +199,7 @@ def test_from_an_env_file_to_the_service_and_rotations_without_a_rejected_call(
     wait_for_call_with(served_key())
 
     # One more rotation reaches Compose and GitHub.
-    for name, script in STAND_INS.items():
+    for name, script in FAKE_PROGRAMS.items():
         install_script(f"/usr/local/sbin/{name}", f"#!/bin/sh\n{script}\n")
     machine.run_block(
         "cp rotator-examples/delivery/compose/compose.yaml /opt/billing/; echo T > github-token"

@@ -15,9 +15,9 @@ from tests.deployment.systemd.conftest import SystemdHost
 from tests.support.servers.vault_server import free_port
 from tests.support.stand import CALM, DUE, eventually
 
-WATCHED = "[Service]\nWatchdogSec=3s\nRestartSec=100ms\n"
+WATCHDOG_DROP_IN = "[Service]\nWatchdogSec=3s\nRestartSec=100ms\n"
 
-WEDGED = """\
+HANGING_DAEMON = """\
 import threading
 from rotator.cli import main
 from rotator.daemon.loop import Daemon
@@ -36,8 +36,8 @@ main()
 
 @contextmanager
 def forwarded(port: int, to: str) -> Iterator[None]:
-    """Pass on what arrives at a port, as a Vault that has come up there."""
-    host, _, its_port = to.removeprefix("http://").partition(":")
+    """Forward a local port to a URL's host and port, to simulate a Vault that has started there."""
+    host, _, upstream_port = to.removeprefix("http://").partition(":")
     listener = socket.create_server(("127.0.0.1", port))
 
     ends: list[socket.socket] = []
@@ -58,7 +58,7 @@ def forwarded(port: int, to: str) -> Iterator[None]:
         with suppress(OSError):
             while True:
                 here, _ = listener.accept()
-                there = socket.create_connection((host, int(its_port)))
+                there = socket.create_connection((host, int(upstream_port)))
                 ends.extend((here, there))
                 begin(pump, here, there)
                 begin(pump, there, here)
@@ -191,7 +191,7 @@ def test_after_a_kill_the_service_restarts_and_recovers_the_interrupted_rotation
 
 def test_a_frozen_process_is_restarted_by_the_watchdog(host: SystemdHost) -> None:
     (name,) = host.names()
-    host.machine.drop_in(WATCHED)
+    host.machine.drop_in(WATCHDOG_DROP_IN)
     host.start([name])
     pid = host.main_pid()
     host.machine.run("kill", "-STOP", str(pid))
@@ -204,10 +204,10 @@ def test_a_hung_main_loop_in_a_running_process_is_restarted_by_the_watchdog(
     host: SystemdHost,
 ) -> None:
     (name,) = host.names()
-    host.machine.write("/opt/wedged.py", WEDGED)
+    host.machine.write("/opt/wedged.py", HANGING_DAEMON)
     host.machine.run("chmod", "0644", "/opt/wedged.py")
     host.machine.drop_in(
-        WATCHED + "ExecStart=\nExecStart=/opt/rotator/bin/python -I /opt/wedged.py\n"
+        WATCHDOG_DROP_IN + "ExecStart=\nExecStart=/opt/rotator/bin/python -I /opt/wedged.py\n"
     )
     host.configure([name])
     host.machine.systemctl("start", "rotator.service")

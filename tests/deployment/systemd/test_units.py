@@ -15,20 +15,20 @@ from tests.support.programs import find_program
 
 UNITS = ROOT / "deploy" / "systemd"
 SERVICES = sorted(UNITS.glob("*.service"))
-MOST = 1.2
-SHARED = "# --- The following settings are the same in all of rotator's services. ---\n"
+MAX_EXPOSURE = 1.2
+SHARED_MARKER = "# --- The following settings are the same in all of rotator's services. ---\n"
 
 
-def named(path: Path) -> str:
+def file_name(path: Path) -> str:
     return path.name
 
 
-def shared(path: Path) -> str:
-    text = path.read_text(encoding="utf-8").partition(SHARED)[2]
+def shared_settings(path: Path) -> str:
+    text = path.read_text(encoding="utf-8").partition(SHARED_MARKER)[2]
     return text.partition("\n[Install]")[0].strip()
 
 
-@pytest.mark.parametrize("unit", SERVICES, ids=named)
+@pytest.mark.parametrize("unit", SERVICES, ids=file_name)
 def test_each_service_has_a_low_exposure_score(unit: Path) -> None:
     result = subprocess.run(
         [find_program("systemd-analyze"), "security", "--offline=true", "--no-pager", unit],
@@ -38,7 +38,7 @@ def test_each_service_has_a_low_exposure_score(unit: Path) -> None:
     )
     match = re.search(r"Overall exposure level for .*: ([0-9.]+) ", result.stdout)
     assert match, result.stdout + result.stderr
-    assert float(match.group(1)) <= MOST, result.stdout
+    assert float(match.group(1)) <= MAX_EXPOSURE, result.stdout
 
 
 def test_systemd_analyze_finds_no_error_in_the_units(tmp_path: Path) -> None:
@@ -57,15 +57,15 @@ def test_systemd_analyze_finds_no_error_in_the_units(tmp_path: Path) -> None:
 
 def test_every_service_is_hardened_in_the_same_way() -> None:
     assert len(SERVICES) == 3
-    first = shared(SERVICES[0])
+    first = shared_settings(SERVICES[0])
     assert "SystemCallFilter=@system-service" in first
     for unit in SERVICES[1:]:
-        assert shared(unit) == first
+        assert shared_settings(unit) == first
 
 
 def test_manual_commands_get_the_service_s_user_directory_and_core_dump_settings() -> None:
-    """systemd sets a folder's mode at each start, and the process holds the same secrets."""
-    lines = shared(SERVICES[0]).splitlines()
+    """systemd resets directory modes at each start, and a command holds the service's secrets."""
+    lines = shared_settings(SERVICES[0]).splitlines()
     given = re.findall(r"--property=(\S+)", (UNITS / "rotator-admin").read_text(encoding="utf-8"))
     assert set(given) <= set(lines)
     wanted = ("DynamicUser=", "LoadCredentialEncrypted=", "LogsDirectory", "UMask=", "LimitCORE=")
@@ -73,7 +73,7 @@ def test_manual_commands_get_the_service_s_user_directory_and_core_dump_settings
         assert line in given or not line.startswith(wanted), line
 
 
-@pytest.mark.parametrize("unit", SERVICES, ids=named)
+@pytest.mark.parametrize("unit", SERVICES, ids=file_name)
 def test_the_stop_timeout_is_longer_than_the_daemon_s_shutdown_grace(unit: Path) -> None:
     match = re.search(r"^TimeoutStopSec=(\S+)$", unit.read_text(encoding="utf-8"), re.MULTILINE)
     assert match

@@ -21,7 +21,7 @@ from tests.unit.web.samples import Sample, fleet, sample_recorder, with_customer
 
 WIDTHS = {"phone": (390, 844), "desktop": (1280, 900)}
 
-OVERLAP = """() => {
+FIND_OVERFLOW = """() => {
   const seen = [];
   for (const each of document.querySelectorAll('h1, h2, h3, p, dd, code, .name, .next, .badge')) {
     const box = each.getBoundingClientRect();
@@ -69,10 +69,12 @@ class Visit:
 
 
 @contextmanager
-def serving(sample: Sample, state: DaemonState | None = None, **more: Any) -> Iterator[str]:
+def serving(
+    sample: Sample, state: DaemonState | None = None, **state_options: Any
+) -> Iterator[str]:
     """Serve the status page for a sample fleet, and yield its URL."""
     clock = FakeClock(NOW)
-    state = state or sample.state(clock, **more)
+    state = state or sample.state(clock, **state_options)
     app = WebApp(state, sample_recorder(clock), host="127.0.0.1", page=True)
     with open_listener("127.0.0.1", 0) as listener, run_server_thread(app, listener):
         host, port = listener.getsockname()
@@ -100,7 +102,7 @@ def visiting(
     page.on("console", lambda message: visit.messages.append(message.text))
     page.on("pageerror", lambda error: visit.messages.append(str(error)))
     page.on("requestfailed", lambda request: visit.messages.append(f"failed: {request.url}"))
-    page.on("response", lambda got: visit.statuses.update({got.url: got.status}))
+    page.on("response", lambda response: visit.statuses.update({response.url: response.status}))
     page.goto(address, wait_until="load")
     yield visit
     context.close()
@@ -124,7 +126,7 @@ def test_the_page_causes_no_console_messages_and_fits_the_window(
         assert set(visit.statuses.values()) == {200}
         inside = visit.page.evaluate("[document.documentElement.scrollWidth, window.innerWidth]")
         assert inside[0] <= inside[1]
-        assert visit.page.evaluate(OVERLAP) == []
+        assert visit.page.evaluate(FIND_OVERFLOW) == []
         picture = visit.page.screenshot(path=tmp_path / "page.png")
         assert len(picture) > 5000
 
@@ -198,7 +200,7 @@ def test_the_page_refreshes_itself(browser: Browser) -> None:
 
 
 def test_the_page_is_accessible_to_screen_readers(browser: Browser) -> None:
-    """It has landmarks, one top-level heading, and a label for each image."""
+    """The page has a main landmark, one top-level heading, and a label for each image."""
     with (
         serving(FLEETS["thirty-some-wrong"]()) as address,
         visiting(browser, address, scripts=True) as visit,
