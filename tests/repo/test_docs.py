@@ -39,12 +39,12 @@ def name_of(path: Path) -> str:
 
 
 def prose(page: Path) -> str:
-    """A page without its samples."""
+    """Return a page's text without its fenced code blocks."""
     return FENCE.sub("", page.read_text(encoding="utf-8"))
 
 
 def anchors(page: Path) -> set[str]:
-    """What can be linked to in a page, as GitHub names it."""
+    """Return the anchors that GitHub generates for a page's headings."""
     headings = re.findall(r"^#+ +(.+)$", prose(page), re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
@@ -75,21 +75,21 @@ def test_every_page_is_linked_from_the_readme_or_the_contributing_guide() -> Non
 # --- commands ------------------------------------------------------------------------------------
 
 
-class Shown(NamedTuple):
-    """A command line as a text shows it."""
+class DocumentedCommand(NamedTuple):
+    """A documented command line: its source, and the arguments after `rotator`."""
 
     where: str
     words: tuple[str, ...]
 
 
-def command_lines(where: str, text: str) -> Iterator[Shown]:
-    """Every call of rotator in some lines of shell, without what is before or after it."""
+def command_lines(where: str, text: str) -> Iterator[DocumentedCommand]:
+    """Yield each rotator command in a shell script, without pipes and redirections."""
     for line in text.replace("\\\n", " ").splitlines():
         try:
             lexer = shlex.shlex(line, posix=True, punctuation_chars="|&;>")
             lexer.whitespace_split = True
             words = list(lexer)
-        except ValueError:  # a quotation that goes on: no call of ours has one
+        except ValueError:  # a multi-line quoted string, which no rotator command has
             continue
         part: list[str] = []
         for word in [*words, ";"]:
@@ -100,17 +100,17 @@ def command_lines(where: str, text: str) -> Iterator[Shown]:
                 part.append(word)
 
 
-def _call(where: str, words: list[str]) -> Iterator[Shown]:
+def _call(where: str, words: list[str]) -> Iterator[DocumentedCommand]:
     for index, word in enumerate(words):
         if word == "rotator" or word.endswith("bin/rotator"):
             called = words[index + 1 :]
             if called and (index == 0 or word != "rotator"):
-                yield Shown(where, tuple(called))
+                yield DocumentedCommand(where, tuple(called))
                 return
 
 
-def shown_commands() -> Iterator[Shown]:
-    """Every call of rotator that the documentation and the commands' own help show."""
+def documented_commands() -> Iterator[DocumentedCommand]:
+    """Yield each rotator command in the documentation and in the commands' help."""
     for page in PAGES:
         text = page.read_text(encoding="utf-8")
         for language, sample in FENCE.findall(text):
@@ -124,7 +124,7 @@ def shown_commands() -> Iterator[Shown]:
 
 
 def every_command(command: click.Command, name: str) -> Iterator[tuple[str, click.Command]]:
-    """A command and all below it, with their names."""
+    """Yield a command and all its subcommands, with their full names."""
     yield name, command
     if isinstance(command, click.Group):
         context = click.Context(command)
@@ -134,14 +134,14 @@ def every_command(command: click.Command, name: str) -> Iterator[tuple[str, clic
             yield from every_command(subcommand, f"{name} {child_name}")
 
 
-def complaint(words: tuple[str, ...]) -> str | None:
-    """Why a call is not one that the command line accepts, or None."""
+def usage_error(words: tuple[str, ...]) -> str | None:
+    """Return the usage error for these arguments, or None if they parse."""
     command: click.Command = cli
     rest = list(words)
     context: click.Context | None = None
     try:
         while True:
-            # As in a real call: a command remembers which help options it had first.
+            # Use the real context settings, because click caches a command's help option.
             context = click.Context(command, context, "rotator", **command.context_settings)
             _, rest, _ = command.make_parser(context).parse_args(rest)
             if not isinstance(command, click.Group) or not rest:
@@ -155,11 +155,13 @@ def complaint(words: tuple[str, ...]) -> str | None:
 
 
 def test_each_documented_command_line_parses() -> None:
-    shown = list(shown_commands())
+    shown = list(documented_commands())
     assert {"README.md", "docs/operations.md", "rotator rotate --help"} <= {
         example.where for example in shown
     }
-    wrong = {example: error for example in shown if (error := complaint(example.words)) is not None}
+    wrong = {
+        example: error for example in shown if (error := usage_error(example.words)) is not None
+    }
     assert wrong == {}
 
 
@@ -167,7 +169,7 @@ def test_a_wrong_command_line_is_detected() -> None:
     lines = "rotator hold x --wy y\nrotator audit check\n/opt/bin/rotator stat | rotator run"
     calls = list(command_lines("here", lines))
     assert [call.words[0] for call in calls] == ["hold", "audit", "stat", "run"]
-    assert [complaint(call.words) is not None for call in calls] == [True, True, True, False]
+    assert [usage_error(call.words) is not None for call in calls] == [True, True, True, False]
 
 
 def test_every_command_shows_examples_of_itself() -> None:
@@ -199,7 +201,7 @@ def test_each_documented_make_target_exists(page: Path) -> None:
     assert named - targets == set()
 
 
-# --- samples and places --------------------------------------------------------------------------
+# --- samples and paths ---------------------------------------------------------------------------
 
 
 def samples(language: str) -> list[tuple[str, str]]:
@@ -239,7 +241,7 @@ def test_each_path_in_the_developer_docs_exists(page: str) -> None:
     assert [name for name in named if not (ROOT / name).exists()] == []
 
 
-# --- rights in Vault -----------------------------------------------------------------------------
+# --- the Vault policy ----------------------------------------------------------------------------
 
 
 def test_the_policy_on_the_security_page_is_what_vault_policy_prints(

@@ -31,14 +31,14 @@ SPAN = re.compile(r"`([^`]+)`")
 
 
 def part(page: str, begin: str, end: str = "\n\n") -> str:
-    """Return what a page has between two texts."""
+    """Return the text of a page between `begin`, which must be unique, and the next `end`."""
     text = (ROOT / page).read_text(encoding="utf-8")
     assert text.count(begin) == 1, f"{page} has not one {begin!r}"
     return text.partition(begin)[2].partition(end)[0]
 
 
 def first_column(table: str) -> set[str]:
-    """Return what the rows of a table are about."""
+    """Return the code spans in the first column of a Markdown table."""
     rows = re.findall(r"^\| (.+?) \|", table, re.MULTILINE)
     return {span for row in rows for span in SPAN.findall(row)}
 
@@ -58,10 +58,10 @@ def test_the_generated_tables_are_up_to_date_and_a_manual_edit_is_detected(tmp_p
     assert find_outdated_files(page.parent) == {page: text}
 
 
-@pytest.mark.parametrize("slip", ["\n        b: two", "    b: two", "        `b`: two"])
-def test_a_malformed_field_description_raises_instead_of_dropping_a_row(slip: str) -> None:
+@pytest.mark.parametrize("malformed", ["\n        b: two", "    b: two", "        `b`: two"])
+def test_a_malformed_field_description_raises_instead_of_dropping_a_row(malformed: str) -> None:
     with pytest.raises(AssertionError, match="name: text"):
-        list(parse_field_entries(f"        a: one\n{slip}"))
+        list(parse_field_entries(f"        a: one\n{malformed}"))
 
 
 def test_fields_that_no_page_documents_are_detected(tmp_path: Path) -> None:
@@ -105,7 +105,7 @@ def test_every_reference_to_a_secret_is_listed() -> None:
     ),
 )
 def test_every_value_that_a_setting_accepts_is_documented(option: str) -> None:
-    """What a group takes is as for a target."""
+    """A group's settings are left out, because they accept the same values as a target's."""
     setting, _, word = option.partition(" = ")
     page = (ROOT / "docs/configuration.md").read_text(encoding="utf-8")
     (row,) = re.findall(rf"^\| `{re.escape(setting)}` \| .+$", page, re.MULTILINE)

@@ -34,11 +34,11 @@ from tests.support.tiers import FULL
 
 EXAMPLES = ROOT / "examples"
 ROTATIONS = 20 if FULL else 4
-# After each fault, rotator waits for a while.
+# The timeout is long because rotator backs off after each fault.
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800 if FULL else 300)]
 
-# Old keys go two seconds after a service could have had the new one.
-PATIENT = QUICK.replace('grace = "10ms"', 'grace = "6s"')
+# The grace period leaves a service enough time to pick up the new key.
+LONGER_GRACE = QUICK.replace('grace = "10ms"', 'grace = "6s"')
 
 SERVICE = """\
 import hashlib, http.client, os, sys
@@ -52,7 +52,7 @@ while True:
     if connection.getresponse().status != 200:
         print("refused", flush=True)
 """
-"""A service that knows nothing of Vault."""
+"""A service that gets its key from a credential or its environment, and never calls Vault."""
 
 
 def example(name: str) -> ModuleType:
@@ -65,9 +65,9 @@ def example(name: str) -> ModuleType:
 
 
 def rotate(stand: Stand) -> str:
-    """Rotate until it has worked, whatever goes wrong meanwhile; return the new key's hash."""
+    """Rotate, with retries in case of injected faults, and return the new key's hash."""
     eventually(lambda: stand.call("rotate", "billing-api").exit_code == 0, "it is rotated", 60)
-    stand.call("run", "--once")  # old keys go on their way
+    stand.call("run", "--once")  # advances the retirement of old keys
     return stand.served()
 
 
@@ -107,7 +107,7 @@ def test_a_service_that_reads_vault_itself_never_fails(stand: Stand) -> None:
 
 
 def let_in(vault: VaultServer, folder: Path) -> None:
-    """Write the login of a service that can read its key and nothing else."""
+    """Create an AppRole that can only read the service's key, and write its login to `folder`."""
     admin = hvac.Client(url=vault.address, token=vault.root_token)
     if "approle/" not in admin.sys.list_auth_methods()["data"]:
         admin.sys.enable_auth_method("approle")
@@ -122,7 +122,7 @@ def let_in(vault: VaultServer, folder: Path) -> None:
 
 
 def with_ours(example: str, changes: Mapping[str, str]) -> str:
-    """Return an example with what its reader changes."""
+    """Return an example file's text, with the replacements that a user would make."""
     text = (EXAMPLES / example).read_text(encoding="utf-8")
     for given, replacement in changes.items():
         assert given in text
@@ -132,34 +132,37 @@ def with_ours(example: str, changes: Mapping[str, str]) -> str:
 
 @contextmanager
 def rotating(folder: Path, vault: VaultServer) -> Iterator[Stand]:
-    """Give a stand whose first key is in the real Vault."""
+    """Yield a stand whose target has its first key in the real Vault."""
     with Sandbox(seed=7) as sandbox:
         stand = Stand(folder, sandbox, ShiftedClock())
         stand.environment["STAND_VAULT_TOKEN"] = vault.root_token
-        stand.write(policy=PATIENT, vault=vault.address)
+        stand.write(policy=LONGER_GRACE, vault=vault.address)
         assert stand.call("run", "--once").exit_code == 0
         yield stand
         stand.close()
 
 
 def rotate_under(
-    stand: Stand, said: Callable[[], str], tell: Callable[[], object] = lambda: None
+    stand: Stand, read_log: Callable[[], str], run_hook: Callable[[], object] = lambda: None
 ) -> None:
-    """Rotate again and again under a running service, given what that says, and a hook."""
+    """Rotate repeatedly while a service runs, and assert that none of its calls is rejected.
+
+    `read_log` returns the service's output so far. `run_hook` is called after each rotation.
+    """
     for _ in range(ROTATIONS):
-        stand.call("run", "--once")  # old keys go on their way
+        stand.call("run", "--once")  # advances the retirement of old keys
         assert stand.call("rotate", "billing-api").exit_code == 0
-        tell()
+        run_hook()
         (target,) = stand.document("status")["targets"]
         using = f"using {target['served']['hash']}"
-        eventually(partial(lambda text: text in said(), using), "the service has the new key")
+        eventually(partial(lambda text: text in read_log(), using), "the service has the new key")
 
     def an_old_key_is_disabled() -> bool:
         stand.call("run", "--once")
         return any(key["disabled"] for key in stand.issued().values())
 
     eventually(an_old_key_is_disabled, "an old key is disabled")
-    assert "refused" not in said()
+    assert "refused" not in read_log()
 
 
 def test_a_service_that_vault_agent_restarts_never_fails(
@@ -235,7 +238,7 @@ def test_a_hook_copies_each_new_key_to_a_hosting_platform(
             "/etc/rotator/copy_key.sh", f"{EXAMPLES}/copy_key.sh"
         )
         stand.write(
-            policy=PATIENT,
+            policy=LONGER_GRACE,
             vault=real_vault.address,
             more=hook.replace("/etc/rotator", str(tmp_path)),
         )

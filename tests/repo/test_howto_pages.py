@@ -16,7 +16,7 @@ from tests.support.stand import Stand
 
 
 @pytest.fixture(params=["stand", "embedded"])
-def either(request, monkeypatch) -> Stand:
+def any_store(request, monkeypatch) -> Stand:
     """A stand with a first key, for each store."""
     stand = request.getfixturevalue(request.param)
     monkeypatch.chdir(stand.folder)
@@ -58,26 +58,26 @@ def works(stand: Stand, key: str) -> bool:
     return stand.sandbox.account.works(hashlib.sha256(key.encode()).hexdigest())
 
 
-def test_the_everyday_commands_run(either: Stand) -> None:
-    first = either.value()
-    follow(either, "operations.md")
-    assert either.value() == first, "the rotation was rolled back"
-    assert len(either.issued()) == 2
+def test_the_everyday_commands_run(any_store: Stand) -> None:
+    first = any_store.value()
+    follow(any_store, "operations.md")
+    assert any_store.value() == first, "the rotation was rolled back"
+    assert len(any_store.issued()) == 2
 
 
-def test_uninstalling_keeps_the_served_key(either: Stand) -> None:
-    served = either.value()
-    follow(either, "uninstall.md")
-    assert either.value() == served
-    assert works(either, served)
+def test_uninstalling_keeps_the_served_key(any_store: Stand) -> None:
+    served = any_store.value()
+    follow(any_store, "uninstall.md")
+    assert any_store.value() == served
+    assert works(any_store, served)
 
 
-def test_a_leaked_key_is_replaced_and_revoked(either: Stand) -> None:
-    leaked = either.value()
-    result = revoke_from_file(either, leaked)
+def test_a_leaked_key_is_replaced_and_revoked(any_store: Stand) -> None:
+    leaked = any_store.value()
+    result = revoke_from_file(any_store, leaked)
     assert result.exit_code == 0, result.output
-    assert not works(either, leaked)
-    assert works(either, either.value())
+    assert not works(any_store, leaked)
+    assert works(any_store, any_store.value())
 
 
 def test_a_leaked_key_is_deleted_while_the_database_is_damaged(embedded: EmbeddedStand) -> None:

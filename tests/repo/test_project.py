@@ -21,13 +21,13 @@ LOCKS = ["requirements/run.txt", "requirements/dev.txt"]
 
 
 def pyproject() -> dict[str, Any]:
-    """The parsed pyproject.toml."""
+    """Return the parsed pyproject.toml."""
     with (ROOT / "pyproject.toml").open("rb") as file:
         return tomllib.load(file)
 
 
 def pins(lock: str) -> dict[str, str]:
-    """The version that a lock pins for each distribution."""
+    """Return the version that a lock file pins for each distribution."""
     text = (ROOT / lock).read_text(encoding="utf-8")
     matches = re.findall(r"^([A-Za-z0-9._-]+)(?:\[[^]]+\])?==([^\s;]+)", text, flags=re.MULTILINE)
     return {canonicalize_name(name): version for name, version in matches}

@@ -15,7 +15,7 @@ from tests.support.stand import FIELD
 
 PAGE = (ROOT / "docs" / "quickstart.md").read_text(encoding="utf-8")
 
-STAND_INS = {
+FAKE_PROGRAMS = {
     # `init` must use the sandbox. Without a terminal, it takes the management key from a variable.
     "rotator": '[ "$1" = init ] && set -- "$@" --base-url "$SANDBOX_URL"\nexec "$ROTATOR" "$@"',
     "crontab": '[ "$1" = -l ] && exit 1\ncat > ~/crontab',
@@ -27,7 +27,7 @@ def test_quickstart_leads_from_a_file_to_scheduled_rotation(embedded):
     home, key = embedded.folder, embedded.make_key()
     for folder in ("bin", "billing"):
         (home / folder).mkdir(0o755)
-    for name, script in STAND_INS.items():
+    for name, script in FAKE_PROGRAMS.items():
         (home / "bin" / name).write_text(f"#!/bin/sh\n{script}\n")
         (home / "bin" / name).chmod(0o755)
     (home / "billing" / ".env").write_text(f"{FIELD}={key}\n")

@@ -52,7 +52,10 @@ limit_reset = "monthly"
 
 @contextmanager
 def shop(**environment: str) -> Iterator[tuple[ModuleType, str]]:
-    """Run the shop in this process; gives its module and its address. A silent rotator is beside it."""
+    """Run the shop in this process, and yield its module and its URL.
+
+    By default, its `ROTATOR_URL` is a socket that never responds.
+    """
     with (
         socket.create_server(("127.0.0.1", 0)) as silent,
         socket.create_server(("127.0.0.1", 0)) as listener,
@@ -78,15 +81,15 @@ def shop(**environment: str) -> Iterator[tuple[ModuleType, str]]:
             thread.join()
 
 
-def by_fastapi(shop: ModuleType, visitor: httpx.Client, name: str) -> str:
-    form = {"company": name, "plan": "pro", "limit": "400"}  # the form has only a company
+def sign_up_with_shop(shop: ModuleType, visitor: httpx.Client, name: str) -> str:
+    form = {"company": name, "plan": "pro", "limit": "400"}  # only `company` is a field of the form
     assert visitor.post("/sign-up", data=form).status_code == 202
     eventually(lambda: visitor.get("/").status_code == 200, "the key is there")
     customer: str = shop.customers[visitor.cookies["session"]].id
     return customer
 
 
-def by_curl(name: str) -> str:
+def sign_up_with_script(name: str) -> str:
     result = subprocess.run([EXAMPLES / "sign_up.sh", name], check=True, capture_output=True)
     assert result.stdout.decode() == f"the key of {name} is in secret/customer-keys/{name}\n"
     return name
@@ -103,11 +106,11 @@ def page() -> str:
     return "".join((EXAMPLES.parent / "docs" / name).read_text(encoding="utf-8") for name in names)
 
 
-def by_the_page(hands: hvac.Client, name: str) -> str:
+def sign_up_as_documented(admin: hvac.Client, name: str) -> str:
     command = sample("curl").replace("acme", name).replace("$TOKEN", "$VAULT_TOKEN")
     result = subprocess.run(["sh", "-euc", command], check=True, capture_output=True)
     assert '"version":' in result.stdout.decode()
-    eventually(partial(exists, hands, f"customer-keys/{name}"), "the key is there")
+    eventually(partial(exists, admin, f"customer-keys/{name}"), "the key is there")
     return name
 
 
@@ -128,8 +131,8 @@ def test_a_customer_signs_up_and_has_a_key(
         ["bash", "-euo", "pipefail", "-c", sample("vault token create")]
     )
     monkeypatch.setenv("VAULT_TOKEN", output.decode().splitlines()[-1])
-    (right,) = re.findall(r'`(path "secret/data/customer-keys/.*)`', page())
-    admin.sys.create_or_update_policy("use-keys", right)
+    (read_policy,) = re.findall(r'`(path "secret/data/customer-keys/.*)`', page())
+    admin.sys.create_or_update_policy("use-keys", read_policy)
     both = admin.auth.token.create(policies=["sign-up", "use-keys"])["auth"]["client_token"]
     with (
         running(stand),
@@ -138,20 +141,20 @@ def test_a_customer_signs_up_and_has_a_key(
     ):
         eventually(lambda: exists(admin), "members can be added")
         ways: list[Callable[[str], str]] = [
-            partial(by_fastapi, module, visitor),
-            by_curl,
-            partial(by_the_page, admin),
+            partial(sign_up_with_shop, module, visitor),
+            sign_up_with_script,
+            partial(sign_up_as_documented, admin),
         ]
         for number, sign_up in enumerate(ways):
             name = sign_up(f"customer-{number}")
             key = served(admin, name)
             assert stand.issued()[key]["limit"] == 7
-            change(real_vault, "customers", {name: {"state": "suspended"}})
-            eventually(partial(is_off, stand, key), f"{name} is suspended")
+            patch_customers(real_vault, "customers", {name: {"state": "suspended"}})
+            eventually(partial(is_disabled, stand, key), f"{name} is suspended")
             sign_up(f"customer-{number}")
-            change(real_vault, "customers", {f"after-{name}": {}})
+            patch_customers(real_vault, "customers", {f"after-{name}": {}})
             eventually(partial(exists, admin, f"customer-keys/after-{name}"), "it was read")
-            assert is_off(stand, key), f"{name} is still suspended"
+            assert is_disabled(stand, key), f"{name} is still suspended"
         admin.secrets.kv.v2.update_metadata("customers", cas_required=True)
         visitor.cookies.clear()
         for sign_up in ways[:2]:
@@ -184,7 +187,7 @@ def test_the_shop_serves_other_pages_while_vault_and_rotator_are_unresponsive(st
         stand.call("run", "--once")
         assert acme.get("/").status_code == 200
 
-        # Vault says nothing from here on, and rotator never did.
+        # From here on, Vault does not respond. rotator's address has not responded all along.
         silence = Fault(kind=FaultKind.LATENCY, api="vault", path="*", count=None, seconds=600)
         fault = stand.sandbox.faults.add(silence)
         ask_response = acme.post("/ask", data={"question": "<i>Why?</i>"})
@@ -194,7 +197,7 @@ def test_the_shop_serves_other_pages_while_vault_and_rotator_are_unresponsive(st
         response = acme.post("/upgrade")
         assert (response.status_code, "try again" in response.text) == (503, True)
 
-        module.vault.timeout = None  # so that these wait for as long as Vault is silent
+        module.vault.timeout = None  # so that the sign-ups wait until Vault responds again
         before = stand.sandbox.faults.hits(fault)
         sign_ups = [
             visitors.submit(others.post, "/sign-up", data={"company": "x"}) for _ in range(45)
@@ -225,18 +228,18 @@ def test_a_request_before_the_key_exists_raises_being_prepared(stand: Stand) -> 
     vault.adapter.close()
 
 
-def served(hands: hvac.Client, name: str) -> str:
+def served(admin: hvac.Client, name: str) -> str:
     """Return the hash of a customer's key."""
-    kv = hands.secrets.kv.v2
+    kv = admin.secrets.kv.v2
     read = kv.read_secret_version(f"customer-keys/{name}", raise_on_deleted_version=True)
     return hashlib.sha256(read["data"]["data"][FIELD].encode()).hexdigest()
 
 
-def is_off(stand: Stand, key: str) -> bool:
+def is_disabled(stand: Stand, key: str) -> bool:
     return bool(stand.issued()[key]["disabled"])
 
 
-def change(vault: VaultServer, members: str, settings: dict[str, Any]) -> None:
+def patch_customers(vault: VaultServer, members: str, settings: dict[str, Any]) -> None:
     headers = {
         "X-Vault-Token": vault.root_token,
         "Content-Type": "application/merge-patch+json",
@@ -252,9 +255,9 @@ def test_the_script_rejects_an_invalid_customer_id(name: str) -> None:
     assert b"begins with a letter or a digit" in result.stderr
 
 
-def exists(hands: hvac.Client, path: str = "customers") -> bool:
+def exists(admin: hvac.Client, path: str = "customers") -> bool:
     try:
-        hands.secrets.kv.v2.read_secret_metadata(path)
+        admin.secrets.kv.v2.read_secret_metadata(path)
     except hvac.exceptions.InvalidPath:
         return False
     return True
@@ -264,7 +267,7 @@ def exists(hands: hvac.Client, path: str = "customers") -> bool:
 def test_no_customer_loses_a_key_when_the_list_is_overwritten_deleted_or_corrupted(
     stand: Stand, real_vault: VaultServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Ten writers at once; then it is overwritten, deleted, brought back, and filled with nonsense."""
+    """Ten writers add customers concurrently. Then the list is damaged four times and restored."""
     admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
     kv, path = admin.secrets.kv.v2, uuid.uuid4().hex
     stand.environment["STAND_VAULT_TOKEN"] = real_vault.root_token
@@ -275,7 +278,7 @@ def test_no_customer_loses_a_key_when_the_list_is_overwritten_deleted_or_corrupt
 
     def patch(writer: int) -> None:
         for number in range(5):
-            change(real_vault, members, {f"c{writer}-{number}": {"limit": 7}})
+            patch_customers(real_vault, members, {f"c{writer}-{number}": {"limit": 7}})
 
     def working() -> int:
         return sum(not key["disabled"] and key["limit"] == 7 for key in stand.issued().values())
@@ -299,17 +302,17 @@ def test_no_customer_loses_a_key_when_the_list_is_overwritten_deleted_or_corrupt
                 case "restored":
                     kv.create_or_update_secret(members, first)
             version = kv.read_secret_metadata(members)["data"]["current_version"]
-            eventually(partial(daemon_saw, daemon, version), f"the daemon saw it {step}")
+            eventually(partial(has_synced, daemon, version), f"the daemon saw it {step}")
             result = stand.call("status")
-            assert result.exit_code in (1, 3), step  # 1 if a busy machine had to repeat a first key
+            assert result.exit_code in (1, 3), step  # 1 if a busy machine had to retry a first key
             assert path in result.stdout, step
             assert len(daemon.state.registry.targets()) == 51, step
     assert working() == 51
     admin.adapter.close()
 
 
-def daemon_saw(daemon: Daemon, version: int) -> bool:
-    """Tell whether the daemon followed a version of the members' secret."""
+def has_synced(daemon: Daemon, version: int) -> bool:
+    """Return whether the daemon has synced the given version of the customer list."""
     return all(
         customer_list.version == version
         for customer_list in daemon._runtime.customers.customer_lists()
