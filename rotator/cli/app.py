@@ -117,7 +117,7 @@ class CliSession:
     log_level: str | None
 
     def load_config(self, *, log_level: str | None = "critical", lenient: bool = False) -> Config:
-        """Read the configuration file and set up logging.
+        """Read the configuration file, set up logging, and return the configuration.
 
         Args:
             log_level: the level to use unless ``--log-level`` is given, or None for the configured
@@ -135,7 +135,7 @@ class CliSession:
         return config
 
     def read_config_file(self, *, lenient: bool = False) -> Config:
-        """Read the configuration. If the file is unreadable, the error says how to name another."""
+        """Return the parsed configuration. If unreadable, the error says how to name another."""
         from rotator.config import load
 
         try:
@@ -171,7 +171,7 @@ class CliSession:
 
 
 def normalize_args(args: Sequence[str]) -> list[str]:
-    """Rewrite arguments in the style of kubectl and gh into the form that click expects.
+    """Return a copy of kubectl- or gh-style arguments in the form that click expects.
 
     Global options such as ``--config`` move before the command, and ``-o json`` becomes ``--json``.
     """
@@ -197,7 +197,10 @@ class LazyCommandGroup(click.Group):
     """A click group that imports a command only to run it, so help and completion are fast."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse the arguments after `normalize_args`. An empty ``ROTATOR_CONFIG`` is an error."""
+        """Parse the arguments after `normalize_args`, and return those left for the subcommand.
+
+        An empty ``ROTATOR_CONFIG`` is a usage error.
+        """
         if os.environ.get("ROTATOR_CONFIG") == "":
             ctx.fail("ROTATOR_CONFIG is empty: set it to a file, or unset it")
         with _sanitize_click_errors():
@@ -232,7 +235,7 @@ class LazyCommandGroup(click.Group):
                 )
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        """Complete command names and global options without importing any command."""
+        """Return the matching command names and global options, without importing any command."""
         options = click.Command.shell_complete(self, ctx, incomplete)
         names = (name for name in COMMANDS if name.startswith(incomplete))
         return [CompletionItem(name, help=COMMANDS[name][1]) for name in names] + options
@@ -240,7 +243,10 @@ class LazyCommandGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command to run. For an unknown command, suggest what to run instead."""
+        """Return the name of the command to run, the command, and its arguments.
+
+        An alias is resolved. An unknown command raises a usage error that suggests what to run.
+        """
         name = COMMAND_ALIASES.get(args[0], args[0])
         if name not in COMMANDS and not name.startswith("-") and not ctx.resilient_parsing:
             from rotator.core.formatting import format_suggestion
@@ -256,7 +262,7 @@ class LazyCommandGroup(click.Group):
         return super().resolve_command(ctx, [name, *args[1:]])
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command, and turn its result or its `RotatorError` into an exit code.
+        """Run the command, and exit with the code for its result or `RotatorError`. Never returns.
 
         A command that succeeded exits with `ATTENTION` if its audit events went to standard error.
         """
@@ -277,10 +283,10 @@ class LazyCommandGroup(click.Group):
 
 
 def _import_without_gc(name: str) -> ModuleType:
-    """Import a module with the garbage collector paused, and exempt its objects from collection.
+    """Import and return a module, and exempt its objects from garbage collection.
 
     These objects live until the process exits, and scanning them costs a sixth of the run time of a
-    short command.
+    short command. The collector is also paused during the import.
     """
     if name not in sys.modules:
         gc.disable()

@@ -26,7 +26,7 @@ NO_READER = 128 + signal.SIGPIPE
 
 
 def most_severe(*codes: int) -> int:
-    """Combine exit codes: `FAILURE` outranks `USAGE`, which outranks `ATTENTION` and `DONE`."""
+    """Return the first of `FAILURE`, `USAGE` and `ATTENTION` that is in `codes`, or else `DONE`."""
     return next((code for code in (FAILURE, USAGE, ATTENTION) if code in codes), DONE)
 
 

@@ -32,7 +32,7 @@ and then ignores the quotes around our cells.
 
 
 def escape_controls(text: object) -> str:
-    """Escape characters that could move a terminal's cursor, change colors or end the line."""
+    """Return `text` with characters escaped that move the cursor, set colors or end the line."""
     return escape_control_characters(str(text))
 
 
@@ -69,7 +69,10 @@ def _print_line(line: str, indent: int | None, *, err: bool) -> None:
 
 
 def wrap_prompt(question: str) -> str:
-    """Wrap an escaped question for standard error, leaving room for the answer on its last line."""
+    """Return an escaped question wrapped to the terminal's width, leaving room for the answer.
+
+    The question is unchanged if standard error is not a terminal.
+    """
     if not sys.stderr.isatty():
         return question
     return wrap_line(question, terminal_width() - _ANSWER_WIDTH, 2)
@@ -117,7 +120,7 @@ def print_csv(header: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
 
 
 def _escape_formulas(text: str) -> str:
-    """Insert an apostrophe wherever a spreadsheet could start a formula."""
+    """Return `text` with controls escaped, and an apostrophe wherever a formula could start."""
     return _FORMULA_START.sub("'", escape_controls(text))
 
 

@@ -97,7 +97,7 @@ def _labeled_lines(
 
 
 def _wrap_cell(text: str, width: int) -> list[str]:
-    """Split a cell into lines between words. A word that is wider than `width` is not broken."""
+    """Return a cell's lines, split between words. A word wider than `width` is not broken."""
     lines: list[str] = []
     for word in text.split(" "):
         if lines and cell_len(f"{lines[-1]} {word}") <= width:
@@ -108,10 +108,11 @@ def _wrap_cell(text: str, width: int) -> list[str]:
 
 
 def _truncate(text: str, width: int) -> str:
-    """Shorten a text to `width` terminal cells, including the ellipsis that marks the cut."""
+    """Return `text` if it fits `width` terminal cells, or else cut to fit, with an ellipsis."""
     return text if cell_len(text) <= width else f"{set_cell_size(text, width - 1)}\u2026"
 
 
 def _pad(text: str, width: int, *, right: bool) -> str:
+    """Return `text` padded with spaces to `width` terminal cells, right-aligned if `right`."""
     padding = " " * (width - cell_len(text))
     return padding + text if right else text + padding

@@ -9,7 +9,10 @@ _WORD = re.compile(r"\s*(?:`[^`]*`|\S)+")
 
 
 def wrap_line(line: str, columns: int, indent: int) -> str:
-    """Wrap a line to `columns`, without breaking a word or a command in backticks."""
+    """Return `line` with newlines inserted to fit `columns`, and later lines indented by `indent`.
+
+    Words and commands in backticks are not broken.
+    """
     lines = [""]
     for word in _WORD.findall(line):
         if lines[-1].strip() and len(lines[-1]) + len(word) > columns:

@@ -140,7 +140,7 @@ class ConsumerFleet:
         ]
 
     def start(self) -> Self:
-        """Start all consumers. A fleet can be started only once."""
+        """Start all consumers, and return this fleet. A fleet can be started only once."""
         for thread in self._threads:
             thread.start()
         return self

@@ -46,7 +46,10 @@ limit = 50.0
 
 
 def write_sample_config(sandbox: Sandbox, folder: Path) -> Path:
-    """Write a configuration for the simulated Vault, keeping the user's edits to an earlier one."""
+    """Write a configuration for the simulated Vault, and return the file's path.
+
+    The user's settings in an earlier configuration are kept.
+    """
     folder.mkdir(exist_ok=True)
     previous = folder / CONFIG_FILE_NAME
     previous_text = previous.read_text("utf-8") if previous.exists() else ""
@@ -55,7 +58,7 @@ def write_sample_config(sandbox: Sandbox, folder: Path) -> Path:
 
 
 def write_sample_env_file(sandbox: Sandbox, folder: Path) -> Path:
-    """Create a key, and write it to an application's ``.env`` file in a subdirectory of `folder`.
+    """Create a key, write it to a ``.env`` file below `folder`, and return the file's path.
 
     A subdirectory in which the user has already run ``rotator init`` is left alone, because its
     configuration and store refer to the keys of an earlier sandbox.

@@ -31,6 +31,7 @@ class _TransportPassingProtocol(H11Protocol):
     """uvicorn's HTTP protocol, extended to pass the transport so that a fault can close it."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        """Accept a connection, and bind its transport as the application's first argument."""
         super().connection_made(transport)
         self.app = partial(self.app, transport)
 

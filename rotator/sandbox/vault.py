@@ -58,6 +58,7 @@ class VaultError(Exception):
         self.errors = errors
 
     def body(self) -> dict[str, Any]:
+        """Return the JSON body of the error response."""
         return {"errors": list(self.errors)}
 
 
@@ -69,6 +70,7 @@ class DeletedError(VaultError):
         self.metadata = metadata
 
     def body(self) -> dict[str, Any]:
+        """Return the response body for a deleted version: its metadata, and null data."""
         return _envelope({"data": None, "metadata": self.metadata})
 
 
@@ -86,6 +88,7 @@ class Version:
         return bool(self.deletion_time) and datetime.fromisoformat(self.deletion_time) <= now
 
     def metadata(self) -> dict[str, Any]:
+        """Return the version's creation time, deletion time and ``destroyed`` flag as JSON."""
         return {
             "created_time": self.created_time,
             "deletion_time": self.deletion_time,
@@ -187,7 +190,10 @@ class SimulatedVault:
             }
 
     def names(self, folder: str) -> list[str]:
-        """List a folder like Vault's LIST method. The names of subfolders end with a slash."""
+        """Return a folder's sorted entries, like Vault's LIST. Subfolders end with a slash.
+
+        Raises a 404 `VaultError` if the folder is empty.
+        """
         with self.lock:
             folder = f"{folder.strip('/')}/".lstrip("/")
             paths = {*self.secrets, *(path for path in self.delete_version_after if path)}
@@ -359,7 +365,10 @@ def vault_app(vault: SimulatedVault) -> Starlette:
 
 
 def _parse_body(raw: bytes) -> Any:
-    """Parse a JSON request body, and enforce the size limits that Vault has by default."""
+    """Return a parsed JSON request body, or ``{}`` if it is empty.
+
+    Raises `VaultError` if the body exceeds one of Vault's default size limits.
+    """
     if len(raw) > MAX_REQUEST_BYTES:
         raise VaultError(413, "http: request body too large")
     body = json.loads(raw) if raw else {}
@@ -500,7 +509,7 @@ def _success_response(data: Any = None, auth: Any = None) -> Response:
 
 
 def _envelope(data: Any, auth: Any = None) -> dict[str, Any]:
-    """Wrap `data` and `auth` in the fields that every Vault response has."""
+    """Return a response body with `data`, `auth` and the fields that every Vault response has."""
     return {
         "request_id": str(uuid.uuid4()),
         "lease_id": "",

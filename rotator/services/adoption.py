@@ -22,7 +22,7 @@ class AdoptionRequest:
 
 
 def adopt_target(config: Config, request: AdoptionRequest, caller: Caller) -> OperationResults:
-    """Start to manage the key that a target serves, without replacing it.
+    """Start to manage a target's served key without replacing it, and return the outcome.
 
     Raises:
         InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.

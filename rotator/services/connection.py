@@ -65,7 +65,7 @@ class Caller:
 def open_runtime(
     config: Config, mode: str, caller: Caller, *, emergency: bool = False
 ) -> Iterator[Runtime]:
-    """Open a runtime for the duration of the block. If the start was audited, audit the stop too.
+    """Yield a runtime that is closed after the block. If the start was audited, audit the stop.
 
     An invalid or cancelled request counts as an orderly stop. Any other exception does not.
 

@@ -63,7 +63,9 @@ class CustomerSelection:
 def select_customers(
     config: Config, names: Collection[str], group_name: str | None = None
 ) -> CustomerSelection:
-    """Resolve customer ids, or target names such as ``team/ann``, without contacting Vault.
+    """Return the groups and unique customer ids for ids or target names such as ``team/ann``.
+
+    Does not contact Vault, so the customers may not exist.
 
     Raises:
         InvalidRequestError: the group is unknown or ambiguous, or is not a primary group.
@@ -235,7 +237,7 @@ def check_mass_stop(
 def run_with_confirmation(
     attempt: Callable[..., T], confirm: ConfirmMassStop, *, confirmed: bool
 ) -> T:
-    """Run a workflow. If `check_mass_stop` interrupts it, ask for confirmation and run it again.
+    """Return a workflow's result. If `check_mass_stop` interrupts it, ask and run it again.
 
     The operator may take minutes to respond. So no connection stays open during the prompt, and the
     second attempt reads the customers again.
@@ -326,7 +328,7 @@ def audit_customer_change(
 
 
 def invalid_settings_error(errors: Mapping[str, str]) -> InvalidRequestError:
-    """Combine validation errors, given by customer, into one error that has each message once."""
+    """Return one error that combines the customers' validation errors, with each message once."""
     customers_by_message: dict[str, list[str]] = {}
     for customer, message in errors.items():
         customers_by_message.setdefault(message, []).append(customer)

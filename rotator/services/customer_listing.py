@@ -82,7 +82,7 @@ class CustomerListing:
 def list_customers(
     config: Config, request: CustomerListingRequest, caller: Caller
 ) -> CustomerListing:
-    """Read a group's customers and, unless there are too many, the spending of each.
+    """Return a group's matching customers and, unless there are too many, the spending of each.
 
     A failed lookup of the spending is only a warning. A customer whose spending is unknown counts
     as 0% for `min_spent_percent`.

@@ -183,8 +183,9 @@ def _attempt_update(
 ) -> CustomerUpdateResult:
     """Save the settings and reconcile the targets: one attempt of `run_with_confirmation`.
 
-    A target whose key a sibling group serves is not reconciled, and gets an `UNCHANGED` outcome. A
-    resume reconciles the serving target instead.
+    Returns each customer's change and each target's outcome. A target whose key a sibling group
+    serves is not reconciled, and gets an `UNCHANGED` outcome. A resume reconciles the serving
+    target instead.
     """
     with open_runtime(config, "member", caller) as runtime:
         context = runtime.context()
@@ -231,9 +232,10 @@ def _reconcile_target(
     changes: Mapping[str, CustomerChange],
     operation: Operation,
 ) -> Outcome:
-    """Make one target's keys match the saved settings. If saving them failed, raise that error.
+    """Make one target's keys match the saved settings, and return the outcome.
 
-    A resume also clears a manual suspension, and replaces a key that was disabled outside rotator.
+    If saving the settings failed, raises that error. A resume also clears a manual suspension, and
+    replaces a key that was disabled outside rotator.
     """
     if (error := changes[require_customer_ref(operation.name).customer_id].error) is not None:
         raise error

@@ -65,7 +65,7 @@ def summarize_group(
     served_by: Mapping[str, str],
     suspended: Collection[str],
 ) -> GroupSummary:
-    """Count the customers of one customer list by state, and find those who lack a working key.
+    """Return a customer list's counts by state, its customers without a key, and its warnings.
 
     A customer without a key counts as pending at first, and is in `without_key` only when overdue.
     If `targets_with_key` is None, no customer counts as either.

@@ -89,7 +89,9 @@ def hold_target(config: Config, request: HoldRequest, caller: Caller) -> Operati
 
 
 def release_target(config: Config, request: ReleaseRequest, caller: Caller) -> OperationResults:
-    """End a target's hold and clear its failures. For a customer, also approve a deferred stop.
+    """End a target's hold, clear its failures, and return the outcome.
+
+    For a customer, also approves a deferred stop.
 
     Raises:
         InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
@@ -126,6 +128,8 @@ def release_group(
     on_released: Callable[[tuple[str, ...]], None],
 ) -> GroupReleaseResult:
     """Approve all deferred stops of a group, and retry its failed customers. Holds are kept.
+
+    Returns the ids of the approved and the retried customers, and the outcomes that failed.
 
     Args:
         on_released: receives the customers whose stops were approved, if any, before the retries.

@@ -147,7 +147,7 @@ def change_key_state(
 
 
 def _find_all_owners(runtime: Runtime) -> KeyOwners:
-    """Load all targets, including customers, and find out which keys belong to each."""
+    """Load all targets, including customers, and return an index of their keys' owners by hash."""
     return find_owners(*runtime.load_targets(runtime.context()))
 
 

@@ -25,7 +25,7 @@ class NotificationTestResult:
 
 
 def send_test_notification(config: Config, caller: Caller) -> NotificationTestResult:
-    """Send one notification to every destination.
+    """Send one notification to every destination, and return their number and any failures.
 
     Raises:
         InvalidRequestError: notifications are not configured.

@@ -29,7 +29,7 @@ class OldKeyRequest:
 
 
 def roll_back_target(config: Config, request: OldKeyRequest, caller: Caller) -> OperationResults:
-    """Serve an old key again: by default, the key that was served most recently.
+    """Serve an old key again, by default the most recently served one, and return the outcome.
 
     Raises:
         InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
@@ -41,7 +41,7 @@ def roll_back_target(config: Config, request: OldKeyRequest, caller: Caller) -> 
 
 
 def retire_old_keys(config: Config, request: OldKeyRequest, caller: Caller) -> OperationResults:
-    """Disable the selected old key immediately, or all old keys if none is selected.
+    """Disable the selected old key, or else all old keys, immediately, and return the outcome.
 
     Raises:
         InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.

@@ -54,7 +54,9 @@ def run_operations(
     confirm: Callable[[Context, Sequence[Target]], None] = lambda *_: None,
     on_outcome: Callable[[Outcome], None] = lambda _: None,
 ) -> OperationResults:
-    """Connect, and call `operate` for each target. One target's failure does not stop the others.
+    """Connect, call `operate` for each target, and return one outcome for each target.
+
+    One target's failure does not stop the others.
 
     Args:
         command: the command's name, for the audit trail.
@@ -98,10 +100,10 @@ def operate_on_targets(
     timeout: timedelta | None,
     on_outcome: Callable[[Outcome], None],
 ) -> OperationResults:
-    """Call `operate` for each target in a thread pool, in a context that is already connected.
+    """Call `operate` for each target in a thread pool, and return the outcomes in target order.
 
-    A failed request or audit write becomes a failed outcome for that target. The arguments are
-    those of `run_operations`.
+    The context must already be connected. A failed request or audit write becomes a failed outcome
+    for that target. The arguments are those of `run_operations`.
 
     At the end, warns if OpenRouter may still accept a key that was disabled.
 
@@ -145,6 +147,7 @@ def warn_about_propagation(context: Context, caller: Caller) -> None:
 
 
 def format_propagation_warning(seconds: float) -> str:
+    """Return the warning that OpenRouter may accept a disabled key for another `seconds`."""
     return f"a disabled key is not rejected immediately. {describe_propagation(seconds)}"
 
 

@@ -156,7 +156,7 @@ def _rotate(
     names: tuple[str, ...] | None,
     baselines: Mapping[str, RequestBaseline],
 ) -> OperationResults:
-    """Rotate the named targets, or all targets if `names` is None.
+    """Rotate the named targets, or all targets if `names` is None, and return their outcomes.
 
     A `compromised` request runs in emergency mode, and fails first if the embedded store is locked.
     With `overwrite_foreign`, `confirm` is asked before any target is changed.

@@ -32,7 +32,7 @@ class RotationForecast:
 
 
 def forecast_rotations(config: Config, horizon: timedelta, caller: Caller) -> RotationForecast:
-    """Count the scheduled rotations from now until the end of the horizon. Changes nothing.
+    """Return the number of scheduled rotations on each day within the horizon. Changes nothing.
 
     Customers are not observed: the days of active customers are estimated, and the others are left
     out. The result also lists the days that exceed the write quota.

@@ -45,7 +45,9 @@ class RotationPreview:
 
 
 def preview_rotation(config: Config, request: RotationRequest, caller: Caller) -> RotationPreview:
-    """Plan the request with a read-only connection, which cannot write to the audit trail either.
+    """Return what the request would do to each target, with the underlying status report.
+
+    Uses a read-only connection, which cannot write to the audit trail either.
 
     Raises:
         InvalidRequestError, ServiceError: as `query_status`.
@@ -65,11 +67,12 @@ def preview_rotation(config: Config, request: RotationRequest, caller: Caller) -
 
 
 def _predict(row: StatusRow, report: StatusReport, *, is_named: bool) -> TargetPreview:
-    """Classify a target's plan by the same findings that end a real rotation (`check_blocked`).
+    """Return a target's prediction, from the findings that end a real rotation (`check_blocked`).
 
-    A pending operator decision gives `BLOCKED`, and a failed read gives `UNKNOWN`. A reason to skip
-    the target gives `SKIP`, or `BLOCKED` if the operator named the target (`is_named`). A plan that
-    neither rotates nor is blocked gives `PREPARE`.
+    A pending operator decision gives `BLOCKED`, and a failed read gives `UNKNOWN`. Otherwise a plan
+    that rotates gives `ROTATE`, and a finding that needs attention gives `BLOCKED`. A reason to
+    skip the target gives `SKIP`, or `BLOCKED` if the operator named the target (`is_named`). Any
+    other plan gives `PREPARE`.
     """
     plan = row.plan
     if report.question is not None:

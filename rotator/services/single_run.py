@@ -144,7 +144,8 @@ def _start_and_reconcile(runtime: Runtime, caller: Caller) -> SingleRunResult | 
 def _reconcile_and_notify(runtime: Runtime, context: Context, caller: Caller) -> SingleRunResult:
     """Reconcile all targets, poll credits and spending, notify, and write the liveness record.
 
-    A failed poll is ignored. Also refreshes the shared documents.
+    Returns a summary of each target, with the run's warnings. A failed poll is ignored. Also
+    refreshes the shared documents.
     """
     config = runtime.config
     context, targets = runtime.load_targets(context, caller.warn)

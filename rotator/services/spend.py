@@ -169,7 +169,7 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendR
 
 
 def _arrange_rows(rows: list[SpendRow], request: SpendRequest) -> list[SpendRow]:
-    """Filter the rows by their share of the limit, merge them by group if requested, and sort.
+    """Return a new, sorted list of rows, filtered by limit share and merged by group if requested.
 
     The highest spending comes first. The filter also drops rows that have no limit. A group's row
     has no allowance.
@@ -262,7 +262,7 @@ def _read_closed_period(
 
 
 def _merge_rows_by_name(rows: Iterable[SpendRow]) -> list[SpendRow]:
-    """Add up the rows that have the same name."""
+    """Return one row for each name: the sum of the rows that have that name."""
     merged: dict[str, SpendRow] = {}
     for row in rows:
         merged[row.name] = merged[row.name] + row if row.name in merged else row

@@ -174,6 +174,7 @@ class StatusReport:
         return retry_at if retry_at > self.now else None
 
     def is_credit_exhausted(self) -> bool:
+        """Return whether credits are exhausted, or False if the balance is unknown."""
         return self.credit is not None and self.credit.is_exhausted
 
 
@@ -466,7 +467,7 @@ def build_status_report(
     all_customers: bool = False,
     rotation: OperatorRequest | None = None,
 ) -> StatusReport:
-    """Observe the named targets, or else all targets, in a runtime that is already open.
+    """Return a status report on the named targets, or else all targets, using an open runtime.
 
     Without names, the report also summarizes each group. If there are more than
     `MAX_CUSTOMER_LOOKUPS` customers, they get no rows, and the summary relies on the key listing.

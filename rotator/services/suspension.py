@@ -95,11 +95,12 @@ class _Subject:
 def suspend_customers(
     config: Config, request: SuspensionRequest, caller: Caller, confirm: ConfirmMassStop
 ) -> SuspensionResult:
-    """Disable all keys of the customers, and record the suspension.
+    """Disable all keys of the customers, record the suspension, and return the outcomes.
 
-    Each customer is suspended independently, so a failure for one does not delay the others. A
-    failure for one customer is an outcome, not an exception. If a customer list cannot be read, the
-    ids are not validated, and `confirm` is not asked.
+    There is one outcome for each customer in each selected group. Each customer is suspended
+    independently, so a failure for one does not delay the others. A failure for one customer is an
+    outcome, not an exception. If a customer list cannot be read, the ids are not validated, and
+    `confirm` is not asked.
 
     Args:
         confirm: asked before anything is changed, if more than ``max_ended`` would be stopped.
@@ -115,10 +116,10 @@ def suspend_customers(
 def _attempt_suspension(
     config: Config, request: SuspensionRequest, caller: Caller, *, confirmed: bool
 ) -> SuspensionResult:
-    """Validate the request and suspend the customers: one attempt of `run_with_confirmation`.
+    """Validate the request, suspend the customers, and return the outcomes.
 
-    The validation and `check_mass_stop` are skipped if a customer list cannot be read. `confirmed`
-    skips only `check_mass_stop`.
+    This is one attempt of `run_with_confirmation`. The validation and `check_mass_stop` are skipped
+    if a customer list cannot be read. `confirmed` skips only `check_mass_stop`.
     """
     customers, group = request.customers, request.customers.primary_group
     with open_runtime(config, "member", caller, emergency=True) as runtime:
@@ -153,9 +154,11 @@ def _load_targets(runtime: Runtime, caller: Caller) -> tuple[Context, tuple[Targ
 def _resolve_subjects(
     runtime: Runtime, context: Context, customers: CustomerSelection, targets: Iterable[Target]
 ) -> list[_Subject]:
-    """Find the target that serves each customer's key in each of the selected groups.
+    """Return one subject for each customer in each selected group, with the key's serving target.
 
-    A customer who has no target in `targets` gets one with the group's default settings, which is
+    If a sibling group (one that uses the same secret field) serves the customer's key, the subject
+    has the sibling's target, but keeps the ``group/customer`` name of the selected group. A
+    customer who has no target in `targets` gets one with the group's default settings, which is
     enough to disable keys.
     """
     known = {target.name: target for target in targets}

@@ -166,6 +166,7 @@ def _format_header(config: Config, request: VaultPolicyRequest) -> Iterator[str]
 
 
 def _format_rule(rule: VaultPolicyRule) -> str:
+    """Return a rule as a one-line HCL ``path`` block."""
     capabilities = ", ".join(f'"{capability}"' for capability in rule.capabilities)
     path = rule.path.replace("\\", "\\\\").replace('"', '\\"')
     return f'path "{path}" {{ capabilities = [{capabilities}] }}'

@@ -82,7 +82,7 @@ def adopt(
 
 
 def _adopt_all(config: Config, *, as_json: bool) -> int:
-    """Make this installation the owner of all keys of the instance, and print the result."""
+    """Make this installation own all keys of the instance, print the result, and return 0."""
     installation_id = adopt_instance_keys(config, terminal_caller())
     if as_json:
         print_json({"instance": config.instance, "installation": installation_id})

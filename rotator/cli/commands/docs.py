@@ -15,6 +15,7 @@ _MAX_SEARCH_RESULTS = 10
 
 
 def _complete_page(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
+    """Return the names of the manual's pages that start with `incomplete`."""
     del ctx, parameter
     return [name for name in load_pages() if name.startswith(incomplete)]
 

@@ -32,7 +32,7 @@ _executable_option = click.option(
 
 
 def _output_options(command: Callable[..., int | None]) -> Callable[..., int | None]:
-    """Add ``--output`` and ``--force`` to a command."""
+    """Add ``--output`` and ``--force`` to a command, and return the command."""
     output = click.option(
         "-o",
         "--output",

@@ -19,7 +19,7 @@ from rotator.services.history import HistoryGap, HistoryRequest, read_history
 
 
 def _parse_since(value: str) -> datetime:
-    """Parse ``--since``: a duration before now, or a date, which starts at local midnight."""
+    """Return the time that ``--since`` means: a duration before now, or a date's local midnight."""
     now = current_time()
     try:
         return now - parse_duration(value)

@@ -282,4 +282,5 @@ def _change_state(session: CliSession, request: KeyStateRequest, *, yes: bool = 
 
 
 def _format_key(key: IssuedKey) -> str:
+    """Return a key's short hash, followed by its name in parentheses."""
     return f"{short_hash(key.hash)} ({key.name})"

@@ -170,7 +170,10 @@ def _ask_to_rotate_all(config: Config, *, compromised: bool, yes: bool) -> None:
 
 
 def _confirm_text_overwrite(config: Config, overwrite: TextOverwrite, *, yes: bool) -> bool:
-    """Ask whether a key may overwrite other text in a secret, and print how to recover the text."""
+    """Return whether a key may overwrite other text in a secret, after asking the operator.
+
+    First prints how to recover the text. With `yes` or without a terminal, returns True unasked.
+    """
     name, secret, version = overwrite.target.name, overwrite.target.secret, overwrite.version
     field, path = shlex.quote(secret.field), shlex.quote(secret.path)
     recovery = f"You can recover the text from version {version}: `vault kv get -version={version} -field={field} {path}`"
@@ -187,7 +190,10 @@ def _confirm_text_overwrite(config: Config, overwrite: TextOverwrite, *, yes: bo
 
 
 def _confirm_newer_ledgers(targets: Iterable[str]) -> bool:
-    """Ask whether to replace leaked keys although a newer release wrote the targets' ledgers."""
+    """Ask and return whether to replace leaked keys although a newer release wrote the ledgers.
+
+    Returns False if the prompt is aborted. Without a terminal, prints advice and returns False.
+    """
     names = " ".join(targets)
     if not os.isatty(0):
         warn(f"to replace the keys anyway, run `rotator rotate {names} --compromised --yes`")
@@ -221,6 +227,7 @@ def _print_outcome(config: Config, outcome: Outcome) -> None:
 
 
 def _outcome_json(outcome: Outcome) -> dict[str, Any]:
+    """Return a rotation's outcome as a JSON object, with its served key and propagation time."""
     seconds = outcome.propagation_seconds
     return outcome_to_json(outcome, **served_key_json_fields(outcome), propagation_seconds=seconds)
 

@@ -144,7 +144,7 @@ def _print_result(result: SingleRunResult) -> None:
 
 
 def _describe_bookkeeping(target: ReconciledTarget) -> str:
-    """Describe a run that changed only a target's ledger, such as the run that adopts its key."""
+    """Return a phrase for a run that changed only a target's ledger, such as an adoption."""
     served = target.status.served
     if served is not None and not served.minted_by_us:
         return f"tracking the existing key {short_hash(served.hash)}"

@@ -50,20 +50,21 @@ _INDENT = 9
 
 
 def _parse_free_model(value: str) -> str:
-    """Validate ``--free-model``: a name of the form ``VENDOR/MODEL:free``."""
+    """Return ``--free-model`` unchanged, or reject it unless it is ``VENDOR/MODEL:free``."""
     if not _MODEL_PATTERN.fullmatch(value) or not value.endswith(":free"):
         raise click.BadParameter("must be a model that costs nothing, such as VENDOR/MODEL:free")
     return value
 
 
 def _parse_paid_model(value: str) -> str:
-    """Validate ``--paid-model``: a name of the form ``VENDOR/MODEL`` that is not marked as free."""
+    """Return ``--paid-model`` unchanged, or reject it unless it is a non-free ``VENDOR/MODEL``."""
     if not _MODEL_PATTERN.fullmatch(value) or value.endswith((":free", "/free")):
         raise click.BadParameter("must be a model that is not free, in the form VENDOR/MODEL")
     return value
 
 
 def _parse_key_hash_option(value: str) -> str:
+    """Return the key hash that an option gives, or raise `click.BadParameter` for other text."""
     if (key_hash := parse_key_hash(value)) is None:
         raise click.BadParameter("must be the hash of a key (64 hex digits), never the key itself")
     return key_hash
@@ -217,6 +218,7 @@ class _SelftestPrinter:
             echo(" " * _INDENT + result.check.impact, indent=_INDENT)
 
     def on_leftover_key(self, key: LeftoverKey) -> None:
+        """Warn that a test key was not deleted or may exist, and say how to delete it."""
         state = f"(hash {key.hash}) was not deleted" if key.hash else "may exist"
         warn(
             f"test key {key.name} {state}: {key.reason}. Delete it in OpenRouter's console; "

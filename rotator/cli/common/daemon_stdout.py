@@ -76,7 +76,10 @@ def parse_daemon_config_path(command: Sequence[str], environment: Mapping[str, s
 
 
 def _open_process_stdout(proc_fd: int) -> BinaryIO | None:
-    """Open a process's standard output for non-blocking writes, if it is a pipe or a terminal."""
+    """Open and return a process's standard output for non-blocking writes.
+
+    Returns None if that output is neither a pipe nor a terminal.
+    """
     mode = os.stat("fd/1", dir_fd=proc_fd).st_mode
     if not (stat.S_ISFIFO(mode) or stat.S_ISCHR(mode)):
         return None
@@ -89,6 +92,6 @@ def _open_process_stdout(proc_fd: int) -> BinaryIO | None:
 
 
 def _read_proc_strings(proc_fd: int, name: str) -> list[str]:
-    """Read a file of NUL-terminated strings, such as ``cmdline``, from a ``/proc`` directory."""
+    """Return the NUL-terminated strings in a ``/proc`` file such as ``cmdline``."""
     with open(os.open(name, os.O_RDONLY | os.O_CLOEXEC, dir_fd=proc_fd), "rb") as file:  # noqa: PTH123
         return [os.fsdecode(raw) for raw in file.read().split(b"\0")[:-1]]

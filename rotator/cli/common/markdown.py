@@ -21,7 +21,10 @@ _LIST_MARKER = re.compile(r" *(?:[*-]|\d+\.) ")
 
 
 def render_markdown(text: str, columns: int) -> str:
-    """Wrap prose and tables to `columns`, and replace links with the commands that follow them."""
+    """Return Markdown as terminal text, with prose and tables wrapped to `columns`.
+
+    A link to a page becomes its text and the `rotator docs` command that shows the page.
+    """
     blocks = []
     # `split` alternates between the text around code blocks and the contents of the blocks.
     for index, part in enumerate(_CODE_BLOCK.split(text)):
@@ -51,7 +54,7 @@ def _render_paragraph(lines: list[str], columns: int) -> Iterator[str]:
 
 
 def _render_table(lines: list[str], columns: int) -> Iterator[str]:
-    """Align a table's columns if they fit. Otherwise, print each row as an indented entry."""
+    """Yield a table's lines: aligned columns if they fit, or an indented entry for each row."""
     header, *rows = [
         [cell.strip().replace("\\|", "|") for cell in re.split(r"(?<!\\)\|", line)[1:-1]]
         for line in lines

@@ -15,6 +15,7 @@ _MAX_REASON_CHARS = 500
 
 
 def parse_duration_option(value: str) -> timedelta:
+    """Return the `timedelta` for a value such as ``12h``, or raise `click.BadParameter`."""
     try:
         return parse_duration(value)
     except ValueError as error:
@@ -22,7 +23,10 @@ def parse_duration_option(value: str) -> timedelta:
 
 
 def parse_reason_option(value: str) -> str:
-    """Validate the text of ``--why``. It is stored and displayed, so it must contain no secret."""
+    """Validate the text of ``--why``, and return it without surrounding whitespace.
+
+    The text is stored and displayed, so it must contain no secret.
+    """
     reason = value.strip()
     if not reason or len(reason) > _MAX_REASON_CHARS:
         raise click.BadParameter(f"must have 1 to {_MAX_REASON_CHARS} characters")

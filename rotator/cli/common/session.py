@@ -26,7 +26,10 @@ from rotator.services.errors import CancelledError, InvalidRequestError
 
 
 def pass_session(command: Callable[..., int | None]) -> Callable[..., int | None]:
-    """Pass the `CliSession` to a command, and turn the service layer's early exits into click's."""
+    """Return a wrapper that passes the `CliSession` to `command` as its first argument.
+
+    The wrapper turns `InvalidRequestError` into a usage error, and `CancelledError` into an abort.
+    """
 
     @wraps(command)
     def invoke(session: CliSession, /, *args: Any, **options: Any) -> int | None:
@@ -61,7 +64,10 @@ class InterruptFlag:
 
     @contextmanager
     def catch_signals(self) -> Iterator[InterruptFlag]:
-        """Handle SIGINT and SIGTERM inside the block. A second signal exits immediately."""
+        """Yield this flag, which SIGINT or SIGTERM sets inside the block.
+
+        A second signal exits immediately.
+        """
 
         def handle_signal(signal_number: int, frame: FrameType | None) -> None:
             del frame
@@ -191,7 +197,10 @@ def print_installation(config: Config) -> None:
 def complete_target(
     ctx: click.Context, parameter: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
-    """Complete the names of configured targets, except those already on the command line."""
+    """Return the configured targets that match `incomplete` and are not on the command line yet.
+
+    The list is empty if the configuration cannot be loaded.
+    """
     del parameter
     try:
         config = load(resolve_config_path(ctx, ctx.find_root().params.get("path")))

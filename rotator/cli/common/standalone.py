@@ -26,7 +26,7 @@ DEFAULT_BASE_URL = "https://openrouter.ai/api/v1"
 
 
 def parse_base_url(value: str) -> str:
-    """Validate ``--base-url``, and reject a URL that is not safe to send the management key to."""
+    """Return the validated ``--base-url``. Reject a URL that is unsafe for the management key."""
     try:
         return parse_secure_url(value)
     except ValueError as error:
@@ -64,7 +64,7 @@ def management_key_source(key_file: Path | None) -> SecretSource:
 
 
 def read_management_key(session: CliSession, key_file: Path | None) -> Secret:
-    """Set up standalone logging, and read the management key from `key_file` or the environment."""
+    """Set up standalone logging, and return the key from `key_file` or else the environment."""
     if key_file is None and MANAGEMENT_KEY_ENV_VAR not in os.environ:
         advice = f"set {MANAGEMENT_KEY_ENV_VAR}, or use --key-file FILE"
         raise click.UsageError(f"no management key was provided: {advice}")

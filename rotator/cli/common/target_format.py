@@ -154,7 +154,7 @@ def _pending_setting_lines(settings: KeySettings, served: ServedKey) -> Iterator
 
 
 def _format_retiring_key(status: TargetStatus, retiring: RetiringKeyStatus, now: datetime) -> str:
-    """Describe an old key: its stage, what it is waiting for, and when it was last used."""
+    """Return an old key's description: its stage, what it waits for, and when it was last used."""
     key, progress = retiring.key, retiring.progress
     until = ""
     if progress.until is not None and progress.until > now:
@@ -171,7 +171,7 @@ def _format_retiring_key(status: TargetStatus, retiring: RetiringKeyStatus, now:
 
 
 def _format_claim(claim: Claim, expires_at: datetime, now: datetime) -> str:
-    """Describe a change in progress: who holds the claim, and when it can be taken over."""
+    """Return text that says who holds a claim, and when the claim can be taken over."""
     summary = f"{claim.kind} by {claim.holder} since {format_timestamp(claim.started_at)}"
     if expires_at <= now:
         return f"{summary}, interrupted. The next reconcile recovers it."
@@ -179,7 +179,7 @@ def _format_claim(claim: Claim, expires_at: datetime, now: datetime) -> str:
 
 
 def format_failure(failure: FailureRecord, consumer_impact: str, now: datetime) -> str:
-    """Describe a failure: how often and why, the impact on applications, and the next retry."""
+    """Return a failure's description: how often and why, the impact, and the next retry."""
     times = "once" if failure.count == 1 else f"{failure.count} times in a row"
     retry = f"Next retry {format_time_until(failure.next_try, now)}."
     if failure.next_try <= now:
@@ -243,6 +243,7 @@ def _findings_to_json(status: TargetStatus) -> list[dict[str, Any]]:
 
 
 def failure_to_json(failure: FailureRecord | None) -> Any:
+    """Return a failure as a JSON object, or None if there is no failure."""
     return attributes_to_json(failure, "reason", "detail", "since", "count", "next_try")
 
 

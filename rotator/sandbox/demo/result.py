@@ -92,9 +92,10 @@ def is_lost_key_deleted(trail: AuditFollower, lost: str | None) -> bool:
 def check_outcome(
     sandbox: Sandbox, audit_file: Path, trail: AuditFollower, report: Report, lost: str | None
 ) -> DemoResult:
-    """Check for failed requests, invalid served keys, orphaned keys and a broken audit chain.
+    """Return the demo's counts and problems. A result without problems means success.
 
-    Call this after the daemon and the applications have stopped.
+    Checks for failed requests, invalid served keys, orphaned keys and a broken audit chain. Call
+    this after the daemon and the applications have stopped.
 
     It is also a problem if a target had no old key deleted, or if the lost key still exists.
 

@@ -41,10 +41,11 @@ _MAX_OVERTIME_SECONDS = 40.0
 
 
 def run_demo(folder: Path, seconds: int, screen: Screen) -> DemoResult:
-    """Run the demo, with its configuration, audit trail and log in the empty directory `folder`.
+    """Run the demo, and return its counts and problems.
 
-    The demo lasts `seconds`, plus up to 40 more until every target has had an old key deleted. With
-    at least 15 `seconds`, the daemon is killed and restarted once.
+    The configuration, audit trail and log are written to the empty directory `folder`. The demo
+    lasts `seconds`, plus up to 40 more until every target has had an old key deleted. With at least
+    15 `seconds`, the daemon is killed and restarted once.
     """
     with ExitStack() as stack:
         return _Demo(stack, folder, seconds, screen).run()
@@ -81,7 +82,7 @@ class _Demo:
         self._interrupted = True
 
     def run(self) -> DemoResult:
-        """Rotate keys until the time is up, then stop everything and check the outcome."""
+        """Rotate keys until the time is up, stop everything, and return the checked outcome."""
         problems = []
         with self._screen:
             self._daemon.start()

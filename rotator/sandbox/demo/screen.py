@@ -40,6 +40,7 @@ _STYLES = {
 
 
 def _format_row(time: str, target: str, event: str, key: str, note: str) -> str:
+    """Return one line of the event table, with aligned columns."""
     return (
         f"{time:>6}  {target:{_NAME_WIDTH}}  {event:9}  {key:{SHORT_HASH_LENGTH}}  {note}".rstrip()
     )
@@ -158,14 +159,14 @@ def create_screen() -> Screen:
 
 
 def _render_call_counts(calls: int, failed: int) -> Text:
-    """Render the total and failed request counts, the latter in red if it is not zero."""
+    """Return styled text with the total and failed request counts, the latter red unless zero."""
     return Text(f"{calls:5,} requests  ").append(
         f"{failed:,} failed", "bold red" if failed else "green"
     )
 
 
 def _render_target(name: str, target: Any, report: Report, now: datetime) -> list[Text]:
-    """Render a target as two rows: the served key, and the old keys that are retiring.
+    """Return a target's two rows: the served key, and the old keys that are retiring.
 
     `target` is its entry in ``rotator status --json``, or None before the first status.
     """
@@ -209,7 +210,7 @@ def _render_target(name: str, target: Any, report: Report, now: datetime) -> lis
 
 
 def _fit_old_keys(prefix: str, keys: list[str]) -> str:
-    """Join the old keys into a line that fits 80 columns. Keys that do not fit become ``+N``."""
+    """Return `prefix` and the old keys within 80 columns. Keys that do not fit become ``+N``."""
     for shown in range(len(keys), 0, -1):
         more = [f"+{len(keys) - shown}"] if shown < len(keys) else []
         if len(line := prefix + "  ".join((*keys[:shown], *more))) <= _OLD_KEYS_WIDTH:

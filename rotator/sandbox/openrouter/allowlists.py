@@ -116,7 +116,10 @@ class AllowlistEndpoints(AccountState):
     def change_list(
         self, path: str, authorization: str | None, resource_id: str, body: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """PATCH a resource: replace its whole allowlist. A deleted or unknown key causes a 400."""
+        """PATCH a resource: replace its whole allowlist, and return the updated resource.
+
+        A deleted or unknown key causes a 400.
+        """
         with self._lock:
             row = self.get_list(path, authorization, resource_id)["data"]
             changes = parse(AllowlistChange, body).model_dump(exclude_unset=True)

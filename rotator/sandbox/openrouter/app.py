@@ -117,7 +117,7 @@ def _add_unknown_fields(response: dict[str, Any], fields: dict[str, Any]) -> dic
 
 
 def _parse_json_object(raw: bytes) -> dict[str, Any]:
-    """Parse a request body, and raise a 400 unless it is a JSON object."""
+    """Return a request body as a dictionary, or raise a 400 if it is not a JSON object."""
     try:
         body = json.loads(raw)
     except ValueError:

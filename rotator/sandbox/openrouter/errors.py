@@ -34,4 +34,5 @@ class ApiError(Exception):
         return {"error": error, "user_id": USER}
 
     def response(self) -> Response:
+        """Return this error as a JSON response with its status and headers."""
         return JSONResponse(self.body(), self.status, self.headers)

@@ -81,7 +81,10 @@ class GuardrailEndpoints(AccountState):
     def assign(
         self, authorization: str | None, guardrail_id: str, body: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """POST /guardrails/{id}/assignments/keys: move keys to the guardrail, if they exist."""
+        """POST /guardrails/{id}/assignments/keys: move keys to the guardrail, if they exist.
+
+        Returns the number of those keys as ``assigned_count``.
+        """
         with self._lock:
             known = self._validate_assignment(authorization, guardrail_id, body)
             workspace = self._guardrails[guardrail_id]["workspace_id"]
@@ -94,7 +97,10 @@ class GuardrailEndpoints(AccountState):
     def unassign(
         self, authorization: str | None, guardrail_id: str, body: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """POST /guardrails/{id}/assignments/keys/remove: remove keys from this guardrail only."""
+        """POST /guardrails/{id}/assignments/keys/remove: remove keys from this guardrail only.
+
+        Returns the number of removed keys as ``unassigned_count``.
+        """
         with self._lock:
             known = self._validate_assignment(authorization, guardrail_id, body)
             assigned = [hash_ for hash_ in known if self.guardrail_of(hash_) == guardrail_id]

@@ -90,7 +90,10 @@ class KeyEndpoints(AccountState):
             return {"data": [self._render_key(key) for key in page]}
 
     def create_key(self, authorization: str | None, body: Mapping[str, Any]) -> dict[str, Any]:
-        """POST /keys: create a key. This is the only response that contains its plaintext."""
+        """POST /keys: create a key, and return its plaintext as ``key`` and its record as ``data``.
+
+        No other response contains the plaintext.
+        """
         with self._lock:
             self._require_management(authorization, writes=True)
             request, now = parse(NewKey, body), self.now()

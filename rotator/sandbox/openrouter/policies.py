@@ -97,7 +97,7 @@ class PolicyEndpoints(AccountState):
     def list_policies(
         self, policy_type: PolicyType, authorization: str | None, query: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """GET a path in `POLICY_PATHS`: list a workspace's policies, paginated only on request."""
+        """GET a path in `POLICY_PATHS`: return a workspace's policies, paginated on request."""
         with self._lock:
             self._require_policy_access(authorization, POLICY_PATHS[policy_type])
             page = parse(Listing, query)
@@ -114,7 +114,7 @@ class PolicyEndpoints(AccountState):
         policy_id: str,
         query: Mapping[str, Any],
     ) -> dict[str, Any]:
-        """GET one policy, with the hashes of the keys that it applies to or that override it."""
+        """Return one policy, with the hashes of its assigned, opted-out and overridden keys."""
         with self._lock:
             self._require_policy_access(authorization, POLICY_PATHS[policy_type])
             workspace = self._policy_workspace(parse(Listing, query).workspace_id, policy_type)
@@ -135,7 +135,10 @@ class PolicyEndpoints(AccountState):
     def get_policy_assignment(
         self, authorization: str | None, hash_: str, query: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """GET /guardrails/policies/assignments/api-keys/{hash}. This read requires write access."""
+        """GET /guardrails/policies/assignments/api-keys/{hash}. This read requires write access.
+
+        Returns the ids of the key's assigned and inherited policies, and whether it opted out.
+        """
         with self._lock:
             self._require_policy_access(authorization, POLICY_ASSIGNMENTS, writes=True)
             request = parse(PolicyQuery, query)
@@ -176,7 +179,7 @@ class PolicyEndpoints(AccountState):
         self._require_management(authorization, writes=writes)
 
     def _policy_workspace(self, workspace_id: uuid.UUID | None, policy_type: PolicyType) -> str:
-        """Resolve the workspace of a policy request, and check access to the policy type."""
+        """Return the workspace ID of a policy request, after checking access to the policy type."""
         if policy_type == "rate_limit" and (
             self.only_workspace is not None or not self.rate_limit_policies_available
         ):

@@ -104,6 +104,7 @@ class Key:
     """The USD spent on each UTC day, as a pair: OpenRouter credits, and BYOK spending."""
 
     def expired(self, now: datetime) -> bool:
+        """Return whether the key has expired by `now`. A key without an expiry never does."""
         return self.expires_at is not None and self.expires_at <= now
 
     def works(self, now: datetime) -> bool:

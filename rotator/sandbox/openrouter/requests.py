@@ -35,6 +35,7 @@ class Tag(_RequestBody):
 
 
 def _require_unique_tags(tags: list[Tag]) -> list[Tag]:
+    """Return `tags` unchanged, or raise `ValueError` if two keys are equal, ignoring case."""
     if len({tag.key.lower() for tag in tags}) < len(tags):
         raise ValueError("each tag key may appear at most once")
     return tags
@@ -120,7 +121,7 @@ ModelT = TypeVar("ModelT", bound=BaseModel)
 
 
 def parse(model: type[ModelT], value: Any) -> ModelT:
-    """Validate a body or query against a model, or raise a 400 that names the first error."""
+    """Return a body or query as an instance of `model`, or raise a 400 naming the first error."""
     try:
         return model.model_validate(value)
     except ValidationError as error:

@@ -74,6 +74,7 @@ class AccountState:
         self._workspaces: dict[str, dict[str, Any]] = {}
 
     def _new_id(self) -> str:
+        """Return a random UUID as a string."""
         return str(uuid.UUID(bytes=self._random_bytes(16), version=4))
 
     def _delay_end(self, seconds: float) -> datetime | None:
@@ -123,6 +124,7 @@ class AccountState:
         ]
 
     def _workspace_policies(self, workspace: str, policy_type: PolicyType) -> list[Policy]:
+        """Return a workspace's policies of one type."""
         return [
             policy
             for policy in self._policies.values()
@@ -183,7 +185,10 @@ class AccountState:
             raise ApiError(403, f"This management key has no permission for {path}")
 
     def _resolve_workspace(self, workspace_id: uuid.UUID | None, *, missing: int) -> str:
-        """Resolve a request's workspace, or the default. An unknown ID raises status `missing`."""
+        """Return the ID of the request's workspace, or of the default if the request names none.
+
+        An unknown ID raises an `ApiError` with status `missing`.
+        """
         if workspace_id is None and self.only_workspace is not None:
             return self.only_workspace
         if workspace_id is None:

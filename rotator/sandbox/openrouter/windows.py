@@ -10,7 +10,7 @@ Reset = Literal["daily", "weekly", "monthly"]
 
 
 def render_time(at: datetime | None) -> str | None:
-    """Format a time like the sample responses in OpenRouter's documentation."""
+    """Return a time as UTC text like that in OpenRouter's documentation, or None for None."""
     return None if at is None else at.astimezone(UTC).isoformat(timespec="microseconds")
 
 

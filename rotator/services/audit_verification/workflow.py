@@ -79,7 +79,9 @@ def verify_audit_trail(
     caller: Caller,
     track_progress: Callable[[str, Iterable[bytes]], Iterable[bytes]] = lambda _, lines: lines,
 ) -> AuditVerificationResult:
-    """Verify that a trail was not changed, and that each intent in it has an outcome.
+    """Verify that a trail is unchanged and that each intent has an outcome. Return the findings.
+
+    A problem in the trail is a finding, not an exception.
 
     Args:
         config: if given, the trail must also contain every line that the ledgers refer to.

@@ -30,7 +30,7 @@ _SCIENTIFIC_NOTATION = re.compile(r"[0-9](?:\.[0-9]+)?E\+[0-9]+")
 
 
 def parse_cell(name: str, cell: str) -> str | float:
-    """Convert a cell to the value that the customer list stores. Only ids are case-sensitive.
+    """Return the value that the customer list stores for a cell. Only ids are case-sensitive.
 
     A boolean column gives an access state, and an amount gives a float. A schedule stays text. So
     does a relative limit such as ``+10``, which a later validation rejects.

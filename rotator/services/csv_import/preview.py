@@ -111,7 +111,7 @@ def preview_import(
     confirmed_new_ids: Collection[str],
     caller: Caller,
 ) -> ImportPreview:
-    """Compare the current and the predicted roster, and find customers cut off by a lower limit.
+    """Return the changes that an import would make, including the customers it would cut off.
 
     Looks up the spending of customers who get a lower limit, unless there are too many. `predicted`
     is the roster after the import. Ids in `confirmed_new_ids` are not reported as possible typos.

@@ -80,7 +80,7 @@ class CsvLayout:
 
 
 def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> CustomerFile:
-    """Parse a CSV file of customers. Invalid rows are reported in `CustomerFile.problems`.
+    """Return a CSV file's rows by customer id, with any errors in `CustomerFile.problems`.
 
     Repeated header rows and the rows that `layout` ignores are skipped. If an id appears twice, the
     first row is kept, and the second is a problem.

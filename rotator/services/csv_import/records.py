@@ -59,7 +59,7 @@ class CsvRecord(NamedTuple):
 
 
 def read_limited(stream: IO[bytes], size: int = 0) -> bytes:
-    """Read a file or a pipe, and stop as soon as it exceeds a size limit.
+    """Return all bytes of a file or a pipe, or raise as soon as the input exceeds a size limit.
 
     Args:
         size: in bytes, if known in advance.
@@ -102,6 +102,7 @@ def _file_error(message: str) -> InvalidCsvError:
 
 
 def _not_csv_error() -> InvalidCsvError:
+    """Return, without raising it, the error for input that is not CSV."""
     return _file_error(
         "this is not a CSV file: open it in a spreadsheet program, and save it as CSV"
     )

@@ -46,7 +46,7 @@ class ServiceSettings:
 
 
 def inspect_installation(config: Config, executable: Path | None) -> ServiceSettings:
-    """Collect the settings of the service, and warnings about what will not work in its sandbox.
+    """Return the service's settings, with warnings about what will not work in its sandbox.
 
     Args:
         executable: the program that the service runs, or None for the running one.
@@ -184,7 +184,10 @@ def _warn(config: Config) -> Iterator[str]:
 
 
 def _find_hidden_or_private(path: Path) -> str | None:
-    """Like `_find_obstacle`, but never advise making a file public, because it may be a secret."""
+    """Return a warning if the service may be unable to read `path`, or else None.
+
+    Unlike `_find_obstacle`, never advises making the file public, because it may be a secret.
+    """
     if _find_obstacle(path) is None:
         return None
     return f"the service may be unable to read {path}, which is missing, private or hidden from it"

@@ -61,7 +61,9 @@ _NEEDED_IF_VAULT_RESTORED = ("update", "Vault is restored, moved or copied")
 def run_online_checks(
     runtime: Runtime, names: Collection[str], warn: Callable[[str], None]
 ) -> list[CheckResult]:
-    """Run every check that needs a connection or a file. Skip those whose prerequisite failed.
+    """Run every check that needs a connection or a file, and return the results.
+
+    A check whose prerequisite failed is skipped, and has no result.
 
     Args:
         names: the targets whose served keys are tested individually.
@@ -159,7 +161,7 @@ def _check_notifications(runtime: Runtime) -> Iterator[CheckResult]:
 
 
 def _check_hooks(runtime: Runtime) -> Iterator[CheckResult]:
-    """Warn about hook executables that are missing on this machine.
+    """Yield a warning for each hook executable that is missing on this machine.
 
     This is not a failure, because the daemon may run on another machine or with another PATH.
     If any hook is configured, a final passing result says that the check does not run hooks.
@@ -173,7 +175,7 @@ def _check_hooks(runtime: Runtime) -> Iterator[CheckResult]:
 
 
 def _check_audit_file(runtime: Runtime) -> CheckResult:
-    """Check that the audit file is writable, has a suitable owner, and has free disk space.
+    """Return the result of checking the audit file's writability, owner and free disk space.
 
     A missing directory or an unwritable file is a failure. A file of root's in another user's
     directory and a full disk are warnings. A missing file passes if its directory is writable, and
@@ -213,7 +215,7 @@ def _check_audit_file(runtime: Runtime) -> CheckResult:
 
 
 def _check_vault_health(runtime: Runtime) -> CheckResult:
-    """Check that Vault is reachable and unsealed.
+    """Return a passing result if Vault is reachable and unsealed, or else a failing result.
 
     A standby node passes. If a faulty node at the same address was skipped, the result is a
     warning.
@@ -237,9 +239,10 @@ def _check_vault_health(runtime: Runtime) -> CheckResult:
 
 
 def _check_vault_token(runtime: Runtime) -> CheckResult:
-    """Check that rotator can log in to Vault, and warn about a login that will stop working.
+    """Return a failing result if rotator cannot log in to Vault, or else describe the token.
 
-    If the login uses a wrapped secret id, this check uses it up.
+    The result is a warning if the login will stop working. If the login uses a wrapped secret id,
+    this check uses it up.
     """
     try:
         token = runtime.require_vault().token()
@@ -439,7 +442,7 @@ def _check_credit(runtime: Runtime) -> Iterator[CheckResult]:
 
 
 def _check_attachments(runtime: Runtime) -> Iterator[CheckResult]:
-    """Warn about attachments that a new key cannot inherit.
+    """Yield warnings about attachments that a new key cannot inherit, or nothing if all can be.
 
     The causes are a missing permission, a full allowlist, or a logging setting that has no API.
     """
@@ -462,7 +465,7 @@ def _check_attachments(runtime: Runtime) -> Iterator[CheckResult]:
 
 
 def _check_clock_skew(runtime: Runtime, openrouter_time: datetime | None) -> CheckResult:
-    """Warn if Vault's or OpenRouter's clock differs too much from this machine's clock.
+    """Return a warning if Vault's or OpenRouter's clock differs too much from this machine's.
 
     Otherwise the result passes, and names the clocks that could be compared. It fails
     only if the store cannot be read. With the embedded store, only OpenRouter's clock is compared.
@@ -495,7 +498,7 @@ def _check_clock_skew(runtime: Runtime, openrouter_time: datetime | None) -> Che
 
 
 def _check_write_quota(runtime: Runtime) -> CheckResult:
-    """Report how much of today's write quota is used, and warn if it is nearly used up.
+    """Return a result with today's use of the write quota: a warning if it is nearly used up.
 
     The check never fails: a count that cannot be read is a warning too.
     """
@@ -531,7 +534,7 @@ def _check_last_run(runtime: Runtime) -> Iterator[CheckResult]:
 def _check_targets(
     runtime: Runtime, names: Collection[str], warn: Callable[[str], None]
 ) -> Iterator[CheckResult]:
-    """Observe the targets, and check their attachments, their ownership and their served keys.
+    """Observe the targets, and yield results for their attachments, ownership and served keys.
 
     Also warns about unreadable peer ledgers, and about customers whose group is not configured. All
     targets are checked. The keys of those in `names` are also probed individually. A failed request
@@ -558,7 +561,7 @@ def _check_targets(
 
 
 def _check_peer_ledger_access(runtime: Runtime, listing: AccountListing) -> Iterator[CheckResult]:
-    """Warn if unconfigured targets have enabled keys, and the token may not read their ledgers.
+    """Yield a warning if unconfigured targets have enabled keys and ledgers the token cannot read.
 
     A token that may not look up its own capabilities gets the warning too.
     """

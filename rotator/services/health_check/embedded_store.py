@@ -20,9 +20,9 @@ _MAX_REPORTED_FILES = 10
 
 
 def check_database(database: Database) -> CheckResult:
-    """Check that the database is intact and writable, or that it can be created.
+    """Return a passing result if the database is intact and writable, or can be created.
 
-    A full disk is a failure too.
+    Otherwise the result is a failure, as it is for a full disk.
     """
     try:
         database.verify()

@@ -19,7 +19,7 @@ from rotator.wiring import Runtime
 def check_inheritance(
     runtime: Runtime, report: StatusReport, named_rows: Collection[StatusRow]
 ) -> Iterator[CheckResult]:
-    """Warn about opt-outs, unknown settings, and log destinations that depend on key names."""
+    """Yield warnings about opt-outs, unknown settings, and log destinations that use key names."""
     rows = (*report.rows, *named_rows)
     ledgers = {row.target.name: row.view.ledger for row in rows if row.view.ledger is not None}
     yield from _check_opt_outs(runtime.fleet, ledgers)

@@ -171,7 +171,10 @@ def _intentional_rejection_state(row: StatusRow) -> TargetState | None:
 
 
 def _check_limits(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
-    """Warn about limits that are reached or bypassed. A customer who reaches a limit is routine."""
+    """Yield a warning for each limit that is bypassed, or reached by a non-customer target.
+
+    A customer who reaches a limit is routine.
+    """
     for row in rows:
         name = row.target.name
         for finding in row.view.findings:
@@ -248,7 +251,7 @@ def _find_key_problem(row: StatusRow) -> CheckResult | None:
 
 
 def _check_operator_findings(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
-    """Report the findings and failures that need an operator, once for all affected targets.
+    """Yield one result for each finding or failure that needs an operator, naming its targets.
 
     These are warnings, because they do not affect applications yet. The exception is a foreign
     value, which is a failure.
@@ -277,7 +280,7 @@ def _check_operator_findings(rows: Iterable[StatusRow]) -> Iterator[CheckResult]
 def _check_named_targets(
     context: Context, rows: Collection[StatusRow], primary_groups: Collection[str]
 ) -> Iterator[CheckResult]:
-    """Report each named target's remaining budget, or why its requests are rejected on purpose.
+    """Yield each named target's remaining budget, or why its requests are rejected on purpose.
 
     Looks up the spending at OpenRouter. No result is a failure: a suspension, an end, and a spent
     or low budget are warnings. An active target whose key is unusable for another reason gets no

@@ -85,7 +85,11 @@ def has_vault_address(environ: Mapping[str, str]) -> bool:
 def resolve_openrouter_access(
     environ: Mapping[str, str], *, base_url: str, key_variable: str, prompts: InitPrompts | None
 ) -> OpenRouterAccess:
-    """Like `resolve_access`, for the embedded store, which needs only the management key."""
+    """Return OpenRouter access, with the management key from the environment or a prompt.
+
+    This is `resolve_access` for the embedded store, which needs no other credential. Raises
+    `InvalidRequestError` if the key is missing and `prompts` is None.
+    """
     key = given = _clean_variables(environ).get(key_variable, "")
     if not given:
         if prompts is None:
@@ -104,7 +108,7 @@ def resolve_access(
     prompts: InitPrompts | None,
     warn: Callable[[str], None],
 ) -> InitAccess:
-    """Read the addresses and credentials from the environment, and prompt for missing ones.
+    """Return the addresses and credentials from the environment, prompting for missing ones.
 
     Args:
         key_variable: the name of the variable that has the management key.

@@ -33,7 +33,7 @@ class InitConsole(Protocol):
     def warn(self, message: str) -> None: ...
 
     def track_reads(self, results: Iterator[T], total: int) -> Iterator[T]:
-        """Pass on the result for each secret as it is read, for example to show a progress bar."""
+        """Yield `results` unchanged as each secret is read, for example to show a progress bar."""
         ...
 
     def catch_interrupts(self) -> AbstractContextManager[Callable[[], bool]]:

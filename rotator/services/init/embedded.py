@@ -129,8 +129,9 @@ def import_env_files(
 ) -> ImportResult:
     """Copy the account's keys into the store, and write a configuration for all of its secrets.
 
-    No secret is overwritten, and a key that the store knows is not copied again. The configuration
-    is written last, so the same request can be repeated after a failure.
+    Returns the configured targets, what applications must change, and the number of copied keys. No
+    secret is overwritten, and a key that the store knows is not copied again. The configuration is
+    written last, so the same request can be repeated after a failure.
 
     Also saves a management key that was entered at a prompt. If there are neither files to import
     nor keys in the store, the configuration gets one target for a first key.
@@ -200,7 +201,7 @@ def _plan_import(
     keys: Mapping[str, IssuedKey],
     console: InitConsole,
 ) -> _ImportPlan:
-    """Read the store, and choose a field for each key in the files.
+    """Read the store, and return a plan that assigns a field to each key in the files.
 
     Writes nothing. A key that the store already has in a field of the same name keeps that field.
     Raises `InvalidRequestError` if there are files, but no key in them can be imported.

@@ -144,7 +144,7 @@ def group_by_readers(assignments: Iterable[KeyAssignment]) -> list[list[KeyAssig
 
 
 def suggest_name(file: Path) -> str:
-    """Name an application after its file: ``billing/.env`` and ``billing.env`` are ``billing``."""
+    """Return an application's name: ``billing`` for both ``billing/.env`` and ``billing.env``."""
     words = [word for word in file.name.split(".") if word.lower() not in {"", "env"}]
     is_generic = not words or file.name.startswith(".")
     return slugify([file.parent.name, *words] if is_generic else words)

@@ -172,4 +172,5 @@ def _explain_kv1(mount: str) -> str:
 
 
 def _format_folders(paths: list[str]) -> str:
+    """Return the paths as one list for a message, each with a trailing slash."""
     return format_names([f"{path}/" for path in paths])

@@ -48,6 +48,7 @@ class EnvironmentVariable:
     value: str
 
     def to_path(self) -> Path:
+        """Return the variable's value as an absolute path."""
         return Path(self.value).absolute()
 
 
@@ -163,7 +164,7 @@ class VaultEnvironment:
         )
 
     def reword_error(self, message: str) -> str:
-        """Replace setting names in an error with variable names: no configuration exists yet."""
+        """Return `message` with variable names for setting names: no configuration exists yet."""
         for setting, name in _VARIABLE_BY_SETTING.items():
             variable = self.get(name)
             message = message.replace(

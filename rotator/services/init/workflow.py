@@ -101,8 +101,9 @@ def create_configuration(
 ) -> InitResult:
     """Search Vault for the account's keys, and write a configuration. Nothing in Vault is changed.
 
-    Also saves a management key that was entered at a prompt. If the search ends early but has found
-    a target, the partial configuration is written, and the result has a `resume_hint`.
+    Returns the targets, notes and state location that were written. Also saves a management key
+    that was entered at a prompt. If the search ends early but has found a target, the partial
+    configuration is written, and the result has a `resume_hint`.
 
     Args:
         keys: the account's keys by hash.
@@ -128,7 +129,7 @@ def _inspect_vault(
     console: InitConsole,
     prompts: InitPrompts | None,
 ) -> InitResult:
-    """Search Vault, and choose the targets and the state path.
+    """Search Vault, and return the targets, notes and state location for the configuration.
 
     If no key is found, choose one target for a first key, which may prompt the operator. Also
     report secrets that the token may not write. Raises what `create_configuration` raises, except

@@ -101,7 +101,7 @@ class HexDigits:
         return self.digits.reveal()[:12]
 
     def as_hash(self) -> KeyCandidate:
-        """Interpret the digits as the SHA-256 of a key."""
+        """Return a candidate that treats the digits as the SHA-256 of a key."""
         unknown = (
             "no key that your management key can see has this SHA-256. If it is a key's hash, "
             "the key was deleted, or belongs to another workspace or account"
@@ -109,7 +109,7 @@ class HexDigits:
         return KeyCandidate(self.digits.reveal(), error_if_unknown=unknown)
 
     def as_key(self) -> KeyCandidate:
-        """Interpret the digits as a key whose ``sk-or-v1-`` prefix is missing."""
+        """Return a candidate that treats the digits as a key without its ``sk-or-v1-`` prefix."""
         return _build_key_candidate(_KEY_PREFIX + self.digits.reveal(), _TRUNCATED_KEY_ERROR)
 
 

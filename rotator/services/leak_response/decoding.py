@@ -84,7 +84,10 @@ def normalize_text(data: bytes) -> bytes:
 
 
 def _unescape(match: re.Match[str]) -> str:
-    """Resolve one match of `_ESCAPE_PATTERN`. An escaped tab or line ending becomes a newline."""
+    """Return the character that a match of `_ESCAPE_PATTERN` encodes, or "" if it encodes none.
+
+    An escaped tab or line ending becomes a newline.
+    """
     url, unicode, byte, control, entity_hex, entity = match.groups()
     if digits := url or unicode or byte or entity_hex:
         return chr(int(digits, 16))

@@ -213,7 +213,7 @@ def _with_unconfigured_target(
 
 
 def _read_former_owners(audit_path: Path | None, hashes: Collection[str]) -> dict[str, KeyOwner]:
-    """Search the whole audit trail for the targets that owned the keys with these hashes.
+    """Return the former owners of the keys with these hashes, from the whole audit trail.
 
     The result is by hash. It omits keys that the trail does not mention, and is empty if
     `audit_path` is None.

@@ -97,7 +97,7 @@ def await_propagation(
 
 
 def _recheck(context: Context, result: KeyResult) -> KeyResult:
-    """Update a result after the wait. A key counts as rejected only after its deadline.
+    """Return an updated copy of `result`. A key counts as rejected only after its deadline.
 
     Before the deadline, only the remaining time is updated. After it, the key is tested, and counts
     as not stopped if OpenRouter still accepts it or the test fails.

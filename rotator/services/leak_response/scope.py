@@ -42,7 +42,7 @@ class LeakScope:
 
 @contextmanager
 def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]:
-    """Connect in emergency mode, and continue without Vault if it does not respond quickly.
+    """Yield a scope connected in emergency mode, without Vault if it does not respond quickly.
 
     Also audits the start. Without Vault, the scope has no targets, and lists the configured ones as
     unreadable.
@@ -68,7 +68,7 @@ def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]
 
 @contextmanager
 def open_standalone_scope(access: StandaloneAccess, caller: Caller) -> Iterator[LeakScope]:
-    """Connect to OpenRouter only. Audit events go to standard output."""
+    """Yield a scope that is connected to OpenRouter only. Audit events go to standard output."""
     with access.open_issuer() as issuer:
         yield LeakScope(
             create_standalone_context(issuer), caller, access.management_key.sha256(), access.source

@@ -97,11 +97,12 @@ class KeyStopper:
         self,
         strategy: ReplaceStrategy | RetireStrategy | DisableStrategy | OtherInstallationStrategy,
     ) -> StopResult:
-        """Stop the key, and also delete it if a target may be left serving the disabled key.
+        """Stop the key, and return a result that says whether it is stopped.
 
-        Without a configuration, the key is always deleted, because its targets are unknown. A key
-        that could not be stopped is not deleted. For a key that worked, the result has the
-        remaining propagation time.
+        The key is also deleted if a target may be left serving the disabled key. Without a
+        configuration, the key is always deleted, because its targets are unknown. A key that could
+        not be stopped is not deleted. For a key that worked, the result has the remaining
+        propagation time.
         """
         leak = self._key.leak
         if isinstance(strategy, ReplaceStrategy | RetireStrategy):
@@ -120,7 +121,8 @@ class KeyStopper:
     def _stop_directly(self, strategy: DisableStrategy | OtherInstallationStrategy) -> StopResult:
         """Disable a key that is in no readable ledger, then replace it if a target serves it.
 
-        No replacement is attempted for another installation's key, if the disable had no effect, if
+        The returned result says whether the key is stopped, and which targets got or lack a key. No
+        replacement is attempted for another installation's key, if the disable had no effect, if
         the strategy has no targets at risk, or if no targets are loaded.
         """
         result = self._disable(
@@ -140,7 +142,7 @@ class KeyStopper:
     def _stop_through_target(
         self, strategy: ReplaceStrategy | RetireStrategy, *, confirmed: bool = False
     ) -> StopResult:
-        """Stop the key through a target's ledger. If that fails, disable the key directly.
+        """Stop the key through a target's ledger, or else disable it directly. Return the result.
 
         The direct disable needs another confirmation. If the operator declines or interrupts, the
         result is not stopped. If the target got no new key, other targets that serve the disabled

@@ -22,7 +22,7 @@ from rotator.services.store_move.workflow import MovePlan, MoveResult, move_stor
 def move_to_directory(
     config: Config, directory: Path, caller: Caller, confirm: Callable[[MovePlan], bool]
 ) -> MoveResult:
-    """Move the embedded store to another directory. Raises what `move_store` raises."""
+    """Move the embedded store to another directory. Returns and raises what `move_store` does."""
     # Links are not resolved: the daemon may be unable to use the path that systemd's link hides.
     directory = Path(os.path.normpath(directory.absolute()))
     return move_store(config, _DirectoryDestination(directory), caller, confirm)
@@ -36,7 +36,11 @@ class _DirectoryDestination:
         self._directory = directory
 
     def check(self, source: MovingStore, *, is_resumed: bool) -> tuple[str, ...]:
-        """Reject an unusable directory or one with other data. Warn about lost permissions."""
+        """Return a warning if the move would lose read permissions, or else an empty tuple.
+
+        Raises as `_check_path` does, and `OperatorActionRequiredError` if the directory has other
+        data.
+        """
         del is_resumed
         self._check_path(source.database.directory.path)
         if conflicts := source.find_conflicts(self._directory):
@@ -65,7 +69,13 @@ class _DirectoryDestination:
             raise translate_os_error("find the moved store", database, error) from None
 
     def _check_path(self, source: Path) -> None:
-        """Reject a destination that cannot work, before the old store is closed."""
+        """Reject a destination that cannot work, before the old store at `source` is closed.
+
+        Raises:
+            InvalidRequestError: the destination is the old store or is inside it, every user can
+                write to it, or it (or its nearest existing parent) is not a writable directory.
+            OperatorActionRequiredError: the destination has a store that was moved away.
+        """
         directory = self._directory
         old, new = Path(os.path.realpath(source)), Path(os.path.realpath(directory))
         if old == new:

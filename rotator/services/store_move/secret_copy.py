@@ -106,7 +106,7 @@ class SecretCopy:
 def plan_secret_copy(
     path: str, versions: Sequence[SecretVersion], ledgers: Iterable[Ledger]
 ) -> SecretCopy:
-    """Select what to copy: the current version, and the old keys that a rollback could restore.
+    """Return what to copy: the current version, and the old keys that a rollback could restore.
 
     Args:
         versions: the secret's versions, oldest first. The last one must have fields.

@@ -50,7 +50,7 @@ _ROSTER_FOLDER = "groups/"
 def move_to_vault(
     config: Config, vault_config: Config, caller: Caller, confirm: Callable[[MovePlan], bool]
 ) -> MoveResult:
-    """Move the embedded store to the Vault of `vault_config`. Raises what `move_store` raises.
+    """Move the embedded store to `vault_config`'s Vault. Returns and raises as `move_store` does.
 
     Also raises `InvalidRequestError` if `vault_config` has no Vault, or if it changes the instance,
     or removes a target or group or changes where its keys are.
@@ -131,7 +131,7 @@ class _Content:
 
 
 def _read_content(source: MovingStore) -> _Content:
-    """Read the old store's state documents and secrets, and plan the copy of each secret.
+    """Return the old store's state documents and ledgers, and a copy plan for each secret.
 
     Raises `OperatorActionRequiredError` if a ledger cannot be decoded. Deleted secrets and
     documents, and the change index, are left out.

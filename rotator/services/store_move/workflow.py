@@ -134,7 +134,7 @@ def move_store(
 
 
 def _open_source(config: Config) -> MovingStore:
-    """Open the store to be moved. Raise `InvalidRequestError` if no embedded store is set."""
+    """Return the opened store to move. Raise `InvalidRequestError` if it is not embedded."""
     if config.store is None:
         raise InvalidRequestError(
             f"{config.source} has no [store] table: "
@@ -146,6 +146,7 @@ def _open_source(config: Config) -> MovingStore:
 
 
 def _describe_missing_copy(source: MovingStore, destination: Destination) -> str:
+    """Return the error message for a completed move whose copy no longer exists."""
     directory = source.database.directory.path
     return (
         f"{directory} was moved to {destination.name}, but the copy is no longer there. Do not "

@@ -52,7 +52,10 @@ class _CustomerGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the subcommand. For a synonym of `end`, fail with advice to use `end`."""
+        """Return the subcommand's name, the subcommand, and its arguments.
+
+        A synonym of `end` raises a usage error that advises using `end`.
+        """
         if args[0] in _SYNONYMS_OF_END and not ctx.resilient_parsing:
             advice = (
                 "to revoke the keys of a customer who has left, run `rotator customer end NAME`"
@@ -80,7 +83,10 @@ def customer() -> None:
 
 
 def _parse_limit(value: str) -> dict[str, Any]:
-    """Parse ``20``, ``20/month``, ``20/never``, ``unlimited`` or ``default`` into settings."""
+    """Return the settings for ``20``, ``20/month``, ``20/never``, ``unlimited`` or ``default``.
+
+    The result has ``limit``, and also ``limit_reset`` if the value has a period or is ``default``.
+    """
     if value == "unlimited":
         return {"limit": value}
     if value == "default":
@@ -109,7 +115,7 @@ _why_option = click.option(
 
 
 def _common_options(command: C) -> C:
-    """Add the customer names and the options that every command that changes customers takes."""
+    """Return `command` with the names and options of every command that changes customers."""
     for option in (
         json_option,
         timeout_option,
@@ -122,7 +128,7 @@ def _common_options(command: C) -> C:
 
 
 def _setting_options(command: C) -> C:
-    """Add ``--limit``, ``--plan`` and ``--policy`` to a command."""
+    """Add ``--limit``, ``--plan`` and ``--policy`` to a command, and return the command."""
     for option in (
         click.option(
             "--policy",
@@ -340,7 +346,10 @@ def _suspend_now(
     yes: bool,
     lock: bool,
 ) -> int:
-    """Suspend customers immediately, even if other parts of the configuration are invalid."""
+    """Suspend customers immediately, print the outcomes, and return the exit code.
+
+    Invalid entries elsewhere in the configuration do not prevent the suspension.
+    """
     config = session.load_config(lenient=True)  # An error in another target must not block this.
     customers = select_customers(config, names, group)
     request = SuspensionRequest(customers, lock=lock, reason=why, timeout=timeout, confirmed=yes)

@@ -146,7 +146,10 @@ def import_(
 
 
 def _read_file(file: Path, layout: CsvLayout) -> CustomerFile:
-    """Read and parse a CSV file of customers, within the size limits. "-" is standard input."""
+    """Return the parsed rows and problems of a customer CSV file. "-" is standard input.
+
+    Raises `InvalidCsvError` if the file exceeds a size limit or is not CSV.
+    """
     with click.open_file(file, "rb") as stream:
         data = read_limited(stream, 0 if file == _STDIN else file.stat().st_size)
     return parse_customer_file(data, layout)
@@ -166,7 +169,7 @@ def _confirm_typos(typos: Mapping[str, str]) -> bool:
 
 
 def _format_errors(file: Path, errors: Iterable[CsvProblem]) -> str:
-    """List validation errors by line. An error that occurs in several rows is listed once."""
+    """Return one message that lists the errors by line, and a repeated error only once."""
     lines_by_message: dict[str, list[int]] = {}
     for error in sorted(errors):
         lines_by_message.setdefault(error.message, []).append(error.line)
@@ -215,7 +218,7 @@ def _print_preview(preview: ImportPreview, *, group_name: str, dry_run: bool) ->
 
 
 def _format_change(change: RowChange) -> str:
-    """Describe a row's effect: a new customer's settings, or each changed setting's two values."""
+    """Return a row's effect as text: a new customer's settings, or each ``old -> new`` value."""
     before, after = change.before, change.after
     if before is None:
         given = (

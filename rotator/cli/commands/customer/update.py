@@ -100,7 +100,10 @@ def _terminal_callbacks() -> Iterator[tuple[Caller, ConfirmMassStop]]:
 
 
 def _confirm_mass_stop(mass_stop: MassStop) -> bool:
-    """Ask before stopping more customers than `max_ended`. Without a terminal, require --yes."""
+    """Ask before stopping more customers than `max_ended`, and return whether the answer is yes.
+
+    Without a terminal, raises a usage error that asks for ``--yes``.
+    """
     stopped = mass_stop.stopped
     summary = (
         f"This cuts off {len(stopped)} of {mass_stop.total} customers: {format_names(stopped)}"
@@ -146,7 +149,12 @@ def _print_outcome(
     location: SecretRef,
     upcoming: Iterable[str] = (),
 ) -> None:
-    """Print a customer's changed settings and served key, or why the change failed."""
+    """Print one line: a customer's changed settings and served key, or why the change failed.
+
+    For a suspended or ended customer, the line instead says that all its keys are disabled. Unless
+    the state itself was set, it adds the changes that apply once the customer is active. A failure
+    goes to standard error.
+    """
     if outcome.verdict is not ResultCode.DONE:
         warn(f"{outcome.name}: {outcome.detail}")
         return
@@ -167,6 +175,7 @@ def _print_outcome(
 
 
 def _format_setting(name: str, value: object) -> str:
+    """Return a setting's name and value for display, with a numeric limit as money."""
     if name == "limit" and isinstance(value, int | float):
         value = format_exact_money(value)
     return f"{name.replace('_', ' ')} {value}"

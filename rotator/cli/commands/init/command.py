@@ -197,7 +197,10 @@ def _init_vault(run: _InitRun, request: InitRequest) -> int:
 
 
 def _to_absolute_path(path: str) -> Path:
-    """Expand ``~``, which a prompt or ``--store=~/keys`` leaves as it is. Links are kept."""
+    """Return the absolute, normalized path, without resolving symbolic links.
+
+    Expands ``~``, which a prompt or ``--store=~/keys`` leaves as it is.
+    """
     return Path(os.path.abspath(os.path.expanduser(path)))  # noqa: PTH100, PTH111 - `Path` keeps ".."
 
 

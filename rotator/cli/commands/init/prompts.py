@@ -48,4 +48,5 @@ class TerminalPrompts:
 
 
 def _ask_hidden(question: str) -> str:
+    """Prompt on standard error without echoing the input, and return the input."""
     return str(click.prompt(question, hide_input=True, err=True))

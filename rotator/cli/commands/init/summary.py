@@ -145,4 +145,5 @@ def _print_switchover(switchover: Switchover) -> None:
 
 
 def _format_mount_command(mount: str) -> str:
+    """Return the `vault` command that enables a KV version 2 engine at `mount`."""
     return f"vault secrets enable -path={mount} kv-v2"

@@ -95,9 +95,10 @@ class LeakConsole:
         return bool(answer)
 
     def _parse_answer(self, text: str) -> bool:
-        """Parse yes or no. Any longer text is probably the rest of a paste, and may contain a key.
+        """Return True for yes and False for no. Any other answer raises a usage error.
 
-        Such text sets `missed_input`. Any answer other than yes or no raises a usage error.
+        Longer text also sets `missed_input`, because it is probably the rest of a paste, and may
+        contain a key.
         """
         self.missed_input |= len(text.strip()) > len("maybe")
         if (answer := _ANSWERS.get(text.strip().lower())) is None:
@@ -132,7 +133,10 @@ class LeakConsole:
 
 
 def _ask_for_target_name(target: str) -> bool:
-    """Have the operator type the target's name. ``--yes`` does not answer this prompt."""
+    """Prompt for the target's name, and return whether the operator typed it correctly.
+
+    Returns False without a terminal. ``--yes`` does not answer this prompt.
+    """
     if not os.isatty(0):
         return False
     prompt = f"To delete the key anyway, enter the name of that target ({escape_controls(target)})"

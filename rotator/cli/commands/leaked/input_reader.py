@@ -29,7 +29,7 @@ _END_OF_FILE, _KILL_LINE, _ERASE = b"\x04", b"\x15", b"\x7f\x08"
 
 
 def read_input() -> bytes:
-    """Prompt for a paste on a terminal, or else read standard input to its end.
+    """Return the bytes pasted at a prompt or, without a terminal, all of standard input.
 
     Raises:
         click.UsageError: no input arrives, or too much.
@@ -53,7 +53,7 @@ def discard_late_input() -> bool:
 
 
 def _read_stream() -> bytes:
-    """Read a pipe or file, up to one byte more than the limit, so that excess can be detected."""
+    """Return the bytes of piped standard input, up to one more than the limit, to reveal excess."""
     if not _is_stdin_readable(_STDIN_NOTICE_SECONDS):
         warn("waiting for the key on standard input")
         if not _is_stdin_readable(_STDIN_TIMEOUT_SECONDS):
@@ -65,7 +65,7 @@ def _read_stream() -> bytes:
 
 
 def _read_paste() -> bytes:
-    """Read hidden terminal input until Enter is followed by a pause, or until Ctrl-D.
+    """Return hidden terminal input, read until Enter is followed by a pause, or until Ctrl-D.
 
     Input beyond the size limit is consumed too, so that the shell does not execute it.
     """
@@ -87,7 +87,7 @@ def _read_paste() -> bytes:
 
 
 def apply_line_editing(typed: bytes) -> bytes:
-    """Apply Backspace and Ctrl-U, and remove the terminal's control sequences."""
+    """Return the input with Backspace and Ctrl-U applied, and without paste markers or Ctrl-D."""
     for control in (_PASTE_START, _PASTE_END, _END_OF_FILE):
         typed = typed.replace(control, b"")
     lines = []

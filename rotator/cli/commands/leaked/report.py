@@ -23,7 +23,14 @@ _MAX_UNMATCHED_ON_TERMINAL = 10
 
 
 def choose_exit_code(result: CandidateResult) -> int:
-    """Return one candidate's exit code. A stopped key gives 3 if follow-up or waiting is needed."""
+    """Return the exit code for one candidate.
+
+    * 0: the key is stopped and nothing remains to be done, or the candidate matches no key.
+    * 1: the key was not stopped, or the candidate could not be checked.
+    * 2: the candidate could not be identified.
+    * 3, instead of 0 or 1: the operator must act, OpenRouter may still accept the stopped key, the
+      stop may have left a target without a key, or rotator's own credential failed the lookup.
+    """
     if isinstance(result, KeyResult):
         stop = result.stop
         causes_outage = stop.stopped and stop.targets_without_key
