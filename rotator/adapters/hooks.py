@@ -96,6 +96,7 @@ class Hook:
     notify: Callable[[str, str], object] | None = None
 
     def applies_to(self, target: str) -> bool:
+        """Return whether the target's name matches one of the hook's glob patterns."""
         return any(fnmatchcase(target, pattern) for pattern in self.targets)
 
     def run(self, facts: Mapping[str, str]) -> None:

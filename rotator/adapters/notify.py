@@ -152,6 +152,10 @@ class _FailureLogHandler(logging.Handler):
     """Records what apprise logs about a failure, without any word of the destination's URL."""
 
     def emit(self, record: logging.LogRecord) -> None:
+        """Add a log message to the current delivery's failure causes, with words of its URL masked.
+
+        A message that contains a URL is dropped.
+        """
         delivery = _current_delivery.get()
         if delivery is None or delivery.is_probe:  # a probe's response says nothing about messages
             return

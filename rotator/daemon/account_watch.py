@@ -212,7 +212,7 @@ class AccountWatcher:
         state.resynced_at = state.clock.now()
 
     def _resync_all_targets(self, context: Context) -> ResyncReport:
-        """Close interrupted audit intents, and run the engine's resync on the worker pool.
+        """Close interrupted audit intents, resync on the worker pool, and return the report.
 
         Blocks until the workers have finished. Removed targets that still have keys are then
         registered, so that their keys are retired on time.

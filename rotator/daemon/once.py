@@ -37,6 +37,9 @@ class RunResult:
 def run_once(context: Context, targets: tuple[Target, ...], workers: int) -> RunResult:
     """Resync all targets with one key listing, then reconcile those that are due again.
 
+    Returns each target's last report, any error of the key listing, and whether the run was
+    stopped.
+
     The targets are reconciled in a pool of `workers` threads, while the calling thread waits.
 
     Interrupted audit intents are closed first. The repeated reconciles end after

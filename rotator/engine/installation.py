@@ -127,6 +127,8 @@ def open_installation(
 def adopt_all_keys(context: Context, config: InstallationConfig) -> Installation:
     """Make the installation own all keys with its `instance` name, even if no ledger tracks them.
 
+    Returns the installation as it is stored afterwards.
+
     This implements `rotator adopt --all`, and recreates a deleted installation document.
 
     Raises:
@@ -145,7 +147,7 @@ def adopt_all_keys(context: Context, config: InstallationConfig) -> Installation
 def _recover_expired_installation(
     context: Context, config: InstallationConfig, record: LedgerRecord
 ) -> Installation:
-    """Reconstruct the installation from key names, after `delete_version_after` removed it.
+    """Return the installation that key names imply, after `delete_version_after` removed it.
 
     The first ledger that tracks a marked key must confirm the recovered id.
 
@@ -173,7 +175,7 @@ def _recover_expired_installation(
 
 
 def _list_keys(context: Context, config: InstallationConfig) -> Collection[IssuedKey]:
-    """List the keys of the default workspace and the configured workspaces at OpenRouter."""
+    """Fetch and return the keys of the default workspace and the configured workspaces."""
     return list_account_keys(context, config.workspaces).keys.values()
 
 
@@ -230,7 +232,7 @@ def _write_if_changed(
 
 
 def _encode_installation(installation: Installation) -> dict[str, Any]:
-    """Encode the installation document. Unset fields are omitted, as in earlier releases."""
+    """Return the installation's document. Unset fields are omitted, as in earlier releases."""
     until = installation.adopted_until
     fields = {
         "id": installation.id,
@@ -297,5 +299,5 @@ def _parse_adopted_until(document: Mapping[str, Any]) -> datetime | None:
 
 
 def _build_read_error(cause: str) -> RejectedError:
-    """Build the error for an installation document that cannot be used."""
+    """Return the error for an installation document that cannot be used."""
     return RejectedError(STORE, f"read {INSTALLATION_DOCUMENT} under the state prefix", cause)

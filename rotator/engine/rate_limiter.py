@@ -268,7 +268,7 @@ class RateLimiter:
         return (midnight - now).total_seconds()
 
     def _build_wait_error(self, priority: WritePriority, wait: float) -> TransientError:
-        """Build the error for too long a wait, with its cause: a 429, the quota or the queue."""
+        """Return the error for too long a wait, with its cause: a 429, the quota or the queue."""
         is_throttled = self._clock.monotonic() + wait <= self._throttled_until_monotonic
         cause = f"Writes are queued for {wait:.0f} s"
         if is_throttled:

@@ -45,7 +45,7 @@ def connect(
     *,
     all_errors: bool = False,
 ) -> socket.socket:
-    """Connect to the address of a host name that responds first.
+    """Return a socket connected to whichever address of a host name responds first.
 
     The timeout covers name resolution and all addresses together. The parameters are those of both
     `socket.create_connection` and urllib3's function of that name, so that this can replace either.
@@ -92,7 +92,10 @@ def connect(
 
 
 def _resolve_host(host: str, port: int, seconds: float | None) -> list[Any]:
-    """Resolve a host name with a timeout, which `getaddrinfo` itself does not offer."""
+    """Return a host name's `getaddrinfo` entries, or raise `ResolutionTimeoutError`.
+
+    The timeout is `seconds`. `getaddrinfo` itself offers none.
+    """
     addresses: Future[list[Any]] = Future()
 
     def look_up() -> None:

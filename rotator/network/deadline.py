@@ -26,7 +26,7 @@ class _DeadlineReader(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> int | None:
-        """Read into `buffer` within the time left, or raise `TimeoutError` after the deadline."""
+        """Read into `buffer` and return the byte count, or raise `TimeoutError` at the deadline."""
         remaining = self._deadline - socket_time()
         if remaining <= 0:
             raise TimeoutError

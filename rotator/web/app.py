@@ -123,7 +123,7 @@ class WebApp:
             return WebResponse(500, b"internal error\n")
 
     def _route(self, request: WebRequest) -> WebResponse:
-        """Serve a health check, the metrics, an allowance, or the status page and its assets.
+        """Return the response for a health check, metrics, an allowance, the page or an asset.
 
         The page and its assets are served only if the page is enabled and the ``Host`` is allowed.
         """
@@ -186,7 +186,10 @@ class WebApp:
         return WebResponse(200, body, {"Content-Type": "application/json"})
 
     def _serve_page_or_asset(self, request: WebRequest) -> WebResponse:
-        """Serve the status page, its stylesheet or an icon, or else a 404."""
+        """Return the response with the status page, its stylesheet or an icon, or else a 404.
+
+        A request for the page with too many query parameters gets a 400.
+        """
         from rotator.web import page
 
         if request.path == "/":

@@ -91,9 +91,11 @@ class AuditRecorder:
         self.failing = None
 
     def head(self) -> AuditHead:
+        """Return the head of the wrapped sink's hash chain."""
         return self._sink.head()
 
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
+        """Return the wrapped sink's intents that have no outcome yet."""
         return self._sink.unsettled()
 
 

@@ -9,7 +9,7 @@ _QUOTED_CODE = re.compile(r"`((?:rotator|vault) [^`\n]+|[\w.\[\]-]+(?: = [^`\n]+
 
 
 def split_quoted_code(message: str, untrusted: Iterable[str] = ()) -> list[str]:
-    """Split a message into alternating parts: text, code, text, and so on.
+    """Return a message's alternating parts: text, code without its backticks, text, and so on.
 
     The parts are plain strings, so the template escapes each of them like any other value.
 

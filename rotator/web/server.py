@@ -118,7 +118,7 @@ def _build_limited_protocol() -> type[asyncio.Protocol]:
 
 
 def _to_asgi_app(app: WebApp) -> Any:
-    """Wrap a `WebApp` as an ASGI application that closes each connection after one response."""
+    """Return an ASGI application for a `WebApp` that closes each connection after one response."""
 
     async def respond(scope: Any, receive: Any, send: Any) -> None:
         del receive  # no route reads a request body

@@ -73,7 +73,7 @@ def build_spending_panel(usage_by_target: Mapping[str, BudgetUsage]) -> Spending
 
 
 def _build_spender_row(name: str, usage: BudgetUsage) -> SpenderRow:
-    """Build one target's row. Its severity and bar width show how much of the limit is spent."""
+    """Return one target's row. Its severity and bar width show how much of the limit is spent."""
     if usage.limit is None:
         return SpenderRow(
             name, Severity.OK, 0.0, f"{format_money(usage.spent_this_month)} this month, no limit"

@@ -83,11 +83,12 @@ class ReadOnlyAuditSink:
         raise AuditUnavailableError("a read-only command does not open the audit trail")
 
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
+        """Return no intents, so that a read-only command never tries to close any."""
         return ()
 
 
 def build_planner_settings(config: Config, targets: int) -> PlannerSettings:
-    """Build the planner's settings. `targets` is the number of targets, which scales `max_dead`."""
+    """Return the planner's settings. `targets` is the target count, which scales `max_dead`."""
     daemon = config.daemon
     return PlannerSettings(
         claim_timeout=daemon.claim_timeout,
@@ -170,9 +171,10 @@ class Runtime:
         return self._build_context(self._open_installation() if asks else PLACEHOLDER_INSTALLATION)
 
     def _open_installation(self) -> Installation:
-        """Read or create the installation record. Only `run` adds a missing instance name to it.
+        """Return the installation, creating its record if necessary.
 
-        With the embedded store, this may first ask OpenRouter for the time.
+        Only `run` adds a missing instance name. With the embedded store, this may first ask
+        OpenRouter for the time.
         """
         is_run_command = self.mode.startswith("run")
         self._set_embedded_clock()
@@ -241,7 +243,7 @@ class Runtime:
         )
 
     def _build_context(self, installation: Installation) -> Context:
-        """Assemble the engine's context for an installation. This sends no requests."""
+        """Return a new engine context for an installation. This sends no requests."""
         ledgers: LedgerStore = self.ledgers
         if installation.copied_from is not None:
             ledgers = CopiedLedgerStore(ledgers, installation.id)
@@ -445,6 +447,7 @@ def create_runtime(
 def _build_hooks(
     config: Config, resolver: SecretResolver, notifier: Notifier | None
 ) -> ConfiguredHooks:
+    """Return the configured hooks. Their secrets are not read yet."""
     return ConfiguredHooks(
         tuple(
             Hook(
@@ -485,7 +488,10 @@ def _open_audit_trail(
     emergency: Callable[[AuditUnavailableError], None] | None,
     wait_budget: WaitBudget,
 ) -> AuditSink:
-    """Open the configured audit stream or file. For an emergency, fall back to standard error."""
+    """Return a sink for the configured audit stream or file.
+
+    In an emergency, the sink for a file falls back to standard error.
+    """
     from rotator.adapters.audit import EmergencyAuditTrail, FileAuditTrail, StreamAuditTrail
 
     if config.audit.path is None:

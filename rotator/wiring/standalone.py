@@ -22,7 +22,7 @@ _WRITES_PER_MINUTE = 60
 
 
 def create_standalone_issuer(key: Secret, base_url: str) -> OpenRouterIssuer:
-    """Create an OpenRouter client that authenticates with the given management key."""
+    """Return an OpenRouter client that authenticates with the given management key."""
     return OpenRouterIssuer(OpenRouterSettings(base_url=base_url), lambda: key, SystemClock())
 
 
@@ -39,7 +39,7 @@ class _UnconfiguredStore:
 
 
 def create_standalone_context(issuer: KeyIssuer) -> Context:
-    """Build a context for disabling keys without a store. Audit events go to standard output."""
+    """Return a context for disabling keys without a store. Audit events go to standard output."""
     clock, store = SystemClock(), _UnconfiguredStore()
     return Context(
         clock=clock,

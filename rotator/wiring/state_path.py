@@ -53,7 +53,10 @@ def find_existing_state(
     known_prefixes: Iterable[str],
     keys: Collection[IssuedKey],
 ) -> StateLocation | None:
-    """Find an existing installation in Vault. If there are several, pick the one with most keys.
+    """Return the location of an existing installation in Vault, or None if none is found.
+
+    If there are several, the one with the most keys is chosen, and the others are in
+    `other_prefixes`.
 
     Args:
         mounts: the KV v2 mounts, in which the default state paths are probed.
@@ -117,7 +120,9 @@ def find_writable_mounts(vault: VaultClient, mounts: Collection[str]) -> tuple[s
 def choose_new_state(
     mounts: Collection[str], secrets: Collection[str], keys: Collection[IssuedKey], now: datetime
 ) -> StateLocation:
-    """Choose an unused instance name, and a state path that contains none of the targets' secrets.
+    """Return an unused instance name and a state path that contains none of the targets' secrets.
+
+    If no mount has such a path, the location is only a suggestion, and `writable` is False.
 
     Args:
         mounts: the writable mounts, in order of preference.

@@ -46,7 +46,7 @@ class Stores:
 def open_vault_stores(
     config: Config, clock: Clock, wait_budget: WaitBudget, resolver: SecretResolver
 ) -> Stores:
-    """Create the stores on Vault, without sending a request.
+    """Return the secret and ledger stores on Vault, without sending a request.
 
     Args:
         resolver: reads the credentials that are needed to reach Vault.

@@ -160,7 +160,7 @@ def peer_ledger_rules(
 
 
 def _merge_rules(existing: VaultPolicyRule | None, rule: VaultPolicyRule) -> VaultPolicyRule:
-    """Combine two rules for the same path, keeping the capabilities and purposes of both."""
+    """Return a rule with the capabilities and purposes of both, or `rule` if `existing` is None."""
     if existing is None:
         return rule
     return VaultPolicyRule(

@@ -21,7 +21,7 @@ from rotator.secret import Secret
 
 
 def build_vault_login(config: Config, resolver: SecretResolver) -> LoginMethod:
-    """Build the Vault login method that ``vault.auth`` describes."""
+    """Return the Vault login method that ``vault.auth`` describes, without logging in."""
     vault = config.require_vault()
     auth = vault.auth
     match auth:
@@ -58,7 +58,7 @@ def rejected_token_advice(source: SecretSource) -> str:
 def _build_approle_login(
     auth: AppRoleAuth, resolver: SecretResolver, namespace: str | None
 ) -> AppRoleLogin:
-    """Build an AppRole login that reads its credentials at each login. Nothing is read yet."""
+    """Return an AppRole login that reads its credentials at each login. Nothing is read yet."""
     sources = [auth.secret_id]
     if isinstance(auth.role_id, SecretSource):
         sources.append(auth.role_id)

@@ -66,6 +66,7 @@ class _PrefixedStream(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> int:
+        """Read the prefix, then the source, into `buffer`. Return the byte count (0 at the end)."""
         size = len(buffer)
         data, self._prefix = self._prefix[:size] or self._source.read(size), self._prefix[size:]
         buffer[: len(data)] = data

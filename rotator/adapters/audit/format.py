@@ -124,7 +124,7 @@ _FIELD_NAMES_BY_EVENT = {event: field_names(event) for event in EVENT_TYPES}
 
 
 def dump_canonical_json(value: Any) -> bytes:
-    """Encode a value as JSON in the exact form that the audit trail uses."""
+    """Return a value as JSON bytes in the exact form that the audit trail uses."""
     return _JSON_ENCODER.encode(value).encode()
 
 
@@ -148,7 +148,7 @@ def parse_event(line: bytes) -> dict[str, Any] | None:
 
 
 def open_audit_file(path: Path) -> BinaryIO:
-    """Open an audit file for reading, and decompress it if its name ends in ``.gz``."""
+    """Return an audit file as an open binary stream, decompressed if its name ends in ``.gz``."""
     return cast("BinaryIO", gzip.open(path) if path.suffix == ".gz" else path.open("rb"))
 
 

@@ -116,7 +116,7 @@ REPORTED_LEDGER_CHANGES = (PromoteKey.audit_name, RecordSecretDrift.audit_name)
 
 
 def build_history_entries(records: Iterable[AuditRecord]) -> list[HistoryEntry]:
-    """Convert audit records to history entries, oldest first, ignoring unknown events.
+    """Return the history entries for audit records, oldest first, ignoring unknown events.
 
     The outcomes of one operation become one entry. Entries about served and old keys get their
     sentences later, from `merge_related_entries`.
@@ -274,7 +274,7 @@ def _build_standalone_entry(record: AuditRecord) -> HistoryEntry | None:
 def merge_related_entries(
     entries: Iterable[HistoryEntry], ledgers: Mapping[str, Ledger]
 ) -> list[HistoryEntry]:
-    """Combine related entries, and complete the sentences about served and old keys.
+    """Return a new list with related entries combined, and the sentences about keys completed.
 
     A request is merged into the rotation that fulfilled it, and a new key is paired with the key
     that it replaced. Repeated failures and findings are collapsed into one entry with a count.
@@ -365,7 +365,10 @@ def _describe_new_key(entry: HistoryEntry) -> str:
 
 
 def _annotate_old_key_entry(entry: HistoryEntry, ledger: Ledger | None) -> HistoryEntry:
-    """Add the sentence to a disable, enable or delete entry, and the last use to a disable."""
+    """Return a copy of a disable, enable or delete entry with its sentence.
+
+    A disable entry also gets the key's last use, if the ledger has it.
+    """
     old_keys = {key.hash: key for key in list_old_keys(ledger)} if ledger is not None else {}
     old_key = old_keys.get(entry.key or "")
     suffix = "" if entry.reason in _ROUTINE_REASONS else f". {_describe_reason(entry.reason)}"

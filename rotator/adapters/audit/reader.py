@@ -143,9 +143,10 @@ class AuditHistory:
 
 
 def open_audit_history(path: Path, since: datetime) -> AuditHistory:
-    """Find the audit file at `path` and its rotated files, and select those that cover `since`.
+    """Return an `AuditHistory` of the current and rotated audit files that cover `since`.
 
-    Files are ordered by their first event and not by name, so any log rotation scheme works.
+    An unreadable file is not raised, but listed in `unreadable_files`. Files are ordered by their
+    first event and not by name, so any log rotation scheme works.
     """
     unreadable: dict[str, str] = {}
     files_by_first_line: dict[bytes, Path] = {}

@@ -43,9 +43,10 @@ class LogLine:
 
 
 def split_log_line(line: bytes, quoting: int = _MAX_QUOTING_DEPTH) -> LogLine:
-    """Find the events in a line, including those in JSON strings, as in Docker's json-file logs.
+    """Return a line's events and its remaining text.
 
-    `quoting` is the maximum number of times that a quoted event is unquoted.
+    Events in JSON strings, as in Docker's json-file logs, are found too. `quoting` is the maximum
+    number of times that a quoted event is unquoted.
     """
     if line.startswith(LINE_PREFIX) and line.endswith(b"}") and (record := parse_event(line)):
         return LogLine(((line, record),), b"")

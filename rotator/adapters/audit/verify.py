@@ -113,6 +113,9 @@ def verify_audit_trail(
 ) -> VerificationReport:
     """Verify an audit trail's hash chains, event schemas, and pairing of intents and outcomes.
 
+    Returns a report with the event count, the chains and the findings. A failed check is a finding,
+    not an exception.
+
     Args:
         files: the name and the lines (with newlines) of each file, in any order.
         expected_heads: digests that were recorded elsewhere. Each must be the digest of a line,
@@ -271,7 +274,7 @@ class _FileScan:
 
 
 def _check_links_between_files(chains: list[ChainSegment]) -> Iterator[AuditFinding]:
-    """Check that each chain segment continues exactly one other, without copies, forks or gaps."""
+    """Yield a finding for each chain segment that is a copy or a fork, or lacks its predecessor."""
     heads = {chain.last.head for chain in chains}
     by_chain_id: dict[str, ChainSegment] = {}
     by_prev: dict[str, ChainSegment] = {}

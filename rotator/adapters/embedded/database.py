@@ -155,7 +155,7 @@ class Database:
     def _transaction(
         self, shared: _SharedConnection, begin: str, operation: str
     ) -> Iterator[sqlite3.Connection]:
-        """Run the block in a transaction: commit if it ends normally, and roll back otherwise.
+        """Yield a connection in a transaction: commit if the block ends normally, else roll back.
 
         The connection is locked, and opened if necessary. `begin` is the SQL statement that starts
         the transaction. A moved store or a newer schema is rejected. A SQLite error closes the
@@ -233,7 +233,7 @@ class Database:
         return status.st_dev, status.st_ino
 
     def _connect(self, operation: str, timeout: float) -> sqlite3.Connection:
-        """Open the database, and create its tables if it has none.
+        """Return a new connection to the database, and create its tables if it has none.
 
         A missing file is created or, if that is not allowed, replaced with an empty in-memory
         database. Also enables the write-ahead log. A moved store raises `RejectedError`, unless

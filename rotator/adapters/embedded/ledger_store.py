@@ -27,7 +27,7 @@ class EmbeddedLedgerStore:
             return self._versions.read(connection, name, version)
 
     def write(self, name: str, document: Mapping[str, Any], cas: int) -> WrittenVersion:
-        """Write a document if its current version is `cas`.
+        """Write a document if its current version is `cas`, and return the new version.
 
         A `cas` of 0 creates the document. Raises `CheckAndSetConflictError` if another version is
         current, and `RejectedError` if the document is not JSON or is too large.

@@ -121,7 +121,7 @@ class EmbeddedSecretStore:
         return SecretVersion(record.version, record.created_time, record.vault_time, fields=fields)
 
     def write(self, path: str, fields: SecretFields, cas: int) -> WrittenVersion:
-        """Write all fields if the current version is `cas`, and replace the file.
+        """Write all fields if `cas` is current, replace the file, and return the new version.
 
         A `cas` of 0 creates the secret. A new version is added even if no field changes, but an
         unchanged file is left alone. A secret without a file is written only to the database.
@@ -147,7 +147,7 @@ class EmbeddedSecretStore:
         return written
 
     def _read(self, path: str, version: int | None) -> LedgerRecord:
-        """Read a version (None for the current one), after making file and database agree.
+        """Return a version's record (the current one for None), after syncing file and database.
 
         Only if they disagree is the write lock taken, to import an edit or to restore the file. A
         missing secret or version gives version 0 and no document. A secret without a file is read
@@ -254,7 +254,7 @@ class EmbeddedSecretStore:
 
     @contextmanager
     def _writing(self, operation: str, path: str) -> Iterator[sqlite3.Connection]:
-        """Run a write transaction, and translate an `OSError` about the secret's file."""
+        """Yield a connection in a write transaction, and translate an `OSError` about the file."""
         with (
             self._translating_os_errors(operation, path),
             self._database.writing(operation) as connection,

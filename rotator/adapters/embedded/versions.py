@@ -51,7 +51,7 @@ class Versions:
     def append(
         self, connection: sqlite3.Connection, path: str, document: Mapping[str, Any], cas: int
     ) -> WrittenVersion:
-        """Add the version after `cas`. The caller must hold the write lock.
+        """Add the version after `cas`, and return it. The caller must hold the write lock.
 
         An unchanged document gets a new version too: a fence relies on that.
 

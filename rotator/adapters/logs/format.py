@@ -48,7 +48,7 @@ _add_extra_fields = structlog.stdlib.ExtraAdder()
 
 
 def _collect_fields(logger: WrappedLogger, method: str, event: EventDict) -> EventDict:
-    """Merge a record's standard fields, the log context and `extra` into one dictionary.
+    """Return a new dictionary of a record's standard fields, the log context and `extra`.
 
     The standard fields (timestamp, level, logger, event) come first and cannot be overridden.
     """
@@ -75,19 +75,22 @@ def _collect_fields(logger: WrappedLogger, method: str, event: EventDict) -> Eve
 
 
 def _redact_fields(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
-    """Mask credentials in the names and values of all fields."""
+    """Return a copy of the fields with credentials masked in their names and values."""
     return {_to_redacted_text(name): _redact_field(name, value) for name, value in event.items()}
 
 
 def _render_json(_: WrappedLogger, __: str, event: EventDict) -> str:
-    """Render the fields as one JSON object, with an added `severity`."""
+    """Add `severity` to `event` in place, and return the fields as the text of one JSON object."""
     # Without this field, Google Cloud Logging treats every line on standard error as an error.
     event["severity"] = str(event["level"]).upper()
     return json.dumps(event, separators=(",", ":"))
 
 
 def _escape_for_console(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
-    """Escape the text that the console renderer prints verbatim, to prevent forged log lines."""
+    """Return the fields escaped for the console renderer, to prevent forged log lines.
+
+    The message and the tracebacks are also escaped in `event` itself.
+    """
     for name in ("exception", "stack"):
         if name in event:
             lines = str(event[name]).split("\n")
@@ -118,7 +121,7 @@ def _redact_field(name: object, value: object, depth: int = 0) -> Any:
 
 
 def _to_json_value(value: object, depth: int) -> Any:
-    """Convert a value to JSON types with credentials masked. Deeper nesting is rendered as text."""
+    """Return a value as JSON types with credentials masked. Too deep a nesting becomes text."""
     if value is None or isinstance(value, bool):
         return value
     if isinstance(value, Enum):

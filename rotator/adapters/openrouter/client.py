@@ -185,6 +185,7 @@ class _DeadlineTransport(httpx.BaseTransport):
         )
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
+        """Send a request through the pool, and return the response with its body still unread."""
         response = self._pool.handle_request(
             httpcore.Request(
                 request.method,
@@ -250,7 +251,7 @@ class _DeadlineStream(httpcore.NetworkStream):
         self._stream = stream
 
     def read(self, max_bytes: int, timeout: float | None = None) -> bytes:  # noqa: ARG002
-        """Read within the request's deadline. `timeout` is ignored."""
+        """Return up to `max_bytes`, read within the request's deadline. `timeout` is ignored."""
         return self._stream.read(max_bytes, _current_request.remaining_seconds())
 
     def write(self, buffer: bytes, timeout: float | None = None) -> None:  # noqa: ARG002
@@ -270,7 +271,7 @@ class _DeadlineStream(httpcore.NetworkStream):
         server_hostname: str | None = None,
         timeout: float | None = None,  # noqa: ARG002
     ) -> httpcore.NetworkStream:
-        """Start TLS within the request's deadline. `timeout` is ignored."""
+        """Start TLS within the request's deadline, and return the new stream. Ignores `timeout`."""
         return _DeadlineStream(
             self._stream.start_tls(
                 ssl_context, server_hostname, _current_request.remaining_seconds()
@@ -292,7 +293,7 @@ class _DeadlineBackend(httpcore.SyncBackend):
         local_address: str | None = None,
         socket_options: Iterable[Any] | None = None,
     ) -> httpcore.NetworkStream:
-        """Open a deadline-bound connection, and record that the request is not sent yet."""
+        """Return a new deadline-bound connection, and record that the request is not sent yet."""
         _current_request.connecting = True
         source = None if local_address is None else (local_address, 0)
         try:

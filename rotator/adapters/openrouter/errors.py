@@ -204,7 +204,10 @@ def management_key_error(
 
 
 def _describe_response(response: OpenRouterResponse, context: RequestContext) -> str:
-    """Describe a failed response using only documented fields. Advice follows on a second line."""
+    """Return a failed response's error text, from documented fields only.
+
+    Any advice follows on a second line.
+    """
     status, credential = f"HTTP {response.status}", context.credential.reveal()
     if not response.is_complete:
         return f"{status}, and the response was cut short"

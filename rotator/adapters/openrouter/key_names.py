@@ -36,8 +36,10 @@ def _depends_on_name(rule: Mapping[str, Any]) -> bool:
 
 
 def _as_object(value: object) -> Mapping[str, Any]:
+    """Return the value if it is a JSON object, and otherwise an empty mapping."""
     return value if isinstance(value, dict) else {}
 
 
 def _as_object_list(value: object) -> list[Mapping[str, Any]]:
+    """Return a list's items with each non-object replaced by ``{}``, or ``[]`` for a non-list."""
     return [_as_object(item) for item in value] if isinstance(value, list) else []

@@ -160,7 +160,7 @@ class PoliciesApi:
         workspace: str | None,
         seconds: float,
     ) -> _AssignmentState:
-        """Fetch a key's assignments for one policy type. `seconds` is the timeout."""
+        """Fetch and return a key's assignments for one policy type. `seconds` is the timeout."""
         query = {"policy_type": _policy_type(kind), **_workspace_params(workspace)}
         return self._request(
             operation, _assignment_path(key_hash), _parse_assignment_state, query, seconds

@@ -66,32 +66,44 @@ class OpenRouterProbe:
         self._client.close()
 
     def current_key(self, secret: Secret | None = None) -> ProbeResponse:
-        """Request the details of the key `secret`, or of the management key if it is None."""
+        """Return the raw response to ``GET /key`` with `secret`, by default the management key."""
         return self._send("GET", "/key", credential=secret)
 
     def list_keys(self, offset: int = 0) -> ProbeResponse:
-        """Request one page of the workspace's keys, including disabled and expired keys."""
+        """Return the raw response for one page of the workspace's keys.
+
+        Disabled and expired keys are included.
+        """
         query = {"include_disabled": "true", "include_expired": "true", "offset": str(offset)}
         if self._workspace is not None:
             query["workspace_id"] = self._workspace
         return self._send("GET", "/keys", query=query)
 
     def get_key(self, key_hash: str) -> ProbeResponse:
+        """Request one key, and return the raw response, even for a failure."""
         return self._send("GET", f"/keys/{key_hash}")
 
     def create_key(self, new: NewKeySpec) -> ProbeResponse:
-        """Create a key in the probe's workspace, whichever workspace `new` names."""
+        """Request a new key, and return the raw response, even for a failure.
+
+        The key is created in the probe's workspace, whichever workspace `new` names.
+        """
         body = build_create_body(replace(new, workspace_id=self._workspace))
         return self._send("POST", "/keys", body=body)
 
     def update_key(self, key_hash: str, changes: JsonObject) -> ProbeResponse:
+        """Request a partial update of a key, and return the raw response, even for a failure."""
         return self._send("PATCH", f"/keys/{key_hash}", body=changes)
 
     def delete_key(self, key_hash: str) -> ProbeResponse:
+        """Request a key's deletion, and return the raw response, even for a failure."""
         return self._send("DELETE", f"/keys/{key_hash}")
 
     def complete(self, secret: Secret, model: str) -> ProbeResponse:
-        """Request a one-token chat completion with the key `secret`, which may cost credits."""
+        """Return the raw response to a one-token completion with the key `secret`.
+
+        The request may cost credits.
+        """
         body = {"model": model, "messages": [{"role": "user", "content": "Hi"}], "max_tokens": 1}
         return self._send("POST", "/chat/completions", credential=secret, body=body)
 
@@ -104,9 +116,10 @@ class OpenRouterProbe:
         query: Mapping[str, str] | None = None,
         body: JsonObject | None = None,
     ) -> ProbeResponse:
-        """Send one request without retries, by default with the management key.
+        """Send one request, by default with the management key, and return the raw response.
 
-        A new key's plaintext is moved from the body into a `Secret`, so that it cannot be printed.
+        A failure is neither retried nor raised, and `status` is None without a complete response. A
+        new key's plaintext is moved from the body into a `Secret`, so that it cannot be printed.
         """
         credential = credential or self._management_key
         result = self._client.send(method, path, credential, self._timeout, query=query, body=body)
@@ -143,5 +156,5 @@ def _summarize_response(response: OpenRouterResponse, credential: Secret) -> str
 
 
 def _mask_identifiers(text: str, credential: Secret) -> str:
-    """Sanitize a text, and mask the credential and anything that may be a key or an id."""
+    """Return the text sanitized, with the credential and any possible key or id masked."""
     return sanitize_message(_IDENTIFIER_PATTERN.sub(MASK, text), credential.reveal())

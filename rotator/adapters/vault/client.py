@@ -241,7 +241,7 @@ class VaultClient:
         return UnauthorizedError(SERVICE, operation, detail, status=403)
 
     def locate(self, path: str) -> MountedPath:
-        """Split a path at its mount, which is looked up in Vault once and then cached.
+        """Return a path split at its mount, which is looked up in Vault once and then cached.
 
         If Vault does not name the mount, because of its version or the policy, the path's first
         segment is assumed to be the mount for `ASSUMED_MOUNT_TTL_SECONDS`.
@@ -351,7 +351,10 @@ class VaultClient:
         )
 
     def _fetch_health(self, operation: str) -> Mapping[str, Any]:
-        """Read ``sys/health``, requesting status 200 so that no state is treated as an error."""
+        """Return the body of ``sys/health``.
+
+        Status 200 is requested, so that no state is treated as an error.
+        """
         return self._connection.send(
             operation,
             lambda adapter: SystemBackend(adapter).read_health_status(
@@ -366,7 +369,7 @@ class VaultClient:
         ).document
 
     def token(self) -> VaultTokenInfo:
-        """Look up the properties of rotator's own token.
+        """Look up rotator's own token, and return its properties, not the token itself.
 
         Raises:
             UnauthorizedError: Vault rejects the token.

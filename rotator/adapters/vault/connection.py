@@ -289,7 +289,10 @@ class _HvacSession:
         json: Any = None,
         **_: Any,
     ) -> RawVaultResponse:
-        """Send a request once, without redirects, and read the response up to the size limit."""
+        """Send a request once, without redirects, and return the response, whatever its status.
+
+        A body over the size limit is cut short, and the response records that.
+        """
         response = self._pool.request(
             method.upper(),
             f"/{url.lstrip('/')}?{urlencode(params or {})}".rstrip("?"),
@@ -313,7 +316,10 @@ class _HvacSession:
 
 
 def _build_transport_config(settings: VaultSettings) -> TransportConfig:
-    """Load the CA certificates, proxy and client certificate, reporting all problems together."""
+    """Return a transport configuration with the CA certificates, proxy and client certificate.
+
+    All problems are raised together in one `ConfigurationError`.
+    """
     problems: list[str] = []
     # A fallback, so that the client certificate is checked even if the other settings are invalid.
     transport_config = TransportConfig(SERVICE, settings.address, None, None)
@@ -377,7 +383,7 @@ class _TrackedHttpConnection(urllib3.connection.HTTPConnection):
         return not self.discarded and super().is_connected
 
     def _new_conn(self) -> socket.socket:
-        """Open the socket to Vault or to the proxy with rotator's connector.
+        """Return a socket that rotator's connector has connected to Vault or to the proxy.
 
         urllib3 has no public setting for this. Its own SOCKS support overrides the same method.
         """

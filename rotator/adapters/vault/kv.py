@@ -44,7 +44,7 @@ class VaultSecretStore:
         return self._vault.consistency.read(path, lambda: self._fetch_metadata(path))
 
     def _fetch_metadata(self, path: str) -> SecretMetadata:
-        """Read a secret's metadata once, without checking for a stale read."""
+        """Return a secret's metadata (version 0 if it is missing), without a stale-read check."""
         operation = f"read metadata of {path}"
         mounted = self._vault.locate(path)
         response = self._vault.call(
@@ -88,7 +88,7 @@ class VaultSecretStore:
         )
 
     def write(self, path: str, fields: SecretFields, cas: int) -> WrittenVersion:
-        """Write all fields by check-and-set; see `SecretStore.write`.
+        """Write all fields by check-and-set, and return the new version; see `SecretStore.write`.
 
         `cas` is the version that must be current, or 0 for a new secret. A new secret is rejected
         if its path has a stray ``data/`` after the mount.
@@ -125,7 +125,7 @@ class VaultLedgerStore:
         return _read_consistently(self._vault, f"{self._prefix}/{name}", version)
 
     def write(self, name: str, document: Mapping[str, Any], cas: int) -> WrittenVersion:
-        """Write a document by check-and-set; see `LedgerStore.write`."""
+        """Write by check-and-set, and return the new version; see `LedgerStore.write`."""
         return _write_with_failover(self._vault, f"{self._prefix}/{name}", document, cas)
 
     def names(self, folder: str) -> tuple[str, ...]:
@@ -219,7 +219,11 @@ def _read_consistently(vault: VaultClient, path: str, version: int | None) -> Le
 
 
 def _fetch_version(vault: VaultClient, path: str, version: int | None) -> LedgerRecord:
-    """Read the current or the given version once, without checking for a stale read."""
+    """Return the record of the current or the given version, without checking for a stale read.
+
+    A missing secret or version gives version 0 and no document. A deleted version has its number,
+    but no document.
+    """
     operation = f"read {path}"
     mounted = vault.locate(path)
     response = vault.call(
@@ -249,7 +253,7 @@ def _fetch_version(vault: VaultClient, path: str, version: int | None) -> Ledger
 def _write_with_failover(
     vault: VaultClient, path: str, data: Mapping[str, Any], cas: int
 ) -> WrittenVersion:
-    """Write by check-and-set, and retry on another node if the node is unavailable.
+    """Write by check-and-set, failing over from an unavailable node, and return the new version.
 
     Every attempt has the same `cas`, so at most one takes effect. After an ambiguous or unavailable
     response, the secret is read to see whether the write happened.
@@ -288,7 +292,10 @@ def _write_with_failover(
 def _send_write(
     vault: VaultClient, path: str, document: dict[str, Any], cas: int
 ) -> WrittenVersion:
-    """Send one check-and-set write, and record the new version for consistent reads."""
+    """Send one check-and-set write, and return the new version.
+
+    The version is also recorded for consistent reads.
+    """
     operation, mounted = f"write {path}", vault.locate(path)
     response = vault.call(
         operation,
@@ -346,7 +353,7 @@ def is_same_json(read: object, sent: object) -> bool:
 
 
 def _to_canonical_json(value: object) -> str:
-    """Encode a value for comparison, with sorted keys and with every integer as a float."""
+    """Return a value as JSON text for comparison, with sorted keys and every integer as a float."""
     return json.dumps(json.loads(json.dumps(value), parse_int=float), sort_keys=True)
 
 

@@ -49,7 +49,7 @@ class LoginMethod(Protocol):
         ...
 
     def log_in(self, vault: VaultConnection) -> TokenGrant:
-        """Read the credential, and log in with it.
+        """Read the credential, log in with it, and return the token and its lifetime.
 
         Raises:
             UnauthorizedError: the credential is rejected or cannot be read.
@@ -75,7 +75,10 @@ class TokenLogin:
     advice: str = "replace it with a valid token"
 
     def log_in(self, vault: VaultConnection) -> TokenGrant:  # noqa: ARG002 - no request is sent
-        """Read the token. Its TTL is looked up later, because most commands never need it."""
+        """Return the configured token, with its TTL unknown because most commands never need it.
+
+        The TTL is looked up later.
+        """
         return TokenGrant(self.token(), is_ttl_known=False)
 
 
@@ -90,7 +93,10 @@ class AppRoleLogin:
     unwrapper: SecretIdUnwrapper | None = None
 
     def log_in(self, vault: VaultConnection) -> TokenGrant:
-        """Read the role ID and the secret ID, unwrap the latter if it is wrapped, and log in."""
+        """Read the role ID and the secret ID, log in, and return the token and its lifetime.
+
+        A wrapped secret ID is unwrapped first.
+        """
         role_id, secret_id = self.role_id(), self.secret_id()
         if self.unwrapper is not None:
             secret_id = self.unwrapper.unwrap(vault, secret_id, self.mount)
@@ -126,6 +132,7 @@ class JwtLogin:
     stamp = staticmethod(constant_stamp)
 
     def log_in(self, vault: VaultConnection) -> TokenGrant:
+        """Read the JWT, log in with it, and return the token and its lifetime."""
         jwt = self.jwt()
         return request_token(
             vault,
@@ -149,6 +156,7 @@ class CertLogin:
     stamp = staticmethod(constant_stamp)
 
     def log_in(self, vault: VaultConnection) -> TokenGrant:
+        """Log in with the client certificate, and return the token and its lifetime."""
         # hvac's own method would read the certificate's files and set them on its adapter.
         url = format_url("/v1/auth/{mount}/login", mount=self.mount)
         body = {"name": self.role} if self.role is not None else {}

@@ -168,7 +168,7 @@ class VaultSearch:
         return readable
 
     def _split_at_mount(self, path: str) -> MountedPath:
-        """Split a path at its mount, which `engines` must have cached."""
+        """Return a path split at its mount, which `engines` must have cached."""
         mounted = self._vault.known(path)
         assert mounted is not None
         return mounted

@@ -224,7 +224,7 @@ class VaultTokenManager:
         return TokenGrant(token, parse_ttl(data.get("ttl")), data.get("renewable") is True)
 
     def _log_in(self) -> CachedToken:
-        """Log in and cache the new token. The caller holds the lock.
+        """Log in, and cache and return the new token. The caller holds the lock.
 
         A secret ID that Vault rejected is not sent again for `LOCKOUT_BACKOFF_SECONDS`, unless its
         file changes. Until then, the last error is raised again.
@@ -248,7 +248,7 @@ class VaultTokenManager:
         return self._cache_token(grant, stamp)
 
     def _cache_token(self, grant: TokenGrant, stamp: object) -> CachedToken:
-        """Make `grant` the current token, and schedule its renewal with jitter.
+        """Cache `grant` as the current token with a jittered renewal time, and return the entry.
 
         One use of the token is counted, for the calling thread's request.
         """

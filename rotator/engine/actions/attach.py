@@ -111,7 +111,7 @@ def _find_existing_predecessor(attempt: ActionAttempt) -> TrackedKey | None:
 def _read_attachment_listings(
     attempt: ActionAttempt, old_key: TrackedKey, timeout: float, *, emergency: bool
 ) -> AttachmentListings:
-    """Read the guardrail and allowlist listings from which the old key's attachments are copied.
+    """Return the guardrail and allowlist listings from which the old key's attachments are copied.
 
     In an `emergency`, a forbidden guardrail listing is not checked against the served key's budget.
 
@@ -208,7 +208,7 @@ def _compute_new_key_attachments(
     listings: AttachmentListings,
     policies_by_key: Mapping[str, frozenset[Attachment]],
 ) -> Attachments:
-    """Combine the listings and the policies into the attachments that the next key must get.
+    """Return the attachments that the next key must get, given the listings and the policies.
 
     If the served key is unguarded, the result includes the attachments that it still lacks.
     """

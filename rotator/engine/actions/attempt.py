@@ -171,7 +171,7 @@ class ActionAttempt:
     def start(
         cls, context: Context, observation: Observation, reason: Reason, *, urgent: bool = False
     ) -> ActionAttempt:
-        """Create an attempt from an observation.
+        """Return a new attempt for an observation. Nothing is claimed or written yet.
 
         If the ledger has a claim, its operation id is reused, so that the audit events of a
         recovery belong to the interrupted action.
@@ -218,7 +218,7 @@ class ActionAttempt:
         return max(clock.now(), self.snapshot.vault_now + VAULT_CLOCK_RESOLUTION + elapsed)
 
     def build_intent(self, event_type: type[E], step: str, **fields: Any) -> E:
-        """Build the audit event that announces one step of this action.
+        """Return the audit event that announces one step of this action, without recording it.
 
         `step` is appended to the operation id. `fields` add to or override the target and the
         reason.
@@ -542,7 +542,7 @@ class ActionAttempt:
         )
 
     def _encode_document(self, ledger: Ledger) -> Mapping[str, Any]:
-        """Encode a ledger for storage, preserving the fields that only a newer rotator knows."""
+        """Return a ledger's document for storage, keeping fields that only newer rotators know."""
         document, previous = encode_ledger(ledger), self.observed_ledger
         if previous.raw_document is None or previous.ledger is None:
             return document

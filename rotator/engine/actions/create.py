@@ -20,9 +20,10 @@ _INVALID_REQUEST_STATUSES = frozenset({400, 403, 404, 422})
 
 
 def create_key(attempt: ActionAttempt, spec: NewKeySpec, *, emergency: bool) -> MintedKey:
-    """Create a key. If a request with tags is rejected in an emergency, repeat it without tags.
+    """Create a key, and return its metadata and plaintext.
 
-    The second request is safe, because a rejection proves that the first one created no key.
+    If a request with tags is rejected in an emergency, it is repeated without tags. The second
+    request is safe, because a rejection proves that the first one created no key.
 
     The loss of the tags is reported as a warning. Any other rejection as invalid is raised with
     advice on the inherited settings that may have caused it.

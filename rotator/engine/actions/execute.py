@@ -138,7 +138,7 @@ def _dispatch_action(attempt: ActionAttempt, action: Action) -> None:
 def _to_action_error(
     error: ActionFailedError | AuditUnavailableError | ShutdownRequestedError | ServiceError,
 ) -> ActionFailedError:
-    """Convert an error to an `ActionFailedError`. A shutdown does not count as a failure."""
+    """Return the error as an `ActionFailedError`. A shutdown does not count as a failure."""
     if isinstance(error, ActionFailedError):
         return error
     cause, is_shutdown = to_failure_cause(error), isinstance(error, ShutdownRequestedError)

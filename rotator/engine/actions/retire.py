@@ -285,7 +285,7 @@ def abort_on_conflicting_claim(attempt: ActionAttempt, *kinds: ClaimKind) -> Non
 def _build_peer_wait_error(
     attempt: ActionAttempt, peer_names: Collection[str]
 ) -> ActionFailedError:
-    """Build the error that releases our claim, if any, and defers the action for other targets."""
+    """Return the error that releases our claim, if any, and defers the action for other targets."""
     detail = build_unreadable_peers_finding(peer_names).detail
     retry_after = min(
         _PEER_RETRY_SECONDS, attempt.context.settings.claim_timeout.total_seconds() / 4

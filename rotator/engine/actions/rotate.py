@@ -310,7 +310,7 @@ def _is_rollback(attempt: ActionAttempt) -> bool:
 
 
 def _build_abandon_edit(attempt: ActionAttempt) -> edits.LedgerEdit:
-    """Build the edit that releases the claim and abandons the candidate key.
+    """Return the ledger edit that releases the claim and abandons the candidate key.
 
     A new key that cannot have been published is removed immediately. If the response to a publish
     was lost, applications may have read the key, so it gets a full grace period. The key of a
@@ -327,7 +327,7 @@ def _build_abandon_edit(attempt: ActionAttempt) -> edits.LedgerEdit:
 
 
 def _build_retiring_entry(attempt: ActionAttempt, reason: Reason) -> RetiringKey:
-    """Build the ledger entry that retires the candidate key."""
+    """Return the ledger entry that retires the candidate key, without storing it."""
     entry = build_retiring_key(
         attempt.candidate_key.key,
         attempt.snapshot.target.secret,
@@ -489,6 +489,7 @@ def _rebase_claim_or_abandon(
 def _contains_candidate_key(
     attempt: ActionAttempt, secret: SecretRef, version: SecretVersion
 ) -> bool:
+    """Return whether the field `secret` contains the candidate key in this version."""
     return field_contains_key(version.fields, secret, attempt.candidate_key.secret.sha256())
 
 

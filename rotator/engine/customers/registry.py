@@ -159,7 +159,7 @@ class CustomerRegistry:
         return tuple(lists[key] for key in keys if key in lists)
 
     def warnings(self) -> Mapping[str, str]:
-        """Map the text of each warning about a customer list to the warning's stable id."""
+        """Return the stable id of each customer list warning, keyed by the warning's text."""
         return {
             f"{customer_list.group.name}: {warning}": f"{customer_list.group.name} {customer_list.path} {warning.kind}"
             for customer_list in self.customer_lists()
@@ -183,7 +183,7 @@ class CustomerRegistry:
                 yield from (target for target in candidates if target.is_configured)
 
     def served_by_siblings(self) -> Mapping[str, str]:
-        """Map each target whose field another group serves to the target of that group, by name."""
+        """Return the serving target's name for each target whose field another group serves."""
         return {
             f"{group.name}/{customer_id}": f"{serving_group}/{customer_id}"
             for group in self._groups
@@ -496,9 +496,9 @@ class CustomerRegistry:
     def _split_by_path(
         self, group: Group, settings: Mapping[str, Mapping[str, Any]]
     ) -> Iterator[tuple[str, Mapping[str, Mapping[str, Any]]]]:
-        """Group settings by the path of each customer's list. New customers go into the last.
+        """Yield each customer list's path with its customers' settings, by customer id.
 
-        Paths that get no settings are skipped.
+        New customers go into the last list. Paths that get no settings are skipped.
         """
         lists_by_customer = _index_lists_by_customer(self._lists_for_group(group.name))
         for path in group.members:
@@ -540,7 +540,7 @@ def _log_ignored_stops(before: CustomerList | None, after: CustomerList) -> None
 
 
 def _index_lists_by_customer(lists: tuple[CustomerList, ...]) -> Mapping[str, CustomerList]:
-    """Map each customer id to the list whose settings apply to that customer."""
+    """Return, by customer id, the list whose settings apply to that customer."""
     customer_ids = dict.fromkeys(
         customer_id
         for customer_list in lists

@@ -235,7 +235,7 @@ def _format_undelete_command(path: str, version: int) -> str:
 
 
 def _customers_by_removed_plan(group: Group, roster: Roster) -> Mapping[str, tuple[str, ...]]:
-    """Map each plan that is no longer configured to the ids of the customers that still have it."""
+    """Return, for each plan that is no longer configured, the ids of the customers that have it."""
     by_plan: dict[str, tuple[str, ...]] = {}
     for customer_id, customer in roster.customers.items():
         if customer.plan is not None and customer.plan not in group.plans:
@@ -259,7 +259,7 @@ def roster_document_name(group: Group, path: str) -> str:
 
 
 def read_customer_list(context: Context, group: Group, path: str) -> CustomerList:
-    """Read a customer list, and compute the roster that a sync would write. Writes nothing.
+    """Read a customer list, and return it with the roster that a sync would write. Writes nothing.
 
     Raises:
         ServiceError: a request failed, or the roster is unusable.
@@ -522,7 +522,7 @@ def sync_roster_with_usage(
     now: datetime,
     **options: Unpack[SyncOptions],
 ) -> SyncResult:
-    """Run `sync_roster`, and repeat it with the customers' spending if the result depends on that.
+    """Return the result of `sync_roster`, repeated with the customers' spending if that matters.
 
     Spending matters if a limit may be lowered, which can amount to a stop, and if a lifetime limit
     seems to exceed `max_limit`. Only then is it fetched, because that can take a key listing.

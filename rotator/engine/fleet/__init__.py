@@ -44,7 +44,7 @@ class Fleet:
 
     @classmethod
     def for_targets(cls, targets: Iterable[Target], *, complete: bool = True) -> Fleet:
-        """Create the state of a process that has not observed any of its targets yet."""
+        """Return the state of a process that has not observed any of its targets yet."""
         return cls(KeyIndex(targets, complete=complete))
 
     def configure(self, targets: Iterable[Target], *, complete: bool | None = None) -> None:

@@ -47,14 +47,19 @@ class AttachmentCache:
         self._listings: dict[ListingScope, AttachmentListing] = {}
 
     def single_flight(self, timeout: float) -> AbstractContextManager[bool]:
-        """Become the only worker that lists attachments; see `SingleFlight.acquire`."""
+        """Return a context manager that admits one worker at a time to list attachments.
+
+        It yields False if the lock was not acquired within `timeout`; see `SingleFlight.acquire`.
+        """
         return self._single_flight.acquire(timeout)
 
     def get_listing(self, scope: ListingScope) -> AttachmentListing | None:
+        """Return the cached listing, even if it has expired, or None if there is none."""
         with self._lock:
             return self._listings.get(scope)
 
     def all_listings(self) -> Mapping[ListingScope, AttachmentListing]:
+        """Return a copy of the cache, including expired listings."""
         with self._lock:
             return self._listings.copy()
 

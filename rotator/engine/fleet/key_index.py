@@ -150,7 +150,7 @@ class KeyIndex:
             return frozenset(self._serving_targets_by_key.get(key_hash, ())) - {target}
 
     def find_shared_keys(self, target: str, hashes: Iterable[str]) -> Mapping[str, frozenset[str]]:
-        """Map each of these keys that other targets serve to the names of those targets."""
+        """Return, by key hash, the other targets that serve each key. Unshared keys are omitted."""
         serving = {key_hash: self.other_targets_serving(key_hash, target) for key_hash in hashes}
         return {key_hash: names for key_hash, names in serving.items() if names}
 
@@ -212,7 +212,7 @@ class KeyIndex:
     def peer_entries(
         self, target: str, hashes: Iterable[str]
     ) -> Mapping[str, tuple[PeerEntry, ...]]:
-        """Map each of these keys that other targets' ledgers list to their entries for it."""
+        """Return, by key hash, the entries in other targets' ledgers. Other keys are omitted."""
         with self._lock:
             indexed = self._entries_by_key
             peers = {
@@ -236,7 +236,7 @@ class KeyIndex:
             self._references_by_key.setdefault(key_hash, {})[secret] = target
 
     def unmanaged_references(self, key_hash: str) -> Mapping[SecretRef, str]:
-        """Map each unconfigured field that may contain a key to the target that it belonged to."""
+        """Return the unconfigured fields that may contain a key, with their former targets."""
         with self._lock:
             return {
                 secret: name
@@ -245,7 +245,9 @@ class KeyIndex:
             }
 
     def other_references(self, target: Target, key: TrackedKey) -> Mapping[SecretRef, str | None]:
-        """Map each other field that may contain a target's key to its configured target, or None.
+        """Return the other fields that may contain a target's key, each with its target's name.
+
+        The name is None for a field that no configured target uses.
 
         These are candidates: only a read of a field shows whether it still contains the key.
         """
@@ -261,5 +263,5 @@ class KeyIndex:
 
 
 def build_unconfigured_target(name: str, ledger: Ledger) -> Target:
-    """Reconstruct from its ledger a target that was removed or belongs to another configuration."""
+    """Return a stand-in for a removed or another configuration's target, built from its ledger."""
     return Target(name, ledger.secret, RotationPolicy(), is_configured=False)

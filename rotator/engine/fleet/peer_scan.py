@@ -33,7 +33,10 @@ class PeerScan:
         self._last_result = PeerScanResult()
 
     def single_flight(self, timeout: float | None) -> AbstractContextManager[bool]:
-        """Become the only worker that scans; see `SingleFlight.acquire`."""
+        """Return a context manager that admits one worker at a time to scan.
+
+        It yields False if the lock was not acquired within `timeout`; see `SingleFlight.acquire`.
+        """
         return self._single_flight.acquire(timeout)
 
     @property

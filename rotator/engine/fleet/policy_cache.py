@@ -61,10 +61,14 @@ class PolicyCache:
         self._lookups: dict[str, KeyPolicies] = {}
 
     def single_flight(self, timeout: float) -> AbstractContextManager[bool]:
-        """Become the only worker that lists policies; see `SingleFlight.acquire`."""
+        """Return a context manager that admits one worker at a time to list policies.
+
+        It yields False if the lock was not acquired within `timeout`; see `SingleFlight.acquire`.
+        """
         return self._single_flight.acquire(timeout)
 
     def get_listing(self, workspace: str | None) -> WorkspacePolicies | None:
+        """Return the cached listing, even if it has expired, or None if there is none."""
         with self._lock:
             return self._listings.get(workspace)
 

@@ -100,7 +100,7 @@ def _fetch_listing(
     *,
     force_refresh: bool,
 ) -> AttachmentListing:
-    """Read one listing from OpenRouter. A 403 or 404 is part of the result, not an error.
+    """Fetch and return one listing. After a 403 or 404, it is empty and has the `rejection`.
 
     If the previous listing was empty, the timeout is short and any other failure keeps that
     listing, so that an outage of this API does not stop rotations in accounts that do not use it.

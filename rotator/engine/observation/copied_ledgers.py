@@ -65,7 +65,9 @@ class CopiedLedgerStore:
         return fork
 
     def write(self, name: str, document: Mapping[str, Any], cas: int) -> WrittenVersion:
+        """Write a document to the underlying store unchanged, and return the new version."""
         return self.inner.write(name, document, cas)
 
     def names(self, folder: str) -> tuple[str, ...]:
+        """Return the names that the underlying store lists in a folder."""
         return self.inner.names(folder)

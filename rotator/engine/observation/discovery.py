@@ -51,7 +51,7 @@ def find_keys_in_secret(
 
 
 def recover_groups(ledgers: LedgerStore, keys: Mapping[str, IssuedKey]) -> Iterable[ProposedTarget]:
-    """Reconstruct from the stored rosters and ledgers the groups whose customers have keys.
+    """Return a proposed group for each stored group whose customers have served keys.
 
     `keys` has the account's keys by hash. Each group's limit is inferred from a few served keys.
 

@@ -45,7 +45,7 @@ class AccountListing:
         workspaces: frozenset[str],
         installation: str,
     ) -> AccountListing:
-        """Build a listing, grouping the keys by the target in their markers.
+        """Return a listing of these keys, grouped by the target in their markers.
 
         Only keys with the id `installation` are grouped. Keys of its copies set `copy_created_at`.
         """
@@ -102,7 +102,7 @@ def list_account_keys(
     required_workspaces: frozenset[str],
     optional_workspaces: frozenset[str] = frozenset(),
 ) -> AccountListing:
-    """List the keys of the default workspace and of the given workspaces.
+    """Fetch and return a listing of the keys in the default workspace and the given workspaces.
 
     Skipped workspaces are reported in the listing's `workspace_errors`.
 

@@ -16,7 +16,7 @@ from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 
 
 def find_owners_for_key(context: Context, targets: Collection[Target], key: IssuedKey) -> KeyOwners:
-    """Find the target that owns one key within a few seconds, however many targets there are.
+    """Return an index of key owners, searching for one key's owner for at most a few seconds.
 
     The target in the key's marker is checked first. Only if it does not know the key are all
     targets checked, for as long as an emergency may wait.

@@ -93,7 +93,7 @@ def observe(
     request: OperatorRequest | None = None,
     may_read_values: bool = True,
 ) -> Observation:
-    """Read a target's ledger and its secret's metadata, and update the fleet's index.
+    """Return an observation of a target's ledger and secret metadata, and update the fleet's index.
 
     This takes two requests to Vault, plus one for each ledger of the same customer in another
     group, and for each unconfigured field that may contain an outgoing key.
@@ -185,7 +185,7 @@ def _read_source_files(
 
 
 def _read_sibling_ledgers(context: Context, target: Target) -> tuple[Ledger, ...]:
-    """Read the ledgers that the target's customer has in other groups.
+    """Read and return the ledgers that the target's customer has in other groups.
 
     Missing and unusable ledgers are left out. A failed read is raised.
     """
@@ -441,7 +441,7 @@ def observe_unreadable_target(context: Context, target: Target) -> Observation |
 def build_ledger_only_snapshot(
     context: Context, target: Target, observed_ledger: ObservedLedger, vault_now: datetime
 ) -> Snapshot:
-    """Build a snapshot from a ledger alone, with a placeholder for the secret."""
+    """Return a snapshot built from a ledger alone, with a placeholder for the secret."""
     return Snapshot(
         target=target,
         identity=context.identity,
@@ -458,7 +458,7 @@ def build_ledger_only_snapshot(
 def observe_with_value(
     context: Context, target: Target, *, request: OperatorRequest | None = None
 ) -> Observation:
-    """Observe a target, and also read its secret's value if the ledger may be behind the secret.
+    """Return an observation that covers the secret's value if the ledger may be behind the secret.
 
     The value of a deleted secret is not read.
 
@@ -477,7 +477,7 @@ def observe_with_value(
 
 
 def parse_ledger_record(record: LedgerRecord, *, lenient: bool = False) -> ObservedLedger:
-    """Decode a stored ledger. If it cannot be used, the result has the reason in `error`.
+    """Return an `ObservedLedger` with the decoded ledger, or with the reason in `error`.
 
     For a missing or deleted document, both `ledger` and `error` are None.
 
@@ -589,7 +589,7 @@ def field_contains_key(fields: SecretFields | None, secret: SecretRef, *digests:
 
 
 def build_observed_secret(version: SecretVersion, secret: SecretRef) -> ObservedSecret:
-    """Reduce a secret version to what a snapshot may contain: its metadata and a digest."""
+    """Return what a snapshot may contain of a secret version: its metadata and the key's digest."""
     if version.fields is None:
         return ObservedSecret(version.version, version.created_time, live=False)
     text, value = version.fields.get_secret(secret.field), ObservedValue(None)

@@ -57,7 +57,7 @@ def read_workspace_policies(
 def _fetch_listing(
     context: Context, workspace: str | None, previous: WorkspacePolicies | None, seconds: float
 ) -> WorkspacePolicies:
-    """List a workspace's policies. A missing permission is part of the result, not an error.
+    """Fetch and return a workspace's policies. After a 403, the result has `permission_error` set.
 
     If the `previous` listing had no policies in use, the timeout (`seconds`) is shortened, and any
     other failure keeps that listing.

@@ -19,7 +19,7 @@ from rotator.engine.reconcile import ReconcileReport
 
 
 def adopt_key(operation: Operation) -> Outcome:
-    """Audit the request, and reconcile until the served key is managed, without replacing it.
+    """Audit the request, start managing the served key as it is, and return the outcome.
 
     The result is `UNCHANGED` if rotator created that key itself.
     """

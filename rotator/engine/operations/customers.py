@@ -31,6 +31,8 @@ from rotator.engine.reconcile import ReconcileReport, reconcile
 def apply_customer_settings(operation: Operation) -> Outcome:
     """Reconcile until the customer's key is served, or all its keys are disabled, as configured.
 
+    Returns the outcome, which is `DONE` if the keys match the settings.
+
     The outcome's detail says if the limit is already spent, or only applies to the next key.
 
     For an active customer with a limit, the keys are then looked up and reconciled again, so that a
@@ -64,6 +66,8 @@ def apply_customer_settings(operation: Operation) -> Outcome:
 
 def resume_customer(operation: Operation, sibling_targets: Iterable[str] = ()) -> Outcome:
     """End a manual suspension, including a locked one, and apply the customer's settings.
+
+    Returns the outcome of applying the settings, or that of a replacement that did not succeed.
 
     A key that was disabled outside rotator is replaced instead of enabled, because it may have been
     disabled for a reason.

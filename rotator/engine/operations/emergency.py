@@ -76,21 +76,22 @@ _INCOMPLETE_CONFIG_WARNING = (
 
 
 def rotate_compromised(operation: Operation, request: OperatorRequest) -> Outcome:
-    """Replace the served key and disable all old keys. The caller has audited the request.
+    """Replace the served key, disable all old keys, and return the outcome.
 
-    Other targets that serve a leaked key get a new key too. A suspended or ended target gets none.
-    If a leaked key stays enabled, the outcome says how to stop it without a replacement.
+    The caller has audited the request. Other targets that serve a leaked key get a new key too. A
+    suspended or ended target gets none. If a leaked key stays enabled, the outcome says how to stop
+    it without a replacement.
     """
     outcome = _EmergencyRotation(operation, fail_fast=False).run(request)
     return _add_leak_advice(operation, outcome)
 
 
 def stop_leak(operation: Operation, key_hash: str) -> Outcome:
-    """Disable one leaked key, served or old, after replacing it wherever it is served.
+    """Replace one leaked key wherever it is served, disable it, and return the outcome.
 
-    Other old keys keep their grace period. A ledger that a newer release wrote is changed too.
-    After a failure, the operation gives up as soon as the wait budget is spent, so that the caller
-    can disable the key without a replacement.
+    The key may be a served or an old key. Other old keys keep their grace period. A ledger that a
+    newer release wrote is changed too. After a failure, the operation gives up as soon as the wait
+    budget is spent, so that the caller can disable the key without a replacement.
     """
     operation = replace(operation, context=replace(operation.context, allow_newer_ledgers=True))
     operation.audit("leaked", "", key_hash)
@@ -145,7 +146,7 @@ class _EmergencyRotation:
         self._rotated_ledger: Ledger | None = None
 
     def run(self, request: OperatorRequest) -> Outcome:
-        """Reconcile until the leaked keys are disabled, or that is blocked or times out.
+        """Return the outcome once the leaked keys are disabled, or that is blocked or times out.
 
         The outcome lists the rotations of other targets in `elsewhere`. If the emergency stops
         after a new key was published, it names that key and the leaked keys that still work.
@@ -353,7 +354,7 @@ def _left_behind_outcome(outcome: Outcome, leaked: RetiringKey) -> Outcome:
 
 
 def _add_leak_advice(operation: Operation, outcome: Outcome) -> Outcome:
-    """If a leaked key is still enabled, add to the outcome how to stop it without a replacement.
+    """Return the outcome, or a copy that says how to stop a leaked key that is still enabled.
 
     If the rotation published no new key, this observes the target again to find the exposed keys.
 

@@ -17,7 +17,7 @@ _MAX_ATTEMPTS = 5
 
 
 def observe_with_ledger(context: Context, target: Target) -> Observation:
-    """Observe a target, and create its ledger first if it has none.
+    """Return an observation that has a ledger, creating the target's ledger first if necessary.
 
     Raises:
         RejectedError: the ledger is unusable, or cannot be created.

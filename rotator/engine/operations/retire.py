@@ -63,10 +63,10 @@ def _check_enabled(operation: Operation, entry: RetiringKey) -> bool:
 
 
 def _wait_until_disabled(operation: Operation, keys: tuple[str, ...]) -> Outcome:
-    """Reconcile until the keys are disabled. A failed outcome names the keys that still work.
+    """Reconcile until the keys are disabled, and return the outcome.
 
-    A key that is no longer retiring counts as disabled. On success, the outcome's `until` is the
-    end of a quarantine that starts now.
+    A failed outcome names the keys that still work. A key that is no longer retiring counts as
+    disabled. On success, the outcome's `until` is the end of a quarantine that starts now.
     """
     remaining = keys
 

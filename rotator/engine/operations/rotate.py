@@ -48,7 +48,7 @@ def rotate_key(
 
 
 def replace_served_key(operation: Operation, request: OperatorRequest) -> Outcome:
-    """Perform an ordinary rotation, in which the old key keeps its grace period.
+    """Rotate the served key, and return the outcome. The old key keeps its grace period.
 
     This reconciles until the new key is published, or that is blocked or times out. It does not
     audit the command.

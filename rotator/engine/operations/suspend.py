@@ -103,7 +103,7 @@ def suspend_customer(operation: Operation, *, listed: bool = True, lock: bool = 
 def _suspend_through_ledger(
     operation: Operation, suspension: Deactivation, fallback: _DisableByNameFallback
 ) -> Outcome:
-    """Record the suspension in the ledger, and reconcile until the keys are disabled.
+    """Record the suspension, reconcile until the keys are disabled, and return the outcome.
 
     If that takes too long, `fallback` disables the keys by name, and the ledger records those too.
 

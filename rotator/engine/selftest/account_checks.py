@@ -16,9 +16,10 @@ _INVALID_KEY = Secret(f"sk-or-v1-{NO_SUCH_HASH}")
 
 
 def check_management_key_lookup(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """``GET /key`` describes a management key. The listing has shown that this one is valid.
+    """Yield a passed result if ``GET /key`` describes the management key, else a failed one.
 
-    The response's fields are stored in `run.management_key`.
+    The listing has shown that the key is valid. The response's fields are stored in
+    `run.management_key`.
     """
     check, response = SelftestCheck.MANAGEMENT_KEY_LOOKUP, run.calls.read(run.probe.current_key)
     run.management_key = data = response.data
@@ -31,7 +32,10 @@ def check_management_key_lookup(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def check_error_format(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """An unknown hash gets 404 and an invalid key 401, with the status in ``error.code``."""
+    """Yield a passed result if an unknown hash gets 404 and an invalid key 401, else a failed one.
+
+    The status must also be in ``error.code``.
+    """
     cases = (
         ("an unknown hash", HTTPStatus.NOT_FOUND, run.get_key(NO_SUCH_HASH)),
         ("an invalid key", HTTPStatus.UNAUTHORIZED, run.look_up_by_secret(_INVALID_KEY)),
@@ -90,7 +94,9 @@ def check_listing(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def check_other_workspace_key(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """404 means deleted: an existing key in another workspace gets 200 or 403.
+    """Yield a passed result if a key in another workspace gets 200 or 403, but not 404.
+
+    rotator relies on 404 meaning that a key is deleted.
 
     Skipped without `--other-workspace-key`, or if that key is in the workspace of the test keys.
     """
@@ -111,7 +117,9 @@ def check_other_workspace_key(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def check_rate_limits(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """The calls of this run are not rate-limited. The run does not try to reach a limit.
+    """Yield a failed result if any call of this run was rate-limited, else a passed one.
+
+    The run does not try to reach a limit.
 
     This makes no call. Without a 429, the check is skipped if no test key was usable.
     """

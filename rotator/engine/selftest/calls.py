@@ -43,7 +43,7 @@ class ProbeCallRunner:
         self._stopping = lambda: False
 
     def read(self, call: ProbeCall) -> ProbeResponse:
-        """Send a read, and retry until the response is conclusive.
+        """Send a read with retries, and return the first conclusive response, which may be a 4xx.
 
         Raises:
             InconclusiveError: no attempt had a conclusive response.
@@ -52,7 +52,9 @@ class ProbeCallRunner:
         return self.retry(lambda: self.send(call))
 
     def retry(self, attempt: ProbeCall, *, idempotent: bool = True) -> ProbeResponse:
-        """Repeat an attempt until its response is conclusive. Raises the same errors as `read`.
+        """Repeat an attempt, and return the first conclusive response, which may be a 4xx.
+
+        Raises the same errors as `read`.
 
         Args:
             idempotent: if False, only repeat an attempt that certainly had no effect.
@@ -70,7 +72,10 @@ class ProbeCallRunner:
         return response
 
     def send(self, call: ProbeCall) -> ProbeResponse:
-        """Send a call once, and count it. Raises `ShutdownRequestedError` after an interrupt."""
+        """Send a call once, count it, and return its response, which may describe a failure.
+
+        Raises `ShutdownRequestedError` after an interrupt.
+        """
         self.sleep(0)
         response = call()
         self.total += 1
@@ -79,7 +84,7 @@ class ProbeCallRunner:
         return response
 
     def send_write(self, call: ProbeCall, *, reserve: int = 0) -> ProbeResponse:
-        """Send a write once, at the allowed pace.
+        """Send a write once, at the allowed pace, and return its response, even for a failure.
 
         Args:
             reserve: how many writes must remain afterwards, to delete the test keys.

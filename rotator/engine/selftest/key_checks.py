@@ -86,7 +86,7 @@ def check_key_creation(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def _check_permission_probe(probed: ProbeResponse, *, may_create: bool) -> AssumptionResult:
-    """Check that an update of an unknown key gets 403 exactly if keys may not be created.
+    """Return a passed result if updating an unknown key got 403 exactly when creating is denied.
 
     `probed` is the response to that update, and `may_create` is whether a create then succeeded.
     """
@@ -149,9 +149,10 @@ def wait_until_accepted(run: SelftestRun, key: ThrowawayKey) -> tuple[ProbeRespo
 
 
 def check_long_name(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """The longest name, with every special character of a marker, is stored unchanged.
+    """Yield a passed result if the longest key name is stored unchanged, else a failed one.
 
-    The test key that this creates becomes `run.spare`.
+    The name has every special character of a marker. The test key that this creates becomes
+    `run.spare`.
     """
     run.require_primary()
     try:
@@ -177,7 +178,7 @@ def check_long_name(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def check_limit_rounding(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """A limit comes back equal or lower, from a create and from an update."""
+    """Yield a passed result if a created or updated limit is not rounded up, else a failed one."""
     run.require_primary()
     check, (initial, changed) = SelftestCheck.LIMIT_ROUNDING, _ROUNDING_TEST_LIMITS
     try:
@@ -198,7 +199,7 @@ def check_limit_rounding(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def check_partial_update(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """An update leaves omitted fields alone, and null clears a field.
+    """Yield a passed result if an update leaves omitted fields alone, and null clears a field.
 
     Null is tried on the reset interval, because a test key must never be without a limit.
     """
@@ -251,7 +252,7 @@ def check_zero_limit(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def _check_zero_budget(run: SelftestRun, key: ThrowawayKey) -> AssumptionResult:
-    """Check that a limit of 0 is stored, and that ``GET /key`` shows it as exhausted.
+    """Return the result of checking that a limit of 0 is stored, and shown as exhausted.
 
     Skipped if ``GET /key`` did not accept the primary key, or shows no budgets.
     """
@@ -277,9 +278,10 @@ def _check_zero_budget(run: SelftestRun, key: ThrowawayKey) -> AssumptionResult:
 
 
 def _check_paid_request_blocked(run: SelftestRun, key: ThrowawayKey) -> AssumptionResult:
-    """Check that a key with a limit of 0 cannot call a paid model, if one was given.
+    """Return a passed result if a key with a limit of 0 cannot call a paid model.
 
-    This sends one real request. A failure for any other reason raises `InconclusiveError`.
+    Skipped without `--paid-model`. This sends one real request. A failure for any other reason
+    raises `InconclusiveError`.
     """
     check, model = SelftestCheck.ZERO_LIMIT_BLOCKS, run.options.paid_model
     if model is None:
@@ -305,7 +307,7 @@ def _is_key_limit_error(response: ProbeResponse) -> bool:
 
 
 def check_key_creator(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """The creator of an existing key is shown, and a new key can have the same creator.
+    """Yield a passed result if a key's creator is shown, and a new key can have the same creator.
 
     This creates a test key for each of up to `MAX_CREATORS` creators.
 

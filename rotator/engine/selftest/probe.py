@@ -95,29 +95,29 @@ class Probe(Protocol):
     """OpenRouter's API in one workspace. Each call is sent once, and none raises an error."""
 
     def current_key(self, secret: Secret | None = None) -> ProbeResponse:
-        """Call ``GET /key`` with a key, by default the management key."""
+        """Return the raw response to ``GET /key`` with a key, by default the management key."""
         ...
 
     def list_keys(self, offset: int = 0) -> ProbeResponse:
-        """Read one page of the key listing."""
+        """Request one page of the key listing, and return the raw response, even for a failure."""
         ...
 
     def get_key(self, key_hash: str) -> ProbeResponse:
-        """Read one key."""
+        """Request one key, and return the raw response, even for a failure."""
         ...
 
     def create_key(self, new: NewKeySpec) -> ProbeResponse:
-        """Create a key with the request that a rotation would send."""
+        """Send the create request that a rotation would send, and return the raw response."""
         ...
 
     def update_key(self, key_hash: str, changes: JsonObject) -> ProbeResponse:
-        """Change some fields of a key."""
+        """Request a partial update of a key, and return the raw response, even for a failure."""
         ...
 
     def delete_key(self, key_hash: str) -> ProbeResponse:
-        """Delete a key."""
+        """Request a key's deletion, and return the raw response, even for a failure."""
         ...
 
     def complete(self, secret: Secret, model: str) -> ProbeResponse:
-        """Request one token from a model."""
+        """Request one token from a model, and return the raw response, even for a failure."""
         ...

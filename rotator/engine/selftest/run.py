@@ -74,7 +74,7 @@ def run_selftest(
     options: SelftestOptions,
     observer: SelftestObserver,
 ) -> SelftestReport:
-    """Run all checks, and delete the test keys.
+    """Run all checks, delete the test keys, and return a report with each check's result.
 
     An interrupt is not raised: the report marks the remaining checks as skipped.
 

@@ -47,11 +47,11 @@ class SelftestRun:
         return self.primary
 
     def look_up_by_secret(self, secret: Secret) -> ProbeResponse:
-        """Call ``GET /key`` with a key."""
+        """Return the conclusive response to ``GET /key`` with a key, which may be a 4xx."""
         return self.calls.read(partial(self.probe.current_key, secret))
 
     def get_key(self, key_hash: str) -> ProbeResponse:
-        """Read a key by its hash."""
+        """Request a key by its hash, and return the conclusive response, which may be a 4xx."""
         return self.calls.read(partial(self.probe.get_key, key_hash))
 
     def list_hashes(self, offset: int = 0) -> list[str]:

@@ -93,7 +93,7 @@ class ThrowawayKeys:
         self._pending: list[_PendingKey] = []
 
     def create(self, template: NewKeySpec, *, pad_name_to: int = 0) -> ThrowawayKey:
-        """Create a key with a short expiry, and wait until it can be read.
+        """Create a test key with a short expiry, and return it once it can be read.
 
         `pad_name_to` is the length to which the name is padded with ``x``.
 
@@ -136,17 +136,23 @@ class ThrowawayKeys:
         return ThrowawayKey(pending.hash, response.secret, spec, response.data, stored, lag)
 
     def update(self, key: ThrowawayKey, changes: JsonObject) -> ProbeResponse:
-        """Change a test key."""
+        """Request a test key's update, and return the conclusive response, which may be a 4xx."""
         call = partial(self._probe.update_key, key.hash, changes)
         return self._calls.retry(partial(self._write, call))
 
     def update_missing_key(self) -> ProbeResponse:
-        """Disable a key that cannot exist, which is how `rotator check` tests the permission."""
+        """Try to disable a key that cannot exist, and return the conclusive response.
+
+        This is how `rotator check` tests the permission.
+        """
         call = partial(self._probe.update_key, NO_SUCH_HASH, {"disabled": True})
         return self._calls.retry(partial(self._write, call))
 
     def delete(self, key: ThrowawayKey) -> ProbeResponse:
-        """Delete a test key. It remains in the cleanup until `forget` is called."""
+        """Request a test key's deletion, and return the conclusive response, which may be a 4xx.
+
+        The key remains in the cleanup until `forget` is called.
+        """
         return self._calls.retry(partial(self._write, partial(self._probe.delete_key, key.hash)))
 
     def forget(self, key: ThrowawayKey) -> None:
@@ -174,7 +180,11 @@ class ThrowawayKeys:
         return has_hash or self._run_id in str(created.data.get("name"))
 
     def _write(self, call: ProbeCall, creates: int = 0) -> ProbeResponse:
-        """Send a write if the budget can still delete all keys, including `creates` new ones."""
+        """Send a write once, and return its response, which may describe a failure.
+
+        Raises `InconclusiveError` unless the budget can still delete all keys afterwards, including
+        `creates` new ones.
+        """
         return self._calls.send_write(call, reserve=len(self._pending) + creates)
 
     def _wait_until_visible(self, pending: _PendingKey) -> tuple[JsonObject, float]:

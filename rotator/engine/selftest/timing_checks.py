@@ -121,7 +121,7 @@ def _start_propagation_timer(
     response: ProbeResponse,
     default_seconds: float | None = None,
 ) -> _PropagatingChange:
-    """Start to time the change that `response` confirms.
+    """Return a record of the change that `response` confirms, timed from now.
 
     Args:
         default_seconds: the propagation time to assume if the response announces none.
@@ -154,7 +154,7 @@ def _poll_changes(
 
 
 def check_deleted_key_not_found(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """Reading a deleted key gives 404.
+    """Yield a passed result if reading a deleted key gives 404, else a failed one.
 
     If no earlier check has deleted a test key, this one does.
 
@@ -177,7 +177,7 @@ def check_deleted_key_not_found(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def check_last_used_at(run: SelftestRun) -> Iterator[AssumptionResult]:
-    """`last_used_at` follows requests that cost nothing: it is set, and later it moves on.
+    """Yield a passed result if free requests set `last_used_at` and later advance it.
 
     This creates a test key and calls the model for up to ten minutes. Skipped without
     `--free-model`.

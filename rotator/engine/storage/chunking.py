@@ -33,7 +33,7 @@ _CHUNKED_FIELDS = ("targets", "allowances", "keys")
 
 
 def read_chunked_document(ledgers: LedgerStore, name: str) -> LedgerRecord:
-    """Read a document, and merge the entries of all its parts.
+    """Read a document, and return its record with the entries of all its parts merged in.
 
     If a part is missing or invalid, the chunked fields are left out, so that partial data is never
     taken for complete.

@@ -80,7 +80,10 @@ def is_snapshot_outdated(snapshot: Snapshot, changes: LedgerChanges) -> bool:
 
 
 def _decode_index(record: LedgerRecord) -> LedgerChanges:
-    """Decode the index. A damaged one counts as empty, so that the next command replaces it."""
+    """Return the time of each target's ledger change in the index, by target name.
+
+    A missing or damaged index gives an empty result, so that the next command replaces it.
+    """
     try:
         targets = (record.document or {})["targets"]
         entries = {name: datetime.fromisoformat(changed_at) for name, changed_at in targets.items()}
