@@ -10,10 +10,17 @@ import pytest
 
 from tests.compatibility.history import side_by_side
 from tests.compatibility.stages import Program
-from tests.integration.cli.test_key_expiry import DAY, Later, give, later, served_keys_report, works
+from tests.integration.cli.test_key_expiry import (
+    DAY,
+    AdvanceClock,
+    advance_clock,
+    serve_expiring_key,
+    served_keys_report,
+    works,
+)
 from tests.support.stand import Stand
 
-__all__ = ["later"]
+__all__ = ["advance_clock"]
 
 STEP = 3 * DAY
 ACCESS_CONTINUES = "access continues after"
@@ -25,11 +32,11 @@ ACCESS_CONTINUES = "access continues after"
 def test_after_an_upgrade_an_application_with_an_expiring_key_always_has_a_working_key(
     stand: Stand,
     released: Callable[[int], Path],
-    later: Later,
+    advance_clock: AdvanceClock,
     release: int,
     lifetime: timedelta,
 ) -> None:
-    give(stand, lifetime)
+    serve_expiring_key(stand, lifetime)
     result = Program(stand, released(release)).run("run", "--once")
     assert result.returncode == 0, result.stderr
     reports_continued_access = release == 3 and lifetime == 20 * DAY
@@ -39,5 +46,5 @@ def test_after_an_upgrade_an_application_with_an_expiring_key_always_has_a_worki
     for _ in range(2 * lifetime // STEP):
         stand.call("run", "--once")
         assert works(stand)
-        later(STEP)
+        advance_clock(STEP)
     assert ACCESS_CONTINUES not in stand.call("check").stdout

@@ -28,11 +28,11 @@ from rotator.secret import Secret, SecretFields
 from tests.support.loopback import CERTIFICATE, Loopback, drip, head, read_message
 
 CLOCK = SystemClock()
-SILENT, AWAKE = "127.0.0.2", "127.0.0.1"
+UNRESPONSIVE, RESPONSIVE = "127.0.0.2", "127.0.0.1"
 HEALTH = b'{"initialized": true, "sealed": false, "standby": false, "version": "1", "data": []}'
 
 
-class Everything(BaseHTTPRequestHandler):
+class AnyServiceHandler(BaseHTTPRequestHandler):
     """Stands in for OpenRouter, Vault, webhook endpoints and notification destinations."""
 
     def do_GET(self) -> None:
@@ -50,7 +50,7 @@ class Everything(BaseHTTPRequestHandler):
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
 def test_a_refused_loopback_connection_hints_at_container_networking(host: str) -> None:
-    with socket.create_server((AWAKE, 0)) as listener:
+    with socket.create_server((RESPONSIVE, 0)) as listener:
         port = listener.getsockname()[1]
     settings = VaultSettings(f"http://{host}:{port}", timeout=timedelta(seconds=9))
     client = VaultClient(settings, TokenLogin(lambda: Secret("hvs.token")), CLOCK)
@@ -77,14 +77,14 @@ def port(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
     look_up = socket.getaddrinfo
 
     def two(host: str, *args: object, **kwargs: object) -> list[object]:
-        hosts = (SILENT, AWAKE) if host == "two.test" else (host,)
+        hosts = (UNRESPONSIVE, RESPONSIVE) if host == "two.test" else (host,)
         return [info for address in hosts for info in look_up(address, *args, **kwargs)]  # type: ignore[arg-type]
 
     monkeypatch.setattr(socket, "getaddrinfo", two)
-    server = HTTPServer((AWAKE, 0), Everything)
+    server = HTTPServer((RESPONSIVE, 0), AnyServiceHandler)
     thread = threading.Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
-    with silent(SILENT, server.server_port):
+    with silent(UNRESPONSIVE, server.server_port):
         yield server.server_port
     server.shutdown()
     thread.join()
@@ -126,22 +126,22 @@ def test_an_unresponsive_address_delays_the_next_address_only_briefly(
 @pytest.mark.parametrize(
     ("first", "second", "kind"),
     [
-        (AWAKE, SILENT, TimeoutError),
-        (SILENT, AWAKE, TimeoutError),
-        (AWAKE, AWAKE, ConnectionRefusedError),
+        (RESPONSIVE, UNRESPONSIVE, TimeoutError),
+        (UNRESPONSIVE, RESPONSIVE, TimeoutError),
+        (RESPONSIVE, RESPONSIVE, ConnectionRefusedError),
     ],
 )
 def test_connecting_fails_within_the_timeout_if_no_address_accepts(
     monkeypatch: pytest.MonkeyPatch, first: str, second: str, kind: type[OSError]
 ) -> None:
     with socket.socket() as taken:
-        taken.bind((AWAKE, 0))  # Without listen(), connections are refused.
+        taken.bind((RESPONSIVE, 0))  # Without listen(), connections are refused.
         port = taken.getsockname()[1]
         addresses = [
             (socket.AF_INET, socket.SOCK_STREAM, 0, "", (at, port)) for at in (first, second)
         ]
         monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: addresses)
-        with silent(SILENT, port):
+        with silent(UNRESPONSIVE, port):
             started = time.monotonic()
             with pytest.raises(kind):
                 connect(("two.test", port), 0.5)
@@ -172,8 +172,8 @@ def write(url: str, proxy: str | None) -> None:
 def test_a_change_was_not_sent_if_no_connection_was_made(
     change: Callable[[str, str | None], None], by_proxy: bool
 ) -> None:
-    with socket.create_server((AWAKE, 0)) as listener:  # accepts, but never responds
-        mute = f"{AWAKE}:{listener.getsockname()[1]}"
+    with socket.create_server((RESPONSIVE, 0)) as listener:  # accepts, but never responds
+        mute = f"{RESPONSIVE}:{listener.getsockname()[1]}"
         proxy = f"http://{mute}" if by_proxy else None
         url = "https://nowhere.test" if by_proxy else f"https://{mute}"
         expected = f"{url}{f' through {proxy}' if proxy else ''} did not respond within 0.5 s"
@@ -213,16 +213,16 @@ def copy(source: socket.socket, sink: socket.socket) -> None:
 
 
 @pytest.fixture(autouse=True)
-def as_usual(monkeypatch: pytest.MonkeyPatch) -> None:
+def default_ca_bundle(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unset the variables that would override the CA bundle for notifications."""
     for name in ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):
         monkeypatch.delenv(name, raising=False)
 
 
 @pytest.fixture
-def safe() -> Iterator[HTTPServer]:
+def tls_server() -> Iterator[HTTPServer]:
     """The same services over TLS, with a certificate that is not trusted by default."""
-    server = ThreadingHTTPServer((AWAKE, 0), Everything)
+    server = ThreadingHTTPServer((RESPONSIVE, 0), AnyServiceHandler)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(CERTIFICATE)
     server.socket = context.wrap_socket(server.socket, server_side=True)
@@ -235,15 +235,15 @@ def safe() -> Iterator[HTTPServer]:
 
 
 @pytest.mark.parametrize("service", ["openrouter", "vault"])
-def test_a_changed_proxy_password_is_used_immediately(safe: HTTPServer, service: str) -> None:
-    url, login = f"https://{AWAKE}:{safe.server_port}", ["me:old"]
+def test_a_changed_proxy_password_is_used_immediately(tls_server: HTTPServer, service: str) -> None:
+    url, login = f"https://{RESPONSIVE}:{tls_server.server_port}", ["me:old"]
 
     def look_up() -> str:
         if not login:
             raise ConfigurationError(("the file is being replaced",))
         return f"http://{login[0]}@{proxy.host_and_port}"
 
-    with Proxy((AWAKE, safe.server_port)) as proxy:
+    with Proxy((RESPONSIVE, tls_server.server_port)) as proxy:
         issuer = OpenRouterIssuer(
             OpenRouterSettings(url, proxy=look_up, ca_cert=CERTIFICATE),
             lambda: Secret("key"),
@@ -300,7 +300,7 @@ def ask_vault(url: str, proxy: str) -> None:
     client.close()
 
 
-def tell(url: str, proxy: str) -> None:
+def send_notification(url: str, proxy: str) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("HTTPS_PROXY", proxy)
         patch.setenv("NO_PROXY", "")
@@ -308,12 +308,12 @@ def tell(url: str, proxy: str) -> None:
         Notifier(lambda: [Secret(f"jsons{url.removeprefix('https')}/")]).send("title", "text")
 
 
-@pytest.mark.parametrize("ask", [ask_openrouter, ask_vault, tell])
+@pytest.mark.parametrize("ask", [ask_openrouter, ask_vault, send_notification])
 def test_a_proxy_gets_its_password_and_a_missing_one_is_named(
-    safe: HTTPServer, ask: Callable[[str, str], None]
+    tls_server: HTTPServer, ask: Callable[[str, str], None]
 ) -> None:
-    url = f"https://{AWAKE}:{safe.server_port}"
-    with Proxy((AWAKE, safe.server_port)) as proxy:
+    url = f"https://{RESPONSIVE}:{tls_server.server_port}"
+    with Proxy((RESPONSIVE, tls_server.server_port)) as proxy:
         ask(url, f"http://me:p%40ss@{proxy.host_and_port}")
         with pytest.raises(
             TransientError, match=r"the proxy returned HTTP 407 \(proxy credentials"
@@ -324,13 +324,13 @@ def test_a_proxy_gets_its_password_and_a_missing_one_is_named(
 
 @pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
 def test_hooks_and_notifications_use_the_system_trust_store(
-    safe: HTTPServer, monkeypatch: pytest.MonkeyPatch
+    tls_server: HTTPServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    url = f"https://{AWAKE}:{safe.server_port}/"
+    url = f"https://{RESPONSIVE}:{tls_server.server_port}/"
     hook = Hook(HookEvent.PUBLISHED, ("*",), 9, url, clock=CLOCK)
     with pytest.raises(TransientError, match="certificate verification failed"):
         hook.run({})
-    notifier = Notifier(lambda: [Secret(f"jsons://{AWAKE}:{safe.server_port}/word")])
+    notifier = Notifier(lambda: [Secret(f"jsons://{RESPONSIVE}:{tls_server.server_port}/word")])
     with pytest.raises(TransientError, match="certificate verification failed") as caught:
         notifier.send("title", "text")
     assert "word" not in str(caught.value)
@@ -338,5 +338,5 @@ def test_hooks_and_notifications_use_the_system_trust_store(
     hook.run({})
     assert notifier.send("title", "text") == ""
     monkeypatch.delenv("SSL_CERT_FILE")
-    unchecked = [Secret(f"jsons://{AWAKE}:{safe.server_port}/?verify=no")]
+    unchecked = [Secret(f"jsons://{RESPONSIVE}:{tls_server.server_port}/?verify=no")]
     assert Notifier(lambda: unchecked).send("title", "text") == ""

@@ -44,7 +44,7 @@ def test_a_command_receives_the_event_fields_but_not_rotators_environment(
 
 
 @pytest.mark.parametrize(
-    ("command", "timeout", "told"),
+    ("command", "timeout", "expected_message"),
     [
         (
             (sys.executable, "-c", "import sys; sys.exit('no such unit')"),
@@ -59,10 +59,12 @@ def test_a_command_receives_the_event_fields_but_not_rotators_environment(
         (("no-such-program",), 30, "use its full path"),
     ],
 )
-def test_a_command_that_fails_says_why(command: tuple[str, ...], timeout: float, told: str) -> None:
+def test_a_command_that_fails_says_why(
+    command: tuple[str, ...], timeout: float, expected_message: str
+) -> None:
     with pytest.raises(TransientError, match="hook") as caught:
         hook(*command, timeout=timeout).run(FACTS)
-    assert told in str(caught.value)
+    assert expected_message in str(caught.value)
     assert "sk-or-v1-a" not in str(caught.value)
 
 
@@ -97,14 +99,14 @@ def test_a_webhook_request_is_signed_and_an_error_status_fails_the_hook(
 
 
 @pytest.mark.parametrize(
-    ("answer", "told"),
+    ("answer", "expected_message"),
     [
         (b"nonsense\r\n\r\n", "without a complete HTTP response"),
         (b"HTTP/1.1 302 Found\r\nLocation: /login\r\nContent-Length: 0\r\n\r\n", "HTTP 302"),
     ],
 )
 def test_an_unexpected_response_fails_the_hook_without_revealing_the_url_path(
-    answer: bytes, told: str
+    answer: bytes, expected_message: str
 ) -> None:
     class Odd(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
@@ -120,7 +122,7 @@ def test_an_unexpected_response_fails_the_hook_without_revealing_the_url_path(
     with HTTPServer(("127.0.0.1", 0), Odd) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         url = f"http://127.0.0.1:{server.server_port}/services/T0/password?token=password"
-        with pytest.raises(TransientError, match=told) as caught:
+        with pytest.raises(TransientError, match=expected_message) as caught:
             Hook(HookEvent.PUBLISHED, ("*",), 5, url, clock=CLOCK).run(FACTS)
         server.shutdown()
     assert "password" not in str(caught.value)

@@ -11,7 +11,7 @@ from tests.integration.cli.test_leaked import works
 from tests.integration.daemon.test_customers import GROUP
 from tests.support.stand import FIELD, Stand
 
-FULL = """\
+WITH_FULL_DISK = """\
 import resource, sys
 sys.dont_write_bytecode = True  # Python would leave a cut file
 from rotator.cli.app import run_cli
@@ -20,7 +20,7 @@ run_cli()
 """
 
 
-OF_ROOT = """\
+WITH_ROOT_OWNED_FILE = """\
 import os
 from rotator.cli.app import run_cli
 real = os.open
@@ -39,7 +39,7 @@ Real file permissions would have no effect if the tests run as root.
 
 def on_a_full_disk(stand: Stand, *words: str, given: str = "") -> subprocess.CompletedProcess[str]:
     """Run a command that cannot grow any file beyond the current size of the audit trail."""
-    process = stand.start(*words, python=FULL.format(size=stand.audit.stat().st_size))
+    process = stand.start(*words, python=WITH_FULL_DISK.format(size=stand.audit.stat().st_size))
     out, err = process.communicate(given, timeout=240)
     return subprocess.CompletedProcess(words, process.returncode, out, err)
 
@@ -88,11 +88,11 @@ def test_an_audit_file_owned_by_root_is_reported_and_does_not_block_an_emergency
 ) -> None:
     stand.call("run", "--once")
     leaked_key = stand.value()
-    process = stand.start("rotate", "billing-api", python=OF_ROOT)
+    process = stand.start("rotate", "billing-api", python=WITH_ROOT_OWNED_FILE)
     _, err = process.communicate(timeout=240)
     assert process.returncode == 1
     assert "audit.jsonl: Permission denied" in err.splitlines()[0]
-    process = stand.start("leaked", "--yes", python=OF_ROOT)
+    process = stand.start("leaked", "--yes", python=WITH_ROOT_OWNED_FILE)
     _, err = process.communicate(leaked_key, timeout=240)
     assert process.returncode == 3, err
     assert "Save the following lines" in err

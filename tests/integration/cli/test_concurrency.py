@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 NAMES = ("billing-api", "search")
 
-STORY: tuple[tuple[tuple[str, ...], int, str], ...] = (
+SCENARIO: tuple[tuple[tuple[str, ...], int, str], ...] = (
     (
         ("hold", "billing-api", "--why", "lunch"),
         0,
@@ -35,7 +35,7 @@ STORY: tuple[tuple[tuple[str, ...], int, str], ...] = (
 """The arguments of each command, with its expected exit code and output."""
 
 
-def anonymous(text: str) -> str:
+def normalize(text: str) -> str:
     """Replace the hashes and versions that differ between runs, and sort the lines."""
     text = re.sub(r"[0-9a-f]{12} -> [0-9a-f]{12}", "OLD -> NEW", text)
     text = re.sub(r"[0-9a-f]{12}", "OLD", text)
@@ -54,7 +54,7 @@ def daemon(stand: Stand) -> Process:
 
 
 @pytest.fixture(params=["alone", "beside one", "beside two", "beside one that hangs"])
-def beside(request: pytest.FixtureRequest, stand: Stand) -> Iterator[Stand]:
+def stand_with_daemons(request: pytest.FixtureRequest, stand: Stand) -> Iterator[Stand]:
     """Two targets that each serve a key, and the daemons that the parameter specifies."""
     stand.write(NAMES, policy=CALM, timeout="10s", claim_timeout="40s")
     stand.call("run", "--once")
@@ -70,12 +70,14 @@ def beside(request: pytest.FixtureRequest, stand: Stand) -> Iterator[Stand]:
 
 
 @pytest.mark.full
-def test_commands_behave_the_same_with_any_number_of_daemons_running(beside: Stand) -> None:
+def test_commands_behave_the_same_with_any_number_of_daemons_running(
+    stand_with_daemons: Stand,
+) -> None:
     outputs = []
-    for words, _, _ in STORY:
-        result = beside.run(*words)
-        outputs.append((words, result.returncode, anonymous(result.stdout)))
-    assert outputs == list(STORY)
+    for words, _, _ in SCENARIO:
+        result = stand_with_daemons.run(*words)
+        outputs.append((words, result.returncode, normalize(result.stdout)))
+    assert outputs == list(SCENARIO)
 
 
 def test_a_leaked_key_is_disabled_although_a_hung_daemon_holds_the_claim(

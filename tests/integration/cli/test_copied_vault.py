@@ -17,7 +17,7 @@ NAMES = ("billing", "search", "chat")
 DAY = timedelta(days=1)
 
 
-class Places:
+class Installations:
     """Production, and a copy of its Vault on the same account."""
 
     def __init__(self, folder: Path, production: Stand, copy: Sandbox) -> None:
@@ -50,28 +50,30 @@ class Places:
 
 
 @pytest.fixture
-def places(stand: Stand, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Places]:
+def installations(
+    stand: Stand, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Installations]:
     monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
     folder = tmp_path / "staging"
     folder.mkdir()
     with Sandbox(now=stand.times) as copy:
-        environments = Places(folder, stand, copy)
+        environments = Installations(folder, stand, copy)
         yield environments
         environments.staging.close()
 
 
 @pytest.mark.slow
 def test_original_and_copy_keep_their_keys_and_one_confirmation_on_the_copy_suffices(
-    places: Places,
+    installations: Installations,
 ) -> None:
-    production, staging = places.production, places.staging
+    production, staging = installations.production, installations.staging
     old = {name: production.served(name) for name in NAMES}
     assert production.call("rotate", "--all").exit_code == 0
     assert staging.call("rotate", "--all").exit_code == 0
-    places.run(times=4)
+    installations.run(times=4)
     served = {name: (production.served(name), staging.served(name)) for name in NAMES}
     for name in NAMES:
-        assert all(map(places.works, (*served[name], old[name]))), name
+        assert all(map(installations.works, (*served[name], old[name]))), name
     for stand in (production, staging):
         for command in ("status", "plan", "check"):
             result = stand.call(command)
@@ -80,16 +82,16 @@ def test_original_and_copy_keep_their_keys_and_one_confirmation_on_the_copy_suff
             assert 'copy_of = "test"' in result.output
             assert result.output.count("adopt --all") == 1, "one answer, not one for each target"
 
-    places.configure_staging("staging", copy_of="test")
-    places.run(times=6)
+    installations.configure_staging("staging", copy_of="test")
+    installations.run(times=6)
     for name in NAMES:
         production_key, theirs = production.served(name), staging.served(name)
         assert production_key == served[name][0]
         assert theirs not in (served[name][1], production_key)
-        assert places.works(production_key)
-        assert places.works(theirs)
-        assert not places.works(old[name]), "old keys go again"
-        assert not places.works(served[name][1]), "production clears up what the copy left"
+        assert installations.works(production_key)
+        assert installations.works(theirs)
+        assert not installations.works(old[name]), "old keys go again"
+        assert not installations.works(served[name][1]), "production clears up what the copy left"
     for stand in (production, staging):
         result = stand.call("status")
         assert result.exit_code == 0, result.output
@@ -97,10 +99,10 @@ def test_original_and_copy_keep_their_keys_and_one_confirmation_on_the_copy_suff
 
 
 def test_a_copy_with_its_own_instance_name_changes_nothing_until_an_operator_confirms_it(
-    places: Places,
+    installations: Installations,
 ) -> None:
-    production, staging = places.production, places.staging
-    places.configure_staging("staging")
+    production, staging = installations.production, installations.staging
+    installations.configure_staging("staging")
     before = staging.state()
     for words in (("run", "--once"), ("rotate", "--all"), ("retire", "billing")):
         result = staging.call(*words)
@@ -108,34 +110,36 @@ def test_a_copy_with_its_own_instance_name_changes_nothing_until_an_operator_con
         assert 'copy_of = "test"' in result.output
     assert staging.state() == before
     assert staging.document("status", code=3)["question"]
-    places.configure_staging("staging", copy_of="test")
+    installations.configure_staging("staging", copy_of="test")
     assert "(borrowed)" in staging.call("plan").output
-    places.run()
+    installations.run()
     assert all(production.served(name) != staging.served(name) for name in NAMES)
-    assert all(places.works(production.served(name)) for name in NAMES)
+    assert all(installations.works(production.served(name)) for name in NAMES)
 
 
 @pytest.mark.slow
-def test_a_copy_that_is_recreated_every_night_needs_no_further_confirmation(places: Places) -> None:
-    production, staging = places.production, places.staging
-    places.configure_staging("staging", copy_of="test")
-    places.run()
+def test_a_copy_that_is_recreated_every_night_needs_no_further_confirmation(
+    installations: Installations,
+) -> None:
+    production, staging = installations.production, installations.staging
+    installations.configure_staging("staging", copy_of="test")
+    installations.run()
     yesterday = {name: staging.served(name) for name in NAMES}
     staging.sandbox.vault.secrets = deepcopy(production.sandbox.vault.secrets)
     production.times.shift += DAY
-    places.run(times=4)
+    installations.run(times=4)
     for name in NAMES:
         assert staging.served(name) not in (production.served(name), yesterday[name])
-        assert places.works(staging.served(name))
-        assert places.works(production.served(name))
-        assert not places.works(yesterday[name]), "nobody needs it any more"
+        assert installations.works(staging.served(name))
+        assert installations.works(production.served(name))
+        assert not installations.works(yesterday[name]), "nobody needs it any more"
     assert staging.call("status").exit_code == production.call("status").exit_code == 0
 
 
 def test_after_a_restore_one_command_takes_over_what_the_backup_does_not_know(
-    places: Places,
+    installations: Installations,
 ) -> None:
-    production = places.production
+    production = installations.production
     backup = deepcopy(production.sandbox.vault.secrets)
     production.call("rotate", "--all")
     newer = {name: production.served(name) for name in NAMES}
@@ -149,12 +153,12 @@ def test_after_a_restore_one_command_takes_over_what_the_backup_does_not_know(
         production.times.shift += timedelta(hours=1)
         assert production.call("run", "--once").exit_code == 0
     for name in NAMES:
-        assert not places.works(newer[name])
-        assert places.works(production.served(name))
+        assert not installations.works(newer[name])
+        assert installations.works(production.served(name))
 
 
-def test_lost_state_is_not_treated_as_a_new_installation(places: Places) -> None:
-    production = places.production
+def test_lost_state_is_not_treated_as_a_new_installation(installations: Installations) -> None:
+    production = installations.production
     secrets = production.sandbox.vault.secrets
     for path in [file for file in secrets if file.startswith("rotator/")]:
         del secrets[path]
@@ -172,4 +176,4 @@ def test_lost_state_is_not_treated_as_a_new_installation(places: Places) -> None
     for _ in range(4):
         production.times.shift += timedelta(hours=1)
         production.call("run", "--once")
-    assert not places.works(before), "it is known as an old key of this installation"
+    assert not installations.works(before), "it is known as an old key of this installation"

@@ -92,7 +92,7 @@ def test_common_number_formats_are_parsed_as_amounts(cell: str, amount: float) -
 
 
 @pytest.mark.parametrize(
-    ("cell", "told"),
+    ("cell", "expected_message"),
     [
         ("1.000", "can mean 1 or 1000: write 1.00 or 1000"),
         ("1.000 until 2027-02-01 then 5", "can mean 1 or 1000"),
@@ -103,13 +103,13 @@ def test_common_number_formats_are_parsed_as_amounts(cell: str, amount: float) -
         )),
     ],
 )  # fmt: skip
-def test_an_invalid_or_ambiguous_amount_is_rejected(cell: str, told: str) -> None:
+def test_an_invalid_or_ambiguous_amount_is_rejected(cell: str, expected_message: str) -> None:
     (problem,) = parse_errors(f"member;limit\nacme;5\nbeta;{cell}\n")
-    assert problem.startswith(f'3: "{cell}" in column limit: {told}')
+    assert problem.startswith(f'3: "{cell}" in column limit: {expected_message}')
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected_message"),
     [
         ("", ["1: no column is called member: the first row must name the columns"]),
         ("acme,20\n", ["1: no column is called member"]),
@@ -127,12 +127,14 @@ def test_an_invalid_or_ambiguous_amount_is_rejected(cell: str, told: str) -> Non
         ("member,limit\nacme\0,20\n", ['2: "acme\\x00" in column member: the id must have']),
     ],
 )  # fmt: skip
-def test_each_error_is_reported_with_its_line_number(text: str, told: list[str]) -> None:
+def test_each_error_is_reported_with_its_line_number(
+    text: str, expected_message: list[str]
+) -> None:
     problems = parse_errors(text)
-    assert len(problems) == len(told)
-    assert all(problem.startswith(start) for problem, start in zip(problems, told, strict=True)), (
-        problems
-    )
+    assert len(problems) == len(expected_message)
+    assert all(
+        problem.startswith(start) for problem, start in zip(problems, expected_message, strict=True)
+    ), problems
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from tests.integration.adapters.audit.samples import verify_contents
 from tests.support.paths import EXECUTABLE
 from tests.support.stand import Stand, eventually
 
-ALONE = "writing audit events to this command's standard output"
+OWN_STDOUT_WARNING = "writing audit events to this command's standard output"
 
 
 @pytest.fixture
@@ -66,8 +66,8 @@ def test_a_commands_events_are_in_the_log_of_its_daemon(stand: Stand) -> None:
     assert [result.returncode for result in (beside, held, alone)] == [0, 0, 0]
     assert [len(result.stdout.splitlines()) for result in (beside, held)] == [1, 1]
     assert set(map(type, map(json.loads, alone.stdout.splitlines()))) == {dict}
-    assert ALONE not in beside.stderr + held.stderr
-    assert ALONE in alone.stderr
+    assert OWN_STDOUT_WARNING not in beside.stderr + held.stderr
+    assert OWN_STDOUT_WARNING in alone.stderr
     assert started(log)[0] == "run"
     assert {"rotate", "hold"} <= {event.get("command") for event in events(log)}
     assert verify_contents(log.encode(), recording=True).problems == ()

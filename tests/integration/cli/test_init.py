@@ -283,7 +283,7 @@ def test_inaccessible_engines_and_folders_are_reported_with_advice(
     assert "run `rotator init secret/hr/NAME`" in output
     assert "vault secrets enable -path=rotator kv-v2" in output
     assert "Your token may not write secret/apps/billing" in output
-    refused = newcomer.call("database/creds", "--yes", **elsewhere(newcomer))
+    refused = newcomer.call("database/creds", "--yes", **use_other_file(newcomer))
     assert refused.exit_code == 2
     assert "is not in an engine that your token may use; usable engines: secret/" in refused.output
 
@@ -312,7 +312,7 @@ def test_the_suggested_command_gives_each_user_of_a_shared_key_its_own(
     assert result.exit_code == 0, result.output
 
 
-def elsewhere(newcomer: Newcomer) -> dict[str, str]:
+def use_other_file(newcomer: Newcomer) -> dict[str, str]:
     """Make the next call write a different configuration file."""
     newcomer.file = newcomer.folder / "other.toml"
     return {}
@@ -442,10 +442,10 @@ def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
         for mount in (first_mount, second_mount):
             admin.sys.enable_secrets_engine("kv", mount, options={"version": "2"})
 
-        def write(place: tuple[str, str]) -> None:
-            field, value = keys.get(place, ("PASSWORD", "x"))
+        def write(mount_and_path: tuple[str, str]) -> None:
+            field, value = keys.get(mount_and_path, ("PASSWORD", "x"))
             admin.secrets.kv.v2.create_or_update_secret(
-                place[1], {"USER": "app", field: value}, mount_point=place[0]
+                mount_and_path[1], {"USER": "app", field: value}, mount_point=mount_and_path[0]
             )
 
         eventually(lambda: _try_write(write, locations[0]), "the engines are ready")
@@ -481,10 +481,10 @@ def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
     admin.adapter.close()
 
 
-def _try_write(write: Callable[[tuple[str, str]], None], place: tuple[str, str]) -> bool:
+def _try_write(write: Callable[[tuple[str, str]], None], mount_and_path: tuple[str, str]) -> bool:
     """Try to write a secret. A new engine rejects writes for a moment after it is mounted."""
     try:
-        write(place)
+        write(mount_and_path)
     except hvac.exceptions.InvalidRequest:
         return False
     return True

@@ -25,7 +25,7 @@ OLD_FIELDS = {
     *(f"chains[].{field}" for field in ("first_line", "first_seq", "last_seq", "first_ts", "last_ts", "prev", "start")),
 }  # fmt: skip
 """Fields that exist only for scripts written for release 1. The samples omit them."""
-OLD_WORDS = [
+RENAMED_VALUES = [
     row.split(" | ")
     for row in re.findall(
         r"^\| `.*",
@@ -35,19 +35,19 @@ OLD_WORDS = [
 ]
 
 
-def assert_same_shape(real: Any, shown: Any, place: str = "") -> None:
+def assert_same_shape(real: Any, shown: Any, location: str = "") -> None:
     """Assert that both have the same fields, except `OLD_FIELDS`, and values of the same types."""
     if real is None or shown is None:
         return
-    assert type(real) is type(shown), place
+    assert type(real) is type(shown), location
     if isinstance(real, dict):
-        fields = {name: f"{place}.{name}".lstrip(".") for name in real}
-        assert [name for name in real if fields[name] not in OLD_FIELDS] == list(shown), place
+        fields = {name: f"{location}.{name}".lstrip(".") for name in real}
+        assert [name for name in real if fields[name] not in OLD_FIELDS] == list(shown), location
         for name in shown:
             assert_same_shape(real[name], shown[name], fields[name])
     elif isinstance(real, list) and shown:
         for value in real:
-            assert_same_shape(value, shown[0], f"{place}[]")
+            assert_same_shape(value, shown[0], f"{location}[]")
 
 
 def test_the_samples_cover_exactly_the_commands_that_accept_json() -> None:
@@ -137,7 +137,7 @@ def test_a_due_target_shows_what_would_be_done(stand: Stand) -> None:
 
 
 def test_each_enum_value_of_release_1_exists_or_is_documented_as_replaced() -> None:
-    old = {word for row in OLD_WORDS for word in re.findall(r"`(\w+)`", row[1])}
+    old = {word for row in RENAMED_VALUES for word in re.findall(r"`(\w+)`", row[1])}
     for kind, released in FIRST_RELEASE["words"].items():
         assert set(released) - set(api_snapshot.enum_values(*api_snapshot.WORDS[kind])) <= old, kind
 
@@ -146,7 +146,7 @@ def test_each_documented_replacement_for_an_enum_value_exists() -> None:
     words = {
         word for where in api_snapshot.WORDS.values() for word in api_snapshot.enum_values(*where)
     }
-    for _, old, today in OLD_WORDS:
+    for _, old, today in RENAMED_VALUES:
         assert set(re.findall(r"`(\w+)`", today)) <= words, old
 
 

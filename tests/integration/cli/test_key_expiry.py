@@ -13,11 +13,11 @@ from tests.support.tiers import FULL
 
 DAY = timedelta(days=1)
 
-Later = Callable[[timedelta], None]
+AdvanceClock = Callable[[timedelta], None]
 
 
 @pytest.fixture
-def later(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> Later:
+def advance_clock(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> AdvanceClock:
     """Return a function that advances all clocks."""
     monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
 
@@ -27,9 +27,9 @@ def later(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> Later:
     return moved
 
 
-def give(stand: Stand, life: timedelta) -> datetime:
+def serve_expiring_key(stand: Stand, lifetime: timedelta) -> datetime:
     """Serve a manually created key that expires after `lifetime`, and return its expiry time."""
-    ends = (stand.times() + life).replace(microsecond=0)
+    ends = (stand.times() + lifetime).replace(microsecond=0)
     body = {"name": "by hand", "expires_at": f"{ends:%Y-%m-%dT%H:%M:%SZ}"}
     stand.put(
         stand.sandbox.account.create_key(f"Bearer {stand.sandbox.management_key}", body)["key"]
@@ -41,18 +41,18 @@ def works(stand: Stand) -> bool:
     return stand.sandbox.account.works(stand.served())
 
 
-@pytest.mark.parametrize("longest", [None, 2 * DAY], ids=["any account", "a maximum lifetime"])
+@pytest.mark.parametrize("max_lifetime", [None, 2 * DAY], ids=["any account", "a maximum lifetime"])
 def test_a_target_keeps_an_application_supplied(
-    stand: Stand, later: Later, longest: timedelta | None
+    stand: Stand, advance_clock: AdvanceClock, max_lifetime: timedelta | None
 ) -> None:
-    stand.sandbox.account.max_lifetime = longest
-    give(stand, 2 * DAY)
+    stand.sandbox.account.max_lifetime = max_lifetime
+    serve_expiring_key(stand, 2 * DAY)
     days = 20 if FULL else 6
     for _ in range(days):
         assert stand.call("run", "--once").exit_code == 0
         assert works(stand)
         assert stand.document("status")["targets"][0]["state"] == "ok"
-        later(DAY)
+        advance_clock(DAY)
     assert len(stand.issued()) <= days + 1
 
 
@@ -65,10 +65,10 @@ def served_keys_report(stand: Stand, *, code: int, state: str) -> str:
 
 
 def test_a_key_that_expired_before_adoption_is_reported_and_not_replaced(
-    stand: Stand, later: Later
+    stand: Stand, advance_clock: AdvanceClock
 ) -> None:
-    give(stand, DAY)
-    later(2 * DAY)
+    serve_expiring_key(stand, DAY)
+    advance_clock(2 * DAY)
     stand.call("run", "--once")
     output = served_keys_report(stand, code=3, state="refused")
     assert "billing-api: The served key expired before" in output
@@ -80,12 +80,12 @@ def test_a_key_that_expired_before_adoption_is_reported_and_not_replaced(
 
 
 def test_check_warns_of_an_expiring_key_that_has_not_been_replaced(
-    stand: Stand, later: Later
+    stand: Stand, advance_clock: AdvanceClock
 ) -> None:
-    ends = give(stand, 4 * DAY)
+    ends = serve_expiring_key(stand, 4 * DAY)
     stand.call("run", "--once")
     assert "expires on" not in stand.call("check").stdout
-    later(3.75 * DAY)
+    advance_clock(3.75 * DAY)
     output = " ".join(stand.call("check").stdout.split())
     assert (
         f"billing-api: its key expires on {ends:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
@@ -93,7 +93,7 @@ def test_check_warns_of_an_expiring_key_that_has_not_been_replaced(
     )
 
 
-def ending(stand: Stand, day: datetime | None) -> None:
+def set_access_end(stand: Stand, day: datetime | None) -> None:
     """Configure the day on which access ends, or no end if `day` is None."""
     key = f'key = {{ ends = "{day:%Y-%m-%d}" }}' if day is not None else ""
     stand.write()
@@ -101,43 +101,45 @@ def ending(stand: Stand, day: datetime | None) -> None:
 
 
 @pytest.mark.parametrize("again", ["at once", "after the quarantine"])
-def test_access_ends_on_the_configured_day(stand: Stand, later: Later, again: str) -> None:
+def test_access_ends_on_the_configured_day(
+    stand: Stand, advance_clock: AdvanceClock, again: str
+) -> None:
     today = stand.times().replace(hour=0, minute=0, second=0, microsecond=0)
     stand.call("run", "--once")
     without_end = stand.served()
-    ending(stand, today + 3 * DAY)
+    set_access_end(stand, today + 3 * DAY)
     assert f"{today + 3 * DAY:%Y-%m-%d}" in stand.call("status", "billing-api").stdout
     assert stand.call("rotate", "billing-api").exit_code == 0
     new_hash = stand.served()
     assert stand.issued()[new_hash]["expires_at"] == f"{today + 3 * DAY:%Y-%m-%dT%H:%M:%SZ}"
-    later(today + 3 * DAY - stand.times() - timedelta(minutes=1))
+    advance_clock(today + 3 * DAY - stand.times() - timedelta(minutes=1))
     assert stand.call("run", "--once").exit_code == 0
     assert works(stand)
 
-    later(timedelta(minutes=2))
+    advance_clock(timedelta(minutes=2))
     for _ in range(6):
         assert stand.call("run", "--once").exit_code == 0
         assert not any(map(stand.sandbox.account.works, (without_end, new_hash)))
         assert "1 ended" in served_keys_report(stand, code=0, state="ended")
         if again == "at once":
             break
-        later(DAY)
+        advance_clock(DAY)
     assert len(stand.issued()) == 2
     assert "set `key.ends` to a later day" in " ".join(
         stand.call("check", "billing-api").stdout.split()
     )
 
-    ending(stand, None if again == "at once" else today + 30 * DAY)
+    set_access_end(stand, None if again == "at once" else today + 30 * DAY)
     assert stand.call("run", "--once").exit_code == 0
     assert works(stand)
     assert served_keys_report(stand, code=0, state="ok") == "one target with a working key"
 
 
 def test_check_reports_access_that_release_3_would_have_let_expire(
-    stand: Stand, later: Later
+    stand: Stand, advance_clock: AdvanceClock
 ) -> None:
     """Release 3 marked the key as temporary in the ledger. The next key has no such mark."""
-    ends = give(stand, 20 * DAY)
+    ends = serve_expiring_key(stand, 20 * DAY)
     stand.call("run", "--once")
     ledger = stand.sandbox.vault.read("rotator/targets/billing-api")["data"]
     ledger["served"] |= {"lifetime_kept": True, "temporary": True}
@@ -147,8 +149,8 @@ def test_check_reports_access_that_release_3_would_have_let_expire(
         f"billing-api: access continues after {ends:%Y-%m-%d}, because its expiring key" in output
     )
     assert f'`key = {{ ends = "{ends + DAY:%Y-%m-%d}" }}`' in output
-    later(13 * DAY)
+    advance_clock(13 * DAY)
     assert stand.call("run", "--once").exit_code == 0
     assert served_keys_report(stand, code=0, state="ok") == "one target with a working key"
-    later(13 * DAY)
+    advance_clock(13 * DAY)
     assert works(stand)

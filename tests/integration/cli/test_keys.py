@@ -129,17 +129,17 @@ def test_the_management_key_may_be_in_a_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "expected_message"),
     [
         ((), f"set {MANAGEMENT_KEY_ENV_VAR}, or use --key-file FILE"),
         (("--base-url", "http://example.com"), "must start with https://"),
         (("--idle", "90"), "a duration is"),
     ],
 )
-def test_a_usage_error_says_how_to_fix_it(words: tuple[str, ...], told: str) -> None:
+def test_a_usage_error_says_how_to_fix_it(words: tuple[str, ...], expected_message: str) -> None:
     result = CliRunner().invoke(cli, ["keys", *words], env={"ROTATOR_CONFIG": None})
     assert result.exit_code == 2
-    assert told in " ".join(result.output.split())
+    assert expected_message in " ".join(result.output.split())
 
 
 def test_with_a_configuration_each_key_shows_its_target_and_role(stand: Stand) -> None:

@@ -475,7 +475,7 @@ def test_without_a_configuration_a_management_key_is_enough(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected_message"),
     [
         ("", "the input is empty"),
         (" \n", "the input is empty"),
@@ -485,10 +485,12 @@ def test_without_a_configuration_a_management_key_is_enough(tmp_path: Path) -> N
         (f"sk-or-v1-{'a' * 60}", "it seems to be truncated"),
     ],
 )
-def test_a_text_without_one_whole_key_is_rejected(stand: Stand, text: str, told: str) -> None:
+def test_a_text_without_one_whole_key_is_rejected(
+    stand: Stand, text: str, expected_message: str
+) -> None:
     result = leaked(stand, text, "--yes")
     assert result.returncode == 2
-    assert told in " ".join(result.stderr.split())
+    assert expected_message in " ".join(result.stderr.split())
 
 
 @pytest.mark.parametrize(

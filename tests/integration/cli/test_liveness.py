@@ -20,7 +20,7 @@ from tests.support.stand import Stand, eventually
 from tests.unit.core.builders import NOW
 from tests.unit.engine.harness import EngineHarness
 
-SIGN = f"rotator/{LIVENESS_DOCUMENT}"
+LIVENESS_PATH = f"rotator/{LIVENESS_DOCUMENT}"
 
 
 def harness_without_intents() -> EngineHarness:
@@ -30,9 +30,9 @@ def harness_without_intents() -> EngineHarness:
     return harness
 
 
-def line(stand: Stand, sign: LastRun) -> tuple[str, dict[str, Any]]:
+def line(stand: Stand, last_run: LastRun) -> tuple[str, dict[str, Any]]:
     """Store a liveness record, and return how `status` and `check` report it. Both must succeed."""
-    stand.sandbox.vault.write(SIGN, sign.to_json())
+    stand.sandbox.vault.write(LIVENESS_PATH, last_run.to_json())
     status = stand.call("status")
     checks = [check for check in stand.document("check")["checks"] if check["name"] == "last run"]
     assert status.exit_code == 0
@@ -82,11 +82,11 @@ def test_status_warns_that_old_keys_stay_enabled_if_only_manual_rotations_have_r
 
 def test_a_daemon_writes_its_liveness_record_at_startup_and_status_shows_it(stand: Stand) -> None:
     with running(stand):
-        eventually(lambda: SIGN in stand.sandbox.vault.secrets, "it gave its sign of life")
+        eventually(lambda: LIVENESS_PATH in stand.sandbox.vault.secrets, "it gave its sign of life")
         shown = stand.document("status")["last_run"]
         assert shown["records"]
         assert shown["next_at"] > shown["at"]
-        assert len(stand.sandbox.vault.secrets[SIGN]) == 1
+        assert len(stand.sandbox.vault.secrets[LIVENESS_PATH]) == 1
         assert "rotator is running on" in stand.call("status").stdout
     assert "rotator last ran" in stand.call("status").stdout
 
@@ -94,7 +94,7 @@ def test_a_daemon_writes_its_liveness_record_at_startup_and_status_shows_it(stan
 def test_commands_warn_if_the_daemon_has_not_reloaded_a_changed_configuration(stand: Stand) -> None:
     """Operators may not know that the daemon needs a reload to read the changed file."""
     with running(stand) as daemon:
-        eventually(lambda: SIGN in stand.sandbox.vault.secrets, "it gave its sign of life")
+        eventually(lambda: LIVENESS_PATH in stand.sandbox.vault.secrets, "it gave its sign of life")
         text = stand.path.read_text()
         stand.path.write_text(f"# a remark changes nothing\n{text}")
         assert "differ from this file" not in stand.call("plan").stdout
@@ -159,6 +159,6 @@ def test_a_full_disk_and_a_lock_are_found_without_writing(
 
 def test_a_damaged_liveness_record_counts_as_missing(stand: Stand) -> None:
     for document in ({}, {"at": 3}, {"at": "soon", "host": "x", "next_at": None}):
-        stand.sandbox.vault.write(SIGN, document)
+        stand.sandbox.vault.write(LIVENESS_PATH, document)
         assert stand.document("status")["last_run"] is None
     assert LastRun.from_json(LastRun(NOW, "a").to_json()) == LastRun(NOW, "a")

@@ -52,7 +52,7 @@ def test_the_import_help_names_every_column(stand: Stand) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "expected_message"),
     [
         (["add", "acme"], "already exists"),
         (["suspend", "other"], "`rotator customer add other`"),
@@ -65,18 +65,18 @@ def test_the_import_help_names_every_column(stand: Stand) -> None:
     ],
 )
 def test_a_usage_error_says_how_to_fix_it_and_changes_nothing(
-    stand: Stand, words: list[str], told: str
+    stand: Stand, words: list[str], expected_message: str
 ) -> None:
     patch(stand, acme={})
     result = stand.call("member", *words)
     assert result.exit_code == 2
-    assert told in " ".join(result.output.split())
+    assert expected_message in " ".join(result.output.split())
     assert "(in secret/customers)" not in result.output, "it is in the command"
     assert stand.sandbox.vault.read("customers")["data"] == {"acme": {}}
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "expected_message"),
     [
         (["set", "shop", "--limit", "+10"], "shop: the limit is $20 lifetime now: write 30"),
         (["set", "shop", "--limit", "-5/never"], "now: write 15 for 5 less"),
@@ -90,13 +90,15 @@ def test_a_usage_error_says_how_to_fix_it_and_changes_nothing(
     ],
 )
 def test_a_relative_limit_is_rejected_with_the_absolute_amount_to_use(
-    stand: Stand, words: list[str], told: str
+    stand: Stand, words: list[str], expected_message: str
 ) -> None:
     patch(stand, shop={"limit": 20, "limit_reset": "never"}, free={"limit": "unlimited"})
     assert stand.call("run", "--once").exit_code == 0
     before = stand.sandbox.vault.read("customers")["data"]
     result = stand.call("member", *words)
-    assert (result.exit_code, told in " ".join(result.output.split())) == (2, True), result.output
+    assert (result.exit_code, expected_message in " ".join(result.output.split())) == (2, True), (
+        result.output
+    )
     assert stand.sandbox.vault.read("customers")["data"] == before
 
 
@@ -378,7 +380,7 @@ def test_check_reports_a_wrong_path_for_the_customer_list(stand: Stand) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "expected_message"),
     [
         (
             ["--limit", "500/day"],
@@ -393,13 +395,13 @@ def test_check_reports_a_wrong_path_for_the_customer_list(stand: Stand) -> None:
     ],
 )
 def test_no_customer_can_be_given_more_than_max_limit(
-    stand: Stand, words: list[str], told: str
+    stand: Stand, words: list[str], expected_message: str
 ) -> None:
     stand.write([], policy=CALM, more=f"{GROUP}max_limit = 500")
     stand.call("member", "add", "acme")
     for verb, name in (("set", "acme"), ("add", "new")):
         result = stand.call("member", verb, name, *words)
-        assert (result.exit_code, told in " ".join(result.output.split())) == (2, True)
+        assert (result.exit_code, expected_message in " ".join(result.output.split())) == (2, True)
 
 
 def test_repeated_top_ups_can_exceed_max_limit_in_total(stand: Stand) -> None:

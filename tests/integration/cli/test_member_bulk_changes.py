@@ -17,7 +17,7 @@ def _group(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP)
 
 
-def have(stand: Stand, number: int) -> list[str]:
+def add_customers(stand: Stand, number: int) -> list[str]:
     """Add `number` customers with keys, and return their names."""
     names = [f"c{index}" for index in range(number)]
     patch(stand, **{name: {} for name in names})
@@ -25,7 +25,7 @@ def have(stand: Stand, number: int) -> list[str]:
     return names
 
 
-def off(stand: Stand) -> set[str]:
+def disabled_customers(stand: Stand) -> set[str]:
     """Return the customers whose keys are disabled or missing."""
     names = stand.sandbox.vault.read("customers")["data"]
     return {name for name in names if (key_of(stand, name) or {"disabled": True})["disabled"]}
@@ -39,7 +39,7 @@ def written(stand: Stand) -> list[int]:
 
 def test_several_customers_are_changed_in_one_write_and_each_has_a_line(stand: Stand) -> None:
     assert stand.call("member", "add", "a", "b", "customers/c", "b").exit_code == 0
-    assert off(stand) == set()
+    assert disabled_customers(stand) == set()
     for verb, expected in (
         (["suspend"], "is suspended: all its keys are disabled"),
         (["resume"], ": state active; "),
@@ -53,7 +53,7 @@ def test_several_customers_are_changed_in_one_write_and_each_has_a_line(stand: S
         lines = sorted(result.stdout.splitlines())
         assert [line[:11] for line in lines] == ["customers/a", "customers/b", "customers/c"]
         assert all(expected in line for line in lines)
-        assert off(stand) == ({"a", "b", "c"} if "disabled" in expected else set())
+        assert disabled_customers(stand) == ({"a", "b", "c"} if "disabled" in expected else set())
 
 
 def test_one_error_changes_nothing_and_the_message_lists_all_affected_names(stand: Stand) -> None:
@@ -174,7 +174,7 @@ def test_the_reason_appears_in_the_history_with_control_characters_escaped(stand
 def test_stopping_more_than_max_ended_customers_requires_confirmation(
     stand: Stand, words: tuple[str, ...]
 ) -> None:
-    names = have(stand, 5)
+    names = add_customers(stand, 5)
     before = written(stand)
     refused = stand.call("member", *words, *names[:4])
     assert refused.exit_code == 2
@@ -188,31 +188,31 @@ def test_stopping_more_than_max_ended_customers_requires_confirmation(
 
 
 def test_on_a_terminal_a_mass_stop_prompts_for_confirmation(stand: Stand) -> None:
-    names = have(stand, 4)
+    names = add_customers(stand, 4)
     code, _, shown = on_a_terminal(stand, "n\n", "member", "suspend", *names)
     assert code == 1
     assert "This cuts off 4 of 4 customers: c0, c1, c2 and 1 more. Continue? [y/N]" in shown
-    assert off(stand) == set()
+    assert disabled_customers(stand) == set()
     code, out, _ = on_a_terminal(stand, "y\n", "member", "suspend", *names, "--json")
     assert code == 0
     assert [target["name"] for target in json.loads(out)["targets"]] == [
         f"customers/{name}" for name in names
     ]
-    assert off(stand) == set(names)
+    assert disabled_customers(stand) == set(names)
 
 
 def test_earlier_stops_by_other_writers_do_not_count_toward_the_confirmation_threshold(
     stand: Stand,
 ) -> None:
-    names = have(stand, 8)
+    names = add_customers(stand, 8)
     patch(stand, **{name: {"state": "ended"} for name in names[:3]})
     assert stand.call("run", "--once").exit_code == 0
     assert stand.call("member", "suspend", *names[3:6]).exit_code == 0
-    assert off(stand) == set(names[:6])
+    assert disabled_customers(stand) == set(names[:6])
 
 
 def test_the_exit_code_is_the_worst_result_and_json_has_each_customers_result(stand: Stand) -> None:
-    have(stand, 2)
+    add_customers(stand, 2)
     key = (key_of(stand, "c1") or {})["hash"]
     stand.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, api="openrouter", status=400, count=None, path=f"*{key}")

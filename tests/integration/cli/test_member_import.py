@@ -205,7 +205,7 @@ def test_the_flags_that_an_error_suggests_import_the_file_as_intended(stand: Sta
 
 
 @pytest.mark.parametrize(
-    ("flags", "told"),
+    ("flags", "expected_message"),
     [
         ("--map-column budget", "must be TITLE=NAME"),
         ("--map-column budget=cost", "must be TITLE=NAME"),
@@ -214,10 +214,12 @@ def test_the_flags_that_an_error_suggests_import_the_file_as_intended(stand: Sta
         ("--map-column bugdet=limit", 'no column is called "bugdet"'),
     ],
 )
-def test_a_mapping_that_cannot_apply_is_rejected(stand: Stand, flags: str, told: str) -> None:
+def test_a_mapping_that_cannot_apply_is_rejected(
+    stand: Stand, flags: str, expected_message: str
+) -> None:
     result = stand.call("member", "import", save(stand, "member,budget\na,5\n"), *flags.split())
     assert result.exit_code == 2
-    assert told in result.output
+    assert expected_message in result.output
 
 
 def test_standard_input_is_imported_within_the_same_limits(stand: Stand) -> None:

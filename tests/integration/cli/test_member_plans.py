@@ -86,7 +86,7 @@ def test_a_temporary_limit_increase_reports_the_limit_that_follows_it(stand: Sta
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "expected_message"),
     [
         (["--limit", "70"], "assign a plan, or use --until for a temporary limit increase"),
         (["--plan", "gold"], "plan must be one of free, pro"),
@@ -98,13 +98,13 @@ def test_a_temporary_limit_increase_reports_the_limit_that_follows_it(stand: Sta
     ],
 )
 def test_an_invalid_plan_or_limit_change_changes_nothing(
-    stand: Stand, words: list[str], told: str
+    stand: Stand, words: list[str], expected_message: str
 ) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     patch(stand, acme={"plan": "pro"})
     result = stand.call("member", "set", "acme", *words)
     assert result.exit_code == 2
-    assert told in " ".join(result.output.split())
+    assert expected_message in " ".join(result.output.split())
     assert stand.sandbox.vault.read("customers")["data"] == {"acme": {"plan": "pro"}}
 
 

@@ -11,10 +11,10 @@ from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.test_customers import GROUP, key_of, patch
 from tests.support.stand import CALM, Stand
 
-TWO = GROUP.replace('"secret/customers"', '["secret/one", "secret/two"]')
+GROUP_WITH_TWO_LISTS = GROUP.replace('"secret/customers"', '["secret/one", "secret/two"]')
 
 
-def off(stand: Stand, *names: str) -> list[bool]:
+def keys_disabled(stand: Stand, *names: str) -> list[bool]:
     """Return whether the key of each customer is disabled."""
     return [(key_of(stand, name) or {})["disabled"] for name in names]
 
@@ -41,7 +41,7 @@ def customers(stand: Stand) -> Stand:
 
 
 def test_an_unwritable_customer_list_does_not_block_any_suspension(stand: Stand) -> None:
-    stand.write([], policy=CALM, more=TWO)
+    stand.write([], policy=CALM, more=GROUP_WITH_TWO_LISTS)
     stand.sandbox.vault.write("one", {"acme": {}, "gamma": {}})
     stand.sandbox.vault.write("two", {"beta": {"state": "active"}})
     assert stand.call("run", "--once").exit_code == 0
@@ -51,12 +51,12 @@ def test_an_unwritable_customer_list_does_not_block_any_suspension(stand: Stand)
     assert "customers/acme is suspended: all its keys are disabled" in result.stdout
     assert "customers/beta: all its keys are disabled and stay disabled" in result.output
     assert "write secret/two" in result.output
-    assert off(stand, "acme", "beta", "gamma") == [True, True, False]
+    assert keys_disabled(stand, "acme", "beta", "gamma") == [True, True, False]
     assert stand.sandbox.vault.read("one")["data"]["acme"] == {"state": "suspended"}
     assert stand.sandbox.faults.hits(fault)
     stand.sandbox.faults.clear()
     stand.call("run", "--once")
-    assert off(stand, "acme", "beta", "gamma") == [True, True, False]
+    assert keys_disabled(stand, "acme", "beta", "gamma") == [True, True, False]
     assert "suspended it manually" in stand.call("status", "customers/beta").stdout
     assert "customers/beta is suspended" in stand.call("check", "customers/beta").output
     listed = {
@@ -66,7 +66,7 @@ def test_an_unwritable_customer_list_does_not_block_any_suspension(stand: Stand)
     assert listed == {"acme": "suspended", "beta": "suspended", "gamma": "active"}
     assert sorted(suspensions(stand)) == ["customers/acme", "customers/beta"]
     assert stand.call("member", "resume", "beta").exit_code == 0
-    assert off(stand, "beta") == [False]
+    assert keys_disabled(stand, "beta") == [False]
 
 
 def test_a_full_customer_list_does_not_prevent_disabling_the_keys(customers: Stand) -> None:
@@ -77,7 +77,7 @@ def test_a_full_customer_list_does_not_prevent_disabling_the_keys(customers: Sta
     result = customers.call("member", "suspend", "acme")
     assert result.exit_code == 3, result.output
     assert "Fix that, then run the command again" in result.output
-    assert off(customers, "acme", "beta") == [True, False]
+    assert keys_disabled(customers, "acme", "beta") == [True, False]
 
 
 def test_settings_nested_too_deeply_stop_no_suspension(customers: Stand) -> None:
@@ -92,7 +92,7 @@ def test_settings_nested_too_deeply_stop_no_suspension(customers: Stand) -> None
     result = customers.call("member", "suspend", "beta")
     assert result.exit_code == 0, result.output
     assert customers.sandbox.faults.hits(number)
-    assert off(customers, "acme", "beta") == [False, True]
+    assert keys_disabled(customers, "acme", "beta") == [False, True]
 
 
 @pytest.mark.parametrize("away", ["sealed", "ledger"])
@@ -104,14 +104,14 @@ def test_without_vault_the_key_is_found_by_its_name(customers: Stand, away: str)
         customers.sandbox.faults.add(broken("/v1/secret/data/rotator/targets/*"))
     result = customers.call("member", "suspend", "acme", "--timeout", "4s")
     customers.sandbox.vault.sealed = False
-    assert off(customers, "acme", "beta") == [True, False]
+    assert keys_disabled(customers, "acme", "beta") == [True, False]
     assert suspensions(customers) == ["customers/acme"]
     assert "its keys are disabled" in result.output
     # One record is enough: if the ledger write fails, the customer list has the suspension.
     assert result.exit_code == (3 if away == "sealed" else 0), result.output
     customers.sandbox.faults.clear()
     customers.call("run", "--once")
-    assert off(customers, "acme", "beta") == [True, False]
+    assert keys_disabled(customers, "acme", "beta") == [True, False]
 
 
 def test_a_customer_suspended_while_vault_was_sealed_can_be_resumed(customers: Stand) -> None:
@@ -122,7 +122,7 @@ def test_a_customer_suspended_while_vault_was_sealed_can_be_resumed(customers: S
     for command in ("suspend", "resume"):
         result = customers.call("member", command, "acme")
         assert result.exit_code == 0, result.output
-    assert off(customers, "acme", "beta") == [False, False]
+    assert keys_disabled(customers, "acme", "beta") == [False, False]
 
 
 def test_a_live_claim_of_another_process_does_not_keep_a_key_enabled(customers: Stand) -> None:
@@ -135,7 +135,7 @@ def test_a_live_claim_of_another_process_does_not_keep_a_key_enabled(customers: 
     result = customers.call("member", "suspend", "acme", "--timeout", "5s")
     assert result.exit_code == 3, result.output
     assert "its keys are disabled, and stay disabled" in result.output
-    assert off(customers, "acme", "beta") == [True, False]
+    assert keys_disabled(customers, "acme", "beta") == [True, False]
     assert vault.read("customers")["data"]["acme"] == {"state": "suspended"}
 
 
@@ -151,7 +151,7 @@ def test_a_failed_change_is_not_audited_as_an_operator_command(customers: Stand)
     customers.sandbox.faults.add(broken("/v1/secret/data/customers"))
     result = customers.call("member", "end", "acme", "--timeout", "1s")
     assert result.exit_code == 1, result.output
-    assert off(customers, "acme") == [False]
+    assert keys_disabled(customers, "acme") == [False]
     assert not [event for event in customers.events() if event["event"] == "operator.command"]
 
 
@@ -162,7 +162,7 @@ def test_a_customer_reactivated_before_the_next_reconcile_gets_access_back(
     assert "1 suspended" in customers.call("status").stdout
     patch(customers, acme={"state": "active"})
     assert customers.call("run", "--once").exit_code == 0
-    assert off(customers, "acme") == [False]
+    assert keys_disabled(customers, "acme") == [False]
 
 
 def test_a_locked_suspension_overrides_the_customer_list(
@@ -171,11 +171,11 @@ def test_a_locked_suspension_overrides_the_customer_list(
     assert customers.call("member", "suspend", "acme", "--lock").exit_code == 0
     patch(customers, acme={"state": "active"})
     customers.call("run", "--once")
-    assert off(customers, "acme", "beta") == [True, False]
+    assert keys_disabled(customers, "acme", "beta") == [True, False]
     output = customers.call("status", "customers/acme").output
     assert "suspended it with a lock" in " ".join(output.split())
     assert "1 active, 1 suspended" in customers.call("status").stdout
     monkeypatch.setattr("rotator.services.status_query.MAX_CUSTOMER_LOOKUPS", 1)
     assert "1 active, 1 suspended" in customers.call("status").stdout, "also of many"
     assert customers.call("member", "resume", "acme").exit_code == 0
-    assert off(customers, "acme") == [False]
+    assert keys_disabled(customers, "acme") == [False]

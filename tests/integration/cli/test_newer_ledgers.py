@@ -13,7 +13,9 @@ from tests.support.paths import EXECUTABLE
 from tests.support.stand import Stand
 
 LEDGER = "rotator/targets/billing-api"
-TOLD = "A newer version of rotator wrote the target's ledger: upgrade rotator on this host."
+UPGRADE_MESSAGE = (
+    "A newer version of rotator wrote the target's ledger: upgrade rotator on this host."
+)
 
 
 def ledger(stand: Stand) -> dict[str, Any]:
@@ -50,14 +52,14 @@ def on_a_terminal(stand: Stand, answer: str, *words: str) -> tuple[int, str, str
 def test_status_and_plan_say_what_to_do(upgraded: Stand, command: tuple[str, ...]) -> None:
     result = upgraded.call(*command)
     assert result.exit_code == 3
-    assert TOLD in result.stdout
+    assert UPGRADE_MESSAGE in result.stdout
 
 
 def test_an_ordinary_rotation_does_not_touch_the_target(upgraded: Stand) -> None:
     before = upgraded.state()
     result = upgraded.call("rotate", "billing-api", "--yes")
     assert result.exit_code == 3
-    assert TOLD in result.stderr
+    assert UPGRADE_MESSAGE in result.stderr
     assert upgraded.state() == before
 
 
@@ -65,7 +67,7 @@ def test_without_a_terminal_an_emergency_asks_for_the_yes_flag(upgraded: Stand) 
     before = upgraded.state()
     result = upgraded.call("rotate", "billing-api", "--compromised")
     assert result.exit_code == 3
-    assert TOLD in result.stderr
+    assert UPGRADE_MESSAGE in result.stderr
     assert "`rotator rotate billing-api --compromised --yes`" in result.stderr
     assert upgraded.state() == before
 
@@ -86,7 +88,7 @@ def test_on_a_terminal_the_confirmation_comes_after_all_other_targets(upgraded: 
     code, out, err = on_a_terminal(upgraded, "y\n", *words)
     assert code == 0, err
     assert [line.split(":")[0] for line in out.splitlines()] == ["search", "billing-api"]
-    assert TOLD in err
+    assert UPGRADE_MESSAGE in err
     assert "billing-api anyway" in err
     assert all(upgraded.issued()[key]["disabled"] for key in leaked)
 

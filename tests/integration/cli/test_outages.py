@@ -30,7 +30,7 @@ def vault_sealed(stand: Stand) -> None:
     stand.sandbox.vault.sealed = True
 
 
-def token_without_rights(stand: Stand) -> None:
+def token_without_capabilities(stand: Stand) -> None:
     stand.environment["STAND_VAULT_TOKEN"] = stand.sandbox.vault.add_token(("default",))
 
 
@@ -38,7 +38,7 @@ def token_revoked(stand: Stand) -> None:
     stand.sandbox.vault.revoke(stand.sandbox.vault_token)
 
 
-def struck(api: str, kind: FaultKind, status: int = 500) -> Arrange:
+def failing_api(api: str, kind: FaultKind, status: int = 500) -> Arrange:
     """Return a setup function that makes every call to one API fail."""
 
     def arrange(stand: Stand) -> None:
@@ -52,23 +52,23 @@ def openrouter_down(stand: Stand) -> None:
     stand.write(openrouter=f"http://127.0.0.1:{closed_port()}/api/v1")
 
 
-VAULT_AWAY: list[tuple[Arrange, str]] = [
+VAULT_OUTAGES: list[tuple[Arrange, str]] = [
     (vault_down, "check the address"),
     (vault_sealed, "with `vault operator unseal`"),
-    (token_without_rights, "permission denied; needs read on"),
+    (token_without_capabilities, "permission denied; needs read on"),
     (token_revoked, "set STAND_VAULT_TOKEN to a valid token"),
-    (struck("vault", FaultKind.RATE_LIMIT), "vault"),
-    (struck("vault", FaultKind.HTML, 502), "vault"),
-    (struck("vault", FaultKind.CUT), "vault"),
+    (failing_api("vault", FaultKind.RATE_LIMIT), "vault"),
+    (failing_api("vault", FaultKind.HTML, 502), "vault"),
+    (failing_api("vault", FaultKind.CUT), "vault"),
 ]
 
 OPENROUTER_AWAY: list[Arrange] = [
     openrouter_down,
-    struck("openrouter", FaultKind.ERROR, 403),
-    struck("openrouter", FaultKind.ERROR, 500),
-    struck("openrouter", FaultKind.RATE_LIMIT),
-    struck("openrouter", FaultKind.HTML, 502),
-    struck("openrouter", FaultKind.CUT),
+    failing_api("openrouter", FaultKind.ERROR, 403),
+    failing_api("openrouter", FaultKind.ERROR, 500),
+    failing_api("openrouter", FaultKind.RATE_LIMIT),
+    failing_api("openrouter", FaultKind.HTML, 502),
+    failing_api("openrouter", FaultKind.CUT),
 ]
 
 
@@ -78,7 +78,7 @@ def nonempty_lines(stderr: str) -> list[str]:
 
 @pytest.mark.parametrize("words", ["status", "plan", "run --once", "rotate billing-api"])
 @pytest.mark.parametrize(
-    ("arrange", "cause"), VAULT_AWAY, ids=[arrange.__name__ for arrange, _ in VAULT_AWAY]
+    ("arrange", "cause"), VAULT_OUTAGES, ids=[arrange.__name__ for arrange, _ in VAULT_OUTAGES]
 )
 def test_an_unavailable_vault_is_reported_in_one_line_and_nothing_changes(
     stand: Stand, arrange: Arrange, cause: str, words: str
@@ -141,18 +141,18 @@ def test_control_characters_in_a_proxys_error_page_are_not_printed(stand: Stand)
 
 
 @pytest.mark.parametrize(
-    ("status", "body", "told"),
+    ("status", "body", "expected_message"),
     [
         (400, "Client sent an HTTP request to an HTTPS server.\n", "the server expects https://"),
         (500, '{"errors": ["internal error"]}', "see Vault's own log"),
     ],
 )
 def test_a_failed_run_names_the_cause_and_says_that_applications_keep_their_keys(
-    stand: Stand, status: int, body: str, told: str
+    stand: Stand, status: int, body: str, expected_message: str
 ) -> None:
     fault = Fault(kind=FaultKind.ERROR, api="vault", status=status, body=body, count=None)
     stand.sandbox.faults.add(fault)
     result = stand.call("run", "--once")
     assert result.exit_code == 1
-    assert told in result.stderr
+    assert expected_message in result.stderr
     assert "applications keep their keys" in result.stderr

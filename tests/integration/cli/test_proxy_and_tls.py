@@ -56,21 +56,23 @@ def add(stand: Stand, lines: str) -> None:
     stand.path.write_text(text)
 
 
-def stop(stand: Stand, found: str, python: str | None = None) -> subprocess.CompletedProcess[str]:
+def stop(
+    stand: Stand, leaked_key: str, python: str | None = None
+) -> subprocess.CompletedProcess[str]:
     process = stand.start("leaked", "--yes", python=python)
-    out, err = process.communicate(found, timeout=240)
+    out, err = process.communicate(leaked_key, timeout=240)
     return subprocess.CompletedProcess("leaked", process.returncode, out, err)
 
 
 @pytest.fixture
-def found(stand: Stand) -> str:
+def leaked_key(stand: Stand) -> str:
     assert stand.call("run", "--once").exit_code == 0
     return stand.value()
 
 
 @pytest.fixture
-def behind_tls(stand: Stand, found: str) -> Iterator[tuple[Tls, Tls]]:
-    del found  # Requested only so that the key is created first.
+def behind_tls(stand: Stand, leaked_key: str) -> Iterator[tuple[Tls, Tls]]:
+    del leaked_key  # Requested only so that the key is created first.
     box = stand.sandbox
     with Tls(box.openrouter_url) as openrouter, Tls(box.vault_url) as vault:
         stand.write(
@@ -81,7 +83,7 @@ def behind_tls(stand: Stand, found: str) -> Iterator[tuple[Tls, Tls]]:
 
 
 def test_a_leaked_key_is_stopped_if_the_first_address_of_both_services_is_unresponsive(
-    stand: Stand, found: str
+    stand: Stand, leaked_key: str
 ) -> None:
     box = stand.sandbox
     ports = [urlsplit(url).port or 0 for url in (box.openrouter_url, box.vault_url)]
@@ -90,27 +92,27 @@ def test_a_leaked_key_is_stopped_if_the_first_address_of_both_services_is_unresp
     )
     add(stand, "insecure = true\n")
     with silent("127.0.0.2", ports[0]), silent("127.0.0.2", ports[1]):
-        result = stop(stand, found, TWO_ADDRESSES)
+        result = stop(stand, leaked_key, TWO_ADDRESSES)
     assert result.returncode == 0, result.stderr
-    assert not works(stand, found)
+    assert not works(stand, leaked_key)
     assert works(stand, stand.value())
 
 
 def test_a_leaked_key_is_stopped_once_the_private_ca_is_configured(
-    stand: Stand, found: str, behind_tls: tuple[Tls, Tls]
+    stand: Stand, leaked_key: str, behind_tls: tuple[Tls, Tls]
 ) -> None:
-    refused = stop(stand, found)
+    refused = stop(stand, leaked_key)
     assert refused.returncode == 1
     assert "certificate verification failed" in refused.stderr
-    assert works(stand, found)
+    assert works(stand, leaked_key)
     add(stand, f'ca_cert = "{CERTIFICATE}"\n')
-    result = stop(stand, found)
+    result = stop(stand, leaked_key)
     assert result.returncode == 0, result.stderr
-    assert not works(stand, found)
+    assert not works(stand, leaked_key)
 
 
 def test_a_leaked_key_is_stopped_once_the_proxy_password_is_correct(
-    stand: Stand, found: str, behind_tls: tuple[Tls, Tls]
+    stand: Stand, leaked_key: str, behind_tls: tuple[Tls, Tls]
 ) -> None:
     openrouter, vault = (proxy.host_and_port.rpartition(":") for proxy in behind_tls)
     with (
@@ -123,6 +125,6 @@ def test_a_leaked_key_is_stopped_once_the_proxy_password_is_correct(
         for login, stopped in (("me:wrong", False), ("me:p%40ss", True)):
             stand.environment["PROXY"] = f"http://{login}@{openrouter_proxy.host_and_port}"
             stand.environment["VAULT_WAY"] = f"http://{login}@{two.host_and_port}"
-            result = stop(stand, found)
+            result = stop(stand, leaked_key)
             assert ("the proxy returned HTTP 407" in result.stderr) is not stopped, result.stderr
-            assert works(stand, found) is not stopped
+            assert works(stand, leaked_key) is not stopped

@@ -9,7 +9,7 @@ from tests.support.stand import Stand
 
 
 @pytest.fixture
-def elsewhere(stand: Stand) -> str:
+def key_in_other_workspace(stand: Stand) -> str:
     """A working key in a workspace that the management key cannot access."""
     account = stand.sandbox.account
     second = account.add_workspace("Research", "research")
@@ -20,25 +20,25 @@ def elsewhere(stand: Stand) -> str:
 
 
 def test_leaked_stops_visible_keys_and_says_how_to_stop_the_others(
-    stand: Stand, elsewhere: str
+    stand: Stand, key_in_other_workspace: str
 ) -> None:
     assert stand.call("run", "--once").exit_code == 0
     own = stand.value()
-    completed = leaked(stand, f"{elsewhere}\n{own}", "--yes")
+    completed = leaked(stand, f"{key_in_other_workspace}\n{own}", "--yes")
     assert completed.returncode == 3
     assert not works(stand, own)
     assert works(stand, stand.value())
     assert "a workspace or an account that your management key cannot access" in completed.stdout
     assert "with a management key that has access to it" in completed.stderr
-    result = leaked(stand, hashed(elsewhere), "--yes")
+    result = leaked(stand, hashed(key_in_other_workspace), "--yes")
     assert "belongs to another workspace or account" in result.stderr
     stand.sandbox.account.only_workspace = None
-    assert leaked(stand, elsewhere, "--yes").returncode == 0
-    assert not works(stand, elsewhere)
+    assert leaked(stand, key_in_other_workspace, "--yes").returncode == 0
+    assert not works(stand, key_in_other_workspace)
 
 
 def test_a_target_in_an_invisible_workspace_does_not_block_other_targets(
-    stand: Stand, elsewhere: str
+    stand: Stand, key_in_other_workspace: str
 ) -> None:
     account = stand.sandbox.account
     there = account.all_keys()[-1]["workspace_id"]
@@ -54,13 +54,13 @@ def test_a_target_in_an_invisible_workspace_does_not_block_other_targets(
     assert works(stand, stand.value("research"))
 
 
-def test_keys_lists_only_the_visible_workspace(stand: Stand, elsewhere: str) -> None:
+def test_keys_lists_only_the_visible_workspace(stand: Stand, key_in_other_workspace: str) -> None:
     stand.call("run", "--once")
     result = stand.call("keys")
     assert result.exit_code == 0, result.output
     assert "only one workspace is listed" in result.stderr
     assert stand.served()[:12] in result.stdout
-    assert hashed(elsewhere)[:12] not in result.stdout
+    assert hashed(key_in_other_workspace)[:12] not in result.stdout
 
 
 def test_check_reports_a_read_only_management_key(stand: Stand) -> None:

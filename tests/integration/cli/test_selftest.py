@@ -90,7 +90,7 @@ def selftest(stand: Stand, *options: str, code: int = 0) -> dict:
     return report
 
 
-def having(report: dict, verdict: str) -> set[str]:
+def checks_with(report: dict, verdict: str) -> set[str]:
     return {check["id"] for check in report["checks"] if check["verdict"] == verdict}
 
 
@@ -117,7 +117,7 @@ def test_every_check_can_pass_and_nothing_else_changes(stand: Stand) -> None:
     stand.sandbox.account.propagation_seconds = 3
     before = stand.issued()
     report = selftest(stand, *FREE, *PAID, "--other-workspace-key", other)
-    assert having(report, "pass") == set(SelftestCheck)
+    assert checks_with(report, "pass") == set(SelftestCheck)
     assert {name: stand.issued()[name] for name in before} == before
     assert report["keys_created"] == len(throwaway_keys(stand)) == 10
     assert report["leftover_keys"] == []
@@ -162,13 +162,13 @@ def test_writes_are_paced(stand: Stand, monkeypatch, configured: int, gap: float
 def test_creators_beyond_the_budget_are_not_reported_as_checked(stand: Stand) -> None:
     for number in range(5):
         add_key(stand, creator_user_id=f"user_{number}")
-    assert "key_creator" in having(selftest(stand), "skipped")
+    assert "key_creator" in checks_with(selftest(stand), "skipped")
 
 
 def test_a_propagation_that_is_too_long_to_wait_for_is_skipped(stand: Stand, monkeypatch) -> None:
     monkeypatch.setattr("rotator.engine.selftest.timing_checks._MAX_PROPAGATION_SECONDS", 3.0)
     stand.sandbox.account.propagation_seconds = 3600
-    skipped = having(selftest(stand), "skipped")
+    skipped = checks_with(selftest(stand), "skipped")
     assert {"disable_propagation", "delete_propagation", "enable_propagation"} <= skipped
 
 
@@ -214,7 +214,7 @@ def test_a_false_assumption_fails_its_check_and_no_other(stand: Stand, switch, v
     options += FREE if "last_used" in switch else PAID if "zero" in switch else ()
     setattr(account.deviations, switch, value)
     report = selftest(stand, *options, code=1)
-    assert having(report, "fail") == set(failing.split())
+    assert checks_with(report, "fail") == set(failing.split())
     assert report["complete"]
     assert report["leftover_keys"] == []
 
@@ -224,14 +224,18 @@ def test_a_read_only_key_fails_and_shows_whether_check_would_notice(stand: Stand
     stand.sandbox.account.read_only = True
     stand.sandbox.account.deviations.existence_checked_before_permission = existence_first
     report = selftest(stand, code=1)
-    assert having(report, "fail") - {"permission_probe"} == {"create_key"}
-    assert "permission_probe" in having(report, "fail" if existence_first else "pass")
-    assert having(report, "pass") <= {"management_key_lookup", "error_format", "permission_probe"}
+    assert checks_with(report, "fail") - {"permission_probe"} == {"create_key"}
+    assert "permission_probe" in checks_with(report, "fail" if existence_first else "pass")
+    assert checks_with(report, "pass") <= {
+        "management_key_lookup",
+        "error_format",
+        "permission_probe",
+    }
 
 
 def test_a_key_that_is_created_without_its_limit_is_the_last_one(stand: Stand, monkeypatch) -> None:
     monkeypatch.setattr(stand.sandbox.account, "_stored_limit", lambda limit: None)
-    assert having(selftest(stand, code=1), "fail") == {"create_key"}
+    assert checks_with(selftest(stand, code=1), "fail") == {"create_key"}
     assert [key["deleted"] for key in throwaway_keys(stand)] == [True]
 
 
@@ -239,14 +243,14 @@ def test_a_delete_without_effect_fails_and_the_key_is_deleted_again(stand: Stand
     body = '{"deleted": true}'
     stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="DELETE", status=200, body=body))
     report = selftest(stand, code=1)
-    assert having(report, "fail") == {"delete_propagation", "deleted_key_not_found"}
+    assert checks_with(report, "fail") == {"delete_propagation", "deleted_key_not_found"}
     assert remaining(stand) == []
 
 
 def test_a_rate_limit_is_waited_for_and_reported(stand: Stand) -> None:
     stand.sandbox.faults.add(Fault(kind=FaultKind.RATE_LIMIT, method="POST", retry_after=7))
     report = selftest(stand, code=1)
-    assert having(report, "fail") == {"rate_limits"}
+    assert checks_with(report, "fail") == {"rate_limits"}
     assert report["complete"]
     assert "retry-after: 7" in report["rate_limit_headers"]
 
@@ -263,7 +267,7 @@ def test_a_model_call_that_fails_for_another_reason_proves_nothing(stand: Stand)
     fault = Fault(kind=FaultKind.ERROR, path="*/completions", status=402, count=None)
     stand.sandbox.faults.add(fault)
     report = selftest(stand, *FREE, *PAID, code=1)
-    assert {"last_used_at", "zero_limit_blocks"} <= having(report, "skipped")
+    assert {"last_used_at", "zero_limit_blocks"} <= checks_with(report, "skipped")
     assert not report["complete"]
 
 
@@ -280,7 +284,7 @@ def test_a_key_is_deleted_although_its_response_was_lost_and_its_name_changed(
     after_call(monkeypatch, "create_key", 1, lambda: stand.sandbox.faults.add(fault))
     of_another_run = add_key(stand, name="rotator-selftest-0123456789abcdef-02-name")
     report = json.loads(stand.call("selftest", "--yes", "--json").stdout)
-    assert "long_name" in having(report, "skipped")
+    assert "long_name" in checks_with(report, "skipped")
     assert (report["complete"], report["leftover_keys"]) == (False, [])
     assert [key["hash"] for key in remaining(stand)] == [of_another_run]
 
@@ -291,7 +295,7 @@ def test_a_key_that_shows_late_is_deleted_when_it_does(stand: Stand, lost: bool)
     if lost:
         stand.sandbox.faults.add(Fault(kind=FaultKind.TRUNCATE, method="POST"))
     report = selftest(stand, code=1)
-    assert having(report, "fail") == (set() if lost else {"new_key_visible"})
+    assert checks_with(report, "fail") == (set() if lost else {"new_key_visible"})
     assert [key["deleted"] for key in throwaway_keys(stand)] == [True]
 
 
@@ -331,14 +335,14 @@ def test_retries_never_use_up_the_writes_for_the_cleanup(stand: Stand, monkeypat
     monkeypatch.setattr(OpenRouterProbe, "update_key", failing_twice)
     report = selftest(stand, code=1)
     assert any("budget of 30 writes" in check["detail"] for check in report["checks"])
-    assert (having(report, "fail"), remaining(stand)) == (set(), [])
+    assert (checks_with(report, "fail"), remaining(stand)) == (set(), [])
 
 
 def test_an_outage_skips_checks_and_fails_none(stand: Stand, monkeypatch) -> None:
     fault = Fault(kind=FaultKind.HTML, method="GET", status=403, count=None)
     after_call(monkeypatch, "create_key", 2, lambda: stand.sandbox.faults.add(fault))
     report = selftest(stand, code=1)
-    assert (having(report, "fail"), report["complete"], remaining(stand)) == (set(), False, [])
+    assert (checks_with(report, "fail"), report["complete"], remaining(stand)) == (set(), False, [])
 
 
 @pytest.mark.parametrize(
@@ -348,8 +352,8 @@ def test_an_outage_skips_checks_and_fails_none(stand: Stand, monkeypatch) -> Non
 def test_a_signal_ends_the_test_and_its_keys_are_deleted(stand, monkeypatch, number, method, call):
     after_call(monkeypatch, method, call, lambda: signal.raise_signal(number))
     report = selftest(stand, code=1)
-    assert (report["interrupted"], having(report, "fail")) == (True, set())
-    assert "rate_limits" in having(report, "skipped")
+    assert (report["interrupted"], checks_with(report, "fail")) == (True, set())
+    assert "rate_limits" in checks_with(report, "skipped")
     assert report["keys_created"] == (call if method == "create_key" else 5)
     assert remaining(stand) == []
 

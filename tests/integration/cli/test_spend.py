@@ -33,7 +33,7 @@ from tests.support.stand import QUICK, Stand, eventually
 
 EXAMPLES = ROOT / "examples"
 PAGE = EXAMPLES.with_name("docs").joinpath("spending.md").read_text()
-SO_FAR_SHOWN = json.loads(PAGE.partition("```json so-far\n")[2].partition("```")[0])
+DOCUMENTED_SNAPSHOT = json.loads(PAGE.partition("```json so-far\n")[2].partition("```")[0])
 NOVEMBER = PeriodUsage(
     datetime(2025, 11, 1, tzinfo=UTC),
     datetime(2025, 12, 1, tzinfo=UTC),
@@ -114,7 +114,9 @@ def test_customers_are_summed_by_group(november: Stand) -> None:
 
 
 BACKGROUND = GROUP.replace('"customers"', '"background"').replace("secret/keys", "secret/second")
-STRANGERS = BACKGROUND.replace("background", "team").replace("secret/customers", "secret/team")
+GROUP_ON_OTHER_LIST = BACKGROUND.replace("background", "team").replace(
+    "secret/customers", "secret/team"
+)
 
 
 def rows(stand: Stand, *words: str) -> dict[str, dict[str, str]]:
@@ -129,7 +131,7 @@ def test_a_customer_with_two_keys_has_one_sum(november: Stand) -> None:
     more = {"background/acme": SpendAmount(1.0, 0.5), "background/cora": SpendAmount(2.0)}
     whole = replace(NOVEMBER, targets={**NOVEMBER.targets, **more, "team/acme": SpendAmount(9.0)})
     november.sandbox.vault.write("rotator/spend/2025-11", whole.to_json())
-    team = STRANGERS.replace("secret/second", "secret/third")
+    team = GROUP_ON_OTHER_LIST.replace("secret/second", "secret/third")
     november.write(more=GROUP + BACKGROUND + team)
     month = ("--month", "2025-11", "--by", "customer")
     sums = {name: (row["spent"], row["byok"]) for name, row in rows(november, *month).items()}
@@ -172,7 +174,7 @@ def test_the_over_option_lists_customers_with_their_limit_and_share(stand: Stand
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "told"),
+    ("words", "code", "expected_message"),
     [
         (("--month", "2020-01"), 1, "no spend report for 2020-01"),
         (("--month", "november"), 2, "must be a month such as 2026-11"),
@@ -182,11 +184,11 @@ def test_the_over_option_lists_customers_with_their_limit_and_share(stand: Stand
     ],
 )
 def test_an_invalid_or_unavailable_report_request_is_an_error(
-    stand: Stand, words: tuple[str, ...], code: int, told: str
+    stand: Stand, words: tuple[str, ...], code: int, expected_message: str
 ) -> None:
     result = stand.call("spend", *words)
     assert result.exit_code == code
-    assert told in " ".join(result.stderr.split())
+    assert expected_message in " ".join(result.stderr.split())
 
 
 def test_a_single_customers_report_shows_spending_against_the_limit(stand: Stand) -> None:
@@ -217,7 +219,7 @@ def test_a_single_customers_report_shows_spending_against_the_limit(stand: Stand
 
 def test_the_stored_allowances_document_keeps_its_shape() -> None:
     """The documentation shows this document, and third-party programs read it."""
-    shown = SO_FAR_SHOWN
+    shown = DOCUMENTED_SNAPSHOT
     assert shown["allowances"]["customers/acme"].keys() == {"spent", "limit", "until"}
     assert UsageSnapshot.from_json(shown).to_json() == shown
 
@@ -230,7 +232,7 @@ def test_the_example_for_web_applications_reads_the_document_with_the_line_that_
     path.write_text(path.read_text().replace('"secret/rotator"', f'"{location}"'))
     policy = stand.call("vault-policy", "--sign-up", "customers").stdout
     *_, line = policy.splitlines()
-    first, second = ({**SO_FAR_SHOWN, "allowances": {name: {"spent": 1.0}}} for name in "ab")
+    first, second = ({**DOCUMENTED_SNAPSHOT, "allowances": {name: {"spent": 1.0}}} for name in "ab")
     admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
     for name, document in (("so-far", {**first, "parts": [1]}), ("so-far.2", second)):
         kv, below = admin.secrets.kv.v2, location.removeprefix("secret/")
@@ -256,7 +258,7 @@ def test_the_example_for_web_applications_reads_the_document_with_the_line_that_
 
 
 @pytest.fixture
-def three(stand: Stand) -> Stand:
+def three_targets(stand: Stand) -> Stand:
     """Three targets: one is healthy, one has an unusable ledger, and Vault denies access to one."""
     stand.write(["billing-api", "newer", "refused"])
     stand.call("run", "--once")
@@ -270,14 +272,14 @@ def three(stand: Stand) -> Stand:
     return stand
 
 
-def test_an_incomplete_total_names_the_missing_targets_and_fails(three: Stand) -> None:
-    result = three.call("spend")
+def test_an_incomplete_total_names_the_missing_targets_and_fails(three_targets: Stand) -> None:
+    result = three_targets.call("spend")
     assert result.exit_code == 1
     assert "1 target spent $2.25 so far." in result.stdout
     newer, refused = result.stderr.splitlines()
     assert "the total omits newer: A newer version of rotator wrote the target's ledger" in newer
     assert "the total omits refused: " in refused
-    report = three.document("spend", code=1)
+    report = three_targets.document("spend", code=1)
     assert [entry["name"] for entry in report["spending"]] == ["billing-api"]
     assert [(entry["name"], entry["reason"]) for entry in report["missing"]] == [
         ("newer", "ledger_newer"),
@@ -285,10 +287,10 @@ def test_an_incomplete_total_names_the_missing_targets_and_fails(three: Stand) -
     ]
 
 
-def test_a_missing_target_matters_only_if_it_is_requested(three: Stand) -> None:
-    assert three.document("spend", "billing-api")["missing"] == []
-    assert three.call("spend", "newer").exit_code == 3
-    result = three.call("spend", "refused", "billing-api", "--csv")
+def test_a_missing_target_matters_only_if_it_is_requested(three_targets: Stand) -> None:
+    assert three_targets.document("spend", "billing-api")["missing"] == []
+    assert three_targets.call("spend", "newer").exit_code == 3
+    result = three_targets.call("spend", "refused", "billing-api", "--csv")
     assert result.exit_code == 1
     assert "spent nothing" not in result.stderr
 

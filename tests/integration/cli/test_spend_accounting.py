@@ -11,14 +11,14 @@ from rotator.core.spending import limits, usage
 from rotator.engine import usage as engine_usage
 from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.integration.daemon.test_customers import GROUP, key_of
-from tests.integration.daemon.test_limits import OFTEN
+from tests.integration.daemon.test_limits import WATCH_EVERY_SECOND
 from tests.support.stand import FIELD, Stand, eventually
 
 SHARED = ("billing-api", "payroll", "search")
 
 
 @pytest.fixture(autouse=True)
-def at_any_hour(monkeypatch: pytest.MonkeyPatch) -> None:
+def no_reset_lag(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make the tests independent of the time of day: figures read near midnight are discarded."""
     for module in (model, limits, usage, engine_usage):
         monkeypatch.setattr(module, "RESET_LAG", timedelta())
@@ -60,7 +60,7 @@ def test_spending_that_only_the_daemon_observed_stays_in_the_report_after_a_key_
     stand: Stand, deleted: str
 ) -> None:
     """The next resync is an hour away, and the key was made after the last one."""
-    stand.write(daemon=OFTEN)
+    stand.write(daemon=WATCH_EVERY_SECOND)
 
     def spend_summary() -> str:
         return stand.call("spend").stdout.splitlines()[-1]

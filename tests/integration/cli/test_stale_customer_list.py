@@ -15,10 +15,10 @@ from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, Stand
 
-FIRST = ("acme", "beta", "gamma", "other")
+INITIAL_CUSTOMERS = ("acme", "beta", "gamma", "other")
 
 
-def off(stand: Stand) -> set[str]:
+def disabled_customers(stand: Stand) -> set[str]:
     """Return the customers whose keys are disabled."""
     return {key["name"].split("/")[-2] for key in stand.issued().values() if key["disabled"]}
 
@@ -34,10 +34,10 @@ def customers(stand: Stand) -> dict[str, Any]:
 
 
 @pytest.fixture
-def form(stand: Stand) -> dict[str, Any]:
+def stale_list(stand: Stand) -> dict[str, Any]:
     """Return a copy of the customer list that was read before four later changes."""
     stand.write([], policy=CALM, more=GROUP + PLANS)
-    assert stand.call("member", "add", *FIRST, "--plan", "pro").exit_code == 0
+    assert stand.call("member", "add", *INITIAL_CUSTOMERS, "--plan", "pro").exit_code == 0
     read = customers(stand)
     for words in (
         ["suspend", "acme"],
@@ -46,17 +46,19 @@ def form(stand: Stand) -> dict[str, Any]:
         ["add", "delta", "epsilon"],
     ):
         assert stand.call("member", *words).exit_code == 0
-    assert (off(stand), limit(stand, "gamma")) == ({"acme", "beta"}, 5)
+    assert (disabled_customers(stand), limit(stand, "gamma")) == ({"acme", "beta"}, 5)
     return read
 
 
 def test_a_stale_form_changes_only_the_customer_that_it_edits(
-    stand: Stand, form: dict[str, Any]
+    stand: Stand, stale_list: dict[str, Any]
 ) -> None:
     before = customers(stand)
-    stand.sandbox.vault.write("customers", {**form, "other": {"state": "active", "plan": "free"}})
+    stand.sandbox.vault.write(
+        "customers", {**stale_list, "other": {"state": "active", "plan": "free"}}
+    )
     result = stand.call("run", "--once")
-    assert (off(stand), limit(stand, "gamma")) == ({"acme", "beta"}, 5)
+    assert (disabled_customers(stand), limit(stand, "gamma")) == ({"acme", "beta"}, 5)
     assert limit(stand, "other") == 5
     assert customers(stand) == {**before, "other": {"state": "active", "plan": "free"}}
     output = " ".join(result.output.split())
@@ -71,25 +73,25 @@ def test_a_stale_form_changes_only_the_customer_that_it_edits(
 
 def test_customers_who_pay_between_two_runs_are_active_again(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP)
-    stand.call("member", "add", *FIRST)
+    stand.call("member", "add", *INITIAL_CUSTOMERS)
     for name in ("acme", "gamma"):
         stand.call("member", "suspend", name)
     for name in ("gamma", "acme"):
         stand.sandbox.vault.write("customers", {**customers(stand), name: {"state": "active"}})
     result = stand.call("run", "--once")
-    assert (result.exit_code, off(stand)) == (0, set())
+    assert (result.exit_code, disabled_customers(stand)) == (0, set())
     assert "outdated copy" not in result.output
 
 
 def test_the_same_stale_list_is_accepted_the_second_time(
-    stand: Stand, form: dict[str, Any]
+    stand: Stand, stale_list: dict[str, Any]
 ) -> None:
-    stand.sandbox.vault.write("customers", form)
+    stand.sandbox.vault.write("customers", stale_list)
     stand.call("run", "--once")
-    assert off(stand) == {"acme", "beta"}
-    stand.sandbox.vault.write("customers", form)
+    assert disabled_customers(stand) == {"acme", "beta"}
+    stand.sandbox.vault.write("customers", stale_list)
     stand.call("run", "--once")
-    assert (off(stand), limit(stand, "gamma")) == (set(), 50)
+    assert (disabled_customers(stand), limit(stand, "gamma")) == (set(), 50)
     assert "outdated copy" not in stand.call("status").output
 
 
@@ -113,15 +115,15 @@ def test_the_suggested_command_restores_the_stale_list(
             run, env={**os.environ, **login}, capture_output=True, text=True, check=True
         ).stdout
 
-    assert stand.call("member", "add", *FIRST).exit_code == 0
-    form = tmp_path / "form.json"
-    form.write_text(vault(f"vault kv get -format=json -field=data {location}/customers"))
+    assert stand.call("member", "add", *INITIAL_CUSTOMERS).exit_code == 0
+    stale_list = tmp_path / "form.json"
+    stale_list.write_text(vault(f"vault kv get -format=json -field=data {location}/customers"))
     for words in (["suspend", "acme"], ["end", "beta"]):
         stand.call("member", *words)
-    vault(f"vault kv put {location}/customers @{form}")
+    vault(f"vault kv put {location}/customers @{stale_list}")
     output = stand.call("run", "--once").output
-    assert off(stand) == {"acme", "beta"}
+    assert disabled_customers(stand) == {"acme", "beta"}
     (command,) = re.findall("`(vault kv rollback .*)`", output)
     vault(command)
     stand.call("run", "--once")
-    assert not off(stand)
+    assert not disabled_customers(stand)

@@ -53,18 +53,18 @@ def test_an_unknown_target_without_a_close_match_lists_all_targets(stand: Stand)
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "expected_message"),
     [
         ([], "name a target, or use --all"),
         (["--all", "app"], "name targets or use --all, not both"),
     ],
 )
 def test_rotate_requires_either_target_names_or_the_all_flag(
-    stand: Stand, words: list[str], told: str
+    stand: Stand, words: list[str], expected_message: str
 ) -> None:
     result = stand.call("rotate", *words)
     assert result.exit_code == 2
-    assert told in result.output
+    assert expected_message in result.output
 
 
 @pytest.mark.parametrize(

@@ -31,7 +31,7 @@ class Role:
     """
 
     stand: Stand
-    hands: hvac.Client
+    admin: hvac.Client
     mount: str
     file: Path
 
@@ -44,7 +44,7 @@ class Role:
         names: Sequence[str] = ("billing-api",),
     ) -> None:
         """Write the configuration, and install the policy that `vault-policy` prints for it."""
-        response = self.hands.auth.approle.read_role_id("rotator", mount_point=self.mount)
+        response = self.admin.auth.approle.read_role_id("rotator", mount_point=self.mount)
         auth = (
             f'auth = {{ method = "approle", mount = "{self.mount}", '
             f'role_id = "{response["data"]["role_id"]}", secret_id = {{ file = "{self.file}" }}, '
@@ -54,11 +54,11 @@ class Role:
         text = re.sub(r"(?m)^auth = .*$", auth, text)
         text = text.replace('"secret/rotator"', f'"secret/{prefix}/state"')
         self.stand.path.write_text(text.replace('"secret/apps/', f'"secret/{prefix}/apps/'))
-        self.hands.sys.create_or_update_policy(prefix, self.stand.call("vault-policy").stdout)
+        self.admin.sys.create_or_update_policy(prefix, self.stand.call("vault-policy").stdout)
 
     def secret_id(self, wrap_ttl: str | None = None) -> str:
         """Generate a secret ID, or a wrapping token for one if `wrap_ttl` is given."""
-        response = self.hands.auth.approle.generate_secret_id(
+        response = self.admin.auth.approle.generate_secret_id(
             "rotator", mount_point=self.mount, wrap_ttl=wrap_ttl
         )
         secret_id: str = (
@@ -121,7 +121,7 @@ def test_no_command_leaves_a_vault_token_behind(
         result = role.stand.call(*words)
         assert result.exit_code == 0, result.output
     with pytest.raises(hvac.exceptions.InvalidPath):  # Vault's response if there are no leases
-        role.hands.adapter.list(f"/v1/sys/leases/lookup/auth/{role.mount}/login")
+        role.admin.adapter.list(f"/v1/sys/leases/lookup/auth/{role.mount}/login")
 
 
 def test_a_cidr_restriction_error_names_the_role_setting_to_change(
@@ -129,7 +129,7 @@ def test_a_cidr_restriction_error_names_the_role_setting_to_change(
 ) -> None:
     role.configure(real_vault, prefix)
     role.file.write_text(role.secret_id())
-    role.hands.auth.approle.create_or_update_approle(
+    role.admin.auth.approle.create_or_update_approle(
         "rotator", secret_id_bound_cidrs=["10.9.8.7/32"], mount_point=role.mount
     )
     output = " ".join(role.stand.call("check").output.split())
@@ -147,7 +147,7 @@ def test_a_wrapped_secret_id_serves_one_process_and_check_says_so(
     assert again.exit_code == 1
     assert "the wrapping token is used, expired or unknown" in again.output
     # A second warning about the token must not replace the one about the secret id.
-    role.hands.auth.approle.create_or_update_approle(
+    role.admin.auth.approle.create_or_update_approle(
         "rotator", token_num_uses=500, mount_point=role.mount
     )
     role.file.write_text(role.secret_id(wrap_ttl="5m"))
@@ -187,7 +187,7 @@ def test_an_agent_in_front_of_vault_does_the_login(
     stand, folder, agent = role.stand, role.stand.folder, f"127.0.0.1:{free_port()}"
     role.configure(real_vault, prefix)
     role.file.write_text(role.secret_id())
-    response = role.hands.auth.approle.read_role_id("rotator", mount_point=role.mount)
+    response = role.admin.auth.approle.read_role_id("rotator", mount_point=role.mount)
     (folder / "role-id").write_text(response["data"]["role_id"])
     token = folder / ("sink" if mode == "true" else "any-text")
     (folder / "any-text").write_text("any-text")
@@ -214,7 +214,7 @@ def test_check_warns_of_a_token_and_a_secret_id_that_will_not_last(
     role: Role, real_vault: VaultServer, prefix: str
 ) -> None:
     role.configure(real_vault, prefix)
-    role.hands.auth.approle.create_or_update_approle(
+    role.admin.auth.approle.create_or_update_approle(
         "rotator", token_num_uses=200, secret_id_ttl="10m", mount_point=role.mount
     )
     role.file.write_text(role.secret_id())
@@ -230,14 +230,14 @@ def test_commands_complete_with_tokens_that_are_limited_to_ten_uses(
     role: Role, real_vault: VaultServer, prefix: str
 ) -> None:
     names = [f"t{number}" for number in range(5)]
-    role.hands.auth.approle.create_or_update_approle(
+    role.admin.auth.approle.create_or_update_approle(
         "rotator", token_num_uses=10, mount_point=role.mount
     )
     role.configure(real_vault, prefix, names=names)
     role.file.write_text(role.secret_id())
     result = role.stand.call("run", "--once")
     assert result.exit_code == 0, result.output
-    read = role.hands.secrets.kv.v2.read_secret_version
+    read = role.admin.secrets.kv.v2.read_secret_version
     location = {"path": f"{prefix}/apps/t3", "mount_point": "secret"}
     leaked_key = read(**location, raise_on_deleted_version=True)["data"]["data"][FIELD]
     stopped = leaked(role.stand, leaked_key, "--yes")
@@ -251,10 +251,10 @@ def test_a_role_that_vault_has_locked_is_named(
 ) -> None:
     role.configure(real_vault, prefix)
     role.file.write_text(role.secret_id())
-    role_id = role.hands.auth.approle.read_role_id("rotator", mount_point=role.mount)
+    role_id = role.admin.auth.approle.read_role_id("rotator", mount_point=role.mount)
     for _ in range(5):
         with pytest.raises(hvac.exceptions.InvalidRequest):
-            role.hands.auth.approle.login(
+            role.admin.auth.approle.login(
                 role_id["data"]["role_id"], "wrong", use_token=False, mount_point=role.mount
             )
     result = role.stand.call("status")

@@ -29,7 +29,7 @@ Policy = dict[str, set[str]]
 
 
 @dataclass(frozen=True, slots=True)
-class Home:
+class RealVaultStand:
     """A stand that uses a real Vault, under a path that is unique to the test.
 
     Attributes:
@@ -42,7 +42,7 @@ class Home:
 
     stand: Stand
     address: str
-    hands: hvac.Client
+    admin: hvac.Client
     prefix: str
     mount: str
 
@@ -53,7 +53,7 @@ class Home:
         text = self.stand.write(policy=policy, vault=self.address, management_key=key).read_text()
         text = text.replace('"secret/rotator"', f'"{location}/state"')
         self.stand.path.write_text(text.replace('"secret/apps/', f'"{location}/apps/'))
-        self.hands.secrets.kv.v2.create_or_update_secret(
+        self.admin.secrets.kv.v2.create_or_update_secret(
             f"{self.prefix}/{part}/root",
             {"key": self.stand.sandbox.management_key},
             mount_point=self.mount,
@@ -68,8 +68,8 @@ class Home:
 
     def allow(self, policy: str) -> str:
         """Give the stand a token that has only this policy, and return it."""
-        self.hands.sys.create_or_update_policy(self.prefix, policy)
-        response = self.hands.auth.token.create(
+        self.admin.sys.create_or_update_policy(self.prefix, policy)
+        response = self.admin.auth.token.create(
             policies=[self.prefix], no_default_policy=True, ttl="1h", renewable=True
         )
         token: str = response["auth"]["client_token"]
@@ -78,9 +78,9 @@ class Home:
 
 
 @pytest.fixture
-def home(stand: Stand, real_vault: VaultServer) -> Iterator[Home]:
+def vault_stand(stand: Stand, real_vault: VaultServer) -> Iterator[RealVaultStand]:
     admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
-    yield Home(stand, real_vault.address, admin, uuid.uuid4().hex, "secret")
+    yield RealVaultStand(stand, real_vault.address, admin, uuid.uuid4().hex, "secret")
     admin.adapter.close()
 
 
@@ -102,7 +102,7 @@ def without_one(policy: Policy) -> Iterator[tuple[str, Policy]]:
             yield f"{capability} on {path}", less
 
 
-EVERYTHING = (
+ALL_COMMANDS = (
     ("check",),
     ("run", "--once"),
     ("rotate", "billing-api"),
@@ -118,30 +118,34 @@ EVERYTHING = (
 )
 
 
-def test_a_token_with_only_the_printed_policy_can_do_everything(home: Home) -> None:
-    home.begin("all")
-    home.allow(home.printed())
-    for words in EVERYTHING:
-        result = home.stand.call(*words)
+def test_a_token_with_only_the_printed_policy_can_do_everything(
+    vault_stand: RealVaultStand,
+) -> None:
+    vault_stand.begin("all")
+    vault_stand.allow(vault_stand.printed())
+    for words in ALL_COMMANDS:
+        result = vault_stand.stand.call(*words)
         assert result.exit_code == 0, (words, result.output)
-    assert "may not look up" not in home.stand.call("check").output
+    assert "may not look up" not in vault_stand.stand.call("check").output
 
 
 def documents(
-    home: Home, place: str, token: str, clock: Clock
+    vault_stand: RealVaultStand, location: str, token: str, clock: Clock
 ) -> tuple[VaultLedgerStore, VaultClient]:
-    client = VaultClient(VaultSettings(home.address), TokenLogin(lambda: Secret(token)), clock)
-    return VaultLedgerStore(client, f"{place}/state"), client
+    client = VaultClient(
+        VaultSettings(vault_stand.address), TokenLogin(lambda: Secret(token)), clock
+    )
+    return VaultLedgerStore(client, f"{location}/state"), client
 
 
-def works(home: Home, place: str, token: str) -> bool:
+def works(vault_stand: RealVaultStand, location: str, token: str) -> bool:
     """Return whether every operation that needs a capability works on a new installation."""
     for words in (("run", "--once"), ("rotate", "billing-api"), ("status",), ("check",)):
-        result = home.stand.call(*words)
+        result = vault_stand.stand.call(*words)
         if result.exit_code != 0 or (words == ("check",) and "may not look up" in result.output):
             return False
     clock = ManualClock()
-    ledgers, client = documents(home, place, token, clock)
+    ledgers, client = documents(vault_stand, location, token, clock)
     try:
         ledgers.read(INSTALLATION)
         for passed in (61, 3000):  # looks up the token's TTL, and then renews the token
@@ -151,19 +155,19 @@ def works(home: Home, place: str, token: str) -> bool:
         return False
     finally:
         client.close()
-    facts = home.hands.auth.token.lookup(token)["data"]
+    facts = vault_stand.admin.auth.token.lookup(token)["data"]
     return facts.get("last_renewal_time") is not None
 
 
-def test_each_capability_in_the_printed_policy_is_needed(home: Home) -> None:
-    location = home.begin("whole")
-    whole = parse_capabilities(home.printed())
-    assert works(home, location, home.allow(as_text(whole)))
+def test_each_capability_in_the_printed_policy_is_needed(vault_stand: RealVaultStand) -> None:
+    location = vault_stand.begin("whole")
+    whole = parse_capabilities(vault_stand.printed())
+    assert works(vault_stand, location, vault_stand.allow(as_text(whole)))
     unneeded = []
     for number, _ in enumerate(without_one(whole)):
-        location = home.begin(f"less-{number}")
-        permission, policy = list(without_one(parse_capabilities(home.printed())))[number]
-        if works(home, location, home.allow(as_text(policy))):
+        location = vault_stand.begin(f"less-{number}")
+        permission, policy = list(without_one(parse_capabilities(vault_stand.printed())))[number]
+        if works(vault_stand, location, vault_stand.allow(as_text(policy))):
             unneeded.append(permission)
     assert unneeded == []
 
@@ -204,11 +208,13 @@ FOREIGN: dict[str, Callable[[hvac.Client, str], object]] = {
 }
 
 
-def test_the_printed_policy_denies_operations_that_rotator_does_not_need(home: Home) -> None:
-    location = home.begin("refused")
-    token = home.allow(home.printed())
-    assert home.stand.call("run", "--once").exit_code == 0
-    client = hvac.Client(url=home.address, token=token)
+def test_the_printed_policy_denies_operations_that_rotator_does_not_need(
+    vault_stand: RealVaultStand,
+) -> None:
+    location = vault_stand.begin("refused")
+    token = vault_stand.allow(vault_stand.printed())
+    assert vault_stand.stand.call("run", "--once").exit_code == 0
+    client = hvac.Client(url=vault_stand.address, token=token)
     path = location.removeprefix("secret/")
     allowed = []
     for description, operation in FOREIGN.items():
@@ -222,23 +228,23 @@ def test_the_printed_policy_denies_operations_that_rotator_does_not_need(home: H
 
 
 def test_the_read_only_policy_is_minimal_and_cannot_read_values(
-    home: Home,
+    vault_stand: RealVaultStand,
 ) -> None:
-    location = home.begin("looking", QUICK)
-    home.allow(home.printed())
+    location = vault_stand.begin("looking", QUICK)
+    vault_stand.allow(vault_stand.printed())
     # If an old key is about to be retired, `plan` looks it up at OpenRouter.
     for words in (("run", "--once"), ("rotate", "billing-api")):
-        assert home.stand.call(*words).exit_code == 0
-    eventually(lambda: "in 1s" not in home.stand.call("plan").output, "the grace is over")
-    whole = parse_capabilities(home.printed("--read-only"))
+        assert vault_stand.stand.call(*words).exit_code == 0
+    eventually(lambda: "in 1s" not in vault_stand.stand.call("plan").output, "the grace is over")
+    whole = parse_capabilities(vault_stand.printed("--read-only"))
 
     def can_inspect(policy: Policy) -> bool:
-        token = home.allow(as_text(policy))
-        results = [home.stand.call(word) for word in ("status", "plan")]
+        token = vault_stand.allow(as_text(policy))
+        results = [vault_stand.stand.call(word) for word in ("status", "plan")]
         succeeded = all(
             result.exit_code == 0 and "vault-policy" not in result.output for result in results
         )
-        ledgers, client = documents(home, location, token, ManualClock())
+        ledgers, client = documents(vault_stand, location, token, ManualClock())
         try:
             ledgers.read(INSTALLATION)
             read_period_usage(ledgers, "2026-12")
@@ -251,36 +257,48 @@ def test_the_read_only_policy_is_minimal_and_cannot_read_values(
     assert can_inspect(whole)
     assert [permission for permission, less in without_one(whole) if can_inspect(less)] == []
     assert set.union(*whole.values()) == {"read"}
-    home.allow(as_text(whole))
-    assert home.stand.call("rotate", "billing-api").exit_code == 1
-    token_client = hvac.Client(url=home.address, token=home.stand.environment["STAND_VAULT_TOKEN"])
+    vault_stand.allow(as_text(whole))
+    assert vault_stand.stand.call("rotate", "billing-api").exit_code == 1
+    token_client = hvac.Client(
+        url=vault_stand.address, token=vault_stand.stand.environment["STAND_VAULT_TOKEN"]
+    )
     with pytest.raises(hvac.exceptions.Forbidden):
         token_client.read(f"{location}/apps/billing-api".replace("secret/", "secret/data/", 1))
     token_client.adapter.close()
 
 
-def ready(hands: hvac.Client, mount: str) -> bool:
+def ready(admin: hvac.Client, mount: str) -> bool:
     try:
-        hands.read(f"{mount}/config")
+        admin.read(f"{mount}/config")
     except hvac.exceptions.InvalidRequest:
         return False
     return True
 
 
-def test_the_json_policy_works_with_a_mount_that_contains_a_slash(home: Home) -> None:
-    deep = Home(home.stand, home.address, home.hands, home.prefix, f"team/{home.prefix}")
-    home.hands.sys.enable_secrets_engine("kv", path=deep.mount, options={"version": "2"})
-    eventually(lambda: ready(home.hands, deep.mount), "the new engine is upgraded to version 2")
+def test_the_json_policy_works_with_a_mount_that_contains_a_slash(
+    vault_stand: RealVaultStand,
+) -> None:
+    deep = RealVaultStand(
+        vault_stand.stand,
+        vault_stand.address,
+        vault_stand.admin,
+        vault_stand.prefix,
+        f"team/{vault_stand.prefix}",
+    )
+    vault_stand.admin.sys.enable_secrets_engine("kv", path=deep.mount, options={"version": "2"})
+    eventually(
+        lambda: ready(vault_stand.admin, deep.mount), "the new engine is upgraded to version 2"
+    )
     deep.begin("deep")
     text = deep.printed("--json", "--mount", deep.mount)
     assert parse_capabilities(deep.printed("--mount", f"/{deep.mount}/")) == {
         path: set(rule["capabilities"]) for path, rule in json.loads(text)["path"].items()
     }
     deep.allow(text)
-    for words in EVERYTHING:
-        result = home.stand.call(*words)
+    for words in ALL_COMMANDS:
+        result = vault_stand.stand.call(*words)
         assert result.exit_code == 0, (words, result.output)
-    home.hands.sys.disable_secrets_engine(deep.mount)
+    vault_stand.admin.sys.disable_secrets_engine(deep.mount)
 
 
 # --- what is printed -----------------------------------------------------------------------------
@@ -303,18 +321,18 @@ def test_nothing_is_sent_and_no_secret_is_read(stand: Stand) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "expected_message"),
     [
         (["--mount", "elsewhere/kv"], "the configuration has no path in elsewhere/kv"),
         (["--mount", "../sys"], "--mount: must be"),
     ],
 )
 def test_an_invalid_or_unused_mount_is_a_usage_error(
-    stand: Stand, words: list[str], told: str
+    stand: Stand, words: list[str], expected_message: str
 ) -> None:
     result = stand.call("vault-policy", *words)
     assert result.exit_code == 2
-    assert told in result.stderr
+    assert expected_message in result.stderr
 
 
 def test_a_path_that_vault_would_take_for_a_template_is_rejected(stand: Stand) -> None:

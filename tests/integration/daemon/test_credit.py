@@ -25,7 +25,7 @@ from tests.unit.core.builders import NOW, snapshot
 from tests.unit.engine.harness import EngineHarness, target
 
 MONDAY = datetime(2026, 12, 7, tzinfo=UTC)
-NOTHING = SpendCounters(0.0, 0.0, 0.0, 0.0)
+NO_SPENDING = SpendCounters(0.0, 0.0, 0.0, 0.0)
 
 
 def usage_snapshot(at: datetime, weekly: float) -> UsageSnapshot:
@@ -33,7 +33,7 @@ def usage_snapshot(at: datetime, weekly: float) -> UsageSnapshot:
         at,
         {
             "billing": SpendingReading(
-                at, SpendCounters(900.0, weekly=weekly, monthly=weekly), NOTHING
+                at, SpendCounters(900.0, weekly=weekly, monthly=weekly), NO_SPENDING
             )
         },
     )
@@ -80,7 +80,7 @@ def test_a_spend_anomaly_is_distinguished_from_high_regular_spending(
     at, spent = datetime(2026, 12, day, 4, tzinfo=UTC), SpendCounters(5000.0, today, week, month)
     before = last_month and PeriodUsage(at, at, {"billing": SpendAmount(last_month)})
     anomalies = {"billing": "has spent $300 today, compared with a usual $4 a day"}
-    for bought, own_provider in ((spent, NOTHING), (NOTHING, spent)):
+    for bought, own_provider in ((spent, NO_SPENDING), (NO_SPENDING, spent)):
         usage = UsageSnapshot(at, {"billing": SpendingReading(at, bought, own_provider)})
         assert find_spend_anomalies(usage, before or None) == (anomalies if runs_away else {})
 
@@ -93,7 +93,7 @@ def test_a_spend_anomaly_is_reported_only_for_a_target_without_a_limit() -> None
         )
         harness.clock.advance(timedelta(days=10))
         at = harness.clock.now()
-        spent = SpendingReading(at, SpendCounters(80.0, 80.0, 80.0, 80.0), NOTHING)
+        spent = SpendingReading(at, SpendCounters(80.0, 80.0, 80.0, 80.0), NO_SPENDING)
         harness.context.fleet.usage.store(UsageSnapshot(at, {"billing": spent}))
         wild = [poll_spend_anomalies(harness.context) for _ in range(2)][-1]
         reports = {

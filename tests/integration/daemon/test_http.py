@@ -13,7 +13,7 @@ from rotator.sandbox.faults import Fault, FaultKind
 from tests.support.forkserver import Process
 from tests.support.stand import CALM, DUE, Stand, eventually
 
-VAULT_AWAY = Fault(kind=FaultKind.ERROR, api="vault", path="*", status=503, count=None)
+VAULT_UNAVAILABLE = Fault(kind=FaultKind.ERROR, api="vault", path="*", status=503, count=None)
 
 
 def table(port: int = 0, more: str = "", host: str = "127.0.0.1") -> str:
@@ -51,7 +51,7 @@ def ended(process: Process) -> tuple[int, str]:
 
 
 def test_the_daemon_is_live_before_vault_responds_and_ready_afterwards(stand: Stand) -> None:
-    stand.sandbox.faults.add(VAULT_AWAY)
+    stand.sandbox.faults.add(VAULT_UNAVAILABLE)
     stand.write(more=table())
     process, port = running(stand)
     assert http_get(port, "/readyz") == (503, "not logged in to Vault yet\n")
@@ -60,7 +60,7 @@ def test_the_daemon_is_live_before_vault_responds_and_ready_afterwards(stand: St
     stand.sandbox.faults.clear()
     eventually(lambda: http_get(port, "/readyz")[0] == 200, "Vault lets it in")
     eventually(lambda: "The only target is healthy" in http_get(port, "/")[1], "a first key")
-    stand.sandbox.faults.add(VAULT_AWAY)
+    stand.sandbox.faults.add(VAULT_UNAVAILABLE)
     assert http_get(port, "/readyz")[0] == 200
     assert http_get(port, "/healthz")[0] == 200
     assert ended(process)[0] == 0

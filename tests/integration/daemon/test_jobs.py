@@ -17,7 +17,7 @@ from rotator.daemon.controller.watchdog import (
 from rotator.daemon.jobs import BackgroundJob
 
 
-class Hands(SystemClock):
+class ManualClock(SystemClock):
     """A clock that advances only when a test sets `seconds`."""
 
     def __init__(self) -> None:
@@ -30,7 +30,7 @@ class Hands(SystemClock):
         return datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=self.seconds)
 
 
-def lateness(clock: Hands, progress: ActivityTracker) -> list[bool]:
+def lateness(clock: ManualClock, progress: ActivityTracker) -> list[bool]:
     """Return whether each tracked activity is past its deadline."""
     return [activity.deadline < clock.monotonic() for activity in progress.activities()]
 
@@ -38,7 +38,7 @@ def lateness(clock: Hands, progress: ActivityTracker) -> list[bool]:
 class Port:
     """A fake port whose calls take simulated time."""
 
-    def __init__(self, clock: Hands, progress: ActivityTracker) -> None:
+    def __init__(self, clock: ManualClock, progress: ActivityTracker) -> None:
         self.clock, self.progress = clock, progress
         self.late: list[bool] = []
 
@@ -52,7 +52,7 @@ class Port:
 
 
 def test_a_call_is_late_only_past_its_own_outer_deadline() -> None:
-    clock = Hands()
+    clock = ManualClock()
     progress = ActivityTracker(clock)
     port = Port(clock, progress)
     tracked = track_port_calls(port, "vault", progress, lambda _: 30.0)
@@ -72,7 +72,7 @@ def test_a_call_is_late_only_past_its_own_outer_deadline() -> None:
 
 def test_a_job_may_wait_for_hours_but_not_in_one_call() -> None:
     """The startup job waits for Vault, and a resync waits for all of its workers."""
-    clock = Hands()
+    clock = ManualClock()
     progress = ActivityTracker(clock)
     port = Port(clock, progress)
     late: list[bool] = []
@@ -90,7 +90,7 @@ def test_a_job_may_wait_for_hours_but_not_in_one_call() -> None:
 
 
 def test_a_call_from_an_untracked_thread_is_not_recorded() -> None:
-    clock = Hands()
+    clock = ManualClock()
     progress = ActivityTracker(clock)
     port = Port(clock, progress)
     assert track_port_calls(port, "vault", progress, lambda _: 1.0).ask(5.0) == "answer"
@@ -99,13 +99,13 @@ def test_a_call_from_an_untracked_thread_is_not_recorded() -> None:
 
 def test_a_job_that_is_triggered_while_running_runs_exactly_once_more() -> None:
     runs = threading.Semaphore(0)
-    started, go_on = threading.Event(), threading.Event()
+    started, proceed = threading.Event(), threading.Event()
     count: list[int] = []
 
     def work() -> None:
         count.append(len(count))
         started.set()
-        go_on.wait(30)
+        proceed.wait(30)
         runs.release()
 
     job = BackgroundJob("work", work, ActivityTracker(SystemClock()))
@@ -113,7 +113,7 @@ def test_a_job_that_is_triggered_while_running_runs_exactly_once_more() -> None:
     assert started.wait(30)
     for _ in range(10):
         job.start()
-    go_on.set()
+    proceed.set()
     job.join(30)
     assert runs.acquire(timeout=240)
     assert runs.acquire(timeout=240)

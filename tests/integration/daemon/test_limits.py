@@ -7,11 +7,11 @@ from tests.integration.daemon.test_customers import GROUP, key_of, patch
 from tests.support.stand import CALM, Stand, eventually
 
 LIMITED = GROUP.replace('limit_reset = "monthly"', 'over_limit = "disable"')
-OFTEN = 'resync = "1h"\nwatch = "1s"'
+WATCH_EVERY_SECOND = 'resync = "1h"\nwatch = "1s"'
 
 
 def test_a_key_is_disabled_while_its_customer_is_over_the_limit(stand: Stand) -> None:
-    stand.write([], policy=CALM, daemon=OFTEN, more=LIMITED)
+    stand.write([], policy=CALM, daemon=WATCH_EVERY_SECOND, more=LIMITED)
     with running(stand) as daemon:
         wait_until_resynced(daemon)
         eventually(lambda: "customers" in stand.sandbox.vault.secrets, "members can be added")

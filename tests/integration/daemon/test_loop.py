@@ -36,10 +36,10 @@ quarantine = "10ms"
 """
 
 
-WATCHFUL = 'resync = "1h"\nwatch = "200ms"'
+FREQUENT_WATCH = 'resync = "1h"\nwatch = "200ms"'
 
 
-class Settable(SystemClock):
+class SettableClock(SystemClock):
     """The system clock, with a wall time that a test can shift by setting `step`."""
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class Settable(SystemClock):
 def silent(stand: Stand, daemon: Daemon) -> bool:
     """Return whether five heartbeats pass without any call to a service."""
     stand.sandbox.calls.reset()
-    beat(daemon, 5)
+    wait_for_heartbeats(daemon, 5)
     return stand.sandbox.calls.last() == []
 
 
@@ -80,7 +80,7 @@ def test_an_idle_daemon_makes_no_calls_between_resyncs(stand: Stand) -> None:
 
 
 def test_a_manually_deleted_key_is_detected_by_the_listing(stand: Stand) -> None:
-    stand.write(["a", "b"], policy=CALM, daemon=WATCHFUL)
+    stand.write(["a", "b"], policy=CALM, daemon=FREQUENT_WATCH)
     with running(stand) as daemon:
         wait_until_resynced(daemon)
         before, other = stand.served("a"), stand.served("b")
@@ -92,7 +92,7 @@ def test_a_manually_deleted_key_is_detected_by_the_listing(stand: Stand) -> None
 def test_a_deleted_secret_gets_a_key_without_waiting_for_a_resync(
     stand: Stand,
 ) -> None:
-    stand.write(["a", "b"], policy=CALM, daemon=WATCHFUL)
+    stand.write(["a", "b"], policy=CALM, daemon=FREQUENT_WATCH)
     with running(stand) as daemon:
         wait_until_resynced(daemon)
         other = stand.served("b")
@@ -108,7 +108,7 @@ def test_a_deleted_secret_gets_a_key_without_waiting_for_a_resync(
 def test_a_manually_disabled_key_is_still_reported_at_the_next_reconcile(
     stand: Stand,
 ) -> None:
-    stand.write(policy=CALM, daemon=WATCHFUL)
+    stand.write(policy=CALM, daemon=FREQUENT_WATCH)
     with running(stand) as daemon:
         wait_until_resynced(daemon)
 
@@ -130,7 +130,7 @@ def test_a_manually_disabled_key_is_still_reported_at_the_next_reconcile(
 
 
 def test_a_rotation_by_another_process_is_noticed_by_the_listing(stand: Stand) -> None:
-    stand.write(policy=QUICK, daemon=WATCHFUL)
+    stand.write(policy=QUICK, daemon=FREQUENT_WATCH)
     with running(stand) as daemon:
         wait_until_resynced(daemon)
         before = stand.served()
@@ -138,7 +138,7 @@ def test_a_rotation_by_another_process_is_noticed_by_the_listing(stand: Stand) -
         eventually(lambda: stand.issued()[before]["deleted"], "the daemon removes the old key")
 
 
-def beat(daemon: Daemon, count: int) -> None:
+def wait_for_heartbeats(daemon: Daemon, count: int) -> None:
     """Wait for `count` heartbeats."""
     for _ in range(count):
         last = daemon.state.heartbeat_at
@@ -187,11 +187,11 @@ def test_a_missing_token_is_logged_once_and_read_again_later(
         wait_until_reconciled(daemon, "billing-api")
         file.unlink()
         clock.shift = timedelta(hours=2)
-        beat(daemon, 3)
+        wait_for_heartbeats(daemon, 3)
         clock.shift = timedelta(hours=4)
         eventually(lambda: "failed to renew the Vault token" in caplog.text, "it is told")
         clock.shift = timedelta(hours=5)
-        beat(daemon, 3)
+        wait_for_heartbeats(daemon, 3)
         file.write_text(stand.sandbox.vault.add_token(ttl=timedelta(hours=1)))
         clock.shift = timedelta(hours=6)
         eventually(lambda: "logged in to Vault again" in caplog.text, "it is let in")
@@ -217,7 +217,7 @@ def test_one_targets_failure_does_not_block_other_targets(stand: Stand) -> None:
 def test_a_failed_target_is_retried_after_its_backoff(stand: Stand) -> None:
     fault = Fault(kind=FaultKind.RATE_LIMIT, api="vault", path="*/apps/*", count=2, retry_after=0)
     stand.sandbox.faults.add(fault)
-    clock = Settable()
+    clock = SettableClock()
     with running(stand, clock) as daemon:
         wait_until_reconciled(daemon, "billing-api")
         failure = daemon.state.registry.reports()["billing-api"].failure
@@ -235,7 +235,7 @@ def test_a_clock_step_triggers_a_reconcile_of_every_target(
     stand: Stand, caplog: pytest.LogCaptureFixture
 ) -> None:
     stand.write(["a", "b"], policy=CALM)
-    clock = Settable()
+    clock = SettableClock()
     with running(stand, clock) as daemon:
         wait_until_reconciled(daemon, "a", "b")
         before = {
@@ -252,17 +252,17 @@ def test_a_clock_step_triggers_a_reconcile_of_every_target(
     assert "system clock stepped by -30 s" in caplog.text
 
 
-class Hand:
+class WallClockShift:
     """Shifts the wall time for both APScheduler, which reads the time itself, and rotator."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.step = timedelta()
-        hand = self
+        wall_clock = self
 
         class Set(datetime):
             @classmethod
             def now(cls, tz: tzinfo | None = None) -> Set:
-                return super().now(tz) + hand.step
+                return super().now(tz) + wall_clock.step
 
         for module in (schedulers, interval, clocks):
             patch.setattr(module, "datetime", Set)
@@ -271,24 +271,28 @@ class Hand:
 def test_the_heartbeat_continues_when_the_system_clock_is_set_back(
     stand: Stand, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    hand = Hand(monkeypatch)
+    wall_clock = WallClockShift(monkeypatch)
     stand.write(policy=CALM)
     with running(stand) as daemon:
         wait_until_reconciled(daemon, "billing-api")
-        hand.step = timedelta(hours=-1)
-        beat(daemon, 5)
+        wall_clock.step = timedelta(hours=-1)
+        wait_for_heartbeats(daemon, 5)
     assert "system clock stepped by -3600 s" in caplog.text
 
 
 def test_a_clock_jump_of_years_does_not_replay_all_missed_timer_runs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    hand, job_ran, schedule = Hand(monkeypatch), threading.Semaphore(0), TimerScheduler()
+    wall_clock, job_ran, schedule = (
+        WallClockShift(monkeypatch),
+        threading.Semaphore(0),
+        TimerScheduler(),
+    )
     schedule.run_every(timedelta(seconds=0.05), job_ran.release, "beat")
     schedule.start()
     try:
         assert job_ran.acquire(timeout=240)
-        hand.step = timedelta(days=3650)  # six billion missed runs
+        wall_clock.step = timedelta(days=3650)  # six billion missed runs
         for _ in range(5):
             assert job_ran.acquire(timeout=240)
     finally:
@@ -314,7 +318,7 @@ def test_the_daemon_waits_for_an_unavailable_openrouter_at_startup_and_then_crea
 ) -> None:
     stand.install()
     stand.sandbox.faults.add(Fault(kind=FaultKind.RATE_LIMIT, api="openrouter", count=None))
-    clock = Settable()
+    clock = SettableClock()
     with running(stand, clock) as daemon:
         wait_until_reconciled(daemon, "billing-api")
         assert stand.issued() == {}
@@ -342,7 +346,7 @@ def test_a_new_installation_waits_for_openrouter_and_an_operator_before_creating
 
 
 def test_a_daemon_picks_up_an_adoption_after_vault_was_restored(stand: Stand) -> None:
-    stand.write(daemon=WATCHFUL)
+    stand.write(daemon=FREQUENT_WATCH)
     account, secrets = stand.sandbox.account, stand.sandbox.vault.secrets
     assert stand.call("run", "--once").exit_code == 0
     backup = deepcopy(secrets["rotator/targets/billing-api"]), deepcopy(secrets["apps/billing-api"])
@@ -370,8 +374,8 @@ def test_a_rejected_management_key_stops_changes_until_it_is_accepted_again(
     stand.install()
     key = stand.folder / "management-key"
     key.write_text("sk-or-mgmt-wrong\n")
-    stand.write(management_key=f'{{ file = "{key}" }}', daemon=WATCHFUL)
-    clock = Settable()
+    stand.write(management_key=f'{{ file = "{key}" }}', daemon=FREQUENT_WATCH)
+    clock = SettableClock()
     with running(stand, clock) as daemon:
         wait_until_reconciled(daemon, "billing-api")
 
@@ -395,7 +399,7 @@ def test_a_management_key_in_vault_is_read_once_and_again_when_it_is_rejected(
     vault = stand.sandbox.vault
     vault.write("root", {"key": stand.sandbox.management_key})
     stand.write(
-        management_key='{ vault = "secret/root#key" }', policy=EVERY_SECOND, daemon=WATCHFUL
+        management_key='{ vault = "secret/root#key" }', policy=EVERY_SECOND, daemon=FREQUENT_WATCH
     )
 
     def reads() -> int:

@@ -61,13 +61,13 @@ class Receiver:
     def __init__(self) -> None:
         self.messages: list[dict[str, Any]] = []
         self.status = 200
-        self.longest = 10_000
+        self.max_body_bytes = 10_000
         receiver = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self) -> None:
                 body = self.rfile.read(int(self.headers["Content-Length"]))
-                status = receiver.status if len(body) <= receiver.longest else 400
+                status = receiver.status if len(body) <= receiver.max_body_bytes else 400
                 if status == 200:
                     receiver.messages.append(json.loads(body))
                 self.send_response(status)
@@ -97,7 +97,7 @@ def blocked_alerts(*names: str, text: str = BLOCKED, minutes: int = 0) -> dict[s
     return {name: AlertSet(NOW + minutes * MINUTE, {"blocked": text}) for name in names}
 
 
-def well(*names: str, minutes: int = 0) -> dict[str, AlertSet]:
+def no_alerts(*names: str, minutes: int = 0) -> dict[str, AlertSet]:
     """Return an empty alert set for each target, observed `minutes` after `NOW`."""
     return {name: AlertSet(NOW + minutes * MINUTE) for name in names}
 
@@ -118,7 +118,7 @@ def test_new_alerts_are_sent_once_in_a_single_notification(
     context: Context, receiver: Receiver, caplog: pytest.LogCaptureFixture
 ) -> None:
     dispatcher = messages(Secret(receiver.url))
-    dispatcher.send_new_alerts(context, well("billing", "search"))
+    dispatcher.send_new_alerts(context, no_alerts("billing", "search"))
     assert not receiver.messages
     receiver.status = 500
     dispatcher.send_new_alerts(context, blocked_alerts("billing", "search"))
@@ -163,9 +163,9 @@ def test_no_process_repeats_an_alert_until_it_has_resolved_and_recurred(
     for step, count in (
         (blocked_alerts("billing"), 1),
         (blocked_alerts("billing"), 1),
-        (well("billing", minutes=-5), 1),  # an older observation does not resolve the alert
+        (no_alerts("billing", minutes=-5), 1),  # an older observation does not resolve the alert
         (blocked_alerts("billing"), 1),
-        (well("billing", minutes=5), 1),
+        (no_alerts("billing", minutes=5), 1),
         (blocked_alerts("billing", minutes=6), 2),
     ):
         messages(Secret(receiver.url)).send_new_alerts(context, step)
@@ -276,7 +276,7 @@ def test_only_one_of_two_daemons_notifies_that_vault_has_recovered(receiver: Rec
 def test_a_notification_that_its_destination_rejects_does_not_block_the_next(
     context: Context, receiver: Receiver
 ) -> None:
-    receiver.longest = 400
+    receiver.max_body_bytes = 400
     dispatcher = messages(Secret(receiver.url))
     for _ in range(4):  # the first ones may fail by chance
         dispatcher.send_new_alerts(
@@ -303,21 +303,25 @@ def test_a_notification_that_is_too_long_for_its_destination_is_split(
 
 
 @pytest.mark.parametrize(
-    ("url", "told"),
+    ("url", "expected_message"),
     [
         ("json://127.0.0.1:1/secret-token", "destination 1 did not accept the notification"),
         ("secret-token", "destination 1 is not an apprise URL"),
     ],
 )
 def test_a_failing_destination_does_not_cause_resends_to_the_others(
-    context: Context, receiver: Receiver, caplog: pytest.LogCaptureFixture, url: str, told: str
+    context: Context,
+    receiver: Receiver,
+    caplog: pytest.LogCaptureFixture,
+    url: str,
+    expected_message: str,
 ) -> None:
     for _ in range(2):
         messages(Secret(url), Secret(receiver.url)).send_new_alerts(
             context, blocked_alerts("billing")
         )
     assert len(receiver.messages) == 1
-    assert told in caplog.text
+    assert expected_message in caplog.text
     assert "secret-token" not in caplog.text
 
 
@@ -404,7 +408,7 @@ def test_a_failure_becomes_an_alert_after_an_hour() -> None:
     )
 
 
-def unasked() -> Context:
+def unexpected_context() -> Context:
     """Fail if called: this context is only needed while an operator's decision is pending."""
     raise AssertionError
 
@@ -432,7 +436,9 @@ def test_cron_and_a_daemon_together_notify_only_once(stand: Stand, receiver: Rec
     with running(stand) as daemon:
         wait_until_resynced(daemon)
         notifier = Notifier(lambda: [Secret(receiver.url)])
-        notification_loop = NotificationLoop(daemon.state, notifier, timedelta(hours=1), unasked)
+        notification_loop = NotificationLoop(
+            daemon.state, notifier, timedelta(hours=1), unexpected_context
+        )
         notification_loop.start()
     notification_loop.finish()
     (message,) = receiver.messages
@@ -491,7 +497,7 @@ def test_an_error_in_the_customer_list_appears_in_output_page_notification_and_l
     with running(stand) as daemon:
         eventually(lambda: daemon.state.roster_warnings, "the daemon has read the customers")
         notifier = Notifier(lambda: [Secret(receiver.url)])
-        NotificationLoop(daemon.state, notifier, timedelta(minutes=1), unasked).send()
+        NotificationLoop(daemon.state, notifier, timedelta(minutes=1), unexpected_context).send()
         notice = collect_notices(daemon.state, None)[0]
         assert problem in notice.text
         assert notice.severity is Severity.ERROR, "a command ends with 3 because of it"

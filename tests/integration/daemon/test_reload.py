@@ -19,7 +19,7 @@ from tests.integration.daemon.harness import (
     wait_until_resynced,
     wait_until_rotated,
 )
-from tests.integration.daemon.test_loop import Settable
+from tests.integration.daemon.test_loop import SettableClock
 from tests.support.stand import CALM, QUICK, Stand, eventually
 
 SLOW = 'every = "30d"\ngrace = "2s"\nquarantine = "10ms"\ndrain = { quiet_for = "10ms", deadline = "1d", then = "keep", evidence = "usage" }'
@@ -29,7 +29,7 @@ def reloads(stand: Stand) -> list[dict[str, object]]:
     return [event for event in stand.events() if event["event"] == "process.reload"]
 
 
-def refusal(daemon: Daemon) -> str | None:
+def reload_error(daemon: Daemon) -> str | None:
     """Return the error of the last reload."""
     return daemon.state.reload_error
 
@@ -118,14 +118,14 @@ def test_an_invalid_file_keeps_the_old_configuration_and_reports_the_error_until
         stand.path.write_text(good + '\n[[target]]\nname = "b"\n')
         daemon.reload()
         daemon.reload()
-        error = refusal(daemon)
+        error = reload_error(daemon)
         assert error is not None
         assert "secret" in error
         assert len(daemon.state.config.targets) == 1
         assert "keeping the previous configuration" in caplog.text
         stand.path.write_text(good)
         daemon.reload()
-        assert refusal(daemon) is None
+        assert reload_error(daemon) is None
     events = reloads(stand)
     assert [event["result"] for event in events] == ["failed"], "told once, not at each signal"
     assert "secret" in str(events[0]["error"])
@@ -147,10 +147,10 @@ def test_an_internal_error_during_reload_is_reported_as_a_failed_reload(
         wait_until_resynced(daemon)
         defects.append(RuntimeError("sk-or-v1-0123456789abcdef"))
         daemon.reload()
-        assert refusal(daemon) == "internal error: RuntimeError"
+        assert reload_error(daemon) == "internal error: RuntimeError"
         defects.clear()
         daemon.reload()
-        assert refusal(daemon) is None
+        assert reload_error(daemon) is None
     assert [event["result"] for event in reloads(stand)] == ["failed"]
     assert "RuntimeError" in caplog.text
 
@@ -177,7 +177,7 @@ def test_a_change_that_needs_a_restart_rejects_the_whole_reload(
         stand.path.write_text(change(stand.path.read_text()))
         daemon.reload()
         assert daemon.state.config is before
-        error = refusal(daemon)
+        error = reload_error(daemon)
         assert error is not None
         assert named in error
         assert "needs a restart" in error
@@ -210,7 +210,7 @@ def test_a_reload_while_vault_is_unavailable_takes_effect_when_it_recovers(stand
         assert "a" not in daemon.state.registry.reports()
 
 
-def all_looked_at(context: Context) -> bool:
+def all_observed(context: Context) -> bool:
     """Return whether the served key of every target is known."""
     return not context.fleet.index.targets_not_observed_since(0.0)
 
@@ -224,23 +224,23 @@ def test_nothing_is_disabled_after_a_reload_until_every_target_was_observed(
         wait_until_resynced(daemon)
         context = daemon.state.context
         assert context is not None
-        assert all_looked_at(context)
+        assert all_observed(context)
         hit = stand.sandbox.faults.add(
             Fault(kind=FaultKind.LATENCY, api="vault", path="*/apps/b", seconds=600)
         )
         stand.write(["a", "b"], policy=QUICK)
         daemon.reload()
         eventually(lambda: stand.sandbox.faults.hits(hit), "b is being looked at")
-        assert not all_looked_at(context)
+        assert not all_observed(context)
         stand.sandbox.faults.clear()
-        eventually(lambda: all_looked_at(context), "all were looked at")
+        eventually(lambda: all_observed(context), "all were looked at")
 
 
 def test_a_target_renamed_during_a_reconcile_is_not_blocked_by_its_former_name(
     stand: Stand,
 ) -> None:
     stand.write(["a"], policy=CALM)
-    clock = Settable()
+    clock = SettableClock()
     with running(stand, clock) as daemon:
         wait_until_resynced(daemon)
         before = stand.served("a")
@@ -254,7 +254,7 @@ def test_a_target_renamed_during_a_reconcile_is_not_blocked_by_its_former_name(
         context = daemon.state.context
         assert context is not None
         wait_until_reconciled(daemon, "b")
-        eventually(lambda: all_looked_at(context), "all were looked at")
+        eventually(lambda: all_observed(context), "all were looked at")
         stand.sandbox.faults.clear()
         eventually(
             lambda: all(activity.task != "a" for activity in daemon.state.watchdog.activities()),
@@ -282,7 +282,7 @@ def test_a_request_to_rotate_everything_rotates_each_target_once(stand: Stand) -
 
 def test_setting_the_clock_back_after_rotate_all_causes_no_repeated_rotations(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
-    clock = Settable()
+    clock = SettableClock()
     clock.step = timedelta(minutes=4)
     with running(stand, clock) as daemon:
         wait_until_resynced(daemon)
@@ -299,7 +299,7 @@ def test_setting_the_clock_back_after_rotate_all_causes_no_repeated_rotations(st
 
 def test_rotate_all_during_a_reconcile_is_executed_after_it(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
-    clock = Settable()
+    clock = SettableClock()
     with running(stand, clock) as daemon:
         wait_until_resynced(daemon)
         before = stand.served("a")

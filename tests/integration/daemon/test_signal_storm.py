@@ -15,9 +15,9 @@ from tests.support.tiers import FULL
 
 pytestmark = pytest.mark.slow
 
-SIGNALS, A_SECOND = (10_000, 50.0) if FULL else (1_000, 200.0)
+SIGNALS, SIGNALS_PER_SECOND = (10_000, 50.0) if FULL else (1_000, 200.0)
 TARGETS = [f"t{number}" for number in range(8)]
-MOST_GROWTH = 12 * 1024
+MAX_GROWTH_KIB = 12 * 1024
 
 
 def resident(process: Process) -> int:
@@ -35,12 +35,12 @@ def drained(process: Process, lines: list[str]) -> threading.Thread:
     return thread
 
 
-def paced(count: int, a_second: float) -> Iterator[int]:
+def paced(count: int, per_second: float) -> Iterator[int]:
     """Yield `count` numbers at the given rate."""
     pause = threading.Event()
     for number in range(count):
         yield number
-        pause.wait(1 / a_second)
+        pause.wait(1 / per_second)
 
 
 def test_a_signal_storm_causes_no_crash_and_no_more_rotations_than_requested(
@@ -54,7 +54,7 @@ def test_a_signal_storm_causes_no_crash_and_no_more_rotations_than_requested(
     reader = drained(process, lines)
     eventually(lambda: any(e["event"] == "resync" for e in stand.events()), "the first resync")
     before = 0
-    for number in paced(SIGNALS, A_SECOND):
+    for number in paced(SIGNALS, SIGNALS_PER_SECOND):
         if number == SIGNALS // 5:
             before = resident(process)
         if number % 100 == 50:  # Alternate between a changed, an invalid and the original file.
@@ -87,5 +87,5 @@ def test_a_signal_storm_causes_no_crash_and_no_more_rotations_than_requested(
     assert rounds
     assert minted > 2 * len(TARGETS), "something was rotated"
     assert minted <= len(TARGETS) * (1 + len(rounds)), "first keys, and one a round at most"
-    assert after - before <= MOST_GROWTH, f"from {before} to {after} KiB"
+    assert after - before <= MAX_GROWTH_KIB, f"from {before} to {after} KiB"
     assert stand.call("audit", "verify", str(stand.audit)).exit_code == 0

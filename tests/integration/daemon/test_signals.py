@@ -132,12 +132,12 @@ def test_a_shutdown_that_times_out_exits_with_an_error(stand: Stand) -> None:
     assert "shutdown timed out after" in err
 
 
-PATIENT = {"shutdown_grace": "4s", "timeout": "60s", "claim_timeout": "4m"}
+LONG_TIMEOUTS = {"shutdown_grace": "4s", "timeout": "60s", "claim_timeout": "4m"}
 """Timeouts that let a call hang for much longer than a shutdown may take."""
 
 
 def test_shutdown_does_not_wait_for_a_listing(stand: Stand) -> None:
-    stand.write(policy=CALM, daemon='resync = "1s"', **PATIENT)
+    stand.write(policy=CALM, daemon='resync = "1s"', **LONG_TIMEOUTS)
     process = started(stand)
     fault = stand.sandbox.faults.add(
         Fault(
@@ -156,7 +156,7 @@ def test_shutdown_does_not_wait_for_a_listing(stand: Stand) -> None:
 
 
 def test_shutdown_is_graceful_while_vault_is_unresponsive(stand: Stand) -> None:
-    stand.write(policy=CALM, daemon='resync = "1s"', **PATIENT)
+    stand.write(policy=CALM, daemon='resync = "1s"', **LONG_TIMEOUTS)
     process = started(stand)
     fault = stand.sandbox.faults.add(
         Fault(kind=FaultKind.LATENCY, api="vault", seconds=600, count=None)

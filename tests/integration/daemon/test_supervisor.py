@@ -25,19 +25,21 @@ from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.support.stand import CALM
 
 
-class Left(Exception):
+class ProcessExit(Exception):
     """Raised in place of `os._exit`."""
 
 
-def leave(code: int) -> NoReturn:
-    raise Left(code)
+def fake_exit(code: int) -> NoReturn:
+    raise ProcessExit(code)
 
 
-class Loop:
+class FakeDaemon:
     """A fake daemon that raises SIGTERM after `polls` health checks."""
 
-    def __init__(self, *, trouble: str | None = None, beats: bool = True, looks: int = 3) -> None:
-        self._trouble, self._beats, self._looks = trouble, beats, looks
+    def __init__(
+        self, *, unhealthy_reason: str | None = None, beats: bool = True, polls: int = 3
+    ) -> None:
+        self._unhealthy_reason, self._beats, self._polls = unhealthy_reason, beats, polls
         self.closed = False
         settings = SimpleNamespace(shutdown_grace=timedelta(seconds=30))
         self.state = SimpleNamespace(
@@ -45,15 +47,15 @@ class Loop:
             config=SimpleNamespace(daemon=settings),
             heartbeat_at=0.0,
             summary=lambda: "one target",
-            unhealthy_reason=self._look,
+            unhealthy_reason=self._check_health,
         )
 
-    def _look(self) -> str | None:
-        self._looks -= 1
+    def _check_health(self) -> str | None:
+        self._polls -= 1
         self.state.heartbeat_at += self._beats
-        if not self._looks:
+        if not self._polls:
             signal.raise_signal(signal.SIGTERM)
-        return self._trouble
+        return self._unhealthy_reason
 
     def start(self) -> None: ...
     def keep_pace(self) -> None: ...
@@ -67,7 +69,7 @@ class Loop:
 
 
 @pytest.fixture(autouse=True)
-def as_before(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def restore_signal_handlers(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Poll quickly, and restore the signal handlers that the supervisor disables on exit."""
     monkeypatch.setattr("rotator.daemon.supervisor._HEALTH_POLL_SECONDS", 0.01)
     numbers = (signal.SIGHUP, signal.SIGUSR1)
@@ -77,10 +79,10 @@ def as_before(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         signal.signal(number, handler)
 
 
-def supervised(loop: Loop, environment: dict[str, str] | None = None) -> None:
+def supervised(loop: FakeDaemon, environment: dict[str, str] | None = None) -> None:
     with (
         patch.dict(os.environ, environment or {}, clear=True),
-        patch("os._exit", leave),
+        patch("os._exit", fake_exit),
         SignalQueue() as signals,
     ):
         supervise(cast("Daemon", loop), signals)
@@ -89,13 +91,13 @@ def supervised(loop: Loop, environment: dict[str, str] | None = None) -> None:
 def test_a_daemon_that_stays_hung_aborts_the_process(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    with pytest.raises(Left, match="1"):
-        supervised(Loop(trouble="no heartbeat for 61 s", looks=-1))
+    with pytest.raises(ProcessExit, match="1"):
+        supervised(FakeDaemon(unhealthy_reason="no heartbeat for 61 s", polls=-1))
     assert "no heartbeat for 61 s: aborting the process" in caplog.text
 
 
 def test_a_daemon_that_was_paused_gets_time_for_its_next_heartbeat() -> None:
-    loop = Loop(trouble="no heartbeat for 36000 s")
+    loop = FakeDaemon(unhealthy_reason="no heartbeat for 36000 s")
     supervised(loop)
     assert loop.closed
 
@@ -110,8 +112,8 @@ def test_a_hung_log_handler_does_not_prevent_the_abort() -> None:
     handler, log = Hanging(), logging.getLogger("rotator.daemon.supervisor")
     log.addHandler(handler)
     try:
-        with pytest.raises(Left, match="1"):
-            supervised(Loop(trouble="no heartbeat for 61 s", looks=-1))
+        with pytest.raises(ProcessExit, match="1"):
+            supervised(FakeDaemon(unhealthy_reason="no heartbeat for 61 s", polls=-1))
         assert not hangs.is_set()
     finally:
         hangs.set()
@@ -124,7 +126,7 @@ def test_the_watchdog_is_fed_once_for_each_heartbeat(tmp_path: Path, beats: bool
     manager.bind(str(tmp_path / "notify"))
     manager.setblocking(False)
     environment = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "2000000"}
-    supervised(Loop(beats=beats), environment)
+    supervised(FakeDaemon(beats=beats), environment)
     messages: list[str] = []
     while not messages or messages[-1] != "STOPPING=1":
         messages.append(manager.recv(4096).decode())

@@ -14,7 +14,7 @@ from rotator.adapters.clock import SystemClock
 from rotator.daemon.systemd import SystemdNotifier
 from tests.support.stand import CALM, Stand, eventually
 
-START = 90.0
+STARTUP_SECONDS = 90.0
 """The seconds that a process may need on a busy machine to start and send its first message."""
 
 
@@ -115,9 +115,9 @@ def test_readiness_reaches_a_service_manager_that_starts_listening_late(
     stand: Stand, tmp_path: Path
 ) -> None:
     process = stand.start("run", NOTIFY_SOCKET=str(tmp_path / "late"))
-    eventually(stand.issued, "it runs, and nobody was told", START)
+    eventually(stand.issued, "it runs, and nobody was told", STARTUP_SECONDS)
     manager = Manager(str(tmp_path / "late"))
-    eventually(lambda: "READY=1" in manager.lines(), "it is ready", START)
+    eventually(lambda: "READY=1" in manager.lines(), "it is ready", STARTUP_SECONDS)
     process.terminate()
     assert process.wait(60) == 0
     manager.close()
@@ -148,7 +148,7 @@ def test_the_daemon_notifies_readiness_reload_and_stop_while_vault_is_unavailabl
     process = stand.start(
         "run", NOTIFY_SOCKET=str(stand.folder / "notify"), WATCHDOG_USEC="2000000"
     )
-    eventually(lambda: "READY=1" in manager.lines(), "it is ready", START)
+    eventually(lambda: "READY=1" in manager.lines(), "it is ready", STARTUP_SECONDS)
     eventually(lambda: "STATUS=waiting for Vault" in manager.lines(), "it says what it waits for")
     eventually(lambda: "WATCHDOG=1" in manager.lines(), "it is alive")
     stand.sandbox.vault.sealed = False

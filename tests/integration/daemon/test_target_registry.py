@@ -27,23 +27,23 @@ SOON = timedelta(seconds=15)
 NAME = target().name
 
 
-def waiting() -> tuple[TargetRegistry, OperatorRequest]:
+def registry_with_request() -> tuple[TargetRegistry, OperatorRequest]:
     """Return a registry with one target, and that target's pending rotation request."""
-    table = TargetRegistry([target()])
-    assert table.request_rotation_of_all() == [NAME]
-    return table, table.pending_requests()[NAME]
+    registry = TargetRegistry([target()])
+    assert registry.request_rotation_of_all() == [NAME]
+    return registry, registry.pending_requests()[NAME]
 
 
-def anchored(table: TargetRegistry, demand: OperatorRequest) -> OperatorRequest:
+def record_baseline(registry: TargetRegistry, request: OperatorRequest) -> OperatorRequest:
     """Record a failed reconcile that sets the baseline, and return the updated request."""
-    known = replace(demand, baseline=RequestBaseline(A))
-    failed = resting(snapshot(ledger(failure=FAILURE), request=known))
-    table.record_report(target(), failed, SOON, demand)
-    assert table.pending_requests() == {NAME: known}
-    return table.pending_requests()[NAME]
+    known = replace(request, baseline=RequestBaseline(A))
+    failed = idle_report(snapshot(ledger(failure=FAILURE), request=known))
+    registry.record_report(target(), failed, SOON, request)
+    assert registry.pending_requests() == {NAME: known}
+    return registry.pending_requests()[NAME]
 
 
-def resting(observed: Snapshot) -> ReconcileReport:
+def idle_report(observed: Snapshot) -> ReconcileReport:
     """Return the report of a reconcile that took no action."""
     chosen = plan(observed, NOW)
     assert chosen.action is None
@@ -52,53 +52,53 @@ def resting(observed: Snapshot) -> ReconcileReport:
 
 
 def test_a_request_made_during_a_reconcile_stays_pending_and_is_scheduled_soon() -> None:
-    table, demand = waiting()
-    assert table.record_report(target(), resting(snapshot()), SOON) == NOW + SOON
-    assert table.pending_requests() == {NAME: demand}
+    registry, request = registry_with_request()
+    assert registry.record_report(target(), idle_report(snapshot()), SOON) == NOW + SOON
+    assert registry.pending_requests() == {NAME: request}
 
 
 def test_a_reconcile_for_another_request_does_not_complete_the_pending_one() -> None:
-    table, demand = waiting()
+    registry, request = registry_with_request()
     other = snapshot(
         ledger(hold=HELD), request=OperatorRequest(names_target=False, baseline=RequestBaseline(A))
     )
-    assert table.record_report(target(), resting(other), SOON, other.request) == NOW + SOON
-    assert table.pending_requests() == {NAME: demand}
+    assert registry.record_report(target(), idle_report(other), SOON, other.request) == NOW + SOON
+    assert registry.pending_requests() == {NAME: request}
 
 
 def test_a_request_that_a_reconcile_received_but_could_not_act_on_is_dropped() -> None:
-    table, demand = waiting()
-    held = snapshot(ledger(hold=HELD), request=demand)
-    assert table.record_report(target(), resting(held), SOON, demand) == NOW + HOUR
-    assert table.pending_requests() == {}
+    registry, request = registry_with_request()
+    held = snapshot(ledger(hold=HELD), request=request)
+    assert registry.record_report(target(), idle_report(held), SOON, request) == NOW + HOUR
+    assert registry.pending_requests() == {}
 
 
 def test_a_request_is_complete_once_another_key_is_served() -> None:
-    table, demand = waiting()
-    anchored(table, demand)
+    registry, request = registry_with_request()
+    record_baseline(registry, request)
     rotated = snapshot(ledger(served=served(B)))
-    assert table.record_report(target(), resting(rotated), SOON) == NOW + HOUR
-    assert table.pending_requests() == {}
+    assert registry.record_report(target(), idle_report(rotated), SOON) == NOW + HOUR
+    assert registry.pending_requests() == {}
 
 
 def test_a_request_stays_pending_through_a_failed_reconcile() -> None:
     """A reconcile that abandons its key drops the request, to avoid an immediate retry."""
-    table, demand = waiting()
+    registry, request = registry_with_request()
     assert (
-        table.record_report(target(), resting(snapshot(ledger(failure=FAILURE))), SOON)
+        registry.record_report(target(), idle_report(snapshot(ledger(failure=FAILURE))), SOON)
         == NOW + HOUR
     )
-    assert table.pending_requests() == {NAME: demand}
+    assert registry.pending_requests() == {NAME: request}
 
 
 def test_an_unreachable_target_keeps_its_request() -> None:
-    table, demand = waiting()
+    registry, request = registry_with_request()
     unseen = ReconcileReport(target(), NOW, None, None, failure=FAILURE, wake_at=FAILURE.next_try)
-    assert table.record_report(target(), unseen, SOON, demand) == FAILURE.next_try
-    assert table.pending_requests() == {NAME: demand}
+    assert registry.record_report(target(), unseen, SOON, request) == FAILURE.next_try
+    assert registry.pending_requests() == {NAME: request}
 
 
 def test_a_second_request_merges_into_the_pending_one() -> None:
-    table, demand = waiting()
-    assert table.request_rotation_of_all() == []
-    assert table.pending_requests() == {NAME: demand}
+    registry, request = registry_with_request()
+    assert registry.request_rotation_of_all() == []
+    assert registry.pending_requests() == {NAME: request}

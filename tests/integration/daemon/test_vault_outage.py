@@ -44,9 +44,9 @@ def messages(daemon: Daemon, stand: Stand, receiver: Receiver) -> Iterator[Notif
         )
 
 
-@pytest.mark.parametrize("trouble", ["sealed", "rejects the token"])
+@pytest.mark.parametrize("outage", ["sealed", "rejects the token"])
 def test_a_vault_outage_and_its_recovery_are_each_notified_once(
-    stand: Stand, receiver: Receiver, caplog: pytest.LogCaptureFixture, trouble: str
+    stand: Stand, receiver: Receiver, caplog: pytest.LogCaptureFixture, outage: str
 ) -> None:
     vault, token = stand.sandbox.vault, stand.folder / "token"
     token.touch(0o600)
@@ -57,7 +57,7 @@ def test_a_vault_outage_and_its_recovery_are_each_notified_once(
         wait_until_resynced(daemon)
         notification_loop.send()
         caplog.clear()
-        vault.sealed = trouble == "sealed"
+        vault.sealed = outage == "sealed"
         if not vault.sealed:
             vault.revoke(stand.sandbox.vault_token)
         eventually(lambda: daemon.state.outage, "the daemon knows it")
@@ -77,7 +77,7 @@ def test_a_vault_outage_and_its_recovery_are_each_notified_once(
         notification_loop.send()
     opening, over = (notification["message"] for notification in receiver.messages)
     assert "until Vault is available again" in opening
-    assert trouble in opening
+    assert outage in opening
     assert over == "Vault is available again, and rotator has resumed work"
 
 
@@ -133,14 +133,14 @@ def test_one_secret_that_fails_stops_no_other_target(stand: Stand) -> None:
 def test_an_alert_is_identified_by_its_kind_and_not_by_its_text() -> None:
     """This includes an alert that was sent by release 3, which identified it by its text."""
     first, second = "a, b and 11 more", "a, b and 12 more"
-    looks = [
+    observations = [
         {"*customers": AlertSet(NOW, {"idle": summary}, {"idle": summary})}
         for summary in (first, second)
     ]
-    assert list(find_new_alerts({}, looks[0])) == [("*customers", first)]
-    assert not list(find_new_alerts(mark_alerts_sent({}, looks[0], NOW), looks[1]))
-    assert not list(find_new_alerts({"*customers": {first: NOW - DAY}}, looks[0]))
-    older = mark_alerts_sent({"*customers": {first: NOW - DAY}}, looks[0], NOW)
+    assert list(find_new_alerts({}, observations[0])) == [("*customers", first)]
+    assert not list(find_new_alerts(mark_alerts_sent({}, observations[0], NOW), observations[1]))
+    assert not list(find_new_alerts({"*customers": {first: NOW - DAY}}, observations[0]))
+    older = mark_alerts_sent({"*customers": {first: NOW - DAY}}, observations[0], NOW)
     assert older["*customers"].keys() == {
         "idle",
         first,

@@ -12,18 +12,18 @@ from rotator.core.target import RotationPolicy, SecretRef, Target
 from rotator.daemon.controller.watchdog import ActivityTracker
 from rotator.daemon.controller.workers import WorkerPool
 
-PATIENCE = 30
+TIMEOUT_SECONDS = 30
 
 
 @pytest.fixture
-def one() -> Iterator[WorkerPool]:
+def single_worker() -> Iterator[WorkerPool]:
     workers = WorkerPool(1, ActivityTracker(SystemClock()))
     yield workers
     workers.stop()
 
 
 @pytest.fixture
-def four() -> Iterator[WorkerPool]:
+def four_workers() -> Iterator[WorkerPool]:
     workers = WorkerPool(4, ActivityTracker(SystemClock()))
     yield workers
     workers.stop()
@@ -39,14 +39,14 @@ def occupied(workers: WorkerPool, name: str) -> threading.Event:
 
     def work() -> None:
         started.set()
-        release.wait(PATIENCE)
+        release.wait(TIMEOUT_SECONDS)
 
     workers.submit(name, work)
-    assert started.wait(PATIENCE)
+    assert started.wait(TIMEOUT_SECONDS)
     return release
 
 
-def test_a_target_never_runs_concurrently_with_itself(four: WorkerPool) -> None:
+def test_a_target_never_runs_concurrently_with_itself(four_workers: WorkerPool) -> None:
     active, most, guard = 0, 0, threading.Lock()
     finished = threading.Semaphore(0)
 
@@ -60,31 +60,33 @@ def test_a_target_never_runs_concurrently_with_itself(four: WorkerPool) -> None:
             active -= 1
 
     for _ in range(40):
-        four.submit("same", work, on_done=finished.release)
-    assert all(finished.acquire(timeout=PATIENCE) for _ in range(40))
+        four_workers.submit("same", work, on_done=finished.release)
+    assert all(finished.acquire(timeout=TIMEOUT_SECONDS) for _ in range(40))
     assert most == 1
 
 
-def test_a_queued_run_of_a_busy_target_does_not_occupy_a_thread(one: WorkerPool) -> None:
+def test_a_queued_run_of_a_busy_target_does_not_occupy_a_thread(single_worker: WorkerPool) -> None:
     workers = WorkerPool(2, ActivityTracker(SystemClock()))
     release = occupied(workers, "a")
     again, other = threading.Event(), threading.Event()
     workers.submit("a", again.set)
     workers.submit("b", other.set)
-    assert other.wait(PATIENCE)
+    assert other.wait(TIMEOUT_SECONDS)
     assert not again.is_set()
     release.set()
-    assert again.wait(PATIENCE)
+    assert again.wait(TIMEOUT_SECONDS)
     workers.stop()
 
 
-def test_urgent_targets_go_first_and_then_those_that_are_due_longest(one: WorkerPool) -> None:
-    release = occupied(one, "busy")
+def test_urgent_targets_go_first_and_then_those_that_are_due_longest(
+    single_worker: WorkerPool,
+) -> None:
+    release = occupied(single_worker, "busy")
     order: list[str] = []
     finished = threading.Semaphore(0)
 
     def note(name: str, *, urgent: bool = False, due: float = 0.0) -> None:
-        one.submit(
+        single_worker.submit(
             name, lambda: order.append(name), urgent=urgent, due=due, on_done=finished.release
         )
 
@@ -92,61 +94,61 @@ def test_urgent_targets_go_first_and_then_those_that_are_due_longest(one: Worker
     note("sooner", due=10.0)
     note("dead", urgent=True, due=99.0)
     release.set()
-    assert all(finished.acquire(timeout=PATIENCE) for _ in range(3))
+    assert all(finished.acquire(timeout=TIMEOUT_SECONDS) for _ in range(3))
     assert order == ["dead", "sooner", "later"]
 
 
-def test_a_failed_task_does_not_kill_its_worker_thread(one: WorkerPool) -> None:
+def test_a_failed_task_does_not_kill_its_worker_thread(single_worker: WorkerPool) -> None:
     reached = threading.Event()
 
     def fails() -> None:
         raise ValueError("a defect")
 
-    one.submit("a", fails)
-    one.submit("b", reached.set)
-    assert reached.wait(PATIENCE)
+    single_worker.submit("a", fails)
+    single_worker.submit("b", reached.set)
+    assert reached.wait(TIMEOUT_SECONDS)
 
 
-def test_a_stop_finishes_what_has_begun_and_drops_the_rest(one: WorkerPool) -> None:
-    release = occupied(one, "busy")
+def test_a_stop_finishes_what_has_begun_and_drops_the_rest(single_worker: WorkerPool) -> None:
+    release = occupied(single_worker, "busy")
     job_ran, ended = threading.Event(), threading.Event()
-    one.submit("waiting", job_ran.set, on_done=ended.set)
-    one.stop()
-    assert ended.wait(PATIENCE)
+    single_worker.submit("waiting", job_ran.set, on_done=ended.set)
+    single_worker.stop()
+    assert ended.wait(TIMEOUT_SECONDS)
     late = threading.Event()
-    one.submit("late", job_ran.set, on_done=late.set)
+    single_worker.submit("late", job_ran.set, on_done=late.set)
     assert late.is_set()
     release.set()
     assert not job_ran.is_set()
 
 
 def test_map_returns_all_results_except_those_of_failed_tasks(
-    four: WorkerPool, caplog: pytest.LogCaptureFixture
+    four_workers: WorkerPool, caplog: pytest.LogCaptureFixture
 ) -> None:
     def work(item: Target) -> str:
         if item.name == "t7":
             raise ValueError(item.name)
         return item.name
 
-    results = four.map(work, [target(f"t{number}") for number in range(20)])
+    results = four_workers.map(work, [target(f"t{number}") for number in range(20)])
     assert sorted(results) == sorted(f"t{number}" for number in range(20) if number != 7)
     assert "target t7: unexpected ValueError" in caplog.text
 
 
-def test_a_map_that_is_stopped_returns_what_was_done(one: WorkerPool) -> None:
+def test_a_map_that_is_stopped_returns_what_was_done(single_worker: WorkerPool) -> None:
     targets = [target(f"t{number}") for number in range(5)]
     started, release = threading.Event(), threading.Event()
 
     def work(item: Target) -> str:
         started.set()
-        release.wait(PATIENCE)
+        release.wait(TIMEOUT_SECONDS)
         return item.name
 
     results: list[list[str]] = []
-    waiting = threading.Thread(target=lambda: results.append(one.map(work, targets)))
+    waiting = threading.Thread(target=lambda: results.append(single_worker.map(work, targets)))
     waiting.start()
-    assert started.wait(PATIENCE)
-    one.stop()
+    assert started.wait(TIMEOUT_SECONDS)
+    single_worker.stop()
     release.set()
-    waiting.join(PATIENCE)
+    waiting.join(TIMEOUT_SECONDS)
     assert results == [["t0"]]

@@ -17,7 +17,7 @@ from rotator.web.server import open_listener, run_server_thread
 
 Address = tuple[str, int]
 
-MANY = 4_000_000
+BIG_RESPONSE_LINES = 4_000_000
 """A number of lines that exceeds any socket's buffers."""
 
 
@@ -26,17 +26,19 @@ class Echo:
 
     def respond(self, request: WebRequest) -> WebResponse:
         message = f"{request.method} {request.path} {request.query} {request.host}\n"
-        return WebResponse(200, message.encode() * (MANY if request.path == "/big" else 1))
+        return WebResponse(
+            200, message.encode() * (BIG_RESPONSE_LINES if request.path == "/big" else 1)
+        )
 
 
 @contextmanager
 def serving(
-    longest: float = 15.0, most: int = 64, host: str = "127.0.0.1", port: int = 0
+    max_seconds: float = 15.0, max_connections: int = 64, host: str = "127.0.0.1", port: int = 0
 ) -> Iterator[Address]:
     listener = open_listener(host, port)
     address = listener.getsockname()[:2]
     limits = patch.multiple(
-        "rotator.web.server", MAX_CONNECTION_SECONDS=longest, MAX_CONNECTIONS=most
+        "rotator.web.server", MAX_CONNECTION_SECONDS=max_seconds, MAX_CONNECTIONS=max_connections
     )
     with limits, run_server_thread(cast("WebApp", Echo()), listener):
         yield address
@@ -92,7 +94,7 @@ def test_duplicate_host_headers_are_treated_as_no_host() -> None:
     ids=["tls", "headers without an end", "nonsense"],
 )  # fmt: skip
 def test_a_malformed_request_is_rejected_and_other_clients_are_served(request_bytes: bytes) -> None:
-    with serving(longest=4.0) as server:
+    with serving(max_seconds=4.0) as server:
         with connected(server) as connection:
             with suppress(OSError):
                 connection.sendall(request_bytes)
@@ -101,22 +103,22 @@ def test_a_malformed_request_is_rejected_and_other_clients_are_served(request_by
 
 
 def test_a_silent_client_is_disconnected_at_the_timeout() -> None:
-    with serving(longest=0.2) as server, connected(server) as silent:
+    with serving(max_seconds=0.2) as server, connected(server) as silent:
         assert read_until_closed(silent) == b""
 
 
 def test_a_client_that_does_not_read_is_disconnected_at_the_timeout() -> None:
-    with serving(longest=1.0) as server, connected(server) as slow:
+    with serving(max_seconds=1.0) as server, connected(server) as slow:
         slow.sendall(b"GET /big HTTP/1.1\r\nHost: x\r\n\r\n")
         assert b"200 OK" in send_request(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         assert slow.recv(1, socket.MSG_PEEK)
         threading.Event().wait(1.2)
         slow.settimeout(30)
-        assert len(read_until_closed(slow)) < MANY * len("GET /big  x\n")
+        assert len(read_until_closed(slow)) < BIG_RESPONSE_LINES * len("GET /big  x\n")
 
 
 def test_idle_connections_do_not_lock_out_new_clients() -> None:
-    with serving(longest=60.0, most=4) as server:
+    with serving(max_seconds=60.0, max_connections=4) as server:
         idle = [connected(server) for _ in range(12)]
         assert b"200 OK" in send_request(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         assert read_until_closed(idle[0]) == b""

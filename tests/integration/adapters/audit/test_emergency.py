@@ -23,7 +23,7 @@ from tests.integration.adapters.audit.samples import (
 from tests.integration.adapters.audit.test_file_sink import file_size_limit
 
 
-class Unread(io.BytesIO):
+class BrokenPipe(io.BytesIO):
     """A pipe whose reader has exited."""
 
     def write(self, data: object, /) -> int:
@@ -35,13 +35,13 @@ class Emergency:
 
     def __init__(self, path: Path, clock: TickingClock, lines: io.BytesIO | None = None) -> None:
         self.lines = io.BytesIO() if lines is None else lines
-        self.told: list[AuditUnavailableError] = []
+        self.reported_errors: list[AuditUnavailableError] = []
         self.trail = EmergencyAuditTrail(
             path,
             instance="prod",
             clock=clock,
             stream=self.lines,
-            tell=self.told.append,
+            tell=self.reported_errors.append,
             patience=WaitBudget(clock.monotonic, EMERGENCY_WAIT_SECONDS),
         )
 
@@ -59,7 +59,7 @@ def test_the_sink_switches_to_the_fallback_once_and_both_chains_verify(
     # The disk has space again, but the intent of this outcome is not in the file.
     emergency.trail.append(outcome("c2/disable"))
     assert clock.elapsed == pytest.approx(3, abs=0.2)
-    assert len(emergency.told) == 1
+    assert len(emergency.reported_errors) == 1
     assert emergency.trail.head() == AuditHead(
         FileAuditTrail(path, instance="", clock=clock).head().trail, head
     )
@@ -80,14 +80,14 @@ def test_a_file_that_recovers_within_3_seconds_receives_all_events(
     emergency = Emergency(path, clock)
     sleep = clock.sleep
 
-    def mended(seconds: float) -> None:
+    def sleep_and_repair(seconds: float) -> None:
         sleep(seconds)
         if clock.elapsed > 2 and path.is_dir():
             path.rmdir()
 
-    clock.sleep = mended  # type: ignore[method-assign]
+    clock.sleep = sleep_and_repair  # type: ignore[method-assign]
     emergency.trail.append(attention_event())
-    assert (emergency.told, emergency.lines.getvalue()) == ([], b"")
+    assert (emergency.reported_errors, emergency.lines.getvalue()) == ([], b"")
     assert verify_contents(path.read_bytes()).lines == 1
 
 
@@ -98,7 +98,7 @@ def test_the_fallback_chain_is_complete_if_the_file_cannot_be_opened(
     emergency = Emergency(path, clock)
     for event in (intent(), outcome()):
         emergency.trail.append(event)
-    assert "Is a directory" in str(emergency.told[0])
+    assert "Is a directory" in str(emergency.reported_errors[0])
     assert verify_contents(emergency.lines.getvalue(), recording=True).findings == ()
 
 
@@ -106,6 +106,6 @@ def test_append_fails_if_the_fallback_stream_is_unavailable_too(
     path: Path, clock: TickingClock
 ) -> None:
     path.mkdir()
-    emergency = Emergency(path, clock, Unread())
+    emergency = Emergency(path, clock, BrokenPipe())
     with pytest.raises(AuditUnavailableError, match="on standard error"):
         emergency.trail.append(intent())

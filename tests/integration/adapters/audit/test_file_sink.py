@@ -111,9 +111,9 @@ def test_threads_may_share_one_trail(trail: FileAuditTrail, path: Path) -> None:
     assert report.lines == 80
 
 
-@pytest.mark.parametrize("trouble", [None, OSError(5, "Input/output error")])
+@pytest.mark.parametrize("sync_error", [None, OSError(5, "Input/output error")])
 def test_events_of_waiting_threads_are_synced_to_disk_in_one_batch(
-    trail: FileAuditTrail, path: Path, monkeypatch: pytest.MonkeyPatch, trouble: OSError | None
+    trail: FileAuditTrail, path: Path, monkeypatch: pytest.MonkeyPatch, sync_error: OSError | None
 ) -> None:
     started = threading.Event()
     syncs: list[int] = []
@@ -123,20 +123,20 @@ def test_events_of_waiting_threads_are_synced_to_disk_in_one_batch(
         if not started.is_set():
             started.set()
             eventually(lambda: len(trail._pending_events) == 3, "the others wait")
-        elif trouble:
-            raise trouble
+        elif sync_error:
+            raise sync_error
 
     monkeypatch.setattr(os, "fsync", sync)
     with ThreadPoolExecutor(4) as pool:
         first = pool.submit(trail.append, attention_event())
         assert started.wait(60)
         others = [pool.submit(trail.append, attention_event()) for _ in range(3)]
-    assert len(syncs) == (3 if trouble else 2)  # One more sync follows the rollback.
+    assert len(syncs) == (3 if sync_error else 2)  # One more sync follows the rollback.
     assert {type(future.exception()) for future in others} == {
-        AuditUnavailableError if trouble else NoneType
+        AuditUnavailableError if sync_error else NoneType
     }
     assert verify_contents(path.read_bytes(), heads=(first.result(),)).lines == (
-        1 if trouble else 4
+        1 if sync_error else 4
     )
 
 
@@ -348,7 +348,7 @@ def test_a_lock_held_by_another_process_fails_appends_and_is_logged_once(
     assert clock.elapsed >= 40
 
 
-class Waiting(TickingClock):
+class BlockingClock(TickingClock):
     """A clock whose `sleep()` blocks until the test sets `wake`."""
 
     def __init__(self) -> None:
@@ -364,7 +364,7 @@ class Waiting(TickingClock):
 def test_threads_share_one_lock_timeout_instead_of_waiting_in_turn(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    clock = Waiting()
+    clock = BlockingClock()
     trail = FileAuditTrail(path, instance="prod", clock=clock)
     with path.open("rb") as other, ThreadPoolExecutor(1) as pool:
         fcntl.flock(other, fcntl.LOCK_EX)
@@ -512,7 +512,7 @@ def test_two_processes_that_are_killed_while_they_write_leave_a_trail_that_verif
     """Every chain head that a writer reported as durable must be in the file."""
     promised: set[str] = set()
 
-    def life(lines: int) -> None:
+    def run_writer_and_kill(lines: int) -> None:
         with subprocess.Popen(
             [sys.executable, "-c", WRITER, path], stdout=subprocess.PIPE, text=True
         ) as process:
@@ -524,7 +524,10 @@ def test_two_processes_that_are_killed_while_they_write_leave_a_trail_that_verif
         promised.update(head for head in heads if len(head) == 64)
 
     for generation in range(6):
-        pair = [threading.Thread(target=life, args=(3 + generation + i,)) for i in range(2)]
+        pair = [
+            threading.Thread(target=run_writer_and_kill, args=(3 + generation + i,))
+            for i in range(2)
+        ]
         for thread in pair:
             thread.start()
         for thread in pair:

@@ -25,15 +25,15 @@ from rotator.errors import AuditUnavailableError
 from rotator.events import Event, TargetAttention
 from tests.integration.adapters.audit.samples import CREATE, START, attention_event, intent
 
-PLACE = ChainPosition("4be1c0de4be1c0de", 6, "ab" * 32)
+POSITION = ChainPosition("4be1c0de4be1c0de", 6, "ab" * 32)
 
 
 def line(event: Event) -> bytes:
-    return encode_event(event, PLACE, at=START, instance="prod")[0]
+    return encode_event(event, POSITION, at=START, instance="prod")[0]
 
 
 def test_a_line_has_its_keys_in_a_fixed_order_and_no_spaces() -> None:
-    encoded, position = encode_event(CREATE, PLACE, at=START, instance="prod")
+    encoded, position = encode_event(CREATE, POSITION, at=START, instance="prod")
     assert encoded.decode() == (
         '{"ts":"2026-08-24T03:00:00.000000Z","chain":"4be1c0de4be1c0de","seq":7,'
         f'"prev":"{"ab" * 32}","event":"key.create","phase":"intent","op":"7c1e/mint",'

@@ -44,16 +44,17 @@ NEWER = "b1" * 32
 
 
 def history_entries(
-    *events: Event, books: Ledger | None = None, minutes: int = 0
+    *events: Event, target_ledger: Ledger | None = None, minutes: int = 0
 ) -> list[HistoryEntry]:
     records = [json.loads(line) for line in lines_of(encode_trail(events, minutes=minutes))]
     return merge_related_entries(
-        build_history_entries(records), {"billing-api": books} if books is not None else {}
+        build_history_entries(records),
+        {"billing-api": target_ledger} if target_ledger is not None else {},
     )
 
 
-def sentences(*events: Event, books: Ledger | None = None) -> list[str]:
-    return [entry.sentence for entry in history_entries(*events, books=books)]
+def sentences(*events: Event, target_ledger: Ledger | None = None) -> list[str]:
+    return [entry.sentence for entry in history_entries(*events, target_ledger=target_ledger)]
 
 
 def rotation(
@@ -133,7 +134,7 @@ def test_a_requested_rotation_names_the_operator() -> None:
 
 def test_the_ledger_supplies_the_replaced_key_if_the_trail_does_not_name_it() -> None:
     old = retiring(OLD, since=START)
-    assert sentences(*rotation("a1"), books=ledger(retiring=(old,))) == [
+    assert sentences(*rotation("a1"), target_ledger=ledger(retiring=(old,))) == [
         f"replaced on schedule: {OLD[:12]} -> {NEW[:12]}"
     ]
 
@@ -142,7 +143,7 @@ def test_a_disabled_key_has_its_last_use_from_the_ledger() -> None:
     used = START - timedelta(hours=5)
     stored_ledger = ledger(retiring=(retiring(OLD, last_used_at=used),))
     off = KeyDisable(op="b1/disable", target="billing-api", reason="drained", key_hash=OLD, **DONE)
-    (entry,) = history_entries(off, books=stored_ledger)
+    (entry,) = history_entries(off, target_ledger=stored_ledger)
     assert (entry.sentence, entry.last_used_at) == (f"key {OLD[:12]} disabled", used)
     (late,) = sentences(replace(off, reason="deadline"))
     assert late == (

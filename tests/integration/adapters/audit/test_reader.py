@@ -14,11 +14,11 @@ from rotator.adapters.audit.reader import AuditHistory, open_audit_history
 from rotator.events import Event, KeyDisable
 from tests.integration.adapters.audit.samples import START, encode_trail, outcome
 
-MANY = 3000
+EVENT_COUNT = 3000
 """The number of events: one per minute, about 1.2 MB in total."""
 
 
-def events(count: int = MANY, first: int = 0) -> tuple[Event, ...]:
+def events(count: int = EVENT_COUNT, first: int = 0) -> tuple[Event, ...]:
     return tuple(outcome(f"c{first + number}/disable") for number in range(count))
 
 
@@ -33,11 +33,11 @@ def at(number: int) -> datetime:
 
 def test_the_reader_returns_exactly_the_events_since_the_given_time(path: Path) -> None:
     path.write_bytes(encode_trail(events(), minutes=1))
-    for number in (0, 1, 700, 1501, MANY - 1):
+    for number in (0, 1, 700, 1501, EVENT_COUNT - 1):
         assert ops(open_audit_history(path, at(number))) == [
-            f"c{index}/disable" for index in range(number, MANY)
+            f"c{index}/disable" for index in range(number, EVENT_COUNT)
         ]
-    assert ops(open_audit_history(path, at(MANY))) == []
+    assert ops(open_audit_history(path, at(EVENT_COUNT))) == []
     assert ops(open_audit_history(path, START - timedelta(days=1)))[0] == "c0/disable"
 
 
@@ -46,8 +46,8 @@ def test_the_reader_seeks_to_the_start_time_instead_of_scanning_the_file(path: P
     # These lines get future timestamps, so a reader that scanned the whole file would return them.
     damaged = data[:300_000].replace(b'"ts":"2026', b'"ts":"2099') + data[300_000:]
     path.write_bytes(damaged)
-    assert ops(open_audit_history(path, at(MANY - 10))) == [
-        f"c{index}/disable" for index in range(MANY - 10, MANY)
+    assert ops(open_audit_history(path, at(EVENT_COUNT - 10))) == [
+        f"c{index}/disable" for index in range(EVENT_COUNT - 10, EVENT_COUNT)
     ]
 
 

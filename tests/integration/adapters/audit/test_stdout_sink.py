@@ -29,7 +29,7 @@ from tests.integration.adapters.audit.samples import (
 )
 
 
-class Limited(io.BytesIO):
+class LimitedStream(io.BytesIO):
     """A stream that accepts `room` more bytes, and then none."""
 
     room = 0
@@ -72,7 +72,7 @@ def test_the_stream_sink_implements_the_protocol_and_reports_no_unsettled_intent
 @pytest.mark.parametrize("missing", [1, 2, 100, 10_000])
 def test_a_partially_written_line_does_not_corrupt_the_next(missing: int) -> None:
     """An event that lacks only its newline counts as written."""
-    stream = Limited()
+    stream = LimitedStream()
     trail = StreamAuditTrail(stream, instance="prod", clock=TickingClock())
     size = len(encode_trail((attention_event(),)))
     for _ in range(3):

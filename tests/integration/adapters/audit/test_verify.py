@@ -78,8 +78,8 @@ def test_a_trail_truncated_at_any_byte_is_torn_not_tampered_and_the_next_append_
         assert torn in ([], [whole + 1]), cut
 
         after, head = append_after(path, data, attention_event())
-        mended = verify_contents(after, heads=(head,))
-        assert (mended.problems, mended.lines) == ((), whole + 1), cut
+        recovered = verify_contents(after, heads=(head,))
+        assert (recovered.problems, recovered.lines) == ((), whole + 1), cut
         assert after.startswith(b"".join(LINES[:whole])), cut
 
 

@@ -40,7 +40,7 @@ log = logging.getLogger("rotator.test")
 
 
 @pytest.fixture(autouse=True)
-def logging_as_it_was() -> Iterator[None]:
+def restore_logging() -> Iterator[None]:
     """Restore the logging configuration after each test."""
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
@@ -211,7 +211,7 @@ def test_hashes_and_names_of_keys_stay_readable() -> None:
     assert {name: event[name] for name in fields} == fields
 
 
-class Careless:
+class TokenInRepr:
     """An object whose repr contains its token, as with many API clients."""
 
     def __repr__(self) -> str:
@@ -229,10 +229,10 @@ def test_a_canary_is_masked_in_every_part_of_a_log_record(form: Any) -> None:
         except OSError as error:
             raise RuntimeError(f"Bearer {VAULT_CANARY}") from error
     except RuntimeError:
-        log.exception("failed with %s", CANARY, extra={"detail": [CANARY, {"a": Careless()}]})
+        log.exception("failed with %s", CANARY, extra={"detail": [CANARY, {"a": TokenInRepr()}]})
     log.warning(CANARY, stack_info=True, extra={CANARY: 1, "b": VAULT_CANARY.encode()})
     with log_context(who=VAULT_CANARY):
-        log.error("%r", Careless())
+        log.error("%r", TokenInRepr())
     with warnings.catch_warnings():
         warnings.simplefilter("always")
         warnings.warn(f"careless {CANARY}", UserWarning, stacklevel=1)
@@ -311,7 +311,7 @@ def test_libraries_at_debug_level_show_no_canary(echo: str) -> None:
 # --- logging never breaks the program -------------------------------------------------------------
 
 
-class Hostile:
+class Unprintable:
     """An object that cannot be formatted."""
 
     def __repr__(self) -> str:
@@ -328,11 +328,17 @@ def test_values_that_cannot_be_rendered_do_not_break_logging(
         endless.append(endless)
         log.info(
             "odd",
-            extra={"a": Hostile(), "b": {(1, 2): {3}}, "c": "\ud800", "d": 10**5000, "e": endless}
+            extra={
+                "a": Unprintable(),
+                "b": {(1, 2): {3}},
+                "c": "\ud800",
+                "d": 10**5000,
+                "e": endless,
+            }
             | {"f": float("nan"), "g": "x" * 100_000, "h": b"\xff"},
         )
         log.info("%d", "no number")
-        log.info("%s", Hostile())
+        log.info("%s", Unprintable())
         shown = text(out)
         assert "odd" in shown
         assert len(shown.splitlines()) == 3

@@ -37,13 +37,13 @@ from tests.integration.adapters.openrouter.raw_server import (
 from tests.support.loopback import Reply, drip, hang_up, head, raw, silence
 
 NEW = NewKeySpec(name="a key")
-WHOLE = {"key": PLAINTEXT, "data": key_json()}
+COMPLETE_BODY = {"key": PLAINTEXT, "data": key_json()}
 
 
 def test_a_successful_create_returns_the_plaintext_and_the_key_metadata(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
-    server.will(send_response(201, WHOLE))
+    server.will(send_response(201, COMPLETE_BODY))
     minted = issuer.create(NEW)
     assert minted.secret.reveal() == PLAINTEXT
     assert minted.key.hash == HASH
@@ -55,7 +55,7 @@ def test_a_successful_create_returns_the_plaintext_and_the_key_metadata(
 def test_the_create_request_has_exactly_the_expected_body_and_headers(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
-    server.will(send_response(201, WHOLE, {"set-cookie": "session=1; Path=/"}))
+    server.will(send_response(201, COMPLETE_BODY, {"set-cookie": "session=1; Path=/"}))
     issuer.create(
         NewKeySpec(
             name="rotator:x",
@@ -93,7 +93,7 @@ def test_the_create_request_has_exactly_the_expected_body_and_headers(
 
 
 ODD: dict[str, tuple[Reply, str]] = {
-    "200 instead of 201": (send_response(200, WHOLE), HASH),
+    "200 instead of 201": (send_response(200, COMPLETE_BODY), HASH),
     "no data": (send_response(201, {"key": PLAINTEXT}), HASH),
     "data is null": (send_response(201, {"key": PLAINTEXT, "data": None}), HASH),
     "data is a list": (send_response(201, {"key": PLAINTEXT, "data": [1]}), HASH),
@@ -107,7 +107,7 @@ ODD: dict[str, tuple[Reply, str]] = {
         HASH,
     ),
     "an error beside it": (
-        send_response(201, {**WHOLE, "error": {"code": 500, "message": "x"}}),
+        send_response(201, {**COMPLETE_BODY, "error": {"code": 500, "message": "x"}}),
         HASH,
     ),
     "bytes that are no text": (
@@ -122,8 +122,14 @@ ODD: dict[str, tuple[Reply, str]] = {
         ),
         HASH,
     ),
-    "a byte order mark": (send_response(201, b"\xef\xbb\xbf" + json.dumps(WHOLE).encode()), HASH),
-    "not announced as json": (send_response(201, WHOLE, {"content-type": "text/html"}), HASH),
+    "a byte order mark": (
+        send_response(201, b"\xef\xbb\xbf" + json.dumps(COMPLETE_BODY).encode()),
+        HASH,
+    ),
+    "not announced as json": (
+        send_response(201, COMPLETE_BODY, {"content-type": "text/html"}),
+        HASH,
+    ),
     "cut behind the body": (
         raw(head(201, {"content-length": "9999"}) + b'{"key": "' + PLAINTEXT.encode() + b'"}'),
         HASH,
@@ -188,7 +194,7 @@ FAULTS: dict[str, tuple[Reply, type[ServiceError]]] = {
         OutcomeUnknownError,
     ),
     "201 with half a surrogate": (send_response(201, b'{"key": "\\ud800"}'), OutcomeUnknownError),
-    "201 that is a list": (send_response(201, [WHOLE]), OutcomeUnknownError),
+    "201 that is a list": (send_response(201, [COMPLETE_BODY]), OutcomeUnknownError),
     "201 that is nothing": (send_response(201, b""), OutcomeUnknownError),
     "201 that is html": (page(201), OutcomeUnknownError),
     "201 nested without end": (
@@ -196,12 +202,14 @@ FAULTS: dict[str, tuple[Reply, type[ServiceError]]] = {
         OutcomeUnknownError,
     ),
     "204": (raw(head(204, {})), OutcomeUnknownError),
-    "201 cut": (truncated(201, WHOLE), OutcomeUnknownError),
+    "201 cut": (truncated(201, COMPLETE_BODY), OutcomeUnknownError),
     "403 cut": (truncated(403, {"error": {"code": 403, "message": "x"}}), OutcomeUnknownError),
     "403 ended by the connection": (raw(head(403, {}) + b'{"error":'), OutcomeUnknownError),
     "429 cut": (truncated(429, {"error": {"code": 429, "message": "x"}}), OutcomeUnknownError),
     "201 that is compressed, which nobody asked for": (
-        send_response(201, gzip.compress(json.dumps(WHOLE).encode()), {"content-encoding": "gzip"}),
+        send_response(
+            201, gzip.compress(json.dumps(COMPLETE_BODY).encode()), {"content-encoding": "gzip"}
+        ),
         OutcomeUnknownError,
     ),
     "201 too large": (send_response(201, b'{"key":"' + b"x" * 2_000_000), OutcomeUnknownError),
@@ -283,7 +291,7 @@ def test_a_rate_limited_create_says_for_how_long_writes_pause(
 
 
 def test_unknown_response_fields_are_ignored(server: RawServer, issuer: OpenRouterIssuer) -> None:
-    extra: dict[str, Any] = {**WHOLE, "new": 1, "data": key_json(new_field={"a": 1})}
+    extra: dict[str, Any] = {**COMPLETE_BODY, "new": 1, "data": key_json(new_field={"a": 1})}
     server.will(send_response(201, extra))
     assert issuer.create(NEW).key.limit == 50.0
 

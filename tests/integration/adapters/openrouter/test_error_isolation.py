@@ -94,7 +94,7 @@ def raised(kind: type[Exception], request: httpx.Request) -> Exception:
     return kind(message)
 
 
-class Breaks(httpx.SyncByteStream):
+class FailingStream(httpx.SyncByteStream):
     """A response body that raises an exception partway through."""
 
     def __init__(self, failure: Exception) -> None:
@@ -143,7 +143,7 @@ def test_no_httpx_exception_escapes_from_the_middle_of_a_body(
 
     def fail(request: httpx.Request) -> httpx.Response:
         sent.append(request)
-        return httpx.Response(200, stream=Breaks(raised(kind, request)))
+        return httpx.Response(200, stream=FailingStream(raised(kind, request)))
 
     with pytest.raises(ServiceError) as caught:
         CALLS[call](issuer_for(BASE, transport=httpx.MockTransport(fail)))

@@ -43,20 +43,20 @@ class Account:
 
     keys: dict[str, list[int]]
     size: int = 100
-    meanwhile: Callable[[int], None] = lambda _: None
-    asked: list[dict[str, str]] = field(default_factory=list)
+    after_page: Callable[[int], None] = lambda _: None
+    queries: list[dict[str, str]] = field(default_factory=list)
 
     def handle(self, request: httpx.Request) -> httpx.Response:
         query = dict(request.url.params)
-        self.asked.append(query)
+        self.queries.append(query)
         keys = self.keys[query.get("workspace_id", "")]
         offset = int(query["offset"])
         data = [key_json(hash_of(number)) for number in keys[offset : offset + self.size]]
-        self.meanwhile(len(self.asked))
+        self.after_page(len(self.queries))
         return mock_response(200, {"data": data})
 
     def offsets(self) -> list[int]:
-        return [int(query["offset"]) for query in self.asked]
+        return [int(query["offset"]) for query in self.queries]
 
 
 def listed(issuer_for: IssuerFor, account: Account, workspace: str | None = None) -> set[str]:
@@ -82,25 +82,27 @@ def test_pages_overlap_by_one_entry(issuer_for: IssuerFor) -> None:
 def test_disabled_and_expired_keys_are_requested(issuer_for: IssuerFor) -> None:
     account = Account({"": [1]})
     listed(issuer_for, account)
-    assert account.asked == [{"include_disabled": "true", "include_expired": "true", "offset": "0"}]
+    assert account.queries == [
+        {"include_disabled": "true", "include_expired": "true", "offset": "0"}
+    ]
 
 
 def test_every_page_request_names_the_workspace(issuer_for: IssuerFor) -> None:
     account = Account({"": [1000], "a": list(range(250))})
     assert listed(issuer_for, account, "a") == set(map(hash_of, range(250)))
-    assert [query.get("workspace_id") for query in account.asked] == ["a", "a", "a"]
+    assert [query.get("workspace_id") for query in account.queries] == ["a", "a", "a"]
 
 
 def test_keys_created_during_a_listing_do_not_hide_other_keys(issuer_for: IssuerFor) -> None:
     keys = list(range(350))
-    account = Account({"": keys}, meanwhile=lambda call: keys.insert(0, 10_000 + call))
+    account = Account({"": keys}, after_page=lambda call: keys.insert(0, 10_000 + call))
     assert listed(issuer_for, account) >= {hash_of(number) for number in range(350)}
     assert account.offsets() == [0, 99, 198, 297]
 
 
 def test_after_a_deletion_the_listing_resumes_half_a_page_earlier(issuer_for: IssuerFor) -> None:
     keys = list(range(350))
-    account = Account({"": keys}, meanwhile=lambda call: keys.remove(5) if call == 2 else None)
+    account = Account({"": keys}, after_page=lambda call: keys.remove(5) if call == 2 else None)
     assert listed(issuer_for, account) >= set(map(hash_of, keys))
     assert account.offsets() == [0, 99, 198, 148, 247, 346]
 
@@ -108,11 +110,11 @@ def test_after_a_deletion_the_listing_resumes_half_a_page_earlier(issuer_for: Is
 def test_deletions_that_empty_the_second_page_do_not_hide_other_keys(issuer_for: IssuerFor) -> None:
     keys = list(range(101))
 
-    def meanwhile(call: int) -> None:
+    def after_page(call: int) -> None:
         if call == 1:
             del keys[:3]
 
-    account = Account({"": keys}, meanwhile=meanwhile)
+    account = Account({"": keys}, after_page=after_page)
     assert listed(issuer_for, account) >= set(map(hash_of, keys))
     assert account.offsets() == [0, 99, 49]
 
@@ -122,11 +124,11 @@ def test_a_large_account_is_listed_although_keys_come_and_go_all_the_time(
 ) -> None:
     keys = list(range(3000))
 
-    def meanwhile(call: int) -> None:
+    def after_page(call: int) -> None:
         keys.insert(0, 10_000 + call)
         del keys[50:52]
 
-    account = Account({"": keys}, meanwhile=meanwhile)
+    account = Account({"": keys}, after_page=after_page)
     assert listed(issuer_for, account) >= set(map(hash_of, keys[100:]))
 
 
@@ -159,8 +161,8 @@ def test_a_listing_resumes_after_a_429_with_exponential_backoff(
     account, refusals = Account({"": list(range(350))}), [3, 4, 5, 7]
 
     def handle(request: httpx.Request) -> httpx.Response:
-        if len(account.asked) + 1 in refusals:
-            account.asked.append(dict(request.url.params))
+        if len(account.queries) + 1 in refusals:
+            account.queries.append(dict(request.url.params))
             return mock_response(429, {"error": {"code": 429, "message": "Rate limit exceeded"}})
         return account.handle(request)
 

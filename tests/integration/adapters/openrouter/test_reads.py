@@ -412,7 +412,7 @@ def test_a_timestamp_outside_the_supported_range_is_unknown(
 
 
 @pytest.mark.parametrize(
-    ("told", "left"),
+    ("credit_fields", "left"),
     [
         ({"total_credits": 100, "total_usage": 40.5}, 59.5),
         ({"total_credits": 10, "total_usage": 12}, -2.0),
@@ -421,9 +421,9 @@ def test_a_timestamp_outside_the_supported_range_is_unknown(
     ids=["some", "overdrawn", "pays later"],
 )
 def test_remaining_credit_is_total_credits_minus_total_usage(
-    server: RawServer, issuer: OpenRouterIssuer, told: dict[str, float], left: float | None
+    server: RawServer, issuer: OpenRouterIssuer, credit_fields: dict[str, float], left: float | None
 ) -> None:
-    server.will(send_response(200, {"data": told}))
+    server.will(send_response(200, {"data": credit_fields}))
     assert issuer.credit() == left
 
 

@@ -39,7 +39,7 @@ POLICY = 'path "secret/data/methods/*" { capabilities = ["create", "update", "re
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class AuthMount:
     """A real Vault with a policy, and a mount path for one auth method.
 
     Attributes:
@@ -71,16 +71,16 @@ class Place:
         role_settings = {"token_policies": [self.policy], "token_ttl": "1h", **settings}
         self.root.write_data(f"auth/{self.mount}/role/rotator", data=role_settings)
 
-    def facts(self, client: VaultClient) -> Any:
+    def token_metadata(self, client: VaultClient) -> Any:
         """Return Vault's metadata for a client's token."""
         return self.root.auth.token.lookup(token_of(client))["data"]
 
 
 @pytest.fixture
-def place(real_vault: VaultServer, root: hvac.Client, connect: Connect) -> Iterator[Place]:
+def auth_mount(real_vault: VaultServer, root: hvac.Client, connect: Connect) -> Iterator[AuthMount]:
     root.sys.create_or_update_policy("rotator-methods", POLICY)
     mount = f"team/{uuid.uuid4().hex[:8]}"
-    yield Place(real_vault.address, root, "rotator-methods", mount, connect)
+    yield AuthMount(real_vault.address, root, "rotator-methods", mount, connect)
     root.sys.disable_auth_method(mount)
 
 
@@ -134,25 +134,25 @@ def signer(root: hvac.Client) -> Iterator[Signer]:
 
 
 def test_a_jwt_file_is_read_again_at_each_login(
-    place: Place, signer: Signer, tmp_path: Path
+    auth_mount: AuthMount, signer: Signer, tmp_path: Path
 ) -> None:
-    place.enable("jwt", jwt_validation_pubkeys=[signer.public])
-    place.role(role_type="jwt", user_claim="sub", bound_audiences=["vault"])
+    auth_mount.enable("jwt", jwt_validation_pubkeys=[signer.public])
+    auth_mount.role(role_type="jwt", user_claim="sub", bound_audiences=["vault"])
     file = tmp_path / "jwt"
     file.write_text(signer.sign(sub="first", aud="vault"))
-    login = JwtLogin("jwt", "rotator", lambda: Secret(file.read_text()), place.mount)
-    client = place.connect(login)
+    login = JwtLogin("jwt", "rotator", lambda: Secret(file.read_text()), auth_mount.mount)
+    client = auth_mount.connect(login)
     assert VaultSecretStore(client).read("secret/methods/a").version == 0
-    assert place.facts(client)["display_name"].endswith("-first")
+    assert auth_mount.token_metadata(client)["display_name"].endswith("-first")
 
     file.write_text(signer.sign(sub="second", aud="vault"))
-    place.root.auth.token.revoke(token_of(client))
+    auth_mount.root.auth.token.revoke(token_of(client))
     assert VaultSecretStore(client).read("secret/methods/a").version == 0
-    assert place.facts(client)["display_name"].endswith("-second")
+    assert auth_mount.token_metadata(client)["display_name"].endswith("-second")
 
     file.write_text(signer.sign(sub="third", aud="somebody-else"))
     with pytest.raises(UnauthorizedError, match="audience") as caught:
-        place.connect(login).token()
+        auth_mount.connect(login).token()
     assert file.read_text() not in str(caught.value)
 
 
@@ -206,7 +206,7 @@ class ApiServer:
 
 
 def test_a_service_accounts_token_is_reviewed_and_read_again_at_each_login(
-    place: Place, signer: Signer, tmp_path: Path
+    auth_mount: AuthMount, signer: Signer, tmp_path: Path
 ) -> None:
     def projected() -> str:
         return signer.sign(
@@ -225,28 +225,30 @@ def test_a_service_accounts_token_is_reviewed_and_read_again_at_each_login(
     first, second, unknown = projected(), projected(), projected()
     accounts = dict.fromkeys((first, second), "system:serviceaccount:keys:rotator")
     with ApiServer(accounts) as api:
-        place.enable(
+        auth_mount.enable(
             "kubernetes",
             kubernetes_host=api.address,
             token_reviewer_jwt=signer.sign(sub="reviewer"),
             disable_local_ca_jwt=True,
         )
-        place.role(
+        auth_mount.role(
             bound_service_account_names="rotator",
             bound_service_account_namespaces="keys",
             audience="vault",
         )
-        login = JwtLogin("kubernetes", "rotator", lambda: Secret(file.read_text()), place.mount)
-        client = place.connect(login)
+        login = JwtLogin(
+            "kubernetes", "rotator", lambda: Secret(file.read_text()), auth_mount.mount
+        )
+        client = auth_mount.connect(login)
         file.write_text(first)
         assert VaultSecretStore(client).read("secret/methods/a").version == 0
         file.write_text(second)
-        place.root.auth.token.revoke(token_of(client))
+        auth_mount.root.auth.token.revoke(token_of(client))
         assert VaultSecretStore(client).read("secret/methods/a").version == 0
         assert api.reviewed == [first, second]
         file.write_text(unknown)
         with pytest.raises(UnauthorizedError, match="permission denied"):
-            place.connect(login).token()
+            auth_mount.connect(login).token()
 
 
 # --- certificates ------------------------------------------------------------------------------------
@@ -354,30 +356,34 @@ def test_a_certificate_logs_in_and_a_new_one_is_taken_up_without_a_restart(
 
 
 @pytest.fixture
-def approle(place: Place) -> str:
+def approle(auth_mount: AuthMount) -> str:
     """Create the role "rotator", and return its role ID."""
-    place.enable("approle")
-    place.role()
-    response = place.root.auth.approle.read_role_id("rotator", mount_point=place.mount)
+    auth_mount.enable("approle")
+    auth_mount.role()
+    response = auth_mount.root.auth.approle.read_role_id("rotator", mount_point=auth_mount.mount)
     role_id: str = response["data"]["role_id"]
     return role_id
 
 
-def secret_id(place: Place) -> Secret:
-    response = place.root.auth.approle.generate_secret_id("rotator", mount_point=place.mount)
+def secret_id(auth_mount: AuthMount) -> Secret:
+    response = auth_mount.root.auth.approle.generate_secret_id(
+        "rotator", mount_point=auth_mount.mount
+    )
     return Secret(response["data"]["secret_id"])
 
 
-def wrapped_secret_id(place: Place) -> str:
-    response = place.root.auth.approle.generate_secret_id(
-        "rotator", mount_point=place.mount, wrap_ttl="5m"
+def wrapped_secret_id(auth_mount: AuthMount) -> str:
+    response = auth_mount.root.auth.approle.generate_secret_id(
+        "rotator", mount_point=auth_mount.mount, wrap_ttl="5m"
     )
     token: str = response["wrap_info"]["token"]
     return token
 
 
 @pytest.fixture
-def by_wrapped(approle: str, place: Place, tmp_path: Path) -> Callable[[], AppRoleLogin]:
+def wrapped_login(
+    approle: str, auth_mount: AuthMount, tmp_path: Path
+) -> Callable[[], AppRoleLogin]:
     """Return a factory for logins that read a wrapping token from the file ``wrapped``."""
     file = tmp_path / "wrapped"
 
@@ -385,7 +391,7 @@ def by_wrapped(approle: str, place: Place, tmp_path: Path) -> Callable[[], AppRo
         return AppRoleLogin(
             lambda: Secret(approle),
             lambda: Secret(file.read_text()),
-            place.mount,
+            auth_mount.mount,
             lambda: file.stat().st_mtime_ns,
             SecretIdUnwrapper(),
         )
@@ -394,118 +400,118 @@ def by_wrapped(approle: str, place: Place, tmp_path: Path) -> Callable[[], AppRo
 
 
 def test_a_wrapped_secret_id_is_unwrapped_once_and_reused_for_later_logins(
-    place: Place, by_wrapped: Callable[[], AppRoleLogin], tmp_path: Path
+    auth_mount: AuthMount, wrapped_login: Callable[[], AppRoleLogin], tmp_path: Path
 ) -> None:
     file = tmp_path / "wrapped"
-    file.write_text(wrapped_secret_id(place))
-    client = place.connect(by_wrapped())
+    file.write_text(wrapped_secret_id(auth_mount))
+    client = auth_mount.connect(wrapped_login())
     store = VaultSecretStore(client)
     assert store.read("secret/methods/a").version == 0
-    place.root.auth.token.revoke(token_of(client))
+    auth_mount.root.auth.token.revoke(token_of(client))
     assert store.read("secret/methods/a").version == 0
     before = token_of(client)
-    file.write_text(wrapped_secret_id(place))
+    file.write_text(wrapped_secret_id(auth_mount))
     os.utime(file, ns=(1, 1))
     assert store.read("secret/methods/a").version == 0
     assert token_of(client) != before
 
 
 def test_a_secret_id_that_was_already_unwrapped_is_reported_as_leaked(
-    place: Place, by_wrapped: Callable[[], AppRoleLogin], tmp_path: Path
+    auth_mount: AuthMount, wrapped_login: Callable[[], AppRoleLogin], tmp_path: Path
 ) -> None:
-    token = wrapped_secret_id(place)
+    token = wrapped_secret_id(auth_mount)
     (tmp_path / "wrapped").write_text(token)
-    thief = hvac.Client(url=place.address, token=token)
+    thief = hvac.Client(url=auth_mount.address, token=token)
     stolen = thief.sys.unwrap()["data"]
     with pytest.raises(UnauthorizedError, match="the secret ID has leaked") as caught:
-        place.connect(by_wrapped()).token()
+        auth_mount.connect(wrapped_login()).token()
     assert token not in str(caught.value)
     # The thief wraps the stolen secret ID in a new token to hide the theft.
-    thief.token = place.root.token
+    thief.token = auth_mount.root.token
     again = thief.sys.wrap(payload={"secret_id": stolen["secret_id"]}, ttl=300)
     (tmp_path / "wrapped").write_text(again["wrap_info"]["token"])
     with pytest.raises(UnauthorizedError, match="was not created at auth/"):
-        place.connect(by_wrapped()).token()
+        auth_mount.connect(wrapped_login()).token()
     thief.adapter.close()
 
 
 def test_threads_that_share_a_limited_use_token_never_exceed_its_uses(
-    place: Place, approle: str
+    auth_mount: AuthMount, approle: str
 ) -> None:
     """If concurrent requests exceed the token's uses, Vault responds with a 500."""
-    place.role(token_num_uses=10)
-    secret = secret_id(place)
+    auth_mount.role(token_num_uses=10)
+    secret = secret_id(auth_mount)
     store = VaultSecretStore(
-        place.connect(AppRoleLogin(lambda: Secret(approle), lambda: secret, place.mount))
+        auth_mount.connect(AppRoleLogin(lambda: Secret(approle), lambda: secret, auth_mount.mount))
     )
     with ThreadPoolExecutor(8) as pool:
         read = list(pool.map(lambda _: store.read("secret/methods/a").version, range(300)))
     assert read == [0] * 300
 
 
-def test_a_batch_token_is_not_renewed_but_replaced(place: Place, approle: str) -> None:
-    place.role(token_ttl="1h", token_type="batch")
-    secret = secret_id(place)
-    login = AppRoleLogin(lambda: Secret(approle), lambda: secret, place.mount)
+def test_a_batch_token_is_not_renewed_but_replaced(auth_mount: AuthMount, approle: str) -> None:
+    auth_mount.role(token_ttl="1h", token_type="batch")
+    secret = secret_id(auth_mount)
+    login = AppRoleLogin(lambda: Secret(approle), lambda: secret, auth_mount.mount)
     clock = ManualClock()
-    client = place.connect(login, clock)
+    client = auth_mount.connect(login, clock)
     store = VaultSecretStore(client)
     assert store.read("secret/methods/a").version == 0
     first = token_of(client)
     assert first.startswith("hvb.")
-    assert place.facts(client)["type"] == "batch"
+    assert auth_mount.token_metadata(client)["type"] == "batch"
     clock.seconds += 2401
     assert store.read("secret/methods/a").version == 0
     assert token_of(client) != first
 
 
 def test_a_token_is_renewed_until_its_max_ttl_is_near_and_then_replaced(
-    place: Place, approle: str
+    auth_mount: AuthMount, approle: str
 ) -> None:
-    secret = secret_id(place)
-    login = AppRoleLogin(lambda: Secret(approle), lambda: secret, place.mount)
+    secret = secret_id(auth_mount)
+    login = AppRoleLogin(lambda: Secret(approle), lambda: secret, auth_mount.mount)
     clock = ManualClock()
-    client = place.connect(login, clock)
+    client = auth_mount.connect(login, clock)
     store = VaultSecretStore(client)
     assert store.read("secret/methods/a").version == 0
     first = token_of(client)
     clock.seconds += 2401
     assert store.read("secret/methods/a").version == 0
     assert token_of(client) == first
-    assert place.facts(client)["last_renewal_time"] > 0
+    assert auth_mount.token_metadata(client)["last_renewal_time"] > 0
     # From now on, a renewal grants less than an hour, as it does near a token's maximum TTL.
-    place.role(token_ttl="50m", token_max_ttl="50m")
+    auth_mount.role(token_ttl="50m", token_max_ttl="50m")
     clock.seconds += 2401
     assert store.read("secret/methods/a").version == 0
     assert token_of(client) != first
 
 
 def test_a_secret_id_that_was_rewrapped_through_a_cubbyhole_is_detected(
-    place: Place, by_wrapped: Callable[[], AppRoleLogin], tmp_path: Path
+    auth_mount: AuthMount, wrapped_login: Callable[[], AppRoleLogin], tmp_path: Path
 ) -> None:
-    thief = hvac.Client(url=place.address, token=wrapped_secret_id(place))
+    thief = hvac.Client(url=auth_mount.address, token=wrapped_secret_id(auth_mount))
     stolen = thief.sys.unwrap()["data"]["secret_id"]
-    thief.token = place.root.auth.token.create(policies=["default"])["auth"]["client_token"]
-    path = f"/v1/cubbyhole/auth/{place.mount}/role/rotator/secret-id"
+    thief.token = auth_mount.root.auth.token.create(policies=["default"])["auth"]["client_token"]
+    path = f"/v1/cubbyhole/auth/{auth_mount.mount}/role/rotator/secret-id"
     thief.adapter.post(path, json={"secret_id": stolen})
     again = thief.adapter.get(path, wrap_ttl="5m")
     response = again if isinstance(again, dict) else again.json()
     (tmp_path / "wrapped").write_text(response["wrap_info"]["token"])
     with pytest.raises(UnauthorizedError, match="was not created at auth/"):
-        place.connect(by_wrapped()).token()
+        auth_mount.connect(wrapped_login()).token()
     thief.adapter.close()
 
 
 def test_a_rejected_secret_id_is_not_retried_often_enough_to_lock_the_role(
-    place: Place, approle: str
+    auth_mount: AuthMount, approle: str
 ) -> None:
     held, stamp = [Secret("wrong")], [1]
     auth = AppRoleLogin(
-        lambda: Secret(approle), lambda: held[0], place.mount, stamp=lambda: stamp[0]
+        lambda: Secret(approle), lambda: held[0], auth_mount.mount, stamp=lambda: stamp[0]
     )
-    store = VaultSecretStore(place.connect(auth))
+    store = VaultSecretStore(auth_mount.connect(auth))
     for _ in range(12):
         with pytest.raises(UnauthorizedError, match="invalid role or secret ID"):
             store.read("secret/methods/a")
-    held[0], stamp[0] = secret_id(place), 2
+    held[0], stamp[0] = secret_id(auth_mount), 2
     assert store.read("secret/methods/a").version == 0, "the role is not locked"

@@ -119,14 +119,14 @@ def tls_vault() -> Iterator[tuple[str, Path]]:
         ) as process:
             authority = Path(folder) / "vault-ca.pem"
             for _ in range(200):
-                if authority.exists() and answers(port):
+                if authority.exists() and is_listening(port):
                     break
                 time.sleep(0.05)
             yield f"https://127.0.0.1:{port}", authority
             process.terminate()
 
 
-def answers(port: int) -> bool:
+def is_listening(port: int) -> bool:
     with socket.socket() as attempt:
         return attempt.connect_ex(("127.0.0.1", port)) == 0
 

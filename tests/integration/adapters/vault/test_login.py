@@ -36,7 +36,7 @@ path "secret/data/login/*" { capabilities = ["create", "update", "read"] }
 path "secret/metadata/login/*" { capabilities = ["read"] }
 path "secret/data/readonly" { capabilities = ["read"] }
 """
-DEAD = ("2 errors occurred:\n\t* permission denied\n\t* invalid token\n\n",)
+INVALID_TOKEN_ERRORS = ("2 errors occurred:\n\t* permission denied\n\t* invalid token\n\n",)
 
 
 @pytest.fixture
@@ -196,37 +196,37 @@ class Tokens:
 
     def __init__(self, vault: RawVault, ttl: int = 3600) -> None:
         self.vault, self.ttl = vault, ttl
-        self.alive: set[str] = set()
+        self.valid: set[str] = set()
         self.issued = 0
         self.renewable = True
         self.renewed: int | None = None  # the TTL that a renewal grants, or None to reject it
         self.denied: tuple[str, ...] = ()
         vault.scripted = lambda request: True
-        vault.respond = self.usually
+        vault.respond = self.normal_reply
 
     def login(self) -> Reply:
         self.issued += 1
         token = f"hvs.CANARY{self.issued}"
-        self.alive = {token}
+        self.valid = {token}
         return send_response(200, {"auth": self.auth(token, self.ttl)})
 
     def auth(self, token: str, ttl: int) -> dict[str, Any]:
         return {"client_token": token, "lease_duration": ttl, "renewable": self.renewable}
 
-    def usually(self, asked: RecordedRequest) -> Reply:
-        if asked.path.endswith("/login"):
+    def normal_reply(self, recorded: RecordedRequest) -> Reply:
+        if recorded.path.endswith("/login"):
             return self.login()
-        if asked.headers.get("x-vault-token") not in self.alive:
-            return errors(403, *DEAD)
-        if asked.path == "auth/token/renew-self" and self.renewed is not None:
+        if recorded.headers.get("x-vault-token") not in self.valid:
+            return errors(403, *INVALID_TOKEN_ERRORS)
+        if recorded.path == "auth/token/renew-self" and self.renewed is not None:
             return send_response(
-                200, {"auth": self.auth(asked.headers["x-vault-token"], self.renewed)}
+                200, {"auth": self.auth(recorded.headers["x-vault-token"], self.renewed)}
             )
-        if asked.path in self.denied:
+        if recorded.path in self.denied:
             return errors(403, "1 error occurred:\n\t* permission denied\n\n")
-        if asked.path.startswith("secret/data/"):
-            return value(1, {"a": "b"}) if asked.method == "GET" else written(1)
-        return default_reply(asked)
+        if recorded.path.startswith("secret/data/"):
+            return value(1, {"a": "b"}) if recorded.method == "GET" else written(1)
+        return default_reply(recorded)
 
     def count(self, part: str) -> int:
         return sum(part in call for call in self.vault.calls)
@@ -244,7 +244,7 @@ def test_many_threads_log_in_once(vault: RawVault, tokens: Tokens, connect: Conn
     store = VaultSecretStore(connect(vault.address, APPROLE))
     in_threads(16, lambda: store.read("secret/a"))
     assert tokens.issued == 1
-    tokens.alive.clear()
+    tokens.valid.clear()
     in_threads(16, lambda: store.read("secret/a"))
     assert tokens.issued == 2
 
@@ -258,7 +258,7 @@ def test_close_revokes_tokens_from_logins_but_never_a_supplied_token(
         VaultSecretStore(client).read("secret/no")
     client.close()
     assert (tokens.issued, tokens.count("revoke-self")) == (2, 2)
-    tokens.alive = {"theirs"}
+    tokens.valid = {"theirs"}
     given = connect(vault.address, TokenLogin(lambda: Secret("theirs")))
     VaultSecretStore(given).read("secret/a")
     given.close()
@@ -297,7 +297,7 @@ def test_threads_that_wait_for_one_login_share_its_failure(
     results = race(lambda _: store.read("secret/a"), 8)
     assert [type(result) for result in results] == [TransientError] * 8
     assert len(vault.requests) < 8
-    vault.respond = tokens.usually
+    vault.respond = tokens.normal_reply
     assert store.read("secret/a").version == 1
 
 
@@ -401,7 +401,7 @@ def test_a_rewritten_token_file_is_used_before_the_old_token_is_rejected(
     vault: RawVault, tokens: Tokens, connect: Connect, tmp_path: Path
 ) -> None:
     file, clock = tmp_path / "token", ManualClock()
-    tokens.alive = {"old", "new"}
+    tokens.valid = {"old", "new"}
     file.write_text("old")
 
     def read() -> Secret:
@@ -509,7 +509,7 @@ def test_the_current_token_is_used_until_it_expires_while_logins_fail(
     store = VaultSecretStore(connect(vault.address, APPROLE, clock=clock))
     store.read("secret/a")
     vault.respond = lambda request: (
-        errors(503, "Vault is sealed") if "login" in request.path else tokens.usually(request)
+        errors(503, "Vault is sealed") if "login" in request.path else tokens.normal_reply(request)
     )
     clock.seconds += 2401
     assert store.read("secret/a").version == 1
@@ -557,7 +557,7 @@ def test_a_403_is_transient_if_the_token_cannot_be_looked_up(
 ) -> None:
     tokens.denied = ("secret/data/a",)
     vault.respond = lambda request: (
-        errors(503, "Vault is sealed") if "lookup" in request.path else tokens.usually(request)
+        errors(503, "Vault is sealed") if "lookup" in request.path else tokens.normal_reply(request)
     )
     with pytest.raises(TransientError, match="validity could not be checked"):
         VaultSecretStore(connect(vault.address, APPROLE)).read("secret/a")

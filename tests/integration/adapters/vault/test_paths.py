@@ -182,12 +182,14 @@ def test_a_missing_mount_is_an_error_and_not_an_absent_secret(
 def test_an_engine_in_a_child_namespace_is_found(vault: RawVault, named: str) -> None:
     """Vault Enterprise and OpenBao report the mount's path with or without parent namespaces."""
 
-    def respond(asked: RecordedRequest) -> Reply:
-        if asked.path.startswith("sys/internal/ui/mounts/"):
+    def respond(request: RecordedRequest) -> Reply:
+        if request.path.startswith("sys/internal/ui/mounts/"):
             mount_info = {"path": named, "type": "kv", "options": {"version": "2"}}
             return send_response(200, {"data": mount_info})
         return (
-            value(1, {"a": "1"}) if asked.path == "team-a/kv/data/app" else errors(404, "no route")
+            value(1, {"a": "1"})
+            if request.path == "team-a/kv/data/app"
+            else errors(404, "no route")
         )
 
     vault.respond = respond

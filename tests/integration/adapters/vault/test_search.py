@@ -25,11 +25,11 @@ def client_with(token: str, address: str) -> VaultClient:
     return VaultClient(VaultSettings(address), TokenLogin(lambda: Secret(token)), SystemClock())
 
 
-def go_on() -> bool:
+def should_continue() -> bool:
     return False
 
 
-class Somebody(NamedTuple):
+class RestrictedSearch(NamedTuple):
     """A search whose token has limited capabilities, and the path prefix of its secrets."""
 
     search: VaultSearch
@@ -37,7 +37,7 @@ class Somebody(NamedTuple):
 
 
 SECRETS = ("apps/a", "apps/b", "apps/b/below", "apps/deep/er/c", "closed/x", "hidden/y", "top")
-RIGHTS = {
+CAPABILITIES = {
     "secret/metadata/PREFIX": {"list"},
     "secret/metadata/PREFIX/apps/*": {"list"},
     "secret/metadata/PREFIX/hidden": {"list"},
@@ -54,10 +54,10 @@ def searching(address: str, token: str) -> Iterator[VaultSearch]:
 
 
 @pytest.fixture(params=["real", "sandbox"])
-def somebody(request: pytest.FixtureRequest) -> Iterator[Somebody]:
+def restricted(request: pytest.FixtureRequest) -> Iterator[RestrictedSearch]:
     prefix = uuid.uuid4().hex
     policy_rules = {
-        path.replace("PREFIX", prefix): capabilities for path, capabilities in RIGHTS.items()
+        path.replace("PREFIX", prefix): capabilities for path, capabilities in CAPABILITIES.items()
     }
     if request.param == "sandbox":
         with Sandbox() as sandbox:
@@ -66,7 +66,7 @@ def somebody(request: pytest.FixtureRequest) -> Iterator[Somebody]:
             sandbox.vault.add_policy("few", policy_rules)
             token = sandbox.vault.add_token(("few",))
             with searching(sandbox.vault_url, token) as search:
-                yield Somebody(search, prefix)
+                yield RestrictedSearch(search, prefix)
         return
     server: VaultServer = request.getfixturevalue("real_vault")
     admin = hvac.Client(url=server.address, token=server.root_token)
@@ -79,29 +79,31 @@ def somebody(request: pytest.FixtureRequest) -> Iterator[Somebody]:
     admin.sys.create_or_update_policy(prefix, "\n".join(lines))
     token = admin.auth.token.create(policies=[prefix], ttl="1h")["auth"]["client_token"]
     with searching(server.address, token) as search:
-        yield Somebody(search, prefix)
+        yield RestrictedSearch(search, prefix)
     admin.adapter.close()
 
 
-def test_the_search_finds_readable_secrets_and_reports_forbidden_paths(somebody: Somebody) -> None:
-    search, prefix = somebody
+def test_the_search_finds_readable_secrets_and_reports_forbidden_paths(
+    restricted: RestrictedSearch,
+) -> None:
+    search, prefix = restricted
     assert search.engines()["secret"] == "kv-v2"
-    listing = search.find([f"secret/{prefix}"], go_on)
+    listing = search.find([f"secret/{prefix}"], should_continue)
     inside = [file.removeprefix(f"secret/{prefix}/") for file in listing.secrets]
     assert inside == ["apps/a", "apps/b", "apps/b/below", "apps/deep/er/c", "top"]
     assert listing.closed == (f"secret/{prefix}/closed/",)
     assert set(listing.refused) == {f"secret/{prefix}", f"secret/{prefix}/hidden/y"}
-    read = dict(search.read(listing.secrets, go_on))
+    read = dict(search.read(listing.secrets, should_continue))
     for path, result in read.items():
         assert isinstance(result, SecretVersion)
         assert result.fields is not None
         assert result.fields.reveal() == {"KEY": path.removeprefix(f"secret/{prefix}/")}
 
 
-def test_a_path_that_cannot_be_listed_is_treated_as_a_secret(somebody: Somebody) -> None:
-    search, prefix = somebody
+def test_a_path_that_cannot_be_listed_is_treated_as_a_secret(restricted: RestrictedSearch) -> None:
+    search, prefix = restricted
     search.engines()
-    listing = search.find([f"secret/{prefix}/closed/x", f"secret/{prefix}/apps/b"], go_on)
+    listing = search.find([f"secret/{prefix}/closed/x", f"secret/{prefix}/apps/b"], should_continue)
     assert listing.secrets == tuple(
         f"secret/{prefix}/{suffix}" for suffix in ("apps/b", "apps/b/below", "closed/x")
     )
@@ -117,9 +119,9 @@ def test_only_kv_engines_of_version_two_are_read(real_vault: VaultServer) -> Non
     with searching(real_vault.address, real_vault.root_token) as search:
         kinds = search.engines()
         assert (kinds[old], kinds[nested], kinds[f"{old}-transit"]) == ("kv-v1", "kv-v2", "transit")
-        listing = search.find([nested], go_on)
+        listing = search.find([nested], should_continue)
         assert listing.secrets == (f"{nested}/a/b",)
-        ((_, result),) = search.read(listing.secrets, go_on)
+        ((_, result),) = search.read(listing.secrets, should_continue)
         assert isinstance(result, SecretVersion)
         assert result.version == 1
     for mount in (old, nested, f"{old}-transit"):
@@ -127,7 +129,7 @@ def test_only_kv_engines_of_version_two_are_read(real_vault: VaultServer) -> Non
     admin.adapter.close()
 
 
-class Hasty(SystemClock):
+class InstantClock(SystemClock):
     """A clock whose `sleep()` advances monotonic time without waiting."""
 
     def __init__(self) -> None:
@@ -141,8 +143,8 @@ class Hasty(SystemClock):
 
 
 @pytest.fixture
-def hasty() -> Iterator[tuple[Sandbox, VaultSearch, Hasty]]:
-    clock = Hasty()
+def instant_search() -> Iterator[tuple[Sandbox, VaultSearch, InstantClock]]:
+    clock = InstantClock()
     with Sandbox() as sandbox:
         for number in range(300):
             sandbox.vault.write(f"apps/{number:03}", {"KEY": "x"})
@@ -153,33 +155,37 @@ def hasty() -> Iterator[tuple[Sandbox, VaultSearch, Hasty]]:
             yield sandbox, search, clock
 
 
-def test_the_search_obeys_its_rate_limit(hasty: tuple[Sandbox, VaultSearch, Hasty]) -> None:
-    _, search, clock = hasty
-    listing = search.find(["secret"], go_on)
-    assert len(list(search.read(listing.secrets, go_on))) == 300
+def test_the_search_obeys_its_rate_limit(
+    instant_search: tuple[Sandbox, VaultSearch, InstantClock],
+) -> None:
+    _, search, clock = instant_search
+    listing = search.find(["secret"], should_continue)
+    assert len(list(search.read(listing.secrets, should_continue))) == 300
     assert clock.slept == pytest.approx(1.5, abs=0.1)
 
 
 def test_one_failing_secret_does_not_abort_the_search_but_a_sealed_vault_does(
-    hasty: tuple[Sandbox, VaultSearch, Hasty],
+    instant_search: tuple[Sandbox, VaultSearch, InstantClock],
 ) -> None:
-    sandbox, search, _ = hasty
-    listing = search.find(["secret"], go_on)
+    sandbox, search, _ = instant_search
+    listing = search.find(["secret"], should_continue)
     kind = FaultKind.ERROR
     sandbox.faults.add(Fault(kind=kind, api="vault", path="*/apps/007", status=500, count=None))
-    read = dict(search.read(listing.secrets, go_on))
+    read = dict(search.read(listing.secrets, should_continue))
     assert [path for path, result in read.items() if isinstance(result, TransientError)] == [
         "secret/apps/007"
     ]
     sandbox.faults.clear()
     sandbox.vault.sealed = True
     with pytest.raises(TransientError, match="sealed"):
-        list(search.read(listing.secrets, go_on))
+        list(search.read(listing.secrets, should_continue))
 
 
-def test_a_revoked_token_aborts_the_search(hasty: tuple[Sandbox, VaultSearch, Hasty]) -> None:
-    sandbox, search, _ = hasty
-    listing = search.find(["secret"], go_on)
+def test_a_revoked_token_aborts_the_search(
+    instant_search: tuple[Sandbox, VaultSearch, InstantClock],
+) -> None:
+    sandbox, search, _ = instant_search
+    listing = search.find(["secret"], should_continue)
     sandbox.vault.revoke(sandbox.vault_token)
     with pytest.raises(UnauthorizedError):
-        list(search.read(listing.secrets, go_on))
+        list(search.read(listing.secrets, should_continue))

@@ -44,11 +44,11 @@ ECHOES = {
 }
 
 
-def echo(status: int, part: str, asked: RecordedRequest) -> Reply:
+def echo(status: int, part: str, recorded: RecordedRequest) -> Reply:
     echoed = {
-        "token": asked.headers.get("x-vault-token", ""),
-        "body": asked.body.decode(),
-        "headers": json.dumps(dict(asked.headers)),
+        "token": recorded.headers.get("x-vault-token", ""),
+        "body": recorded.body.decode(),
+        "headers": json.dumps(dict(recorded.headers)),
     }[part]
     return errors(status, f"bad request: {echoed}")
 
@@ -260,11 +260,11 @@ def test_a_namespace_is_sent_with_every_call(vault: RawVault) -> None:
     from rotator.adapters.clock import SystemClock
     from rotator.adapters.vault import VaultClient, VaultSettings
 
-    def both(asked: RecordedRequest) -> Reply:
-        if asked.path.endswith("/login"):
+    def both(recorded: RecordedRequest) -> Reply:
+        if recorded.path.endswith("/login"):
             auth: dict[str, Any] = {"client_token": "hvs.x", "lease_duration": 60}
             return send_response(200, {"auth": auth})
-        return default_reply(asked)
+        return default_reply(recorded)
 
     vault.respond = both
     login = AppRoleLogin(lambda: Secret("role"), lambda: Secret("id"))
