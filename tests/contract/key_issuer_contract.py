@@ -1,4 +1,4 @@
-"""What every `KeyIssuer` does, whether it is OpenRouter's adapter or a dictionary."""
+"""The contract of `KeyIssuer`, which both the OpenRouter adapter and the fake must fulfill."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NOBODY = "ab" * 32
 
 
 class KeyIssuerBench(Protocol):
-    """An issuer over an account of its own, the account's other users, and accidents."""
+    """An issuer on an isolated account, with out-of-band changes and fault injection."""
 
     @property
     def issuer(self) -> KeyIssuer:
@@ -33,19 +33,19 @@ class KeyIssuerBench(Protocol):
         ...
 
     def advance(self, span: timedelta) -> None:
-        """Let the account's time pass."""
+        """Advance the account's clock."""
         ...
 
     def workspace(self) -> str:
-        """Make a workspace beside the default one and return its id."""
+        """Create an additional workspace and return its ID."""
         ...
 
     def place(self, kind: AttachmentKind, *hashes: str) -> Attachment:
-        """Make something that keys are attached to, for some keys."""
+        """Create an attachment of the given kind, and attach the keys to it."""
         ...
 
     def withhold(self, kind: AttachmentKind) -> None:
-        """Take the right to see and change such things from the management key."""
+        """Deny the management key permission to read and change attachments of this kind."""
         ...
 
     def delete_default_workspace(self) -> None:
@@ -53,51 +53,51 @@ class KeyIssuerBench(Protocol):
         ...
 
     def demand_lifetime(self, longest: timedelta) -> None:
-        """Let the account refuse keys that live on for longer, or have no end."""
+        """Make the account reject new keys that expire later than `longest`, or never."""
         ...
 
     def disable_by_hand(self, key_hash: str) -> None:
-        """Disable a key as a person does in the console."""
+        """Disable a key as an operator does in the console."""
         ...
 
     def delete_by_hand(self, key_hash: str) -> None:
-        """Delete a key as a person does in the console."""
+        """Delete a key as an operator does in the console."""
         ...
 
     def use(self, key_hash: str) -> None:
-        """Let a consumer use a key: its last use is now, and its spending rises."""
+        """Simulate a request with a key, which updates its last use and raises its spending."""
         ...
 
     def creates(self) -> int:
-        """Return how many calls to create a key arrived, whatever became of them."""
+        """Return the number of create requests that arrived, regardless of their outcome."""
         ...
 
     def refuse_next_create(self) -> None:
-        """Let the next create be answered by a whole 403."""
+        """Reject the next create with a complete 403 response."""
         ...
 
     def limit_next_write(self, retry_after: int) -> None:
-        """Let the next write be answered by a 429 that asks for so many seconds."""
+        """Reject the next write with a 429 and the given ``Retry-After``."""
         ...
 
     def lose_next_request(self) -> None:
-        """Let the next write get lost on its way, so that the caller cannot know."""
+        """Drop the next write request, so that the caller cannot know its outcome."""
         ...
 
     def lose_next_answer(self) -> None:
-        """Let the next write take effect and its answer get lost."""
+        """Apply the next write, but drop its response."""
         ...
 
     def lose_answers(self) -> None:
-        """Let every call from now on take effect and its answer get lost, until `mend`."""
+        """Apply every call but drop its response, until `clear_faults` is called."""
         ...
 
     def fail_reads(self) -> None:
-        """Let every read fail from now on, as in an outage, until `mend`."""
+        """Fail every read, as in an outage, until `clear_faults` is called."""
         ...
 
     def mend(self) -> None:
-        """End what `lose_answers` and `fail_reads` began."""
+        """Undo `lose_responses` and `fail_reads`."""
         ...
 
     def revoke_management_key(self) -> None:

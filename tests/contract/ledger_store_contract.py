@@ -1,4 +1,4 @@
-"""What every `LedgerStore` does, whether it is a real Vault, a simulated one or a dictionary."""
+"""The contract of `LedgerStore`, which every adapter and the fake must fulfill."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ DOCUMENT: dict[str, Any] = {
 
 
 class LedgerBench(Protocol):
-    """A store, and the hands beside it."""
+    """A ledger store, with out-of-band changes and fault injection."""
 
     @property
     def store(self) -> LedgerStore:
@@ -33,23 +33,23 @@ class LedgerBench(Protocol):
         ...
 
     def name(self) -> str:
-        """A name such as ``targets/billing-api`` that was never written; a new one at each call."""
+        """Return a new, unused document name, such as ``targets/billing-api``."""
         ...
 
     def delete(self, name: str) -> None:
-        """Delete the current version, as a person would."""
+        """Delete the current version, as an operator would."""
         ...
 
     def forget(self, name: str) -> None:
-        """Remove the document with all its versions, so that numbers start at 1 again."""
+        """Remove the document with all its versions, so that version numbers restart at 1."""
         ...
 
     def lose_next_answer(self) -> None:
-        """Let the next write take effect and its answer get lost."""
+        """Apply the next write, but drop its response."""
         ...
 
     def lose_next_request(self) -> None:
-        """Let the next write get lost on its way, so that the caller cannot know."""
+        """Drop the next write request, so that the caller cannot know its outcome."""
         ...
 
 
@@ -157,7 +157,7 @@ class LedgerStoreContract:
 
 
 class VaultLedgerStoreContract(LedgerStoreContract):
-    """Adds what only Vault does, and what only happens across a network."""
+    """Adds the tests of Vault-specific behavior and of network faults."""
 
     def test_a_write_whose_answer_was_lost_is_settled_as_done(self, bench: LedgerBench) -> None:
         name = bench.name()

@@ -1,4 +1,4 @@
-"""What every `SecretStore` does, whether it is a real Vault, a simulated one or a dictionary."""
+"""The contract of `SecretStore`, which every adapter and the fake must fulfill."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ FIELDS: dict[str, Any] = {
 
 
 class SecretBench(Protocol):
-    """A store, and the hands beside it."""
+    """A secret store, with out-of-band changes and fault injection."""
 
     @property
     def store(self) -> SecretStore:
@@ -36,19 +36,19 @@ class SecretBench(Protocol):
         ...
 
     def path(self) -> str:
-        """A path that nothing was ever written to; a new one at each call."""
+        """Return a new, unused path."""
         ...
 
     def delete(self, path: str) -> None:
-        """Delete the current version, as a person would: it can be undeleted."""
+        """Soft-delete the current version, as an operator would."""
         ...
 
     def destroy(self, path: str, version: int) -> None:
-        """Destroy one version for good; its number stays taken."""
+        """Destroy one version permanently. Its version number is not reused."""
         ...
 
     def forget(self, path: str) -> None:
-        """Remove the secret with all its versions, so that numbers start at 1 again."""
+        """Remove the secret with all its versions, so that version numbers restart at 1."""
         ...
 
     def shorten(self, path: str) -> None:
@@ -60,15 +60,15 @@ class SecretBench(Protocol):
         ...
 
     def damage(self, path: str) -> None:
-        """Let Vault answer every call for this path with 500."""
+        """Make Vault respond with HTTP 500 to every call for this path."""
         ...
 
     def lose_next_answer(self) -> None:
-        """Let the next write take effect and its answer get lost."""
+        """Apply the next write, but drop its response."""
         ...
 
     def lose_next_request(self) -> None:
-        """Let the next write get lost on its way, so that the caller cannot know."""
+        """Drop the next write request, so that the caller cannot know its outcome."""
         ...
 
 
@@ -222,7 +222,7 @@ class SecretStoreContract:
 
 
 class VaultSecretStoreContract(SecretStoreContract):
-    """Adds what only Vault does, and what only happens across a network."""
+    """Adds the tests of Vault-specific behavior and of network faults."""
 
     def test_a_version_that_vault_deletes_by_itself_is_live_until_then(
         self, bench: SecretBench
@@ -275,7 +275,7 @@ class VaultSecretStoreContract(SecretStoreContract):
 
 
 def race(act: Callable[[int], object], threads: int) -> list[object]:
-    """What each of some threads got, started together: a result or an error."""
+    """Run `act` in several threads at once, and return each thread's result or error."""
     results: list[object] = [None] * threads
     together = threading.Barrier(threads)
 

@@ -1,4 +1,4 @@
-"""The embedded store keeps the contracts of both store ports."""
+"""The embedded store fulfills the contracts of both store ports."""
 
 from __future__ import annotations
 

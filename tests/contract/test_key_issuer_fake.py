@@ -1,4 +1,4 @@
-"""The fake of OpenRouter keeps the contract of the real one."""
+"""The OpenRouter fake fulfills the `KeyIssuer` contract."""
 
 from __future__ import annotations
 

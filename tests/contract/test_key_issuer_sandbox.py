@@ -1,4 +1,4 @@
-"""OpenRouter's adapter keeps the contract, over the sandbox."""
+"""The OpenRouter adapter fulfills the `KeyIssuer` contract against the sandbox."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ class SandboxBench:
         self.sandbox.faults.add(fault)
 
     def strike_next_write(self, **fault: Any) -> None:
-        """One rule for each method that writes; the next call of the bench clears the others."""
+        """Replace the sandbox's faults with one rule for each HTTP method that writes."""
         self.sandbox.faults.clear()
         for method in WRITES:
             self.sandbox.faults.add(Fault(**fault, method=method))
@@ -134,7 +134,7 @@ class TestTheAdapterOnTheSandbox(KeyIssuerContract):
             issuer.close()
 
     def test_guardrails_are_read_to_the_last_page(self, bench: SandboxBench) -> None:
-        """Deleted keys are left out of a page that is cut before."""
+        """Deleted keys are filtered out after pagination, so a short page may not be the last."""
         account, key = bench.sandbox.account, f"Bearer {bench.sandbox.management_key}"
         hashes = [account.create_key(key, {"name": "x"})["data"]["hash"] for _ in range(250)]
         guardrail = Attachment(AttachmentKind.GUARDRAIL, account.add_guardrail(*hashes))

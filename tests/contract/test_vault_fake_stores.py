@@ -1,4 +1,4 @@
-"""The fakes of Vault keep the contracts of the real one."""
+"""The Vault fakes fulfill the contracts of both store ports."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
 
 
 class Losses:
-    """What both benches share: a Vault, and faults for the next write."""
+    """The base of both benches: a fake Vault, and fault injection for the next write."""
 
     def __init__(self) -> None:
         self.clock = clock = FakeClock()

@@ -1,4 +1,4 @@
-"""The Vault adapter keeps the contracts, on the real Vault and on the sandbox's."""
+"""The Vault adapter fulfills the store contracts, against the real Vault and the sandbox."""
 
 from __future__ import annotations
 
@@ -45,5 +45,5 @@ class TestLedgersOnTheSandbox(VaultLedgerStoreContract):
 def as_ports(
     secrets: VaultSecretBench, ledgers: VaultLedgerBench
 ) -> tuple[SecretStore, LedgerStore]:
-    """For the type checker: both stores have the shape of their ports."""
+    """Make the type checker verify that both stores implement their ports."""
     return secrets.store, ledgers.store

@@ -1,4 +1,4 @@
-"""A Vault, real or simulated, behind a relay that can lose a write or its answer."""
+"""Benches for a real or simulated Vault, behind a relay that can drop a write or its response."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ class _Passing(BaseHTTPRequestHandler):
     do_GET = do_POST = do_PUT = do_DELETE = _pass  # noqa: N815 - http.server's names
 
     def log_message(self, format: str, *args: object) -> None:
-        """Say nothing."""
+        """Suppress the request log."""
 
 
 class VaultSecretBench:
@@ -159,7 +159,7 @@ def inside(path: str) -> str:
 
 @contextmanager
 def relayed(address: str, token: str) -> Iterator[tuple[VaultClient, hvac.Client, Relay]]:
-    """A client that goes through a relay, another for a person's hands that does not."""
+    """Yield a client that uses a relay, a direct client for out-of-band changes, and the relay."""
     with Relay(address) as relay:
         serving = threading.Thread(target=relay.serve_forever, kwargs={"poll_interval": 0.01})
         serving.start()

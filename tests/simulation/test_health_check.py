@@ -35,14 +35,14 @@ pytestmark = pytest.mark.slow
 
 LIVES = 50
 MOMENTS = 10
-"""In each life."""
+"""The number of comparisons in each simulation run."""
 
 CONFIG = parse(f"{MINIMAL}[daemon]\nworkers = 1\n".encode(), Path("config.toml"))
 
 
 @dataclass
 class Still:
-    """A clock that stands still while somebody looks."""
+    """A clock that stands still during a check."""
 
     at: datetime
 
@@ -57,7 +57,7 @@ class Still:
 
 
 def read_only_context(sim: Simulation) -> Context:
-    """The ports of a command that only looks, beside all that goes wrong for others."""
+    """Return the context of a read-only command, which the injected faults do not affect."""
     clock = Still(sim.scheduler.now())
     faults = Faults(clock.now, clock.sleep)
     return Context(
@@ -75,7 +75,7 @@ def read_only_context(sim: Simulation) -> Context:
 
 
 def compare(sim: Simulation) -> str:
-    """Return how the check and the truth agree, or raise if they do not."""
+    """Assert that the check matches the true state, and return a label for the outcome."""
     context = read_only_context(sim)
     overview = observe_targets(context, CONFIG, sim.targets, read_changed_secrets=True)
     failed = [check for check in check_served_keys(context, overview) if not check.ok]
@@ -89,7 +89,7 @@ def compare(sim: Simulation) -> str:
             and served is not None
             and served not in sim.account.keys
         ):
-            continue  # without a ledger it is as good as foreign
+            continue  # without a ledger, the value counts as foreign
         if served is None or not sim.account.accepts(served):
             refused.append(name)
     assert bool(failed) is bool(refused), (

@@ -40,7 +40,7 @@ print([run_scenario(generate_scenario(seed))[0].digest() for seed in range(3)])
 
 @pytest.fixture(scope="module")
 def totals() -> Totals:
-    """The result of all runs."""
+    """The combined results of all runs."""
     return run(range(1, SEEDS + 1), workers=(os.cpu_count() or 1) if FULL else 1)
 
 

@@ -32,14 +32,14 @@ for each_key, each_table, each_name in iter_settings():
 
 
 def agrees(field: FieldInfo, literal: Any) -> bool:
-    """Whether a value as TOML has it is a field's default."""
+    """Return whether a TOML value equals a field's default."""
     shape: Any = Annotated[(field.annotation, "the field", *field.metadata)]
     adapter = TypeAdapter[Any](shape)
     return bool(adapter.validate_python(literal) == field.get_default(call_default_factory=True))
 
 
 def value_at(document: Any, key: str) -> Any:
-    """The value of a key such as ``policy.NAME.every``; raises `KeyError` where it is not there."""
+    """Return the value of a key such as ``policy.NAME.every``, or raise `KeyError`."""
     for part in key.split("."):
         if isinstance(document, list):
             document = document[0]
@@ -100,7 +100,7 @@ def test_the_schema_has_every_policy_and_key_setting() -> None:
 
 @pytest.mark.parametrize("settings", [RotationPolicy, KeySettings])
 def test_every_setting_has_an_effect(settings: type) -> None:
-    """Somebody who adds one may forget the place that goes by it."""
+    """Catches a setting that was added to the schema but is never read."""
     declared = {ROOT / "rotator" / "core" / "target.py"}
     code = "".join(
         file.read_text("utf-8")

@@ -92,7 +92,7 @@ def test_a_discovered_limit_is_only_suggested_in_a_comment_and_is_never_a_remain
         )
     )
     config = parse(text.encode(), Path("config.toml"))
-    if members and key.limit_reset is not None:  # else new customers would have no limit
+    if members and key.limit_reset is not None:  # otherwise new customers have no limit
         assert (config.groups[0].key.limit, f"\nkey = {{ {suggestion} }}\n" in text) == (10.0, True)
         return
     assert [table.key.limit for table in config.groups or config.targets] == [None]

@@ -83,12 +83,12 @@ def with_daemon(setting: str) -> str:
 
 
 def login(auth: str, old: str = "", new: str = "") -> str:
-    """The good file with another login, and one more change."""
+    """Return the valid file with a different login, and optionally one more replacement."""
     text = change('method = "token", token = { env = "VAULT_TOKEN" }', auth)
     return text.replace(old, new) if old else text
 
 
-# name: (file, line of the problem, where, what is said of it)
+# name: (file, line of the problem, location, expected message)
 BROKEN: dict[str, tuple[str, int, str, str]] = {
     # keys and tables
     "no instance": (change('instance = "prod"\n', ""), 0, "instance", 'instance = "prod"'),
@@ -256,7 +256,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
     "a state without a prefix": (
         change('"rotator/prod"', '"rotator"'), 9, "vault.state", "mount and a path",
     ),
-    # the loop
+    # the daemon
     "a duration without a unit": (
         with_daemon('heartbeat = "15"'), 12, "daemon.heartbeat", "1h30m",
     ),

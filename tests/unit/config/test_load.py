@@ -431,7 +431,7 @@ def test_the_url_of_a_hook_stays_as_it_is_written() -> None:
     assert config.hooks[0].call == "http://app.shop.svc:8080/keys/"
 
 
-# --- whatever is accepted plans, whatever is refused says where ---------------------------------
+# --- an accepted configuration can be planned; a rejection has a location -------------------------
 
 FIELDS = [
     st.sampled_from(["*", "0", "30", "*/7", "5,35", "0-10", "59", "60", "x"]),
@@ -480,7 +480,7 @@ def test_a_policy_either_yields_a_schedule_or_is_rejected_with_its_location(
             _, line, where, message = problem.split(":", 3)
             key = where.removeprefix(" policy.standard.").split("[")[0]
             assert key in {*policy, "min_age"}, problem
-            # A default that does not fit is told at the table.
+            # A default that conflicts with another setting is reported at its table.
             assert int(line) == (12 + [*policy].index(key) if key in policy else 11), problem
             assert message
         return
@@ -522,7 +522,7 @@ def test_two_groups_with_the_same_secret_template_are_accepted_with_a_warning() 
 
 
 def test_a_secret_template_that_can_match_another_configured_secret_is_a_warning() -> None:
-    """Released configurations may have that, so it is no mistake."""
+    """Earlier releases accepted such configurations, so it cannot be a validation error."""
     group = '[[group]]\nname = "{0}"\nmembers = "{1}"\nsecret = "{2}/{{member}}"\nmax_limit = 5\n'
     groups = group.format("one", "secret/lists/partners", "secret/one")
     groups += group.format("two", "secret/two", "secret/lists")

@@ -113,7 +113,7 @@ def quote(text: str) -> str:
 
 
 def format_toml_value(value: object) -> str:
-    """A value as TOML on one line."""
+    """Format a value as single-line TOML."""
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, str):
@@ -126,7 +126,7 @@ def format_toml_value(value: object) -> str:
 
 
 def places(value: object, path: KeyPath) -> Iterator[KeyPath]:
-    """Every place in a value, its own included."""
+    """Yield the path of a value and the paths of all values nested in it."""
     yield path
     if isinstance(value, dict):
         for key, inner in value.items():

@@ -29,7 +29,7 @@ NOTHING = SpendCounters(0.0, 0.0, 0.0, 0.0)
 def set_lifetime_limit(
     result: SyncResult, limit: float, spent: float, group: Group, day: int
 ) -> SyncResult:
-    """The shop writes what a customer may spend in all."""
+    """Write a customer's lifetime limit, as the shop would."""
     readings = {"acme": SpendingReading(NOW, SpendCounters(spent, spent, spent, spent), NOTHING)}
     settings = (
         {"plan": "credit", "limit": limit}
@@ -65,7 +65,7 @@ def test_a_prepaid_plan_without_credit_has_a_zero_limit_and_another_plan_overrid
 def test_a_lifetime_limit_can_implement_a_billing_month_that_starts_on_any_day(
     group: Group,
 ) -> None:
-    """At each renewal: a limit for life of what was spent so far and the price."""
+    """At each renewal, the lifetime limit is set to the spending so far plus the price."""
     result, spent = SyncResult(Roster()), 0.0
     for month, used in enumerate((50.0, 12.5, 50.0)):
         result = set_lifetime_limit(result, spent + 50.0, spent, group, 30 * month)
@@ -76,7 +76,7 @@ def test_a_lifetime_limit_can_implement_a_billing_month_that_starts_on_any_day(
 
 
 def test_payment_events_that_come_twice_and_out_of_order_change_nothing() -> None:
-    """The shop asks for the present state at each event, and writes that."""
+    """On each event, the shop fetches the current state and writes that instead of the event."""
     state = {"plan": "credit", "limit": 80}
     result, at = SyncResult(Roster()), NOW
     for _event in ("second payment", "first payment", "second payment"):

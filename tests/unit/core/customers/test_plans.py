@@ -27,7 +27,7 @@ SOLD = replace(GROUP, plans={"free": CustomerPlan(limit=5.0), "pro": PRO})
 
 
 def after(*steps: dict[str, Any], group: Group = SOLD, before: Roster | None = None) -> SyncResult:
-    """What is there after the secret held one thing after the other, an hour apart."""
+    """Sync the given customer lists in order, an hour apart, and return the last result."""
     result = SyncResult(before or Roster())
     for number, step in enumerate(steps):
         result = sync_roster(group, result.roster, step, NOW + number * HOUR)
@@ -35,7 +35,7 @@ def after(*steps: dict[str, Any], group: Group = SOLD, before: Roster | None = N
 
 
 def limits(result: SyncResult, group: Group = SOLD) -> dict[str, tuple[float | None, str | None]]:
-    """Each customer's limit, and when it starts again."""
+    """Return each customer's limit and reset period."""
     return {
         target.name.partition("/")[2]: (target.key.limit, target.key.resolve_limit_reset(None))
         for target in group.build_targets(result.roster)
@@ -178,7 +178,7 @@ def test_a_secondary_group_applies_only_the_customers_state() -> None:
     assert result.roster.customers["beta"].access is AccessState.SUSPENDED
 
 
-# A raise for a while.
+# Temporary limit increases.
 
 
 def increase_limit(limit: float, until: datetime, *, group: Group = SOLD) -> SyncResult:
@@ -248,7 +248,7 @@ def test_a_temporary_limit_increase_can_be_cancelled() -> None:
     assert limits(result) == {"acme": (50, "monthly")}
 
 
-# Too many at once wait for a person.
+# Mass changes wait for an operator.
 
 MANY = {f"c{number}": {"plan": "pro"} for number in range(20)}
 LOWER = replace(SOLD, plans={"pro": replace(PRO, limit=30.0)})

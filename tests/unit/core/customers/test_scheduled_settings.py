@@ -166,7 +166,7 @@ def test_a_roster_stores_schedules_and_rejects_damaged_ones() -> None:
 
 
 def test_a_schedule_step_that_becomes_due_does_not_make_a_list_look_stale() -> None:
-    """Two midnights change many customers, and the list that somebody writes then is as it was."""
+    """Many schedules advance over two midnights, and then the unchanged list is written again."""
     plain = {f"c{index}": {"state": "active"} for index in range(9)}
     some = {
         f"c{index}": {

@@ -46,7 +46,7 @@ def sync_and_record(roster: Roster, fields: Mapping[str, Any], group: Group = GR
 
 
 def after(*lists: Mapping[str, Any], group: Group = GROUP) -> Roster:
-    """Return the roster after some writes."""
+    """Sync the given customer lists in order, and return the roster."""
     roster = Roster()
     for customer_list in lists:
         roster = sync_and_record(roster, customer_list, group)
@@ -122,7 +122,7 @@ MEMBERS = {
 
 @dataclass
 class Shop:
-    """A company's customers, what it wrote into Vault, and what rotator made of that."""
+    """A simulated shop: its customers, the lists that it wrote, and the resulting rosters."""
 
     random: Random
     style: str
@@ -131,9 +131,9 @@ class Shop:
     rosters: list[Roster] = field(default_factory=list)
     number: int = 0
     failed: list[str] = field(default_factory=list)
-    """Whose cards failed last."""
+    """The customers whose card payments failed most recently."""
     by_mistake: bool = False
-    """Whether that was the bank's fault."""
+    """Whether those payments failed because of an error at the bank."""
 
     def __post_init__(self) -> None:
         for _ in range(self.random.randint(8, 60)):
@@ -159,7 +159,7 @@ class Shop:
         return [name for name, settings in self.truth.items() if settings["state"] == state]
 
     def move(self, names: list[str], state: str) -> str | None:
-        """Let one of some customers have another state, and return who it is."""
+        """Change the state of a random customer in `names`, and return that customer."""
         if not names:
             return None
         name = self.random.choice(names)
@@ -167,7 +167,7 @@ class Shop:
         return name
 
     def step(self, plans: Mapping[str, str]) -> str | None:
-        """Let an active customer have the next of some plans."""
+        """Move a random active customer to the next of `plans`."""
         names = [
             customer for customer in self.those("active") if self.truth[customer]["plan"] in plans
         ]
@@ -184,7 +184,7 @@ class Shop:
         return name
 
     def happen(self) -> str:
-        """Let something happen to one customer, and return who it is."""
+        """Apply a random event to one customer, and return that customer."""
         active, suspended = self.those("active"), self.those("suspended")
         kinds: dict[Callable[[], str | None], int] = {
             self.sign_up: 35,
@@ -200,7 +200,7 @@ class Shop:
         return (kind() if active else self.sign_up()) or self.happen()
 
     def dun(self) -> None:
-        """Suspend those whose cards failed together, or let them come back."""
+        """Suspend a batch of customers whose card payments failed, or resume them."""
         active, suspended, chance = (
             self.those("active"),
             self.those("suspended"),
@@ -225,11 +225,11 @@ class Shop:
             self.truth[name] = self.truth[name] | {"state": "active"}
 
     def write(self) -> List:
-        """Return the list that is written next on an ordinary day."""
+        """Return the next list that the shop writes in normal operation."""
         style = self.style
         if style == "mixed":
             style = self.random.choice(["patch", "patch", "patch", "nightly"])
-        if style == "patch":  # which removes nobody
+        if style == "patch":  # a patch removes no customer
             name = self.happen()
             return self.lists[-1] | ({name: self.truth[name]} if name in self.truth else {})
         if style == "dunning":
@@ -238,7 +238,7 @@ class Shop:
             for _ in range(self.random.randint(1, 25) if style == "nightly" else 1):
                 self.happen()
         written = dict(self.truth)
-        if style == "nightly" and self.random.random() < 0.05:  # somebody came during the export
+        if style == "nightly" and self.random.random() < 0.05:  # a sign-up during the export
             name = self.sign_up()
             self.save(self.lists.pop() | {name: self.truth[name]})
             del self.rosters[-2]
@@ -251,7 +251,7 @@ def worth(settings: Mapping[str, Any] | None) -> float:
 
 
 def gaining_customers(before: List, written: List) -> set[str]:
-    """Return who would get more."""
+    """Return the customers who would gain access or a higher limit."""
     return {
         name
         for name in written.keys() & before.keys()
@@ -276,7 +276,7 @@ def test_stale_lists_are_detected_with_few_false_positives() -> None:
         shop, kind, now = random.choice(shops), tried % 3, random.randint(34, 59)
         ago = [random.randint(1, 8), random.randint(1, 9), random.randint(5, 30)][kind]
         written, chosen = dict(shop.lists[now - ago]), None
-        if kind != 1:  # a form or a file, in which somebody changed one customer; else a rollback
+        if kind != 1:  # an old copy with one customer edited; otherwise a plain rollback
             chosen = random.choice(list(written))
             state, plan = random.choice(["active", "suspended"]), random.choice(["free", "pro"])
             written[chosen] = {"state": state, "plan": plan}

@@ -38,7 +38,7 @@ MANY = {f"c{number}": {"state": "active"} for number in range(20)}
 
 
 def after(*steps: dict[str, Any], group: Group = GROUP) -> SyncResult:
-    """What is there after the secret held one thing after the other, an hour apart."""
+    """Sync the given customer lists in order, an hour apart, and return the last result."""
     result = SyncResult(Roster())
     for number, step in enumerate(steps):
         result = sync_roster(group, result.roster, step, NOW + number * HOUR)
@@ -385,7 +385,7 @@ def test_a_damaged_document_is_rejected(document: dict[str, Any]) -> None:
         decode_roster(document)
 
 
-# How often a limit starts afresh.
+# The reset period of a limit.
 
 FOR_LIFE = replace(GROUP, key=replace(GROUP.key, limit=20.0, limit_reset=None))
 

@@ -55,7 +55,7 @@ LOST, ANOTHER = KeyOwner(KeyRole.LEFT_BEHIND, "chat"), KeyOwner(KeyRole.OF_ANOTH
         (LeakAssessment(works=True, is_listed=True, owner=UNKNOWN_OWNER), DisableStrategy()),
         (LeakAssessment(works=False, is_listed=True, owner=UNKNOWN_OWNER), NoActionStrategy()),
         (LeakAssessment(works=False, is_listed=False, owner=UNKNOWN_OWNER), NoActionStrategy()),
-        # Its target may be suspended, and would get it back.
+        # Its target may be suspended, and would enable the key again when it is resumed.
         (
             LeakAssessment(
                 works=False, is_listed=True, owner=UNKNOWN_OWNER, has_configuration=False

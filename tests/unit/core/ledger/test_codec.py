@@ -53,7 +53,7 @@ from tests.unit.core.strategies import ledgers
 
 @pytest.fixture(autouse=True)
 def _decoders_made_anew() -> None:
-    """They are made once in a process, and these tests are about how they are made."""
+    """Clear the decoder cache, because these tests also cover how decoders are built."""
     _build_decoder.cache_clear()
 
 
@@ -74,7 +74,7 @@ FULL = ledger(
     failure=FAILURE,
     audit_heads=(AuditHead("ops-1:/audit.jsonl", "c" * 64),),
 )
-"""A ledger in which every part is there."""
+"""A ledger with every optional part set."""
 
 
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
@@ -278,7 +278,7 @@ def test_a_document_of_something_else_is_unreadable(document: dict[str, Any]) ->
 
 
 def test_a_decode_error_quotes_little_of_the_document() -> None:
-    """A document that is not ours could hold anything; little of it is shown."""
+    """A foreign document could contain anything, including secrets."""
     with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger({**encode_ledger(FULL), "x" * 5000: "sk-or-v1-secret"})
     assert len(str(raised.value)) < 300
@@ -344,11 +344,11 @@ def test_a_decode_error_names_the_extra_fields_and_truncates_them_at_200_charact
     assert str(raised.value) == "ledger has unknown fields: " + "x" * 200
 
 
-# Ledgers of the previous version.
+# Ledgers of schema 1.
 
 
 def of_schema_1(stored_ledger: Ledger = FULL) -> dict[str, Any]:
-    """A ledger as the previous version wrote it."""
+    """Encode a ledger in schema 1."""
     document = copy.deepcopy(encode_ledger(stored_ledger))
     claim = document.pop("claim")
     if claim is not None:
@@ -359,7 +359,7 @@ def of_schema_1(stored_ledger: Ledger = FULL) -> dict[str, Any]:
 
 
 def with_limits_kept(stored_ledger: Ledger) -> Ledger:
-    """The same after an upgrade: the keys in use have the limits that they had."""
+    """Return the ledger as it is after an upgrade, in which existing keys keep their limits."""
     retiring = tuple(replace(entry, limit_kept=True) for entry in stored_ledger.retiring)
     served = (
         replace(stored_ledger.served, limit_kept=True) if stored_ledger.served is not None else None
@@ -392,7 +392,7 @@ def test_a_schema_1_ledger_may_lack_fields_that_were_added_later() -> None:
 
 
 def test_a_ledger_of_schema_1_without_its_claim_field_is_rejected() -> None:
-    """Read as "no claim", it would let two processes act at once."""
+    """Decoding a missing field as "no claim" would let two processes act concurrently."""
     document = of_schema_1()
     del document["pending"]
     with pytest.raises(LedgerDecodeError, match="ledger lacks pending"):

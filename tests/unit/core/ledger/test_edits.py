@@ -150,7 +150,7 @@ def test_only_edits_that_record_an_outcome_release_the_claim(edit: LedgerEdit) -
     assert (pending is None) == isinstance(edit, ENDING)
 
 
-# One by one.
+# Individual edits.
 
 
 def test_create_ledger_applies_without_an_existing_ledger() -> None:
@@ -261,7 +261,7 @@ def test_a_promotion_retires_the_old_key_from_the_publish_and_forgets_the_failur
 
 
 def test_a_promotion_into_an_empty_field_restarts_every_old_keys_grace_period() -> None:
-    """A person may have put one back, and removed it again, while nothing was remembered."""
+    """An operator may have restored an old key and removed it again, without any record."""
     lost = retiring(A, why=Reason.NEVER_SERVED)
     stored_ledger = ledger(served=None, retiring=(retiring(C), lost))
     stored_ledger = edits.PromoteKey(served(B, published_at=NOW)).apply(stored_ledger)
@@ -520,7 +520,7 @@ def test_a_compromised_served_key_retires_as_compromised() -> None:
 
 
 def test_a_key_displaced_during_a_suspension_is_not_assumed_to_be_disabled() -> None:
-    """Its disable may have been lost, and a ledger that a person restored tells of another time."""
+    """The disable may have been lost, or the ledger may have been restored from a backup."""
     off = ledger(
         served=served(disable_claimed=True), paused=Deactivation(Reason.SUSPENDED, NOW - 9 * DAY)
     )

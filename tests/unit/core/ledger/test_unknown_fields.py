@@ -20,7 +20,7 @@ from tests.unit.core.strategies import ledgers
 
 
 def add_unknown_fields(part: Any) -> Any:
-    """The same as a newer version would write it: with more in every object."""
+    """Add an unknown field to every object, as a newer release might."""
     if isinstance(part, list):
         return [add_unknown_fields(item) for item in part]
     if not isinstance(part, dict):
@@ -36,7 +36,7 @@ def plain(stored_ledger: Ledger) -> Any:
 
 
 def merged_document(before: Ledger, after: Ledger) -> Any:
-    """What Vault holds after this version changed a ledger that a newer one wrote."""
+    """Return the document after this release has changed a ledger that a newer release wrote."""
     return merge_preserving_unknown_fields(
         add_unknown_fields(plain(before)), plain(before), plain(after)
     )
@@ -52,7 +52,7 @@ def test_unknown_fields_are_preserved_at_every_depth() -> None:
     after = edits.AcquireClaim(claim(ClaimKind.DISABLE, key=B)).apply(before)
     after = replace(after, policy=replace(after.policy, grace=after.policy.grace * 2))
     expected = add_unknown_fields(plain(after))
-    del expected["claim"]["brand_new"]  # the claim is ours alone
+    del expected["claim"]["brand_new"]  # a claim keeps no unknown fields
     assert merged_document(before, after) == expected
 
 
@@ -85,7 +85,7 @@ def test_a_field_that_returns_to_its_default_is_left_out_again() -> None:
 
 
 def test_a_customer_may_be_called_hash() -> None:
-    """Only a text is the hash of a key."""
+    """A field named "hash" identifies a key only if its value is a string."""
     before, after = {"hash": {"limit": 1}, "x": 1}, {"hash": {"limit": 2}, "x": 1}
     merged = merge_preserving_unknown_fields(
         {"hash": {"limit": 1, "new": 0}, "x": 1, "y": 2}, before, after

@@ -87,7 +87,7 @@ def test_a_borrowed_key_is_neither_limited_nor_disabled() -> None:
 
 
 def test_a_borrowed_key_that_is_put_back_waits_for_the_next_scheduled_rotation() -> None:
-    """Otherwise each run of a pipeline that does so would have a key made."""
+    """Otherwise each run of a pipeline that restores the key would create a new key."""
     stored_ledger = ledger(installation=OWN, served=served(C))
     keys = key_lookups(issued(A, name=marked()), issued(C, usage=0.0))
     observed = snapshot(stored_ledger, identity=COPY, secret=observed_secret(4, A), lookups=keys)

@@ -68,11 +68,11 @@ from tests.unit.core.builders import (
 )
 
 NOBODYS = h("nobody's")
-"""A value that no key of the account explains."""
+"""The digest of a value that matches no key of the account."""
 
 
 def initial_ledger(result: Plan) -> Ledger:
-    """The first ledger, which is all that a plan records."""
+    """Return the ledger that the plan creates."""
     return the_edit(result, CreateLedger).ledger
 
 
@@ -131,7 +131,7 @@ def test_a_key_of_this_installation_is_recognized_whatever_target_its_name_conta
 
 
 def test_a_key_of_another_installation_is_never_removed_by_this_one() -> None:
-    """Another rotator may serve it, whatever the policy says of old keys."""
+    """Another rotator may serve the key, regardless of this target's retirement policy."""
     theirs = issued(A, name=marked(installation="f" * 16))
     stored_ledger = initial_ledger(
         plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(theirs)))
@@ -169,7 +169,7 @@ def test_an_unusable_ledger_stops_all_actions_on_its_target(trouble: Reason) -> 
 
 
 def test_a_restored_older_ledger_is_updated_to_match_the_secret() -> None:
-    """The ledger says B, restored from an old backup; the secret serves A, which it never knew."""
+    """The restored ledger records B as served, but the secret contains the untracked key A."""
     old = ledger(served=served(B, secret_version=2, secret_created_time=WRITTEN - DAY))
     observed = snapshot(
         old, secret=observed_secret(3, A), lookups=key_lookups(issued(A), issued(B))
@@ -190,7 +190,7 @@ def test_the_value_that_was_read_overrides_the_ledger_even_at_the_same_version()
     )
 
 
-# The version moved by another hand.
+# Another client wrote a new version of the secret.
 
 
 def test_the_value_is_not_read_if_the_version_is_unchanged() -> None:
@@ -228,7 +228,7 @@ def test_if_only_other_fields_changed_the_served_key_stays_and_its_age_too() -> 
 
 
 def snapshot_with_retiring_keys(**changes: object) -> Snapshot:
-    """B and C are retiring, almost done with their grace; the secret went from 3 to 6."""
+    """Build a snapshot in which B and C are retiring, and the secret went from version 3 to 6."""
     since = NOW - 3 * DAY
     stored_ledger = ledger(retiring=(retiring(B, since=since), retiring(C, since=since)))
     return replace(snapshot(stored_ledger, secret=observed_secret(6, A)), **changes)  # type: ignore[arg-type]
@@ -246,7 +246,7 @@ def test_without_retiring_keys_no_version_in_between_is_read() -> None:
 
 
 def keys_with_restarted_grace(observed: Snapshot) -> set[str]:
-    """Which retiring keys got their grace afresh."""
+    """Return the retiring keys whose grace period the plan restarts."""
     return {entry.hash for entry in after(observed, plan(observed)).retiring if entry.since == NOW}
 
 
@@ -311,7 +311,7 @@ def test_a_key_served_between_two_foreign_values_restarts_its_grace_period() -> 
 
 
 def test_a_value_that_appears_in_an_empty_field_restarts_every_grace_period() -> None:
-    """Since when it was there is not known, so the versions in between are not either."""
+    """It is unknown when the value appeared, and thus what the intermediate versions contained."""
     stored_ledger = ledger(served=None, retiring=(retiring(B), retiring(C)))
     observed = snapshot(
         stored_ledger, secret=observed_secret(9, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
@@ -357,11 +357,11 @@ def test_if_a_foreign_value_vanished_the_target_gets_a_first_key() -> None:
     assert cleared.foreign is None
 
 
-# Put back by hand, contested.
+# Manually restored keys, and contested values.
 
 
 def put_back(**changes: object) -> Snapshot:
-    """A person pastes B, a retiring key, over A."""
+    """Build a snapshot in which an operator has pasted B, a retiring key, over A."""
     stored_ledger = ledger(retiring=(retiring(B), quarantined(C)))
     return replace(snapshot(stored_ledger, secret=observed_secret(4, B)), **changes)  # type: ignore[arg-type]
 
@@ -378,7 +378,7 @@ def test_a_key_that_is_put_back_is_served_and_the_newer_key_gets_a_full_grace_pe
     assert (by_hash[A].why, by_hash[A].since) == (Reason.PUT_ASIDE, NOW)
     assert (stored_ledger.put_back, stored_ledger.hold) == (PutBackRecord(B, NOW), None)
     next_plan = plan(snapshot(stored_ledger, secret=observed_secret(4, B)))
-    assert next_plan.reason is Reason.NOT_DUE  # the schedule started afresh
+    assert next_plan.reason is Reason.NOT_DUE  # the schedule has restarted
 
 
 @pytest.mark.parametrize("before", [A, B, C], ids=["another", "the same", "a third"])
@@ -417,7 +417,7 @@ def test_a_disabled_key_that_is_put_back_is_enabled_immediately() -> None:
     observed = snapshot(stored_ledger, secret=observed_secret(4, B))
     back = after(observed, plan(observed))
     assert back.served is not None
-    assert back.served.disable_claimed  # that stays with the key
+    assert back.served.disable_claimed  # the flag stays with the key
     again = snapshot(back, secret=observed_secret(4, B))
     assert plan(again).needs == (NeedKeyLookup(B),)
     result = plan(replace(again, lookups=key_lookups(issued(B, disabled=True))))
@@ -441,7 +441,7 @@ def test_a_compromised_key_that_is_put_back_is_replaced_immediately_and_not_enab
         stored_ledger, secret=observed_secret(4, B), lookups=key_lookups(issued(B, disabled=off))
     )
     assert compute_rotation_due(again) == RotationDue(NOW, Reason.PUT_BACK_COMPROMISED)
-    assert plan(again).needs == (NeedKeyLookup(A),)  # the key that was pushed aside is the way back
+    assert plan(again).needs == (NeedKeyLookup(A),)  # the displaced key is the rollback candidate
     without = replace(again, lookups={**again.lookups, **key_lookups(gone=(A,))})
     result = plan(without)
     assert (result.reason, result.urgent) == (Reason.PUT_BACK_COMPROMISED, True)
@@ -512,7 +512,7 @@ def test_an_unknown_key_of_the_account_written_over_the_served_key_becomes_serve
 def test_an_own_key_that_the_ledger_never_created_makes_lifetime_spending_unknown(
     name: str, whole: bool
 ) -> None:
-    """So other keys may have spent some of a limit for life, and nobody knows how much."""
+    """Other unknown keys may have spent an unknown part of the lifetime limit."""
     key = issued(C, name=name)
     observed = snapshot(
         ledger(whole_life=True), secret=observed_secret(4, C), lookups=key_lookups(key, issued(A))
@@ -615,7 +615,7 @@ def test_a_foreign_value_is_compared_with_each_listing_until_a_key_explains_it()
     explained = after(observed, plan(observed))
     assert explained.served is not None
     assert (explained.served.hash, explained.foreign) == (C, None)
-    assert explained.served.due_from == WRITTEN  # its age counts from its making
+    assert explained.served.due_from == WRITTEN  # its age counts from its creation
     still = replace(observed, listing=listing(), lookups=key_lookups(gone=(C,)))
     assert plan(still).reason is Reason.FOREIGN_VALUE or not plan(still).action
 
@@ -628,11 +628,11 @@ def test_a_foreign_value_replaced_by_a_known_key_counts_as_put_back() -> None:
     assert isinstance(the_edit(result, RecordSecretDrift), RecordSecretDrift)
 
 
-# Dead keys.
+# Invalid served keys.
 
 
 def invalid_key_snapshot(reason: Reason, **changes: object) -> Snapshot:
-    """The served key is dead for a reason, as a GET said, and it is refused itself."""
+    """Build a snapshot in which a lookup shows the served key as invalid for `reason`."""
     seen_as = {
         Reason.GONE: key_lookups(gone=(A,)),
         Reason.EXPIRED: key_lookups(issued(A, expires_at=NOW)),

@@ -37,7 +37,7 @@ from tests.unit.core.builders import (
 
 
 def expiring_ledger(after: timedelta, **changes: Any) -> Ledger:
-    """The ledger of a key that somebody made for a while, in all."""
+    """Build a ledger that serves a console key, which expires `after` it was written."""
     return ledger(served=served(expires_at=WRITTEN + after, minted_by_us=False, **changes))
 
 
@@ -80,7 +80,7 @@ def test_the_next_key_is_created_in_time_and_gets_the_same_lifetime(
 
 @pytest.mark.parametrize("seconds", [-20, 20])
 def test_a_lifetime_does_not_drift_with_clocks_that_differ(seconds: int) -> None:
-    """The key was made by a clock of which OpenRouter's differs."""
+    """The clock that set the key's expiry differs from OpenRouter's clock."""
     rotate = the_action(
         plan(snapshot_with_lookup(expiring_ledger(22 * DAY + timedelta(seconds=seconds)))),
         RotateKey,
@@ -102,7 +102,7 @@ def test_a_configured_lifetime_decides(life: timedelta, ends: Any) -> None:
 def test_an_expiry_that_came_from_an_end_date_is_not_inherited_as_a_lifetime(
     made: dict[str, Any],
 ) -> None:
-    """So keys have no end any more once that is taken out of the configuration."""
+    """New keys therefore stop expiring once the end date is removed from the configuration."""
     key = served(expires_at=WRITTEN + 22 * DAY, **made)
     assert (
         the_action(plan(snapshot_with_lookup(ledger(served=key))), RotateKey).new_key.expires_at
@@ -119,7 +119,7 @@ def test_an_expiry_that_came_from_an_end_date_is_not_inherited_as_a_lifetime(
 def test_access_that_has_ended_stays_ended_and_is_reported(
     found: dict[str, Any], gone: bool
 ) -> None:
-    """Also if OpenRouter has forgotten the key. A person can ask for a new one, or prolong access."""
+    """Even if OpenRouter no longer has the key. An operator can rotate, or extend the access."""
     key = served(expires_at=NOW - DAY, **{"minted_by_us": False} | found)
     observed = snapshot_with_lookup(ledger(served=key, first_seen=NOW))
     if gone:

@@ -72,28 +72,28 @@ ROLL_BACK = RollBackKey(claim(ClaimKind.ROLLBACK), version=2, enable=False)
 ABANDON = RecoverClaim(claim(), AbandonAttempt(NONCE), fence=True)
 
 OLD = snapshot(ledger(retiring=(retiring(),)), lookups=key_lookups(issued(B)))
-"""B is retiring, its grace is over, and a look shows it quiet."""
+"""B's grace period is over, and a lookup shows that it is drained."""
 OVER = snapshot(
     ledger(retiring=(quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY),)),
     lookups=key_lookups(issued(B, disabled=True)),
 )
-"""B's quarantine is over, and a look shows it disabled."""
+"""B's quarantine is over, and a lookup shows that it is disabled."""
 BACK = replace(OLD, version_digests={2: B})
-"""B could be served again: version 2 holds it."""
+"""A rollback to B is possible, because version 2 of the secret contains it."""
 EXPIRED = snapshot(ledger(claim=claim()))
 LIVE = snapshot(observed_ledger=ObservedLedger(7, NOW, ledger(claim=claim())))
 ENDING = snapshot(observed_ledger=ObservedLedger(7, NOW - TIMEOUT, ledger(claim=claim())))
-"""The claim ends this very moment."""
+"""The claim expires exactly now."""
 
 
 def entry(base: Snapshot, **changes: Any) -> Snapshot:
-    """A snapshot whose one retiring key is changed."""
+    """Return the snapshot with fields of its only retiring key changed."""
     (only,) = base.ledger.retiring
     return with_ledger(base, retiring=(replace(only, **changes),))
 
 
 def foreign(base: Snapshot) -> Snapshot:
-    """The same over a value that no key explains."""
+    """Return the snapshot with a foreign value instead of its served key."""
     return with_ledger(base, served=None, foreign=FOREIGN)
 
 
@@ -182,7 +182,7 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
         UpdateLedger(AbandonAttempt(NONCE)),
         "only after a fence",
     ),
-    # What is served.
+    # The served key.
     ("an old key enabled", OLD, EnableServedKey(B), "only a served key is enabled"),
     ("an unknown key enabled", CALM, EnableServedKey(C), "only a served key is enabled"),
     ("an unknown key's limit", LIMITED, SetKeyLimit(C, FIVE), "the target's own keys"),
@@ -231,7 +231,7 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
         RecoverClaim(claim(), PromoteKey(served(B))),
         "only a key that the secret was seen to hold",
     ),
-    # The way back.
+    # Rollbacks.
     ("a key in no entry served again", CALM, ROLL_BACK, "only a retiring key is served again"),
     ("a version not read", OLD, ROLL_BACK, "not seen to hold the key"),
     ("another version", BACK, replace(ROLL_BACK, version=1), "not seen to hold the key"),

@@ -28,7 +28,7 @@ def every_snapshot_has_a_plan_that_breaks_no_promise(snapshot: Snapshot) -> None
     plan = plan_target(snapshot)
     assert isinstance(plan.reason, Reason)
     assert not (plan.needs and plan.action is not None)
-    assert plan_target(snapshot) == plan  # nothing is drawn
+    assert plan_target(snapshot) == plan  # planning is deterministic
 
 
 def only_what_was_not_observed_is_asked_for(snapshot: Snapshot) -> None:
@@ -98,7 +98,7 @@ def what_a_plan_records_can_be_applied_and_applied_again(snapshot: Snapshot) -> 
         ledger = edit.apply(snapshot.ledger)
         hashes = [entry.hash for entry in ledger.retiring]
         assert len(hashes) == len(set(hashes))
-        assert edit.apply(ledger) == ledger  # applied twice is applied once
+        assert edit.apply(ledger) == ledger  # the edit is idempotent
 
 
 @settings(max_examples=1000 if FULL else 200, suppress_health_check=list(HealthCheck))

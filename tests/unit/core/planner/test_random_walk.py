@@ -57,7 +57,7 @@ EVENTS = (
 
 @dataclass(frozen=True)
 class Event:
-    """What happens after how long, which of several it concerns, and whether a listing is made."""
+    """An event, the time before it, which key it affects, and whether the keys are listed."""
 
     what: str
     gap: timedelta
@@ -78,12 +78,12 @@ events = st.lists(
 
 
 def new_world() -> World:
-    """A world in which nothing happened yet."""
+    """Return a world in its initial state."""
     return World(TARGET)
 
 
 class Life:
-    """A world, with what is needed to disturb it."""
+    """A `World`, and the operations that apply events to it."""
 
     def __init__(self) -> None:
         """Begin with an empty account."""
@@ -91,12 +91,12 @@ class Life:
         self.ledgers: list[Ledger] = []
 
     def one(self, which: int) -> str | None:
-        """Some key of the account, or None where there is none."""
+        """Return one of the account's keys, chosen by `which`, or None if it has none."""
         hashes = sorted(self.world.keys)
         return hashes[which % len(hashes)] if hashes else None
 
     def happen(self, event: Event) -> None:
-        """Let time pass, disturb the world, and let the planner run until it rests."""
+        """Advance the clock, apply the event, and run the planner until it has no action left."""
         world = self.world
         world.tick(event.gap)
         world.request, world.writes_left = None, None
@@ -107,9 +107,9 @@ class Life:
             self.ledgers.append(world.ledger)
 
     def disturb(self, event: Event) -> None:
-        """Do what the event says, where it can be done."""
+        """Apply the event, if it is possible in the current state."""
         world, key = self.world, self.one(event.which)
-        was_served = key in world.last_served  # nobody has the value of a key that was never served
+        was_served = key in world.last_served  # only served keys have a known plaintext
         match event.what:
             case "die":
                 world.writes_left = event.which
@@ -151,7 +151,7 @@ class Life:
                 self.command(event)
 
     def command(self, event: Event) -> None:
-        """Do what an operator's command, or an accident of the ledger, does."""
+        """Apply an event that is an operator's command or an out-of-band change to the ledger."""
         world = self.world
         match event.what:
             case "rotate":
@@ -185,7 +185,7 @@ class Life:
 
 
 def run_events(sequence: list[Event]) -> World:
-    """The world after a story, with time for every claim to expire and a last resync."""
+    """Run the events, let every claim expire, resync, and return the world."""
     simulation = Life()
     simulation.happen(Event("nothing", timedelta(), 0, listing=False))
     for event in sequence:
@@ -227,7 +227,7 @@ def test_after_any_events_the_ledger_tracks_or_reports_every_key_that_rotator_cr
     world = run_events(story)
     assert world.ledger is not None
     untracked = {key.hash for key in own_keys(world) if not world.ledger.tracks_key(key.hash)}
-    # A key that is newer than a restored ledger may be a copy's, so it is reported instead.
+    # A key that is newer than a restored ledger may be a copy's, so it is only reported.
     was_restored = any(event.what == "restore ledger" for event in story)
     forgotten = untracked - set(world.ledger.unexplained if was_restored else ())
     assert not forgotten
@@ -240,7 +240,7 @@ def test_after_any_events_the_served_key_is_enabled_unless_an_operator_disabled_
 ) -> None:
     world = run_events(story)
     key = world.keys.get(world.value or "")
-    # A compromised key that somebody put back stays off, and waits for its successor under a hold.
+    # A restored compromised key stays disabled, and a hold delays its replacement.
     leaked = world.existing_ledger.served is not None and world.existing_ledger.served.compromised
     if key is not None and key.disabled and not world.ledger_lost and not leaked:
         assert key.hash in world.manually_disabled

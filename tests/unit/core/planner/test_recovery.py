@@ -90,17 +90,17 @@ from tests.unit.core.builders import (
 ROTATING = ledger(claim=claim())
 SERVED = issued(A, name=marked("b2" * 8))
 NEW = issued(B, created_at=NOW - HOUR)
-"""The key that the claimed rotation made."""
+"""The key that the claimed rotation created."""
 NOT_OURS = issued(A, name="by hand")
 
 
 def expired_claim_snapshot(kind: ClaimKind, **changes: object) -> Snapshot:
-    """A target on which a claim of a kind about B has expired; B is retiring."""
+    """Build a snapshot in which B is retiring and a claim of the given kind has expired."""
     stored_ledger = ledger(claim=claim(kind), retiring=(retiring(),))
     return replace(snapshot(stored_ledger), **changes)  # type: ignore[arg-type]
 
 
-# When a claim is dead, by which clock, and what is asked for first.
+# When a claim expires, by which clock, and what is observed first.
 
 
 def test_while_a_live_claim_stands_nothing_is_done_until_it_expires() -> None:
@@ -169,7 +169,7 @@ def test_without_read_access_an_expired_claim_is_only_reported() -> None:
     )
 
 
-# Nothing is served that the claim made.
+# The claim's key is not served.
 
 
 def test_an_abandoned_key_may_have_been_served_if_the_secret_changed() -> None:
@@ -247,7 +247,7 @@ def test_a_rotation_claim_is_released_if_another_own_key_is_served() -> None:
     assert isinstance(the_edit(result, ReleaseClaim), ReleaseClaim)
 
 
-# A key that was made and is served.
+# The claim's key was created and is served.
 
 
 def test_a_crash_between_publish_and_promote_is_recovered_by_promoting() -> None:
@@ -325,7 +325,7 @@ def test_a_key_whose_digest_differs_from_its_hash_is_identified_through_the_clai
     assert (promoted.hash, promoted.value_sha256, promoted.minted_by_us) == (B, digest, True)
 
 
-# What is remembered of a key.
+# What the ledger records about the key.
 
 FULL = issued(
     B,
@@ -397,11 +397,11 @@ def test_all_that_is_known_of_a_key_is_remembered_when_it_retires_and_when_it_re
     )
 
 
-# What a lost attempt leaves.
+# The state after a failed attempt.
 
 
 def lost(base: Snapshot, **changes: object) -> Snapshot:
-    """The same with changes, after a failure."""
+    """Return the snapshot with a recorded failure and the given changes."""
     return replace(with_ledger(base, failure=FAILURE), **changes)  # type: ignore[arg-type]
 
 
@@ -422,7 +422,7 @@ def test_a_lost_attempt_is_remembered_as_one_more_failure(observed: Snapshot) ->
     assert failure.detail == "Process replica-2 held the claim (rotate)."
 
 
-# A key that was made and not served.
+# The claim's key was created but is not served.
 
 
 def test_a_key_that_was_made_and_never_served_is_found_by_the_next_listing() -> None:
@@ -457,13 +457,13 @@ def test_a_lost_key_is_disabled_and_deleted_without_a_grace() -> None:
     assert isinstance(plan(observed).action, DeleteOldKey)
 
 
-# An emergency: the claim's holder may hang, and nobody waits for it or for a listing.
+# Emergencies wait neither for the claim's holder, which may hang, nor for a key listing.
 
 EMERGENCY = OperatorRequest(names_target=False, compromised=True, preempts_claim=True)
 
 
 def emergency_snapshot(stored_ledger: Ledger = ROTATING, **changes: Any) -> Snapshot:
-    """A target with a claim written just now, whose key leaked."""
+    """Build a snapshot with an emergency request and a ledger that was written just now."""
     return snapshot(
         observed_ledger=ObservedLedger(7, NOW, stored_ledger), request=EMERGENCY, **changes
     )
@@ -517,13 +517,13 @@ def test_an_emergency_recovers_a_disable_delete_or_fence_claim_immediately(kind:
 
 
 def test_an_emergency_waits_for_the_end_of_a_rollback() -> None:
-    """Its late "enable" could revive the leaked key."""
+    """The rollback's delayed enable could otherwise enable the leaked key again."""
     stored_ledger = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(retiring(),))
     result = plan(emergency_snapshot(stored_ledger, secret=observed_secret(3, A)))
     assert (result.reason, result.action) == (Reason.CLAIMED, None)
 
 
-# A rollback that was claimed.
+# Claimed rollbacks.
 
 
 def test_a_claimed_rollback_reads_the_secret_first() -> None:
@@ -555,7 +555,7 @@ def test_a_claimed_rollback_whose_key_is_not_served_is_fenced_and_its_key_gets_a
     (entry,) = settled.retiring
     assert compute_stage(entry, settled.policy, NOW + DAY - MINUTE).stage is RetirementStage.GRACE
     assert compute_stage(entry, settled.policy, NOW + DAY).stage is RetirementStage.LOOK
-    assert entry.disable_claimed  # that stays with the key
+    assert entry.disable_claimed  # the flag stays with the key
     assert settled.claim is None
 
 
@@ -572,7 +572,7 @@ def test_a_claimed_rollback_of_a_key_that_no_entry_knows_is_dropped_behind_a_fen
     assert isinstance(the_edit(result, ReleaseClaim), ReleaseClaim)
 
 
-# A disable or delete that was claimed.
+# Claimed disables and deletes.
 
 REMOVALS = pytest.mark.parametrize("kind", [ClaimKind.DISABLE, ClaimKind.DELETE])
 
@@ -639,13 +639,13 @@ def test_a_missing_key_is_dropped_after_a_removal_claim_once_another_key_is_foun
     assert after(again, plan(again)).retiring == ()
 
 
-# Keys of ours that no ledger knows.
+# Keys with our marker that no ledger tracks.
 
 CALM = snapshot(secret=observed_secret(3, A))
 
 
 def late(key_hash: str = B, nonce: str = NONCE, **changes: object) -> object:
-    """A marked key in a listing."""
+    """Build a key whose marker contains `nonce`."""
     return issued(key_hash, name=marked(nonce), **changes)
 
 
@@ -767,7 +767,7 @@ def test_an_orphan_is_retired_even_while_the_value_is_foreign() -> None:
     assert isinstance(plan(observed).action, FenceSecret)
 
 
-# Let go: a target that is configured no more, or at another path or field.
+# Targets that were removed from the configuration, or moved to another path or field.
 
 
 def test_the_served_key_of_a_removed_target_is_left_alone_and_reported() -> None:

@@ -80,7 +80,7 @@ from tests.unit.core.builders import (
 POLICY = RetirementPolicy.from_policy(policy())
 SECOND = timedelta(seconds=1)
 SILENCE = 25 * HOUR
-"""How long a key must be quiet that was used after its successor was published."""
+"""How long a key must be unused if it was used after its successor was published."""
 RETIRE = f"run `rotator retire billing {B[:12]}`"
 
 
@@ -95,13 +95,13 @@ def still_used(used: datetime | None = None) -> Finding:
 
 
 def old(*entries: RetiringKey, **changes: Any) -> Snapshot:
-    """A target with retiring keys; B was looked at, and is quiet, unless told otherwise."""
+    """Build a snapshot with the given retiring keys. By default, a lookup shows B as drained."""
     base = snapshot(ledger(retiring=entries), lookups=key_lookups(issued(B)))
     return replace(base, **changes)
 
 
 def used(minutes: int = 1, key_hash: str = B, **changes: Any) -> dict[str, Any]:
-    """A look at a key that was used some minutes ago."""
+    """Return the snapshot changes for a lookup of a key that was used `minutes` ago."""
     return {
         "lookups": key_lookups(issued(key_hash, last_used_at=NOW - minutes * MINUTE, **changes))
     }
@@ -114,7 +114,7 @@ def test_grace_counts_from_the_publish_and_gives_consumers_time() -> None:
     waiting = old(retiring(since=NOW - DAY + SECOND))
     result = plan(waiting)
     assert (result.action, result.needs) == (None, ())
-    assert result.wake_at == NOW + 2 * SECOND  # one later, for Vault's whole seconds
+    assert result.wake_at == NOW + 2 * SECOND  # +1 s for Vault's whole-second clock
     assert isinstance(plan(old(retiring(since=NOW - DAY))).action, DisableOldKey)
 
 
@@ -150,7 +150,7 @@ def test_a_blocked_old_key_does_not_delay_the_next_one() -> None:
     assert still_used(NOW - MINUTE) in result.findings
 
 
-# Drained?
+# The drain condition.
 
 
 def test_an_old_key_is_looked_up_once_its_grace_period_is_over() -> None:
@@ -187,7 +187,7 @@ def test_a_key_unused_since_the_publish_is_quiet_after_quiet_for(minutes: int) -
 def test_a_key_used_after_its_grace_period_needs_a_longer_silence(
     hours: int, quiet: bool, evidence: DrainEvidence
 ) -> None:
-    """A nightly job that read its key once would lose it in the pause between two runs."""
+    """Otherwise a nightly job with a cached key would lose it between two runs."""
     accepts = target(policy=policy(evidence=evidence))
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - hours * HOUR, usage=1.0)
     entry = replace(entry, quiet_since=NOW - hours * HOUR)
@@ -198,7 +198,7 @@ def test_a_key_used_after_its_grace_period_needs_a_longer_silence(
 
 @pytest.mark.parametrize("evidence", list(DrainEvidence))
 def test_use_within_the_grace_period_does_not_block_retirement(evidence: DrainEvidence) -> None:
-    """Not even in its last moment, and if the deadline is shorter than the grace."""
+    """Even at the very end of the grace period, and with a deadline shorter than that period."""
     given = RetirementPolicy.from_policy(policy(grace=7 * DAY, deadline=DAY, evidence=evidence))
     entry, now = retiring(since=NOW), NOW + 7 * DAY + MINUTE
     key = issued(B, last_used_at=NOW + 7 * DAY)
@@ -221,7 +221,7 @@ def test_a_key_without_usage_evidence_is_not_considered_quiet() -> None:
     ("minutes", "ours", "quiet"), [(60, True, True), (59, True, False), (60, False, False)]
 )
 def test_an_unused_key_that_rotator_created_is_quiet(minutes: int, ours: bool, quiet: bool) -> None:
-    """Else a service that was never put to use would keep its old keys for ever."""
+    """Otherwise a service that was never started would keep its old keys forever."""
     since = NOW - POLICY.grace - minutes * MINUTE
     entry = retiring(since=since, minted_by_us=ours)
     lookups = key_lookups(issued(B, last_used_at=None, never_used=True, usage=0.0))
@@ -241,7 +241,7 @@ def test_a_never_served_key_is_not_removed_if_its_name_lacks_the_marker() -> Non
 def test_an_abandoned_key_that_was_used_is_treated_as_an_ordinary_old_key(
     disabled_at: datetime | None,
 ) -> None:
-    """In an emergency a key may be given up that Vault served for a moment."""
+    """An emergency may abandon a key that Vault served briefly."""
     given_up = retiring(removal=RemovalMode.AT_ONCE, never_served=True, why=Reason.NEVER_SERVED)
     entry = replace(given_up, disabled_at=disabled_at)
     key = issued(B, last_used_at=NOW - HOUR, disabled=disabled_at is not None)
@@ -258,7 +258,7 @@ def test_an_abandoned_key_that_was_used_is_treated_as_an_ordinary_old_key(
 
 @pytest.mark.parametrize(("minutes", "quiet"), [(60, True), (59, False), (-60, False)])
 def test_a_key_cannot_have_been_used_after_it_expired(minutes: int, quiet: bool) -> None:
-    """So one that nobody ever used does not stay blocked for good."""
+    """An expired key that was never used therefore does not stay blocked forever."""
     ended = NOW - minutes * MINUTE
     for used_at in (None, ended - SECOND):
         key = issued(B, last_used_at=used_at, expires_at=ended)
@@ -274,7 +274,7 @@ def test_an_inconclusive_lookup_is_recorded_and_the_next_one_is_delayed() -> Non
     assert (entry.looked_at, entry.last_used_at) == (NOW, NOW - 10 * MINUTE)
     again = plan(snapshot(stored_ledger))
     assert (again.action, again.needs) == (None, ())
-    later = NOW - 10 * MINUTE + SILENCE  # when it can be quiet at the earliest
+    later = NOW - 10 * MINUTE + SILENCE  # the earliest time at which it can be drained
     assert again.wake_at == later + SECOND
     assert plan(snapshot(stored_ledger, vault_now=later), later).needs == (NeedKeyLookup(B),)
 
@@ -381,7 +381,7 @@ def test_quiet_since_is_recorded_with_the_later_clock() -> None:
 
 
 def late(**changes: Any) -> Snapshot:
-    """A key in use although grace and deadline are over."""
+    """Build a snapshot with a key that is still in use after its grace period and deadline."""
     return old(retiring(since=NOW - 8 * DAY, **changes), **used())
 
 
@@ -535,7 +535,7 @@ def test_a_blocked_removal_is_reported_with_details() -> None:
 
 
 def test_nothing_is_disabled_while_there_is_no_live_version() -> None:
-    """Here even the first key waits, for the target is held."""
+    """Even the first key is not created here, because the target is on hold."""
     stored_ledger = ledger(served=None, hold=HELD, retiring=(retiring(why=Reason.RETIRED),))
     result = plan(snapshot(stored_ledger, secret=DELETED, lookups=key_lookups(issued(B))))
     assert result.action is None
@@ -571,7 +571,7 @@ def test_a_key_that_is_served_as_well_as_retiring_is_left_alone() -> None:
     assert plan(observed).needs == (NeedKeyLookup(B),)
 
 
-# Disable found done, quarantine, delete.
+# Keys that are already disabled, quarantine and deletion.
 
 
 def test_a_key_that_is_already_disabled_starts_its_quarantine_when_that_is_observed() -> None:
@@ -640,14 +640,14 @@ def test_no_deletion_is_recorded_if_no_known_key_exists() -> None:
     stored_ledger = ledger(served=None, retiring=entries)
     observed = snapshot(stored_ledger, secret=DELETED, lookups=key_lookups(gone=(A, B, C)))
     result = plan(observed)
-    assert result.reason is Reason.FIRST_KEY  # additions first; and nothing was removed
+    assert result.reason is Reason.FIRST_KEY  # creation comes first; nothing was removed
     held = replace(observed.ledger, hold=HELD)
     gone = plan(snapshot(held, lookups=key_lookups(gone=(A, B, C))))
     assert not isinstance(edit_of(gone.action), RecordKeyDeleted)
 
 
 def gone_alone(**changes: Any) -> Plan:
-    """B is gone, and nothing is served; its target is let go, so no first key comes."""
+    """Plan for a removed target that serves no key, and whose only retiring key B is gone."""
     stored_ledger = ledger(served=None, retiring=(retiring(),))
     base = snapshot(
         stored_ledger, target=target(is_configured=False), lookups=key_lookups(gone=(B,))
@@ -677,7 +677,7 @@ def test_without_any_other_key_the_account_may_be_the_wrong_one() -> None:
 
 @pytest.mark.parametrize("others", [0, 1, 2, 3, 4])
 def test_up_to_three_other_keys_are_looked_up_starting_with_the_served_key(others: int) -> None:
-    """More would be as many calls as there are old keys."""
+    """Without this bound, there would be one call for each old key."""
     names = [h(f"old {number}") for number in range(others)]
     stored_ledger = ledger(
         retiring=(retiring(B), *(retiring(key_hash, since=NOW) for key_hash in names))
@@ -703,7 +703,7 @@ def test_an_old_key_from_a_former_path_is_checked_against_that_path() -> None:
 
 
 def test_the_retirement_stages_come_in_order() -> None:
-    """One key that is in use until its grace is over."""
+    """Follows one key that is in use until the end of its grace period."""
     entry = retiring(since=NOW)
     stages = [compute_stage(entry, POLICY, NOW + hours * HOUR).stage for hours in (0, 23, 24)]
     key = issued(B, last_used_at=NOW + 24 * HOUR)
@@ -725,10 +725,10 @@ def test_the_retirement_stages_come_in_order() -> None:
 
 MAY_DISABLE = RetirementPolicy.from_policy(policy(then=DeadlineAction.DISABLE))
 LOOKED = retiring(since=NOW - DAY, looked_at=NOW, last_used_at=NOW - MINUTE, usage=0.0)
-"""In free use at the look that came with the end of its grace; it can be quiet at QUIET."""
+"""A key in use at the lookup that ended its grace period. It is drained at `DRAINED_AT`."""
 QUIET = NOW - MINUTE + SILENCE
 OVER = NOW + 7 * DAY
-"""When its deadline is over."""
+"""The deadline of that key."""
 
 
 @pytest.mark.parametrize(
@@ -829,7 +829,7 @@ def test_an_old_key_that_a_removed_target_serves_again_is_left_behind() -> None:
 
 
 def test_an_incidental_lookup_is_recorded_only_if_a_reading_is_due() -> None:
-    """Else a target whose customer has left asks for the key and notes it again, for ever."""
+    """Otherwise an ended target would look the key up and record the result in an endless loop."""
     held = {B: (UnmanagedRef(SecretRef("secret/other", "KEY")),)}
     stored_ledger = ledger(
         served=None, retiring=(LOOKED,), paused=Deactivation(Reason.ENDED, NOW - DAY)

@@ -60,7 +60,7 @@ SETTLE = OperatorRequest(rollback=RollbackSelection())
 def rollback_snapshot(
     *entries: RetiringKey, book: dict[str, Any] | None = None, **changes: Any
 ) -> Snapshot:
-    """B is asked for, OpenRouter shows it enabled, and version 2 holds its value."""
+    """Build a snapshot that requests a rollback to B, which is enabled and in version 2."""
     entries = entries or (retiring(),)
     base: dict[str, Any] = {
         "request": BACK_TO_B,
@@ -71,7 +71,7 @@ def rollback_snapshot(
 
 
 def rejection_finding(result: Plan) -> Finding:
-    """The one finding of a plan that changes nothing."""
+    """Assert that the plan changes nothing, and return its only finding."""
     assert result.action is None
     assert result.needs == ()
     (finding,) = result.findings
@@ -79,11 +79,11 @@ def rejection_finding(result: Plan) -> Finding:
     return finding
 
 
-# Which key.
+# Choosing the key.
 
 
 def choice(*entries: RetiringKey, **changes: Any) -> str | Reason:
-    """The chosen key's hash, or why there is none."""
+    """Return the hash of the key chosen for a rollback, or the reason why there is none."""
     selection = choose_rollback_key(snapshot(ledger(retiring=entries, **changes)))
     return selection.reason if isinstance(selection, Finding) else selection.hash
 
@@ -154,7 +154,7 @@ def test_a_key_whose_delete_was_claimed_is_chosen_so_that_the_rejection_names_it
     assert choice(quarantined(B, delete_claimed=True, since=NOW), older) == B
 
 
-# How.
+# Finding its value and planning the action.
 
 
 def test_the_key_is_restored_from_its_secret_version_under_a_rollback_claim() -> None:
@@ -274,7 +274,7 @@ def test_an_out_of_band_change_is_handled_first() -> None:
     assert plan(rollback_snapshot(secret=observed_secret(4))).needs == (NeedSecretValue(),)
 
 
-# What refuses it.
+# Rejections.
 
 
 def test_a_problem_that_blocks_any_rollback_is_reported_before_a_key_is_chosen() -> None:
@@ -404,7 +404,7 @@ def test_where_no_key_can_be_chosen_the_rejection_says_what_can_be_done() -> Non
     assert choose_rollback_key(snapshot(ledger())) == Finding(Reason.NO_OLDER_KEY, ROTATE)
 
 
-# What it leaves behind.
+# The ledger after a rollback.
 
 
 def ledger_after_rollback(stored_ledger: Ledger) -> Ledger:

@@ -61,11 +61,11 @@ DUE = ledger(served=served(due_from=NOW - 30 * DAY))
 
 
 def due(**changes: Any) -> Snapshot:
-    """A target that is due, and whose key was looked at."""
+    """Build a snapshot of a target that is due, with a lookup of its served key."""
     return replace(snapshot(DUE, lookups=key_lookups(issued(A))), **changes)
 
 
-# When.
+# When a rotation is due.
 
 
 def test_a_key_that_reached_its_age_is_rotated_under_a_claim() -> None:
@@ -84,7 +84,7 @@ def test_a_due_key_is_looked_up_by_its_hash_without_a_listing() -> None:
 def test_a_key_that_is_not_due_costs_nothing_and_says_when_it_will_be() -> None:
     result = plan(snapshot())
     assert (result.reason, result.action, result.needs) == (Reason.NOT_DUE, None, ())
-    # One second later than due, for Vault's whole seconds.
+    # One second after it is due, because Vault's clock has a resolution of one second.
     assert result.wake_at == WRITTEN + 30 * DAY + timedelta(seconds=1)
 
 
@@ -198,7 +198,7 @@ def test_a_removed_target_is_not_rotated() -> None:
     assert plan(due(target=target(is_configured=False), request=OperatorRequest())).action is None
 
 
-# Demands.
+# Operator requests.
 
 
 def test_a_request_rotates_regardless_of_the_schedule() -> None:
@@ -333,7 +333,7 @@ def test_a_failure_backs_off_and_says_when_it_is_tried_again() -> None:
 
 
 def test_a_failure_stays_while_something_else_keeps_it_from_being_tried_again() -> None:
-    """And that stop, unlike a back-off, ends at no time of its own."""
+    """Unlike a backoff, that blocker has no end time."""
     overdue = served(due_from=NOW - 40 * DAY)
     for failure in (FAILURE, replace(FAILURE, next_try=NOW - HOUR)):
         result = plan(snapshot(ledger(served=overdue, failure=failure, hold=HELD)))
@@ -390,17 +390,17 @@ def test_foreign_findings_are_shown_while_nothing_is_due() -> None:
     assert str(PATH) in finding.sentence
 
 
-# What the new key is asked for.
+# The spec of the new key.
 
 
 def replacement_spec(settings: KeySettings, old: Any, **changes: Any) -> NewKeySpec | None:
-    """The order for a replacement of A, which was looked at."""
+    """Return the spec of the key that replaces `old`, or None if there is no spec."""
     stored_ledger = ledger(served=served(**changes))
     return build_new_key_spec(snapshot(stored_ledger, target=target(key=settings)), old)
 
 
 def order(settings: KeySettings, old: Any, **changes: Any) -> NewKeySpec:
-    """The order, which must be one."""
+    """Assert that `replacement_spec` returns a spec, and return it."""
     new = replacement_spec(settings, old, **changes)
     assert new is not None
     return new
@@ -539,7 +539,7 @@ def test_a_moved_target_is_published_at_its_new_path() -> None:
     assert isinstance(plan(observed).action, RotateKey)
 
 
-# What the answer to the create says.
+# Checking the response to the create.
 
 
 ORDER = NewKeySpec(
@@ -554,7 +554,7 @@ ORDER = NewKeySpec(
 
 
 def created_key(**changes: Any) -> IssuedKey:
-    """What OpenRouter says of a key that was made as ordered, but for the changes."""
+    """Build a created key that matches `SPEC`, apart from the given changes."""
     new_key = issued(
         A,
         limit=ORDER.limit,

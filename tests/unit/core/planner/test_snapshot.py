@@ -95,13 +95,13 @@ def test_a_target_is_in_each_workspace_that_its_configuration_or_ledger_names() 
     assert snapshot(ledger(served=None)).list_workspaces() == frozenset()
 
 
-# A claim's end.
+# Claim expiry.
 
 
 def snapshot_with_claim(
     written: datetime, kind: ClaimKind = ClaimKind.ROTATE, **changes: Any
 ) -> Snapshot:
-    """A target with a claim, whose ledger was written at some time."""
+    """Build a snapshot with a claim, in a ledger that was written at the given time."""
     stored_ledger = ledger(claim=claim(kind, **changes))
     return snapshot(observed_ledger=ObservedLedger(7, written, stored_ledger))
 
@@ -115,7 +115,7 @@ def test_a_claim_expires_by_its_own_timeout_and_not_the_configured_one() -> None
 
 
 def test_an_edit_by_another_process_does_not_extend_a_claim() -> None:
-    """Its age counts from its holder's last write, which such an edit writes down."""
+    """A claim's age counts from its holder's last write, whose time such an edit preserves."""
     repeated_hold = snapshot_with_claim(NOW, written_at=NOW - 5 * MINUTE)
     assert repeated_hold.observed_ledger.claim_expires_at() == NOW
     assert repeated_hold.is_claim_recoverable()

@@ -47,7 +47,7 @@ SUSPENDED = Deactivation(Reason.SUSPENDED, NOW)
 
 
 def shown(observed: Snapshot) -> TargetStatus:
-    """The view that a command has now."""
+    """Return the target's status, as commands show it."""
     return build_target_status(observed, plan(observed))
 
 
@@ -87,7 +87,7 @@ def test_the_state_is_the_most_severe_one_that_applies(seen: Snapshot, state: Ta
 @settings(max_examples=600 if FULL else 60, suppress_health_check=list(HealthCheck))
 @given(snapshots())
 def test_a_state_that_needs_attention_has_a_matching_finding(seen: Snapshot) -> None:
-    """Else a command ends with 3, and no message, metric or check says why."""
+    """Otherwise a command exits with 3, and no notification, metric or check explains why."""
     status = shown(seen)
     if status.state in ATTENTION_STATES:
         assert status.state in {finding.state for finding in status.findings}

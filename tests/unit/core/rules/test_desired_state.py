@@ -40,7 +40,7 @@ OFF = snapshot(
 
 
 def with_peer_entry(observed: Snapshot, key: ServedKey | RetiringKey) -> Snapshot:
-    """Return what is seen once the ledger of another target says something of a key."""
+    """Return the snapshot with another target's ledger entry for `key`."""
     return replace(
         observed,
         peer_entries={key.hash: (PeerEntry(target(name="search"), key, observed.ledger.policy),)},
