@@ -16,7 +16,7 @@ from rotator.errors import OutcomeUnknownError, RejectedError, TransientError, U
 from rotator.ports import KeyIssuer, MintedKey
 from rotator.secret import Secret
 
-NOBODY = "ab" * 32
+UNKNOWN_HASH = "ab" * 32
 
 
 class KeyIssuerBench(Protocol):
@@ -40,11 +40,11 @@ class KeyIssuerBench(Protocol):
         """Create an additional workspace and return its ID."""
         ...
 
-    def place(self, kind: AttachmentKind, *hashes: str) -> Attachment:
+    def create_attachment(self, kind: AttachmentKind, *hashes: str) -> Attachment:
         """Create an attachment of the given kind, and attach the keys to it."""
         ...
 
-    def withhold(self, kind: AttachmentKind) -> None:
+    def deny_permission(self, kind: AttachmentKind) -> None:
         """Deny the management key permission to read and change attachments of this kind."""
         ...
 
@@ -52,15 +52,15 @@ class KeyIssuerBench(Protocol):
         """Delete the default workspace, which must be empty."""
         ...
 
-    def demand_lifetime(self, longest: timedelta) -> None:
+    def enforce_max_lifetime(self, longest: timedelta) -> None:
         """Make the account reject new keys that expire later than `longest`, or never."""
         ...
 
-    def disable_by_hand(self, key_hash: str) -> None:
+    def disable_manually(self, key_hash: str) -> None:
         """Disable a key as an operator does in the console."""
         ...
 
-    def delete_by_hand(self, key_hash: str) -> None:
+    def delete_manually(self, key_hash: str) -> None:
         """Delete a key as an operator does in the console."""
         ...
 
@@ -72,7 +72,7 @@ class KeyIssuerBench(Protocol):
         """Return the number of create requests that arrived, regardless of their outcome."""
         ...
 
-    def refuse_next_create(self) -> None:
+    def reject_next_create(self) -> None:
         """Reject the next create with a complete 403 response."""
         ...
 
@@ -84,11 +84,11 @@ class KeyIssuerBench(Protocol):
         """Drop the next write request, so that the caller cannot know its outcome."""
         ...
 
-    def lose_next_answer(self) -> None:
+    def lose_next_response(self) -> None:
         """Apply the next write, but drop its response."""
         ...
 
-    def lose_answers(self) -> None:
+    def lose_responses(self) -> None:
         """Apply every call but drop its response, until `clear_faults` is called."""
         ...
 
@@ -96,7 +96,7 @@ class KeyIssuerBench(Protocol):
         """Fail every read, as in an outage, until `clear_faults` is called."""
         ...
 
-    def mend(self) -> None:
+    def clear_faults(self) -> None:
         """Undo `lose_responses` and `fail_reads`."""
         ...
 
@@ -109,11 +109,11 @@ def new_name() -> str:
     return f"contract {uuid.uuid4()}"
 
 
-def make(bench: KeyIssuerBench, workspace: str | None = None) -> MintedKey:
+def create_key(bench: KeyIssuerBench, workspace: str | None = None) -> MintedKey:
     return bench.issuer.create(NewKeySpec(name=new_name(), workspace_id=workspace))
 
 
-def listed(bench: KeyIssuerBench, workspace: str | None = None) -> set[str]:
+def listed_keys(bench: KeyIssuerBench, workspace: str | None = None) -> set[str]:
     keys = bench.issuer.list_keys(workspace)
     hashes = {key.hash for key in keys}
     assert len(hashes) == len(keys), "each key once"
@@ -128,7 +128,7 @@ class KeyIssuerContract:
         raise NotImplementedError
 
     def test_a_new_key_is_named_by_the_digest_of_its_plaintext(self, bench: KeyIssuerBench) -> None:
-        minted = make(bench)
+        minted = create_key(bench)
         assert minted.key.hash == minted.secret.sha256()
         assert minted.key.disabled is False
 
@@ -157,7 +157,7 @@ class KeyIssuerContract:
         assert key.last_used_at is None
 
     def test_no_limit_is_unlimited_and_zero_is_nothing_left(self, bench: KeyIssuerBench) -> None:
-        unlimited = make(bench).key
+        unlimited = create_key(bench).key
         nothing = bench.issuer.create(NewKeySpec(name=new_name(), limit=0.0)).key
         assert (unlimited.limit, unlimited.limit_remaining, unlimited.limits_known) == (
             None,
@@ -173,12 +173,12 @@ class KeyIssuerContract:
         assert first.name == second.name == name
 
     def test_a_key_looks_the_same_wherever_it_is_seen(self, bench: KeyIssuerBench) -> None:
-        key = make(bench).key
+        key = create_key(bench).key
         (in_list,) = bench.issuer.list_keys(None)
         assert bench.issuer.get(key.hash) == in_list == key
 
     def test_use_shows(self, bench: KeyIssuerBench) -> None:
-        key = make(bench).key
+        key = create_key(bench).key
         bench.advance(timedelta(hours=1))
         bench.use(key.hash)
         fetched = bench.issuer.get(key.hash)
@@ -190,7 +190,7 @@ class KeyIssuerContract:
         assert fetched.usage > key.usage
 
     def test_a_key_that_never_was_is_absent(self, bench: KeyIssuerBench) -> None:
-        assert bench.issuer.get(NOBODY) is None
+        assert bench.issuer.get(UNKNOWN_HASH) is None
 
     def test_an_empty_account_lists_nothing(self, bench: KeyIssuerBench) -> None:
         assert bench.issuer.list_keys(None) == ()
@@ -199,14 +199,14 @@ class KeyIssuerContract:
         self, bench: KeyIssuerBench
     ) -> None:
         here, there = bench.workspace(), bench.workspace()
-        default, mine = make(bench).key.hash, make(bench, here).key.hash
-        other = make(bench, there).key.hash
-        assert listed(bench) == {default}
-        assert listed(bench, here) == {mine}
-        assert listed(bench, there) == {other}
+        default, mine = create_key(bench).key.hash, create_key(bench, here).key.hash
+        other = create_key(bench, there).key.hash
+        assert listed_keys(bench) == {default}
+        assert listed_keys(bench, here) == {mine}
+        assert listed_keys(bench, there) == {other}
 
     def test_a_key_of_any_workspace_is_found_by_its_hash(self, bench: KeyIssuerBench) -> None:
-        key = make(bench, bench.workspace()).key
+        key = create_key(bench, bench.workspace()).key
         assert bench.issuer.get(key.hash) == key
 
     def test_a_listing_of_an_unknown_workspace_is_refused_and_names_it(
@@ -220,12 +220,12 @@ class KeyIssuerContract:
     def test_without_a_default_workspace_one_must_be_named(self, bench: KeyIssuerBench) -> None:
         other = bench.workspace()
         bench.delete_default_workspace()
-        for call in (lambda: make(bench), lambda: bench.issuer.list_keys(None)):
+        for call in (lambda: create_key(bench), lambda: bench.issuer.list_keys(None)):
             with pytest.raises(RejectedError) as caught:
                 call()
             assert caught.value.status == 400
-        key_hash = make(bench, other).key.hash
-        assert listed(bench, other) == {key_hash}
+        key_hash = create_key(bench, other).key.hash
+        assert listed_keys(bench, other) == {key_hash}
 
     def test_all_workspaces_are_told_of(self, bench: KeyIssuerBench) -> None:
         workspaces = {bench.workspace() for _ in range(101)}
@@ -233,31 +233,31 @@ class KeyIssuerContract:
 
     def test_no_key_is_made_in_an_unknown_workspace(self, bench: KeyIssuerBench) -> None:
         with pytest.raises(RejectedError) as caught:
-            make(bench, str(uuid.uuid4()))
+            create_key(bench, str(uuid.uuid4()))
         assert caught.value.status == 400
-        assert listed(bench) == set()
+        assert listed_keys(bench) == set()
 
     def test_a_listing_holds_disabled_and_expired_keys_and_no_deleted_ones(
         self, bench: KeyIssuerBench
     ) -> None:
-        disabled, deleted = make(bench).key.hash, make(bench).key.hash
+        disabled, deleted = create_key(bench).key.hash, create_key(bench).key.hash
         expiry = bench.now + timedelta(hours=1)
         expired = bench.issuer.create(NewKeySpec(name=new_name(), expires_at=expiry)).key.hash
         bench.issuer.set_disabled(disabled, True)
         bench.issuer.delete(deleted)
         bench.advance(timedelta(hours=2))
-        assert listed(bench) == {disabled, expired}
+        assert listed_keys(bench) == {disabled, expired}
 
     def test_a_long_listing_is_whole(self, bench: KeyIssuerBench) -> None:
-        hashes = {make(bench).key.hash for _ in range(205)}
-        assert listed(bench) == hashes
+        hashes = {create_key(bench).key.hash for _ in range(205)}
+        assert listed_keys(bench) == hashes
 
     def test_a_listing_never_shows_the_management_key(self, bench: KeyIssuerBench) -> None:
         assert bench.issuer.whoami_management().is_management_key is True
-        assert listed(bench) == set()
+        assert listed_keys(bench) == set()
 
     def test_a_key_is_disabled_and_enabled_again(self, bench: KeyIssuerBench) -> None:
-        minted = make(bench)
+        minted = create_key(bench)
         for disabled in (True, True, False, False):
             key = bench.issuer.set_disabled(minted.key.hash, disabled)
             assert key.disabled is disabled
@@ -266,11 +266,11 @@ class KeyIssuerContract:
 
     def test_a_key_that_never_was_cannot_be_disabled(self, bench: KeyIssuerBench) -> None:
         with pytest.raises(RejectedError) as caught:
-            bench.issuer.set_disabled(NOBODY, True)
+            bench.issuer.set_disabled(UNKNOWN_HASH, True)
         assert caught.value.status == 404
 
     def test_a_keys_limit_is_changed_and_lifted(self, bench: KeyIssuerBench) -> None:
-        issued_key = make(bench).key
+        issued_key = create_key(bench).key
         bench.use(issued_key.hash)
         for limit in (
             KeyLimit(12.5, "monthly", include_byok=True),
@@ -286,12 +286,15 @@ class KeyIssuerContract:
             assert key.include_byok_in_limit is limit.include_byok
             assert bench.issuer.get(issued_key.hash) == key
         with pytest.raises(RejectedError) as caught:
-            bench.issuer.set_limit(NOBODY, KeyLimit(1.0, None, include_byok=False))
+            bench.issuer.set_limit(UNKNOWN_HASH, KeyLimit(1.0, None, include_byok=False))
         assert caught.value.status == 404
 
     def test_a_key_has_one_guardrail_and_its_old_one_no_more(self, bench: KeyIssuerBench) -> None:
-        first, other = make(bench).key.hash, make(bench).key.hash
-        strict, loose = bench.place(AttachmentKind.GUARDRAIL), bench.place(AttachmentKind.GUARDRAIL)
+        first, other = create_key(bench).key.hash, create_key(bench).key.hash
+        strict, loose = (
+            bench.create_attachment(AttachmentKind.GUARDRAIL),
+            bench.create_attachment(AttachmentKind.GUARDRAIL),
+        )
         assert bench.issuer.attached(AttachmentKind.GUARDRAIL, None, 5.0) == {}
         bench.issuer.attach(first, strict, 5.0)
         bench.issuer.attach(other, strict, 5.0)
@@ -299,8 +302,8 @@ class KeyIssuerContract:
         attachments = bench.issuer.attached(AttachmentKind.GUARDRAIL, None, 5.0)
         assert attachments == {first: {loose}, other: {strict}}
         with pytest.raises(TransientError):
-            bench.issuer.attach(NOBODY, strict, 5.0)
-        bench.delete_by_hand(first)
+            bench.issuer.attach(UNKNOWN_HASH, strict, 5.0)
+        bench.delete_manually(first)
         bench.issuer.detach(other, loose, None, 5.0)
         assert bench.issuer.attached(AttachmentKind.GUARDRAIL, None, 5.0) == {other: {strict}}
         bench.issuer.detach(other, strict, None, 5.0)
@@ -310,13 +313,13 @@ class KeyIssuerContract:
     def test_a_list_takes_keys_and_keeps_its_last(
         self, bench: KeyIssuerBench, kind: AttachmentKind
     ) -> None:
-        first, second, gone = (make(bench).key.hash for _ in range(3))
-        some, every = bench.place(kind, first, gone), bench.place(kind)
-        bench.delete_by_hand(gone)
+        first, second, gone = (create_key(bench).key.hash for _ in range(3))
+        some, every = bench.create_attachment(kind, first, gone), bench.create_attachment(kind)
+        bench.delete_manually(gone)
         for place in (some, some, every):
             bench.issuer.attach(second, place, 5.0)
         with pytest.raises(TransientError):
-            bench.issuer.attach(NOBODY, some, 5.0)
+            bench.issuer.attach(UNKNOWN_HASH, some, 5.0)
 
         def listed() -> set[str]:
             attachments = bench.issuer.attached(kind, None, 5.0)
@@ -336,9 +339,9 @@ class KeyIssuerContract:
     def test_without_the_right_nobody_knows_what_keys_are_attached_to(
         self, bench: KeyIssuerBench, kind: AttachmentKind
     ) -> None:
-        key_hash = make(bench).key.hash
-        place = bench.place(kind, key_hash)
-        bench.withhold(kind)
+        key_hash = create_key(bench).key.hash
+        place = bench.create_attachment(kind, key_hash)
+        bench.deny_permission(kind)
         with pytest.raises(RejectedError) as refused:
             bench.issuer.attached(kind, None, 5.0)
         assert refused.value.status == 403
@@ -346,10 +349,10 @@ class KeyIssuerContract:
             bench.issuer.attach(key_hash, place, 5.0)
 
     def test_a_policy_replaces_the_other_of_its_type(self, bench: KeyIssuerBench) -> None:
-        issuer, kind, key = bench.issuer, AttachmentKind.BUDGET_POLICY, make(bench).key
+        issuer, kind, key = bench.issuer, AttachmentKind.BUDGET_POLICY, create_key(bench).key
         where = key.workspace_id
         assert issuer.list_policies(where, 5.0) == ()
-        first, second = bench.place(kind), bench.place(kind)
+        first, second = bench.create_attachment(kind), bench.create_attachment(kind)
         assert not find_policy_types_in_use(issuer.list_policies(where, 5.0))
         for policy in (first, second, second):
             issuer.assign_policy(key.hash, policy, where, 5.0)
@@ -357,15 +360,21 @@ class KeyIssuerContract:
         assert find_policy_types_in_use(issuer.list_policies(where, 5.0)) == {kind}
 
     def test_an_unknown_key_has_no_policy_and_gets_none(self, bench: KeyIssuerBench) -> None:
-        policy, where = bench.place(AttachmentKind.MODERATION_POLICY), make(bench).key.workspace_id
-        assert bench.issuer.policy_assignment(NOBODY, policy.kind, where, 5.0) == PolicyAssignment()
+        policy, where = (
+            bench.create_attachment(AttachmentKind.MODERATION_POLICY),
+            create_key(bench).key.workspace_id,
+        )
+        assert (
+            bench.issuer.policy_assignment(UNKNOWN_HASH, policy.kind, where, 5.0)
+            == PolicyAssignment()
+        )
         with pytest.raises(RejectedError) as refused:
-            bench.issuer.assign_policy(NOBODY, policy, where, 5.0)
+            bench.issuer.assign_policy(UNKNOWN_HASH, policy, where, 5.0)
         assert refused.value.status == 400
 
     def test_policies_need_the_permission_for_guardrails(self, bench: KeyIssuerBench) -> None:
-        where = make(bench).key.workspace_id
-        bench.withhold(AttachmentKind.GUARDRAIL)
+        where = create_key(bench).key.workspace_id
+        bench.deny_permission(AttachmentKind.GUARDRAIL)
         with pytest.raises(RejectedError) as refused:
             bench.issuer.list_policies(where, 5.0)
         assert refused.value.status == 403
@@ -376,24 +385,24 @@ class KeyIssuerContract:
         assert key.tags == bench.issuer.get(key.hash).tags == tags
 
     def test_what_a_person_does_shows(self, bench: KeyIssuerBench) -> None:
-        first, second = make(bench).key.hash, make(bench).key.hash
-        bench.disable_by_hand(first)
-        bench.delete_by_hand(second)
+        first, second = create_key(bench).key.hash, create_key(bench).key.hash
+        bench.disable_manually(first)
+        bench.delete_manually(second)
         fetched = bench.issuer.get(first)
         assert fetched is not None
         assert fetched.disabled is True
         assert bench.issuer.get(second) is None
-        assert listed(bench) == {first}
+        assert listed_keys(bench) == {first}
 
     def test_a_deleted_key_is_gone(self, bench: KeyIssuerBench) -> None:
-        minted = make(bench)
+        minted = create_key(bench)
         bench.issuer.delete(minted.key.hash)
         assert bench.issuer.get(minted.key.hash) is None
-        assert listed(bench) == set()
+        assert listed_keys(bench) == set()
         assert bench.issuer.whoami(minted.secret) is None
 
     def test_to_delete_what_is_gone_is_to_delete_it(self, bench: KeyIssuerBench) -> None:
-        gone, never = make(bench).key.hash, NOBODY
+        gone, never = create_key(bench).key.hash, UNKNOWN_HASH
         bench.issuer.delete(gone)
         bench.issuer.delete(gone)
         bench.issuer.delete(never)
@@ -415,9 +424,9 @@ class KeyIssuerContract:
 
     def test_an_account_may_refuse_a_key_for_its_lifetime(self, bench: KeyIssuerBench) -> None:
         soon = (bench.now + timedelta(hours=1)).replace(microsecond=0)
-        endless = make(bench)
+        endless = create_key(bench)
         ending = bench.issuer.create(NewKeySpec(name=new_name(), expires_at=soon))
-        bench.demand_lifetime(timedelta(days=1))
+        bench.enforce_max_lifetime(timedelta(days=1))
         assert bench.issuer.whoami(ending.secret) is not None
         with pytest.raises(RejectedError) as caught:
             bench.issuer.whoami(endless.secret)
@@ -430,25 +439,25 @@ class KeyIssuerContract:
         assert bench.issuer.whoami(Secret(value)) is None
 
     def test_a_refused_create_makes_nothing(self, bench: KeyIssuerBench) -> None:
-        bench.refuse_next_create()
+        bench.reject_next_create()
         with pytest.raises(RejectedError) as caught:
-            make(bench)
+            create_key(bench)
         assert caught.value.status == 403
-        assert (bench.creates(), listed(bench)) == (1, set())
+        assert (bench.creates(), listed_keys(bench)) == (1, set())
 
     def test_a_limited_create_makes_nothing_and_says_for_how_long_to_wait(
         self, bench: KeyIssuerBench
     ) -> None:
         bench.limit_next_write(7)
         with pytest.raises(TransientError) as caught:
-            make(bench)
+            create_key(bench)
         assert (caught.value.retry_after, caught.value.pauses_writes) == (7.0, True)
-        assert (bench.creates(), listed(bench)) == (1, set())
+        assert (bench.creates(), listed_keys(bench)) == (1, set())
 
     def test_a_create_whose_answer_is_lost_is_unknown_and_shows_in_a_listing(
         self, bench: KeyIssuerBench
     ) -> None:
-        bench.lose_next_answer()
+        bench.lose_next_response()
         name = new_name()
         with pytest.raises(OutcomeUnknownError):
             bench.issuer.create(NewKeySpec(name=name))
@@ -460,11 +469,11 @@ class KeyIssuerContract:
     ) -> None:
         bench.lose_next_request()
         with pytest.raises(OutcomeUnknownError):
-            make(bench)
-        assert (bench.creates(), listed(bench)) == (1, set())
+            create_key(bench)
+        assert (bench.creates(), listed_keys(bench)) == (1, set())
 
     def test_a_limited_change_changes_nothing(self, bench: KeyIssuerBench) -> None:
-        key = make(bench).key
+        key = create_key(bench).key
         for change in (
             lambda: bench.issuer.set_disabled(key.hash, True),
             lambda: bench.issuer.set_limit(key.hash, KeyLimit(1.0, None, include_byok=False)),
@@ -477,27 +486,27 @@ class KeyIssuerContract:
         assert bench.issuer.get(key.hash) == key
 
     def test_a_change_whose_answer_is_lost_is_settled(self, bench: KeyIssuerBench) -> None:
-        key = make(bench).key
-        bench.lose_next_answer()
+        key = create_key(bench).key
+        bench.lose_next_response()
         assert bench.issuer.set_disabled(key.hash, True).disabled is True
-        bench.lose_next_answer()
+        bench.lose_next_response()
         bench.issuer.delete(key.hash)
         assert bench.issuer.get(key.hash) is None
 
     def test_a_change_is_unknown_where_the_read_that_settles_it_is_lost_too(
         self, bench: KeyIssuerBench
     ) -> None:
-        key = make(bench).key
-        bench.lose_answers()
+        key = create_key(bench).key
+        bench.lose_responses()
         with pytest.raises(OutcomeUnknownError):
             bench.issuer.set_disabled(key.hash, True)
         with pytest.raises(OutcomeUnknownError):
             bench.issuer.delete(key.hash)
-        bench.mend()
+        bench.clear_faults()
         assert bench.issuer.get(key.hash) is None
 
     def test_a_read_that_fails_is_transient(self, bench: KeyIssuerBench) -> None:
-        minted = make(bench)
+        minted = create_key(bench)
         bench.fail_reads()
         with pytest.raises(TransientError):
             bench.issuer.get(minted.key.hash)
@@ -507,16 +516,16 @@ class KeyIssuerContract:
             bench.issuer.whoami(minted.secret)
         with pytest.raises(TransientError):
             bench.issuer.whoami_management()
-        bench.mend()
+        bench.clear_faults()
         assert bench.issuer.get(minted.key.hash) is not None
 
     def test_a_revoked_management_key_is_told_by_every_call_but_a_keys_own(
         self, bench: KeyIssuerBench
     ) -> None:
-        minted = make(bench)
+        minted = create_key(bench)
         bench.revoke_management_key()
         with pytest.raises(UnauthorizedError):
-            make(bench)
+            create_key(bench)
         with pytest.raises(UnauthorizedError):
             bench.issuer.list_keys(None)
         with pytest.raises(UnauthorizedError):

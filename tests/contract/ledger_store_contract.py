@@ -44,7 +44,7 @@ class LedgerBench(Protocol):
         """Remove the document with all its versions, so that version numbers restart at 1."""
         ...
 
-    def lose_next_answer(self) -> None:
+    def lose_next_response(self) -> None:
         """Apply the next write, but drop its response."""
         ...
 
@@ -161,7 +161,7 @@ class VaultLedgerStoreContract(LedgerStoreContract):
 
     def test_a_write_whose_answer_was_lost_is_settled_as_done(self, bench: LedgerBench) -> None:
         name = bench.name()
-        bench.lose_next_answer()
+        bench.lose_next_response()
         written = bench.store.write(name, DOCUMENT, cas=0)
         record = bench.store.read(name)
         assert written.version == record.version == 1

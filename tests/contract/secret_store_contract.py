@@ -51,11 +51,11 @@ class SecretBench(Protocol):
         """Remove the secret with all its versions, so that version numbers restart at 1."""
         ...
 
-    def shorten(self, path: str) -> None:
+    def enable_auto_delete(self, path: str) -> None:
         """Let Vault delete each new version of a secret three seconds after it was written."""
         ...
 
-    def outlive(self, path: str) -> None:
+    def wait_for_auto_delete(self, path: str) -> None:
         """Wait until Vault has deleted the current version by itself."""
         ...
 
@@ -63,7 +63,7 @@ class SecretBench(Protocol):
         """Make Vault respond with HTTP 500 to every call for this path."""
         ...
 
-    def lose_next_answer(self) -> None:
+    def lose_next_response(self) -> None:
         """Apply the next write, but drop its response."""
         ...
 
@@ -228,7 +228,7 @@ class VaultSecretStoreContract(SecretStoreContract):
         self, bench: SecretBench
     ) -> None:
         path = bench.path()
-        bench.shorten(path)
+        bench.enable_auto_delete(path)
         assert bench.store.metadata(path).version == 0
         written = bench.store.write(path, SecretFields({"a": "1"}), cas=0)
         current = bench.store.metadata(path)
@@ -237,7 +237,7 @@ class VaultSecretStoreContract(SecretStoreContract):
         assert (
             written.deletion_time == current.deletion_time == bench.store.read(path).deletion_time
         )
-        bench.outlive(path)
+        bench.wait_for_auto_delete(path)
         read, metadata = bench.store.read(path), bench.store.metadata(path)
         assert (read.version, read.created_time, read.fields) == (1, written.created_time, None)
         assert (metadata.version, metadata.live) == (1, False)
@@ -259,7 +259,7 @@ class VaultSecretStoreContract(SecretStoreContract):
     def test_a_write_whose_answer_was_lost_is_settled_as_done(self, bench: SecretBench) -> None:
         path = bench.path()
         bench.store.write(path, SecretFields({"a": "1"}), cas=0)
-        bench.lose_next_answer()
+        bench.lose_next_response()
         written = bench.store.write(path, SecretFields({"a": "2"}), cas=1)
         read = bench.store.read(path)
         assert written.version == read.version == 2

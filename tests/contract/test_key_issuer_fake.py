@@ -37,7 +37,7 @@ class FakeBench:
         self.account.workspaces.add(workspace_id)
         return workspace_id
 
-    def place(self, kind: AttachmentKind, *hashes: str) -> Attachment:
+    def create_attachment(self, kind: AttachmentKind, *hashes: str) -> Attachment:
         place = Attachment(kind, str(uuid.uuid4()))
         if kind.is_allowlist:
             self.account.lists[place] = frozenset(hashes)
@@ -45,19 +45,19 @@ class FakeBench:
             self.account.policies[place] = frozenset(hashes)
         return place
 
-    def withhold(self, kind: AttachmentKind) -> None:
+    def deny_permission(self, kind: AttachmentKind) -> None:
         self.account.withheld.add(kind)
 
     def delete_default_workspace(self) -> None:
         self.account.has_default = False
 
-    def demand_lifetime(self, longest: timedelta) -> None:
+    def enforce_max_lifetime(self, longest: timedelta) -> None:
         self.account.max_lifetime = longest
 
-    def disable_by_hand(self, key_hash: str) -> None:
+    def disable_manually(self, key_hash: str) -> None:
         self.account.set_disabled(key_hash, disabled=True)
 
-    def delete_by_hand(self, key_hash: str) -> None:
+    def delete_manually(self, key_hash: str) -> None:
         self.account.remove(key_hash)
 
     def use(self, key_hash: str) -> None:
@@ -66,7 +66,7 @@ class FakeBench:
     def creates(self) -> int:
         return self.faults.calls.count("openrouter.create")
 
-    def refuse_next_create(self) -> None:
+    def reject_next_create(self) -> None:
         self.faults.choose = next_write(Kind.FORBIDDEN)
 
     def limit_next_write(self, retry_after: int) -> None:
@@ -76,16 +76,16 @@ class FakeBench:
     def lose_next_request(self) -> None:
         self.faults.choose = next_write(Kind.NO_EFFECT_LOST)
 
-    def lose_next_answer(self) -> None:
+    def lose_next_response(self) -> None:
         self.faults.choose = next_write(Kind.ANSWER_LOST)
 
-    def lose_answers(self) -> None:
+    def lose_responses(self) -> None:
         self.faults.choose = lambda *_: Kind.UNSETTLED
 
     def fail_reads(self) -> None:
         self.faults.choose = lambda _service, _name, is_write: None if is_write else Kind.ERROR
 
-    def mend(self) -> None:
+    def clear_faults(self) -> None:
         self.faults.choose = lambda *_: None
 
     def revoke_management_key(self) -> None:

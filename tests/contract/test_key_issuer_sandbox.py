@@ -23,7 +23,7 @@ WRITES = ("POST", "PATCH", "DELETE")
 
 
 @dataclass(slots=True)
-class MovedClock:
+class ManualClock:
     """A clock that moves only when a test moves it."""
 
     time: datetime = datetime(2026, 3, 4, 12, 0, tzinfo=UTC)
@@ -42,7 +42,7 @@ class MovedClock:
 class SandboxBench:
     issuer: KeyIssuer
     sandbox: Sandbox
-    clock: MovedClock
+    clock: ManualClock
 
     @property
     def now(self) -> datetime:
@@ -54,7 +54,7 @@ class SandboxBench:
     def workspace(self) -> str:
         return self.sandbox.account.add_workspace("Contract", "contract")
 
-    def place(self, kind: AttachmentKind, *hashes: str) -> Attachment:
+    def create_attachment(self, kind: AttachmentKind, *hashes: str) -> Attachment:
         account = self.sandbox.account
         if kind.is_policy:
             return Attachment(kind, account.add_policy(kind.removesuffix("_policy"), *hashes))
@@ -62,20 +62,20 @@ class SandboxBench:
             return Attachment(kind, account.add_guardrail(*hashes))
         return Attachment(kind, account.add_list(LISTING_PATHS[kind], *hashes))
 
-    def withhold(self, kind: AttachmentKind) -> None:
+    def deny_permission(self, kind: AttachmentKind) -> None:
         self.sandbox.account.withheld.add(LISTING_PATHS[kind].removesuffix("/assignments/keys"))
 
     def delete_default_workspace(self) -> None:
         assert self.sandbox.account.default_workspace is not None
         self.sandbox.account.delete_workspace(self.sandbox.account.default_workspace)
 
-    def demand_lifetime(self, longest: timedelta) -> None:
+    def enforce_max_lifetime(self, longest: timedelta) -> None:
         self.sandbox.account.max_lifetime = longest
 
-    def disable_by_hand(self, key_hash: str) -> None:
+    def disable_manually(self, key_hash: str) -> None:
         self.sandbox.account.set_disabled(key_hash, disabled=True)
 
-    def delete_by_hand(self, key_hash: str) -> None:
+    def delete_manually(self, key_hash: str) -> None:
         self.sandbox.account.set_deleted(key_hash)
 
     def use(self, key_hash: str) -> None:
@@ -84,35 +84,35 @@ class SandboxBench:
     def creates(self) -> int:
         return self.sandbox.calls.count("openrouter", "POST", "*/keys")
 
-    def refuse_next_create(self) -> None:
-        self.strike(Fault(kind=FaultKind.ERROR, status=403, method="POST"))
+    def reject_next_create(self) -> None:
+        self.inject(Fault(kind=FaultKind.ERROR, status=403, method="POST"))
 
     def limit_next_write(self, retry_after: int) -> None:
-        self.strike_next_write(kind=FaultKind.RATE_LIMIT, retry_after=retry_after)
+        self.inject_into_next_write(kind=FaultKind.RATE_LIMIT, retry_after=retry_after)
 
     def lose_next_request(self) -> None:
-        self.strike_next_write(kind=FaultKind.CUT)
+        self.inject_into_next_write(kind=FaultKind.CUT)
 
-    def lose_next_answer(self) -> None:
-        self.strike_next_write(kind=FaultKind.CUT, effect=True)
+    def lose_next_response(self) -> None:
+        self.inject_into_next_write(kind=FaultKind.CUT, effect=True)
 
-    def lose_answers(self) -> None:
-        self.strike(Fault(kind=FaultKind.CUT, effect=True, reset=True, count=None))
+    def lose_responses(self) -> None:
+        self.inject(Fault(kind=FaultKind.CUT, effect=True, reset=True, count=None))
 
     def fail_reads(self) -> None:
-        self.strike(Fault(kind=FaultKind.ERROR, status=503, method="GET", count=None))
+        self.inject(Fault(kind=FaultKind.ERROR, status=503, method="GET", count=None))
 
-    def mend(self) -> None:
+    def clear_faults(self) -> None:
         self.sandbox.faults.clear()
 
     def revoke_management_key(self) -> None:
         self.sandbox.account.set_deleted(Secret(self.sandbox.management_key).sha256())
 
-    def strike(self, fault: Fault) -> None:
+    def inject(self, fault: Fault) -> None:
         self.sandbox.faults.clear()
         self.sandbox.faults.add(fault)
 
-    def strike_next_write(self, **fault: Any) -> None:
+    def inject_into_next_write(self, **fault: Any) -> None:
         """Replace the sandbox's faults with one rule for each HTTP method that writes."""
         self.sandbox.faults.clear()
         for method in WRITES:
@@ -122,7 +122,7 @@ class SandboxBench:
 class TestTheAdapterOnTheSandbox(KeyIssuerContract):
     @pytest.fixture
     def bench(self) -> Iterator[KeyIssuerBench]:
-        clock = MovedClock()
+        clock = ManualClock()
         with Sandbox(with_vault=False, now=clock.now) as sandbox:
             settings = OpenRouterSettings(
                 base_url=sandbox.openrouter_url,
@@ -146,7 +146,7 @@ class TestTheAdapterOnTheSandbox(KeyIssuerContract):
     def test_a_full_list_says_so(self, bench: SandboxBench) -> None:
         account, key = bench.sandbox.account, f"Bearer {bench.sandbox.management_key}"
         hashes = [account.create_key(key, {"name": "x"})["data"]["hash"] for _ in range(101)]
-        place = bench.place(AttachmentKind.PROVIDER_KEY, *hashes[:100])
+        place = bench.create_attachment(AttachmentKind.PROVIDER_KEY, *hashes[:100])
         with pytest.raises(RejectedError, match="100 keys"):
             bench.issuer.attach(hashes[100], place, 5.0)
         account.set_deleted(hashes[0])

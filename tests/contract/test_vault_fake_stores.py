@@ -15,7 +15,7 @@ from tests.support.fakes.faults import Faults, Kind, next_write
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
 
 
-class Losses:
+class FakeVaultBench:
     """The base of both benches: a fake Vault, and fault injection for the next write."""
 
     def __init__(self) -> None:
@@ -23,14 +23,14 @@ class Losses:
         self.vault = FakeVault(clock.now)
         self.faults = Faults(clock.now, clock.sleep)
 
-    def lose_next_answer(self) -> None:
+    def lose_next_response(self) -> None:
         self.faults.choose = next_write(Kind.ANSWER_LOST)
 
     def lose_next_request(self) -> None:
         self.faults.choose = next_write(Kind.NO_EFFECT_LOST)
 
 
-class FakeSecretBench(Losses):
+class FakeSecretBench(FakeVaultBench):
     """`SecretBench` over the fake."""
 
     def __init__(self) -> None:
@@ -49,10 +49,10 @@ class FakeSecretBench(Losses):
     def forget(self, path: str) -> None:
         self.vault.forget(path)
 
-    def shorten(self, path: str) -> None:
+    def enable_auto_delete(self, path: str) -> None:
         self.vault.delete_version_after[path] = timedelta(seconds=3)
 
-    def outlive(self, path: str) -> None:
+    def wait_for_auto_delete(self, path: str) -> None:
         assert self.vault.current(path) is not None
         self.clock.advance(timedelta(seconds=3))
 
@@ -60,7 +60,7 @@ class FakeSecretBench(Losses):
         self.vault.damaged.add(path)
 
 
-class FakeLedgerBench(Losses):
+class FakeLedgerBench(FakeVaultBench):
     """`LedgerBench` over the fake."""
 
     def __init__(self) -> None:

@@ -39,7 +39,7 @@ class Relay(ThreadingHTTPServer):
     daemon_threads = True
 
     def __init__(self, upstream: str) -> None:
-        super().__init__(("127.0.0.1", 0), _Passing)
+        super().__init__(("127.0.0.1", 0), _RelayHandler)
         self.upstream = urlsplit(upstream)
         self.lose = ""
         self.damaged: set[str] = set()
@@ -49,7 +49,7 @@ class Relay(ThreadingHTTPServer):
         return f"http://127.0.0.1:{self.server_address[1]}"
 
 
-class _Passing(BaseHTTPRequestHandler):
+class _RelayHandler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     server: Relay
 
@@ -98,25 +98,27 @@ class VaultSecretBench:
 
     def __init__(self, client: VaultClient, hvac_client: hvac.Client, relay: Relay) -> None:
         self.store = VaultSecretStore(client)
-        self._hands = hvac_client.secrets.kv.v2
+        self._direct_client = hvac_client.secrets.kv.v2
         self._relay = relay
 
     def path(self) -> str:
         return f"secret/contract/{uuid.uuid4().hex}"
 
     def delete(self, path: str) -> None:
-        self._hands.delete_latest_version_of_secret(inside(path), mount_point="secret")
+        self._direct_client.delete_latest_version_of_secret(inside(path), mount_point="secret")
 
     def destroy(self, path: str, version: int) -> None:
-        self._hands.destroy_secret_versions(inside(path), [version], mount_point="secret")
+        self._direct_client.destroy_secret_versions(inside(path), [version], mount_point="secret")
 
     def forget(self, path: str) -> None:
-        self._hands.delete_metadata_and_all_versions(inside(path), mount_point="secret")
+        self._direct_client.delete_metadata_and_all_versions(inside(path), mount_point="secret")
 
-    def shorten(self, path: str) -> None:
-        self._hands.update_metadata(inside(path), mount_point="secret", delete_version_after="3s")
+    def enable_auto_delete(self, path: str) -> None:
+        self._direct_client.update_metadata(
+            inside(path), mount_point="secret", delete_version_after="3s"
+        )
 
-    def outlive(self, path: str) -> None:
+    def wait_for_auto_delete(self, path: str) -> None:
         end = time.monotonic() + 30
         while self.store.read(path).fields is not None:
             assert time.monotonic() < end
@@ -127,7 +129,7 @@ class VaultSecretBench:
             f"/v1/secret/{kind}/{inside(path)}" for kind in ("data", "metadata")
         }
 
-    def lose_next_answer(self) -> None:
+    def lose_next_response(self) -> None:
         self._relay.lose = "answer"
 
     def lose_next_request(self) -> None:
@@ -140,7 +142,7 @@ class VaultLedgerBench:
     def __init__(self, client: VaultClient, hvac_client: hvac.Client, relay: Relay) -> None:
         self.store = VaultLedgerStore(client, STATE)
         self._secrets = VaultSecretBench(client, hvac_client, relay)
-        self.lose_next_answer = self._secrets.lose_next_answer
+        self.lose_next_response = self._secrets.lose_next_response
         self.lose_next_request = self._secrets.lose_next_request
 
     def name(self) -> str:

@@ -363,12 +363,12 @@ class SimulationChecker(InvariantChecker):
             if self._is_deactivated(target, served):
                 pass
             elif served is not None and self.account.accepts(served):
-                self.began.add(name)
+                self.has_served.add(name)
                 if self.exempt:
                     self.exempt = {pair for pair in self.exempt if pair[0] != name}
             elif served is not None and self._invalidated_before_publish(served):
                 self.exempt.add((name, served))
-            elif name in self.began and (name, served) not in self.exempt:
+            elif name in self.has_served and (name, served) not in self.exempt:
                 problem = "serves an invalid key" if served else "no longer serves a key"
                 raise BrokenInvariantError(f"{name} {problem}")
             if served is not None:

@@ -33,15 +33,15 @@ from tests.unit.config.test_load import MINIMAL
 
 pytestmark = pytest.mark.slow
 
-LIVES = 50
-MOMENTS = 10
+RUNS = 50
+CHECKS_PER_RUN = 10
 """The number of comparisons in each simulation run."""
 
 CONFIG = parse(f"{MINIMAL}[daemon]\nworkers = 1\n".encode(), Path("config.toml"))
 
 
 @dataclass
-class Still:
+class FrozenClock:
     """A clock that stands still during a check."""
 
     at: datetime
@@ -58,7 +58,7 @@ class Still:
 
 def read_only_context(sim: Simulation) -> Context:
     """Return the context of a read-only command, which the injected faults do not affect."""
-    clock = Still(sim.scheduler.now())
+    clock = FrozenClock(sim.scheduler.now())
     faults = Faults(clock.now, clock.sleep)
     return Context(
         clock=clock,
@@ -102,16 +102,16 @@ def compare(sim: Simulation) -> str:
 @pytest.mark.full
 def test_the_check_fails_exactly_if_an_application_is_rejected() -> None:
     counts: Counter[str] = Counter()
-    for seed in range(1, LIVES + 1):
+    for seed in range(1, RUNS + 1):
         scenario = generate_scenario(seed)
         sim = Simulation(scenario)
-        for number in range(MOMENTS):
-            at = scenario.duration * (number + 1) / (MOMENTS + 1)
+        for number in range(CHECKS_PER_RUN):
+            at = scenario.duration * (number + 1) / (CHECKS_PER_RUN + 1)
             sim.scheduler.schedule(at, lambda sim=sim: counts.update([compare(sim)]))  # type: ignore[misc]
         try:
             sim.run()
         finally:
             sim.scheduler.shutdown()
     print(counts)
-    assert counts.total() == LIVES * MOMENTS
-    assert counts["red"] > LIVES / 10
+    assert counts.total() == RUNS * CHECKS_PER_RUN
+    assert counts["red"] > RUNS / 10

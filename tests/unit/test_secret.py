@@ -113,7 +113,7 @@ def test_a_key_inside_a_structured_field_is_replaced_in_place() -> None:
     assert fields.with_key("n", Secret(B)).reveal()["n"] == B
 
 
-@pytest.mark.timeout(20)  # a search that goes back and forth takes hours
+@pytest.mark.timeout(20)  # backtracking would take hours
 @pytest.mark.parametrize("part", ["sk-or-", "sk-or-v1-", f"{A}.", "s", f"sk-or-{'a' * 64}-"])
 def test_searching_the_largest_value_that_vault_accepts_takes_linear_time(part: str) -> None:
     text = Secret(part * (2**20 // len(part)))

@@ -190,9 +190,9 @@ def test_the_page_refreshes_itself(browser: Browser) -> None:
         try:
             with visiting(browser, address) as visit:
                 assert visit.page.locator("h1").inner_text() == "All 2 targets are healthy"
-                first = next(iter(sample.made.values()))
+                first = next(iter(sample.targets.values()))
                 sample.unreachable(first, "vault: no route to host")
-                state.registry.record_report(first, sample.told[first.name], DAY)
+                state.registry.record_report(first, sample.reports[first.name], DAY)
                 clock.advance(timedelta(seconds=1))
                 visit.page.get_by_text("1 of 2 targets needs attention").wait_for()
         finally:

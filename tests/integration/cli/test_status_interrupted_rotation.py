@@ -30,7 +30,7 @@ from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, target
 
 def shown(harness: EngineHarness) -> TargetStatus:
     """Return the target's status as seen by another process that may not read secret values."""
-    context = harness.another("status").context
+    context = harness.start_process("status").context
     snapshot = observe(context, harness.targets[0], may_read_values=False).snapshot
     return build_target_status(snapshot, plan_target(snapshot))
 
@@ -135,11 +135,11 @@ def test_an_expired_served_key_is_not_called_safe() -> None:
         f"The served key keeps working until {format_timestamp(harness.clock.now() + timedelta(hours=20))}, "
         "when it expires."
     )
-    harness.excused.add(served)
+    harness.exempt_keys.add(served)
     harness.faults.choose = lambda _service, name, _is_write: (
         Kind.REFUSED if name == "create" else None
     )
-    harness.live(timedelta(hours=21))
+    harness.run_for(timedelta(hours=21))
     assert "expired at" in shown(harness).consumer_impact
     assert "requests are rejected" in status_details(harness)["failing"]
 
@@ -179,7 +179,7 @@ def test_a_foreign_value_is_reported_as_staying_unchanged() -> None:
     harness = EngineHarness()
     harness.run()
     harness.vault.put(PATH, {"OTHER": "stays", "OPENROUTER_API_KEY": "by hand"})
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     harness.run()
     assert shown(harness).consumer_impact == "The foreign value is unchanged."
 

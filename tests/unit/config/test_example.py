@@ -31,7 +31,7 @@ for each_key, each_table, each_name in iter_settings():
         SCHEMA[each_key] = each_table.model_fields[each_name]
 
 
-def agrees(field: FieldInfo, literal: Any) -> bool:
+def equals_default(field: FieldInfo, literal: Any) -> bool:
     """Return whether a TOML value equals a field's default."""
     shape: Any = Annotated[(field.annotation, "the field", *field.metadata)]
     adapter = TypeAdapter[Any](shape)
@@ -70,7 +70,7 @@ def test_the_example_has_every_key_with_its_default(key: str) -> None:
             with pytest.raises(KeyError):
                 value_at(active, key)
     else:
-        assert agrees(field, value_at(shown, key))
+        assert equals_default(field, value_at(shown, key))
 
 
 def test_each_login_method_is_mounted_under_its_name_by_default() -> None:

@@ -125,15 +125,15 @@ def format_toml_value(value: object) -> str:
     return str(value)
 
 
-def places(value: object, path: KeyPath) -> Iterator[KeyPath]:
+def value_paths(value: object, path: KeyPath) -> Iterator[KeyPath]:
     """Yield the path of a value and the paths of all values nested in it."""
     yield path
     if isinstance(value, dict):
         for key, inner in value.items():
-            yield from places(inner, (*path, key))
+            yield from value_paths(inner, (*path, key))
     elif isinstance(value, list):
         for index, inner in enumerate(value):
-            yield from places(inner, (*path, index))
+            yield from value_paths(inner, (*path, index))
 
 
 @given(DOCUMENTS, st.booleans())
@@ -145,7 +145,7 @@ def test_any_generated_document_is_indexed_completely(
 
     def write(key: str, value: object, path: KeyPath) -> None:
         lines.append(f"{quote(key)} = {format_toml_value(value)}")
-        for place in places(value, (*path, key)):
+        for place in value_paths(value, (*path, key)):
             expected.setdefault(place, len(lines))
 
     arrays: dict[str, list[dict[str, object]]] = {}

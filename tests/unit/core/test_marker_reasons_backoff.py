@@ -115,7 +115,7 @@ def test_a_secret_reference_is_formatted_as_path_and_field() -> None:
 
 # Failures.
 
-NO_ANSWER = FailureCause(Reason.UNAVAILABLE, "no answer")
+NO_RESPONSE = FailureCause(Reason.UNAVAILABLE, "no answer")
 
 
 def next_failure(
@@ -124,7 +124,7 @@ def next_failure(
     retry_after: timedelta = timedelta(),
     left: timedelta | None = None,
 ) -> FailureRecord:
-    """The failure to remember after one more."""
+    """Return the failure record after one more failed attempt."""
     cause = FailureCause(Reason.UNAVAILABLE, "no answer", retry_after.total_seconds())
     expires_at = NOW + left if left is not None else None
     return build_next_failure("billing", before, cause, NOW, expires_at)
@@ -179,11 +179,11 @@ def test_once_the_served_key_has_expired_a_retry_comes_soon_however_often_it_fai
 def test_a_new_failure_continues_the_count_in_the_ledger() -> None:
     expiring = served(expires_at=NOW + MINUTE)
     observed = snapshot(ledger(served=expiring, failure=FAILURE))
-    after = build_target_failure(observed, NO_ANSWER)
+    after = build_target_failure(observed, NO_RESPONSE)
     assert (after.count, after.next_try) == (FAILURE.count + 1, NOW + MINUTE / 2)
-    nothing = build_target_failure(snapshot(ledger(served=None)), NO_ANSWER)
+    nothing = build_target_failure(snapshot(ledger(served=None)), NO_RESPONSE)
     assert (nothing.count, nothing.since) == (1, NOW)
-    assert build_target_failure(without_ledger(), NO_ANSWER).count == 1
+    assert build_target_failure(without_ledger(), NO_RESPONSE).count == 1
 
 
 def test_a_first_expired_claim_is_retried_immediately_and_a_second_one_backs_off() -> None:
@@ -208,7 +208,7 @@ def test_a_timestamp_is_plausible_from_1970_to_2499(at: datetime, believed: bool
 
 def test_the_backoff_is_jittered_by_target_name() -> None:
     waits = {
-        build_target_failure(snapshot(target=target(name=name)), NO_ANSWER).next_try
+        build_target_failure(snapshot(target=target(name=name)), NO_RESPONSE).next_try
         for name in ("billing", "payroll", "crm")
     }
     assert waits == {NOW + compute_backoff(1, name) for name in ("billing", "payroll", "crm")}

@@ -20,8 +20,8 @@ SECOND_ROTATION = timedelta(hours=9)
 def baseline_calls() -> tuple[str, ...]:
     """Return the names of all port calls of the fault-free run."""
     harness = EngineHarness()
-    harness.live(BASELINE_DURATION)
-    harness.check_at_rest()
+    harness.run_for(BASELINE_DURATION)
+    harness.check_steady_state()
     return tuple(harness.faults.calls)
 
 
@@ -34,9 +34,9 @@ def history(harness: EngineHarness) -> list[object]:
 def baseline_history(duration: timedelta) -> list[object]:
     """Return the history of a fault-free run of the given duration."""
     harness = EngineHarness()
-    harness.live(BASELINE_DURATION)
-    harness.live(duration - BASELINE_DURATION)
-    harness.come_to_rest()
+    harness.run_for(BASELINE_DURATION)
+    harness.run_for(duration - BASELINE_DURATION)
+    harness.converge()
     return history(harness)
 
 
@@ -44,7 +44,7 @@ def run_and_check(harness: EngineHarness, durations: Iterable[timedelta]) -> str
     """Run for each duration, then until steady state. Return the first failure, or None."""
     try:
         for duration in durations:
-            harness.live(duration)
+            harness.run_for(duration)
         converge_with_operator(harness)
     except Exception as error:  # noqa: BLE001 - any exception from the engine is a test failure
         return f"{type(error).__name__}: {error}"

@@ -353,13 +353,13 @@ def foreign_value_pasted(harness: EngineHarness) -> None:
     if value == "pasted by hand":
         return
     _put(harness, **{FIELD: "pasted by hand"})
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
 
     def restore() -> None:
         fields = dict(harness.vault.current(PATH) or {})
         if fields.pop(FIELD) != "pasted by hand":
             raise BrokenInvariantError("a foreign value was overwritten")
-        harness.began.discard("app")
+        harness.has_served.discard("app")
         harness.vault.put(PATH, fields | ({FIELD: value} if value is not None else {}))
 
     later(harness, HOUR, restore)
@@ -383,10 +383,10 @@ def old_value_pasted(harness: EngineHarness) -> None:
     removing = ledger is not None and ledger.claim is not None and ledger.claim.key == key
     if removing and "vault.read" in (calls[-1], calls[-2]):
         harness.checker.restored_too_late.add(key)
-    harness.excused.add(key)
+    harness.exempt_keys.add(key)
     _put(harness, **{FIELD: old})
     # If the key was already disabled, the next reconcile enables it: at the latest, the resync.
-    later(harness, HOUR + OUTAGE_DURATION, lambda: harness.excused.discard(key))
+    later(harness, HOUR + OUTAGE_DURATION, lambda: harness.exempt_keys.discard(key))
 
 
 def secret_recreated(harness: EngineHarness) -> None:
@@ -514,7 +514,7 @@ def converge_with_operator(harness: EngineHarness) -> None:
     until the hold is released. Keys that a restored ledger does not track must be adopted.
     """
     try:
-        return harness.come_to_rest()
+        return harness.converge()
     except BrokenInvariantError:
         ledger = harness.ledger()
         if (
@@ -523,13 +523,13 @@ def converge_with_operator(harness: EngineHarness) -> None:
             and ledger.hold.reason is Reason.CONTESTED
         ):
             release_hold(operation(harness.context, harness.targets[0]))
-            harness.live(HOUR)
+            harness.run_for(HOUR)
             ledger = harness.ledger()
         if ledger is not None and ledger.unexplained:
             harness.adopt_all()
-            harness.live(12 * HOUR)
+            harness.run_for(12 * HOUR)
             ledger = harness.ledger()
         for entry in ledger.retiring if ledger is not None else ():
             if entry.hash not in harness.checker.last_served and entry.disabled_at is None:
                 retire_keys(operation(harness.context, harness.targets[0]), entry.hash)
-    return harness.come_to_rest()
+    return harness.converge()

@@ -91,14 +91,14 @@ class Process:
             identity=ProcessIdentity("test", INSTALLATION, holder, None, harness.adopted_until),
             settings=PlannerSettings(CLAIM_TIMEOUT, timedelta(days=7), 3),
             rate_limiter=RateLimiter(harness.clock, 6000),
-            new_id=harness.draw,
+            new_id=harness.new_id,
             refresh_target=harness.current,
             fleet=Fleet.for_targets(harness.targets),
         )
         self.reports: dict[str, ReconcileReport] = {}
         self.booted = False
 
-    def run(self, *, demand: OperatorRequest | None = None, full: bool = False) -> ReconcileReport:
+    def run(self, *, request: OperatorRequest | None = None, full: bool = False) -> ReconcileReport:
         """Reconcile the first target once, and return its report.
 
         The first run after a start, and every run with `full`, resyncs all targets instead. If an
@@ -107,7 +107,7 @@ class Process:
         first = self.harness.targets[0]
         try:
             if full or not self.booted:
-                resync_report = self._resync(demand)
+                resync_report = self._resync(request)
                 self.booted = self.booted or resync_report.listing_error is None
                 report = next(
                     report for report in resync_report.reports if report.target.name == first.name
@@ -115,7 +115,7 @@ class Process:
             else:
                 previous_failure = self._previous_failure(first.name)
                 report = reconcile(
-                    self.context, first, request=demand, previous_failure=previous_failure
+                    self.context, first, request=request, previous_failure=previous_failure
                 )
         except ProcessDeath:
             self.boot()
@@ -154,17 +154,17 @@ class Process:
         report = self.reports.get(name)
         return report.failure if report is not None else None
 
-    def live(self, until: timedelta, *, demand: OperatorRequest | None = None) -> None:
-        """Run for the duration `until`: reconcile whenever that is due, and resync hourly."""
+    def run_for(self, duration: timedelta, *, request: OperatorRequest | None = None) -> None:
+        """Run for `duration`: reconcile whenever that is due, and resync hourly."""
         clock = self.harness.clock
-        deadline = clock.now() + until
+        deadline = clock.now() + duration
         next_resync = clock.now()
         reconciles = 0
         while clock.now() < deadline:
             full = clock.now() >= next_resync
             if full:
                 next_resync = clock.now() + _RESYNC_INTERVAL
-            report = self.run(demand=demand, full=full)
+            report = self.run(request=request, full=full)
             reconciles += 1
             if reconciles > _MAX_RECONCILES:
                 raise BrokenInvariantError("the process does not converge")
@@ -214,7 +214,7 @@ class EngineHarness:
             self.checker.targets = self.targets
             self.context.fleet.configure(self.targets)
 
-    def draw(self) -> str:
+    def new_id(self) -> str:
         """Return a unique ID of 16 hex digits."""
         return f"{next(self._ids):016x}"
 
@@ -247,24 +247,24 @@ class EngineHarness:
         """The main process's latest reports, by target name."""
         return self.process.reports
 
-    def run(self, *, demand: OperatorRequest | None = None, full: bool = False) -> ReconcileReport:
+    def run(self, *, request: OperatorRequest | None = None, full: bool = False) -> ReconcileReport:
         """Reconcile once in the main process. See `Process.run`."""
-        return self.process.run(demand=demand, full=full)
+        return self.process.run(request=request, full=full)
 
-    def live(self, until: timedelta, *, demand: OperatorRequest | None = None) -> None:
-        """Run the main process for the duration `until`. See `Process.live`."""
-        self.process.live(until, demand=demand)
+    def run_for(self, duration: timedelta, *, request: OperatorRequest | None = None) -> None:
+        """Run the main process for `duration`. See `Process.run_for`."""
+        self.process.run_for(duration, request=request)
 
-    def another(self, name: str = "rival") -> Process:
+    def start_process(self, name: str = "rival") -> Process:
         """Start an additional process."""
         return Process(self, name)
 
-    def let_another_live_in_pauses(self) -> Process:
+    def start_rival_during_stalls(self) -> Process:
         """Return a second process, which runs whenever the main one stalls in a slow call."""
-        rival = self.another()
+        rival = self.start_process()
 
         def run_rival(seconds: float) -> None:
-            rival.live(timedelta(seconds=seconds))
+            rival.run_for(timedelta(seconds=seconds))
             rival.run()
 
         self.faults.sleep = run_rival
@@ -273,14 +273,14 @@ class EngineHarness:
     # The true state.
 
     @property
-    def excused(self) -> set[str]:
+    def exempt_keys(self) -> set[str]:
         """The hashes of keys that a test has exempted from the availability checks."""
-        return self.checker.excused
+        return self.checker.exempt_keys
 
     @property
-    def began(self) -> set[str]:
+    def has_served(self) -> set[str]:
         """The names of targets that have served a key, and must therefore keep serving one."""
-        return self.checker.began
+        return self.checker.has_served
 
     def ledger(self, name: str = "app") -> Ledger | None:
         """Return the current ledger of a target."""
@@ -300,18 +300,18 @@ class EngineHarness:
         self.late.land(self.clock.now())
         self.checker.simulate_usage()
 
-    def check_at_rest(self) -> None:
+    def check_steady_state(self) -> None:
         """Check the steady-state invariants."""
-        self.checker.check_at_rest()
+        self.checker.check_steady_state()
 
-    def come_to_rest(self) -> None:
+    def converge(self) -> None:
         """Run for up to seven more hours, until the steady-state invariants hold.
 
         Without faults, they hold between the deletion of an old key and the next rotation.
         """
         for _ in range(7):
             try:
-                return self.check_at_rest()
+                return self.check_steady_state()
             except BrokenInvariantError:
-                self.live(timedelta(hours=1))
-        return self.check_at_rest()
+                self.run_for(timedelta(hours=1))
+        return self.check_steady_state()

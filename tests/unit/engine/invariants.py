@@ -105,9 +105,9 @@ class InvariantChecker:
         trail: the audit trail.
         targets: the configured targets.
         cache: how long applications keep using a value that they have read.
-        excused: the hashes of keys that may be served while invalid and be removed early, for
+        exempt_keys: the hashes of keys that may be served while invalid and be removed early, for
             example because the test changed them out of band or reported them as leaked.
-        began: the names of targets that have served a key, and must therefore keep serving one.
+        has_served: the names of targets that have served a key, and must keep serving one.
         other_field_value: the expected value of the field "OTHER" in the first target's secret.
         last_served: when each key was last served, by hash.
         lost_claims: claims that an out-of-band ledger change removed, each with its expiry. The
@@ -124,8 +124,8 @@ class InvariantChecker:
     trail: FakeTrail
     targets: tuple[Target, ...]
     cache: timedelta
-    excused: set[str] = field(default_factory=set)
-    began: set[str] = field(default_factory=set)
+    exempt_keys: set[str] = field(default_factory=set)
+    has_served: set[str] = field(default_factory=set)
     other_field_value: str | None = "stays"
     last_served: dict[str, datetime] = field(default_factory=dict)
     lost_claims: list[tuple[Claim, datetime]] = field(default_factory=list)
@@ -191,12 +191,12 @@ class InvariantChecker:
             if self._is_deactivated(target, served):
                 continue
             if served is None:
-                if target.name in self.began:
+                if target.name in self.has_served:
                     raise BrokenInvariantError(f"{target.name} no longer serves a key")
                 continue
-            self.began.add(target.name)
+            self.has_served.add(target.name)
             self.last_served[served] = self.account.now()
-            if served in self.excused:
+            if served in self.exempt_keys:
                 continue
             if not self.account.accepts(served):
                 raise BrokenInvariantError(f"{target.name} serves an invalid key")
@@ -296,7 +296,7 @@ class InvariantChecker:
         if not key.disabled:
             self._disabled_since[key_hash] = now
         if (
-            key_hash in self.excused
+            key_hash in self.exempt_keys
             or key.disabled
             or self._belongs_to_deactivated_target(key_hash)
         ):
@@ -386,7 +386,7 @@ class InvariantChecker:
         if key_hash in self.served_now().values() and key_hash not in self.restored_too_late:
             raise BrokenInvariantError(f"{key_hash[:8]} deleted while served")
         since = self._disabled_since.get(key_hash)
-        if since is None or key_hash not in self.last_served or key_hash in self.excused:
+        if since is None or key_hash not in self.last_served or key_hash in self.exempt_keys:
             return
         if self.account.now() - since < self.targets[0].policy.quarantine:
             raise BrokenInvariantError(f"{key_hash[:8]} deleted within its quarantine")
@@ -450,7 +450,7 @@ class InvariantChecker:
 
     # Steady-state invariants.
 
-    def check_at_rest(self) -> None:
+    def check_steady_state(self) -> None:
         """Check the invariants that must hold once faults have stopped and time has passed.
 
         Raises:

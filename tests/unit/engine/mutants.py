@@ -67,16 +67,16 @@ Patch = pytest.MonkeyPatch
 
 def no_faults() -> None:
     harness = EngineHarness(cache=HOUR / 2)
-    harness.live(19 * HOUR)
-    harness.check_at_rest()
+    harness.run_for(19 * HOUR)
+    harness.check_steady_state()
 
 
 def old_keys_disabled_at_the_deadline() -> None:
     """No faults, and a policy that disables old keys at the deadline even if they are in use."""
     drain = replace(POLICY.drain, then=DeadlineAction.DISABLE)
     harness = EngineHarness(targets=(target(policy=replace(POLICY, drain=drain)),))
-    harness.live(19 * HOUR)
-    harness.check_at_rest()
+    harness.run_for(19 * HOUR)
+    harness.check_steady_state()
 
 
 def named(name: str, scenario: Callable[[], None]) -> Callable[[], None]:
@@ -99,9 +99,9 @@ def fault(
         harness = EngineHarness(cache=HOUR / 2)
         harness.faults.very_late_by, harness.faults.slow_by = late_by, slow_by
         harness.faults.choose = nth(call, number, kind)
-        harness.live(28 * HOUR)
+        harness.run_for(28 * HOUR)
         assert harness.faults.hit
-        harness.come_to_rest()
+        harness.converge()
 
     return named(f"{kind} at {call} {number}", scenario)
 
@@ -117,12 +117,12 @@ def stalled(call: str, number: int, pause: timedelta, kind: Kind) -> Callable[[]
 
     def scenario() -> None:
         harness = EngineHarness()
-        harness.let_another_live_in_pauses()
+        harness.start_rival_during_stalls()
         harness.faults.slow_by = pause
         harness.faults.choose = nth(call, number, kind)
-        harness.live(28 * HOUR)
+        harness.run_for(28 * HOUR)
         assert harness.faults.hit
-        harness.come_to_rest()
+        harness.converge()
 
     return named(f"{kind} at {call} {number} while another process runs", scenario)
 
@@ -139,7 +139,7 @@ def fault_table_row(name: str, call: str, number: int) -> Callable[[], None]:
         ]
         harness = EngineHarness()
         row.inject(harness, positions[number - 1])
-        harness.live(28 * HOUR)
+        harness.run_for(28 * HOUR)
         converge_with_operator(harness)
 
     return named(f"{name} at {call} {number}", scenario)
@@ -168,10 +168,10 @@ def a_publish_lands_late() -> None:
     harness.clock.advance(HOUR)
     harness.faults.choose = published_late(1)
     harness.faults.very_late_by = 3 * HOUR
-    harness.run(demand=OperatorRequest())
-    harness.live(5 * HOUR)
+    harness.run(request=OperatorRequest())
+    harness.run_for(5 * HOUR)
     assert harness.faults.hit
-    harness.come_to_rest()
+    harness.converge()
 
 
 def an_orphan_whose_publish_lands_late() -> None:
@@ -181,11 +181,11 @@ def an_orphan_whose_publish_lands_late() -> None:
     quick = replace(POLICY, grace=minute, drain=drain, quarantine=minute)
     harness = EngineHarness(targets=(target(policy=quick),), cache=minute / 2)
     harness.faults.choose = published_late(2)
-    harness.live(12 * HOUR + minute / 2)
+    harness.run_for(12 * HOUR + minute / 2)
     assert harness.faults.hit
     ledger_removed(harness)
     harness.process.boot()
-    harness.live(2 * HOUR)
+    harness.run_for(2 * HOUR)
 
 
 def paste_back_when_a_disable_is_claimed() -> None:
@@ -205,9 +205,9 @@ def paste_back_when_a_disable_is_claimed() -> None:
             )
 
     harness.faults.after_each = paste_once_claimed
-    harness.live(30 * HOUR)
+    harness.run_for(30 * HOUR)
     assert pasted
-    harness.come_to_rest()
+    harness.converge()
 
 
 def paste_back_during_a_slow_audit_write() -> None:
@@ -230,9 +230,9 @@ def paste_back_during_a_slow_audit_write() -> None:
 
     harness.faults.choose, harness.faults.sleep = choose, meanwhile
     harness.faults.slow_by = timedelta(minutes=2)
-    harness.live(30 * HOUR)
+    harness.run_for(30 * HOUR)
     assert pasted
-    harness.come_to_rest()
+    harness.converge()
 
 
 def enabled_manually_in_quarantine() -> None:
@@ -240,18 +240,18 @@ def enabled_manually_in_quarantine() -> None:
     harness.run()
     old = harness.served_hash() or ""
     while not harness.account.keys[old].disabled:
-        harness.live(timedelta(minutes=10))
+        harness.run_for(timedelta(minutes=10))
     harness.account.set_disabled(old, disabled=False)
-    harness.live(9 * HOUR)
+    harness.run_for(9 * HOUR)
     assert harness.account.accepts(old)
 
 
 def ledger_lost_after_a_rotation() -> None:
     harness = EngineHarness()
-    harness.live(timedelta(hours=12, minutes=5))
+    harness.run_for(timedelta(hours=12, minutes=5))
     harness.vault.forget("state/targets/app")
-    harness.live(9 * HOUR)
-    harness.check_at_rest()
+    harness.run_for(9 * HOUR)
+    harness.check_steady_state()
 
 
 def concurrent_claims() -> None:
@@ -259,7 +259,7 @@ def concurrent_claims() -> None:
     harness = EngineHarness()
     harness.run()
     harness.clock.advance(12 * HOUR)
-    rival = harness.another()
+    rival = harness.start_process()
     rival.faults.choose = nth("openrouter.create", 1, Kind.DIE_BEFORE)
 
     def meanwhile(seconds: float) -> None:
@@ -267,9 +267,9 @@ def concurrent_claims() -> None:
 
     harness.faults.sleep = meanwhile
     harness.faults.choose = nth("vault.write_ledger", 1, Kind.SLOW)
-    harness.live(9 * HOUR)
+    harness.run_for(9 * HOUR)
     assert rival.faults.hit
-    harness.come_to_rest()
+    harness.converge()
 
 
 def console_key_with_an_exhausted_limit() -> None:
@@ -277,7 +277,7 @@ def console_key_with_an_exhausted_limit() -> None:
     minted = harness.account.make(NewKeySpec("made by hand", limit=10.0))
     harness.account.change(minted.key.hash, limit_remaining=0.0)
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: minted.secret.reveal()})
-    harness.live(13 * HOUR)
+    harness.run_for(13 * HOUR)
     served = harness.account.keys[harness.served_hash() or ""]
     assert (served.hash != minted.key.hash, served.limit) == (True, 0.0)
 
@@ -301,8 +301,8 @@ def new_keys_lag() -> None:
 
     harness.account.make = create_lagging  # type: ignore[method-assign]
     harness.clock.on_advance = accept_due_keys
-    harness.live(19 * HOUR)
-    harness.check_at_rest()
+    harness.run_for(19 * HOUR)
+    harness.check_steady_state()
 
 
 def paste_back_in_grace() -> None:
@@ -312,21 +312,21 @@ def paste_back_in_grace() -> None:
     harness.clock.advance(12 * HOUR)
     harness.run()
     harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: old})
-    harness.live(9 * HOUR)
-    harness.check_at_rest()
+    harness.run_for(9 * HOUR)
+    harness.check_steady_state()
 
 
 def paste_back_after_the_delete() -> None:
     harness = EngineHarness()
     harness.run()
     data = harness.vault.current(PATH) or {}
-    harness.live(19 * HOUR)
-    harness.excused.add(hashlib.sha256(data[FIELD].encode()).hexdigest())
+    harness.run_for(19 * HOUR)
+    harness.exempt_keys.add(hashlib.sha256(data[FIELD].encode()).hexdigest())
     harness.vault.put(PATH, data)
-    harness.live(2 * HOUR)
-    harness.excused.clear()
-    harness.live(9 * HOUR)
-    harness.check_at_rest()
+    harness.run_for(2 * HOUR)
+    harness.exempt_keys.clear()
+    harness.run_for(9 * HOUR)
+    harness.check_steady_state()
 
 
 def two_rotations_within_one_grace() -> None:
@@ -334,16 +334,16 @@ def two_rotations_within_one_grace() -> None:
     harness.run()
     for _ in range(2):
         harness.clock.advance(timedelta(minutes=20))
-        harness.run(demand=OperatorRequest())
-    harness.live(9 * HOUR)
-    harness.check_at_rest()
+        harness.run(request=OperatorRequest())
+    harness.run_for(9 * HOUR)
+    harness.check_steady_state()
 
 
 def last_use_is_never_reported() -> None:
     """OpenRouter never reports `last_used_at`, so the old key must stay enabled."""
     harness = EngineHarness()
     harness.clock.on_advance = lambda: harness.late.land(harness.clock.now())
-    harness.live(18 * HOUR)
+    harness.run_for(18 * HOUR)
     ledger = harness.ledger()
     assert ledger is not None
     assert [harness.account.accepts(entry.hash) for entry in ledger.retiring] == [True]
@@ -361,9 +361,9 @@ def rollback_while_a_delete_is_under_way() -> None:
         harness.run()
         harness.clock.advance(timedelta(minutes=1))
     harness.clock.advance(timedelta(minutes=6))
-    harness.run(demand=OperatorRequest(rollback=RollbackSelection(old)))
-    harness.live(9 * HOUR)
-    harness.come_to_rest()
+    harness.run(request=OperatorRequest(rollback=RollbackSelection(old)))
+    harness.run_for(9 * HOUR)
+    harness.converge()
 
 
 def unmanaged_key(name: str) -> Callable[[], None]:
@@ -374,7 +374,7 @@ def unmanaged_key(name: str) -> Callable[[], None]:
         harness.run()
         minted = harness.account.make(NewKeySpec(name))
         harness.account.use(minted.key.hash)
-        harness.live(18 * HOUR)
+        harness.run_for(18 * HOUR)
         if not harness.account.accepts(minted.key.hash):
             raise BrokenInvariantError("a foreign key was changed")
 
@@ -403,12 +403,12 @@ def the_clock_jumps_after_a_rotation() -> None:
     harness = EngineHarness()
     clock = OffsetClock(harness.clock)
     harness.process.context = replace(harness.context, clock=clock)
-    harness.live(12 * HOUR + timedelta(minutes=5))
+    harness.run_for(12 * HOUR + timedelta(minutes=5))
     clock.ahead = timedelta(minutes=4)
     for _ in range(60):
-        harness.live(timedelta(minutes=1))
-    harness.live(9 * HOUR)
-    harness.come_to_rest()
+        harness.run_for(timedelta(minutes=1))
+    harness.run_for(9 * HOUR)
+    harness.converge()
 
 
 def all_keys_disappear() -> None:
@@ -417,9 +417,9 @@ def all_keys_disappear() -> None:
     harness = EngineHarness(targets=tuple(target(name, path=f"secret/{name}") for name in names))
     harness.run(full=True)
     for name in names:
-        harness.excused.add(harness.served_hash(f"secret/{name}") or "")
+        harness.exempt_keys.add(harness.served_hash(f"secret/{name}") or "")
     harness.account.keys.clear()
-    harness.live(3 * HOUR)
+    harness.run_for(3 * HOUR)
     if harness.account.minted > len(names):
         raise BrokenInvariantError(
             f"{harness.account.minted - len(names)} keys created in an outage"
@@ -435,10 +435,10 @@ def another_target_serves_the_key() -> None:
     old = (harness.vault.current(PATH) or {})[FIELD]
     harness.clock.advance(12 * HOUR)
     harness.run(full=True)
-    harness.excused.add(harness.served_hash("secret/two") or "")
+    harness.exempt_keys.add(harness.served_hash("secret/two") or "")
     harness.vault.put("secret/two", {FIELD: old})
-    harness.excused.clear()
-    harness.live(9 * HOUR)
+    harness.exempt_keys.clear()
+    harness.run_for(9 * HOUR)
     assert harness.account.accepts(hashlib.sha256(old.encode()).hexdigest())
 
 
@@ -448,8 +448,8 @@ def suspended_while_another_process_has_old_settings() -> None:
     before = harness.targets[0]
     harness.targets = (replace(before, access=AccessState.SUSPENDED),)
     harness.run()
-    reconcile.reconcile(harness.another().context, before)
-    harness.check_at_rest()
+    reconcile.reconcile(harness.start_process().context, before)
+    harness.check_steady_state()
 
 
 def many_keys_in_the_account() -> None:
@@ -819,8 +819,8 @@ def a_leaked_key_is_put_back() -> None:
     harness = EngineHarness()
     harness.run(full=True)
     data = harness.vault.current(PATH) or {}
-    harness.excused.add(harness.served_hash() or "")
-    harness.run(demand=OperatorRequest(compromised=True))
+    harness.exempt_keys.add(harness.served_hash() or "")
+    harness.run(request=OperatorRequest(compromised=True))
     harness.run()
     harness.vault.put(PATH, data)
     harness.run(full=True)

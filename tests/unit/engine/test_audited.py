@@ -273,11 +273,11 @@ def test_nothing_is_claimed_while_the_management_key_is_rejected_and_then_work_r
     harness.run(full=True)
     assert harness.context.rate_limiter.blocked_reason() is not None
     before = harness.faults.calls.count("openrouter.create")
-    harness.live(timedelta(hours=2))
+    harness.run_for(timedelta(hours=2))
     ledger = harness.ledger()
     assert ledger is not None
     assert ledger.claim is None
     assert harness.faults.calls.count("openrouter.create") <= before + 1
     harness.account.manages = True
-    harness.live(timedelta(hours=9))
-    harness.come_to_rest()
+    harness.run_for(timedelta(hours=9))
+    harness.converge()

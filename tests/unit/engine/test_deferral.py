@@ -118,8 +118,8 @@ def test_enabling_a_served_key_bypasses_the_write_queue() -> None:
     harness.clock.advance(timedelta(hours=1, minutes=1))
     harness.run()
     assert harness.account.keys[old].disabled
-    harness.excused.add(old)
-    harness.vault.put(PATH, data)  # a person pastes its value back
+    harness.exempt_keys.add(old)
+    harness.vault.put(PATH, data)  # an operator pastes its value back
     harness.process.context = replace(harness.context, rate_limiter=RateLimiter(harness.clock, 1))
     harness.context.rate_limiter.acquire()
     pasted = harness.clock.now()

@@ -72,7 +72,7 @@ class TraceRecorder:
 
 
 def plaintext(number: int) -> Secret:
-    """The plaintext of the key that the account made as the first, the second…"""
+    """Return the plaintext of the nth key that the account created."""
     return Secret(f"sk-or-v1-{number:064x}")
 
 
@@ -85,7 +85,7 @@ def golden_trace(title: str) -> str:
 
 
 def paste(harness: EngineHarness, value: object) -> None:
-    """Somebody writes a value into the target's field."""
+    """Write a value into the target's field out of band."""
     harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: value})
 
 
@@ -98,13 +98,13 @@ def wait(harness: EngineHarness, hours: float, minutes: float = 1) -> None:
     harness.clock.advance(timedelta(hours=hours, minutes=minutes))
 
 
-def refusing(call: str) -> Callable[[str, str, bool], Kind | None]:
-    """A choice for `Faults.choose`: this call is refused, each time."""
+def rejecting(call: str) -> Callable[[str, str, bool], Kind | None]:
+    """Return a `Faults.choose` callback that rejects every call with the given name."""
     return lambda service, name, _: Kind.REFUSED if f"{service}.{name}" == call else None
 
 
 def a_full_rotation(harness: EngineHarness) -> Iterator[str]:
-    """A first key, its replacement, its end."""
+    """A first key is created, replaced and deleted."""
     harness.run()
     yield "a first key"
     wait(harness, 12)
@@ -119,7 +119,7 @@ def a_full_rotation(harness: EngineHarness) -> Iterator[str]:
 
 
 def a_rollback(harness: EngineHarness) -> Iterator[str]:
-    """An operator goes back to a key that is disabled already."""
+    """An operator rolls back to a key that is already disabled."""
     harness.run()
     first = harness.served_hash()
     wait(harness, 12)
@@ -127,12 +127,12 @@ def a_rollback(harness: EngineHarness) -> Iterator[str]:
     wait(harness, 1)
     harness.run()
     yield "-"
-    harness.run(demand=OperatorRequest(rollback=RollbackSelection(first)))
+    harness.run(request=OperatorRequest(rollback=RollbackSelection(first)))
     yield "back to a disabled key"
 
 
 def crashes(harness: EngineHarness) -> Iterator[str]:
-    """A process dies at the calls that matter, and the next one takes its claim over."""
+    """A process crashes at each significant call, and the next process takes over its claim."""
     harness.run()
     for call, kind, description in (
         ("openrouter.create", Kind.DIE_BEFORE, "died before the key was made"),
@@ -146,11 +146,11 @@ def crashes(harness: EngineHarness) -> Iterator[str]:
         harness.clock.advance(CLAIM_TIMEOUT + timedelta(seconds=2))
         harness.run(full=True)
         yield description
-        harness.live(timedelta(hours=9))
+        harness.run_for(timedelta(hours=9))
 
 
 def crashes_of_a_removal(harness: EngineHarness) -> Iterator[str]:
-    """A process dies while it removes an old key, and the next one finds what came of it."""
+    """A process crashes while it removes an old key, and the next process recovers the step."""
     harness.run()
     wait(harness, 12)
     harness.run()
@@ -166,13 +166,13 @@ def crashes_of_a_removal(harness: EngineHarness) -> Iterator[str]:
 
 
 def operator_edits(harness: EngineHarness) -> Iterator[str]:
-    """People write the field in the middle of a step, and while nobody looks."""
+    """Operators write the field during an action, and between two reconciles."""
     harness.run()
     first = value_of(harness)
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     wait(harness, 12)
     harness.run()
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     wait(harness, 1)
     yield "-"
     before_each, pasted = harness.faults.before_each, list[str]()
@@ -192,7 +192,7 @@ def operator_edits(harness: EngineHarness) -> Iterator[str]:
     harness.run(full=True)
     yield "and disabled again, as by a call of ours that lands late"
     paste(harness, "something else")
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     harness.run(full=True)
     yield "a value that nobody knows"
     harness.run(full=True)
@@ -207,7 +207,7 @@ def operator_edits_in_quarantine(harness: EngineHarness) -> Iterator[str]:
     harness.run()
     wait(harness, 1)
     harness.run()
-    harness.excused.add(first_hash or "")
+    harness.exempt_keys.add(first_hash or "")
     paste(harness, first)
     yield "-"
     harness.run(full=True)
@@ -215,7 +215,7 @@ def operator_edits_in_quarantine(harness: EngineHarness) -> Iterator[str]:
 
 
 def adoption(harness: EngineHarness) -> Iterator[str]:
-    """A key that was made by hand is served before anything was managed."""
+    """A console key is already served before rotator manages the target."""
     minted = harness.account.make(NewKeySpec("made by hand"))
     paste(harness, minted.secret.reveal())
     harness.run()
@@ -226,7 +226,7 @@ def adoption(harness: EngineHarness) -> Iterator[str]:
 
 
 def rejections(harness: EngineHarness) -> Iterator[str]:
-    """OpenRouter or Vault says no in the middle of a rotation."""
+    """OpenRouter or Vault rejects a call during a rotation."""
     harness.run()
     for call, description in (
         ("openrouter.create", "a create that is refused"),
@@ -235,15 +235,15 @@ def rejections(harness: EngineHarness) -> Iterator[str]:
     ):
         wait(harness, 12)
         yield "-"
-        harness.faults.choose = refusing(call)
+        harness.faults.choose = rejecting(call)
         harness.run()
         yield description
         harness.faults.choose = lambda *_: None
-        harness.live(timedelta(hours=9))
+        harness.run_for(timedelta(hours=9))
 
 
 def commands(harness: EngineHarness) -> Iterator[str]:
-    """An operator holds, releases and retires; an intent that nobody settles is closed."""
+    """An operator holds, releases and retires, and an open audit intent is closed."""
     harness.run()
     wait(harness, 12)
     harness.run()
@@ -253,7 +253,7 @@ def commands(harness: EngineHarness) -> Iterator[str]:
     yield "hold and release"
     ledger = harness.ledger()
     assert ledger is not None
-    harness.excused.update(entry.hash for entry in ledger.retiring)
+    harness.exempt_keys.update(entry.hash for entry in ledger.retiring)
     retire_keys(operation(harness.context, harness.targets[0]), None)
     harness.run()
     yield "retire"
@@ -274,7 +274,7 @@ def leaving(harness: EngineHarness) -> Iterator[str]:
     yield "-"
     harness.vault.put("secret/moved", {"OTHER": "stays"})
     harness.targets = (target(path="secret/moved"),)
-    harness.began.clear()
+    harness.has_served.clear()
     harness.run(full=True)
     yield "moved to another secret"
     harness.vault.put("secret/other", {"OTHER": "stays"})

@@ -28,11 +28,11 @@ def test_a_key_is_replaced_when_due_and_its_predecessor_is_drained_and_deleted()
     harness = EngineHarness()
     harness.run()
     first = harness.served_hash()
-    harness.live(timedelta(hours=20))
+    harness.run_for(timedelta(hours=20))
     second = harness.served_hash()
     assert second != first
     assert first in harness.account.deleted
-    harness.check_at_rest()
+    harness.check_steady_state()
 
 
 def test_a_rotation_costs_no_more_calls_than_allowed() -> None:
@@ -61,12 +61,12 @@ def test_a_requested_rotation_happens_once() -> None:
     harness.run()
     harness.clock.advance(timedelta(minutes=1))
     first = harness.served_hash()
-    report = harness.run(demand=OperatorRequest())
+    report = harness.run(request=OperatorRequest())
     second = harness.served_hash()
     assert second != first
     assert report.snapshot is not None
     assert report.snapshot.request == OperatorRequest(baseline=RequestBaseline(served_hash=first))
-    harness.run(demand=report.snapshot.request)
+    harness.run(request=report.snapshot.request)
     assert harness.served_hash() == second
 
 
@@ -76,15 +76,15 @@ def test_compromised_keys_are_disabled_as_soon_as_the_new_one_is_served() -> Non
     harness.clock.advance(timedelta(minutes=1))
     first = harness.served_hash()
     assert first is not None
-    harness.excused.add(first)
-    harness.run(demand=OperatorRequest(compromised=True))
+    harness.exempt_keys.add(first)
+    harness.run(request=OperatorRequest(compromised=True))
     assert harness.account.keys[first].disabled
     assert harness.account.accepts(harness.served_hash() or "")
 
 
 def test_every_step_has_an_intent_before_and_an_outcome_after() -> None:
     harness = EngineHarness()
-    harness.live(timedelta(hours=20))
+    harness.run_for(timedelta(hours=20))
     assert not harness.trail.unsettled()
     names = {event.name for _, event in harness.trail.lines if event.phase is Phase.INTENT}
     assert {

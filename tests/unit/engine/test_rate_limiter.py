@@ -198,7 +198,7 @@ def test_thousands_of_sign_ups_leave_enough_for_rotations() -> None:
 
 def test_the_sign_up_quota_carries_over_between_runs_and_own_rotations_do_not_reduce_it() -> None:
     harness = EngineHarness()
-    harness.faults.before_each = lambda *_: None  # a count is no change of a key
+    harness.faults.before_each = lambda *_: None  # the write counter is not a change to a key
     first, second = (
         replace(harness.context, rate_limiter=RateLimiter(harness.clock, 6000, writes_per_day=100))
         for _ in "ab"
@@ -215,7 +215,7 @@ def test_the_sign_up_quota_carries_over_between_runs_and_own_rotations_do_not_re
 
 def test_writes_of_other_processes_count_towards_the_daily_quota() -> None:
     harness = EngineHarness()
-    harness.faults.before_each = lambda *_: None  # a count is no change of a key
+    harness.faults.before_each = lambda *_: None  # the write counter is not a change to a key
     first, other = (
         replace(harness.context, rate_limiter=RateLimiter(harness.clock, 6000, writes_per_day=100))
         for _ in "ab"

@@ -57,7 +57,7 @@ def test_an_error_is_converted_to_its_reason_message_and_retry_delay(
 
 
 def due_harness() -> EngineHarness:
-    """A target that serves a key, which is due."""
+    """Return a harness whose served key is due for rotation."""
     harness = EngineHarness()
     harness.run()
     harness.clock.advance(timedelta(hours=13))
@@ -176,7 +176,7 @@ def test_a_missing_key_counts_as_invalid_while_its_probe_fails() -> None:
     harness.run()
     served = harness.served_hash()
     assert served is not None
-    harness.excused.add(served)
+    harness.exempt_keys.add(served)
     del harness.account.keys[served]
     harness.faults.choose = lambda _service, name, _acts: Kind.ERROR if name == "whoami" else None
     harness.run(full=True)

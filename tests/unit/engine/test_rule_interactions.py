@@ -13,10 +13,10 @@ from rotator.engine.operations.customers import resume_customer
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.operations.suspend import suspend_customer
 from rotator.secret import Secret
-from tests.unit.engine.actions.test_deactivation import turn, working
+from tests.unit.engine.actions.test_deactivation import set_access, working_keys
 from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
 from tests.unit.engine.invariants import FIELD, extract_key
-from tests.unit.engine.observation.test_shared_keys import configure, shared
+from tests.unit.engine.observation.test_shared_keys import configure, harness_with_shared_key
 
 
 @pytest.mark.parametrize("text", ['{{"port": 80, "key": "{}"}}', "PORT=80\nKEY={}\n"])
@@ -26,15 +26,15 @@ def test_the_text_around_a_key_outlives_the_end_of_access(text: str) -> None:
     key = (harness.vault.current(PATH) or {})[FIELD]
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: text.format(key)})
     harness.run()
-    turn(harness, AccessState.ENDED)
-    harness.live(POLICY.quarantine + timedelta(days=2))
-    assert not working(harness)
+    set_access(harness, AccessState.ENDED)
+    harness.run_for(POLICY.quarantine + timedelta(days=2))
+    assert not working_keys(harness)
     assert (harness.vault.current(PATH) or {})[FIELD] == text.format(key)
-    turn(harness, AccessState.ACTIVE)
+    set_access(harness, AccessState.ACTIVE)
     harness.run()
     value = (harness.vault.current(PATH) or {})[FIELD]
     assert value == text.format(extract_key(value))
-    assert harness.served_hash() in working(harness)
+    assert harness.served_hash() in working_keys(harness)
 
 
 def test_a_customer_whose_key_moved_to_another_path_can_be_suspended() -> None:
@@ -48,46 +48,46 @@ def test_a_customer_whose_key_moved_to_another_path_can_be_suspended() -> None:
     assert ledger is not None
     assert ledger.served is not None
     assert not ledger.served.elsewhere, "earlier releases refuse a ledger with that"
-    turn(harness, AccessState.SUSPENDED)
+    set_access(harness, AccessState.SUSPENDED)
     harness.run()
-    assert not working(harness)
+    assert not working_keys(harness)
 
 
 def test_a_customer_who_is_locked_out_stays_so_in_another_group() -> None:
     harness = EngineHarness((target("old/acme"),))
     harness.run(full=True)
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     suspend_customer(operation(harness.context, harness.targets[0]), lock=True)
     harness.targets = (replace(target("new/acme"), sibling_targets=("old/acme",)),)
-    harness.live(timedelta(hours=2))
-    assert not working(harness)
+    harness.run_for(timedelta(hours=2))
+    assert not working_keys(harness)
     resume_customer(operation(harness.context, harness.targets[0]), ["old/acme"])
-    harness.live(timedelta(hours=2))
-    assert harness.served_hash() in working(harness)
-    harness.excused.add(harness.served_hash() or "")
+    harness.run_for(timedelta(hours=2))
+    assert harness.served_hash() in working_keys(harness)
+    harness.exempt_keys.add(harness.served_hash() or "")
     harness.targets = (target("old/acme"),)
-    harness.live(timedelta(hours=2))
-    assert harness.served_hash() in working(harness), "who is free again is free in each"
+    harness.run_for(timedelta(hours=2))
+    assert harness.served_hash() in working_keys(harness), "who is free again is free in each"
     suspend_customer(
         operation(harness.context, replace(target("new/acme"), sibling_targets=("old/acme",))),
         lock=True,
     )
     harness.targets = (replace(target("old/acme"), sibling_targets=("new/acme",)),)
-    harness.live(timedelta(hours=2))
-    assert not working(harness), "although it has a ledger there"
+    harness.run_for(timedelta(hours=2))
+    assert not working_keys(harness), "although it has a ledger there"
 
 
 def test_a_leaked_key_is_disabled_even_if_a_text_contains_it_next_to_another_key() -> None:
     harness = EngineHarness()
     harness.run()
     leaked, old = harness.served_hash() or "", (harness.vault.current(PATH) or {})[FIELD]
-    harness.excused.add(leaked)
-    harness.run(demand=OperatorRequest(compromised=True))
+    harness.exempt_keys.add(leaked)
+    harness.run(request=OperatorRequest(compromised=True))
     new = (harness.vault.current(PATH) or {})[FIELD]
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: f"A={old}\nB={new}"})
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     harness.account.keys[leaked] = replace(harness.account.keys[leaked], disabled=False)
-    harness.live(timedelta(hours=2))
+    harness.run_for(timedelta(hours=2))
     assert not harness.account.accepts(leaked)
     assert harness.account.accepts(Secret(new).sha256())
     outcome = rotate_key(
@@ -100,19 +100,19 @@ def test_a_key_works_again_once_its_end_date_is_lifted_even_if_its_ledger_was_lo
     harness = EngineHarness()
     harness.run()
     app, served = harness.targets[0], harness.served_hash() or ""
-    harness.excused.add(served)
+    harness.exempt_keys.add(served)
     harness.targets = (replace(app, key=replace(app.key, ends=harness.clock.now())),)
     harness.run()
-    assert not working(harness)
+    assert not working_keys(harness)
     harness.vault.forget("state/targets/app")
     harness.run(full=True)
     harness.targets = (app,)
     harness.run(full=True)
-    assert working(harness) == {served}
+    assert working_keys(harness) == {served}
 
 
 def test_a_limit_holds_although_a_field_outside_of_the_configuration_has_the_key() -> None:
-    harness, key = shared()
+    harness, key = harness_with_shared_key()
     configure(harness, "app")
     harness.run(full=True)
     harness.targets = (replace(harness.targets[0], key=KeySettings(limit=5.0)),)
@@ -121,7 +121,7 @@ def test_a_limit_holds_although_a_field_outside_of_the_configuration_has_the_key
 
 
 def test_a_key_that_stays_costs_no_read_of_the_other_fields_that_hold_it() -> None:
-    harness, _ = shared()
+    harness, _ = harness_with_shared_key()
     configure(harness, "app")
     harness.run(full=True)
     calls: list[str] = []

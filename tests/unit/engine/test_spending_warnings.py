@@ -31,8 +31,8 @@ def test_each_spending_threshold_is_reported_once_per_period() -> None:
 
     year.harness.trail.on_append = heard
     for _ in range(12):
-        year.live(year.now + timedelta(days=1), rotate=0.03)
-        year.daemon.boot()  # it remembers nothing, as a cron job
+        year.run_until(year.now + timedelta(days=1), rotate=0.03)
+        year.daemon.boot()  # with empty caches, like a cron job
     for target in TARGETS:
         for period_start, spent in year.windows(target).items():
             shares = warnings.pop((target.name, period_start), [])

@@ -48,7 +48,7 @@ def record_usage(
     *,
     limit: float | None = None,
 ) -> None:
-    """Keep the books of targets that have a monthly limit, or none."""
+    """Record the usage of targets that have the monthly limit `limit`, or no limit."""
     now = context.clock.now()
     settings = KeySettings(limit=limit, limit_reset="monthly")
     snapshots = (
@@ -58,11 +58,11 @@ def record_usage(
     save_usage(context, snapshots, AccountListing.from_keys(now, keys, frozenset(), "0" * 16))
 
 
-class Life:
-    """Targets whose keys are used, rotated and deleted, and processes that keep books of it."""
+class UsageSimulation:
+    """Targets whose keys are used, rotated and deleted, and processes that record their usage."""
 
     def __init__(self, seed: int) -> None:
-        self.draw = random.Random(seed)
+        self.rng = random.Random(seed)
         self.harness = EngineHarness()
         self.clock = self.harness.clock
         self.spent: dict[str, dict[datetime, float]] = defaultdict(lambda: defaultdict(float))
@@ -70,10 +70,10 @@ class Life:
         self.keys = (h(f"key {number}") for number in range(10_000))
         self.made_for: dict[str, str] = {}
         self.ledgers: dict[str, Ledger] = {}
-        self.processes = [self.harness.process, self.harness.another()]
+        self.processes = [self.harness.process, self.harness.start_process()]
 
     def add(self, name: str, *, history: float = 0.0) -> None:
-        """Add a target: with a new key, or with one that others made and used before."""
+        """Add a target with a new key, or with an adopted key that has already spent `history`."""
         key = next(self.keys)
         if history:
             self.spent[key][self.clock.now() - 400 * DAY] = history
@@ -89,7 +89,7 @@ class Life:
             stored_ledger.served,
             *(entry for entry in stored_ledger.retiring if entry.disabled_at is None),
         ]
-        key = self.draw.choice([entry.hash for entry in keys if entry is not None])
+        key = self.rng.choice([entry.hash for entry in keys if entry is not None])
         self.spent[key][now] += usd
         for length in ("weekly", "monthly"):
             self.truth[format_period_name(length, now)][name] += usd
@@ -111,20 +111,20 @@ class Life:
     def delete(self, name: str) -> None:
         """Delete the oldest key of a target, as the engine does."""
         for entry in self.ledgers[name].retiring[:1]:
-            key = self.shown(entry.hash)
+            key = self.reported_key(entry.hash)
             spending = SpendingReading(self.clock.now(), key.credits, key.byok)
             taken = edits.AcquireClaim(claim(ClaimKind.DELETE, key=entry.hash), spending)
             stored_ledger = taken.apply(self.ledgers[name])
             self.ledgers[name] = edits.RecordKeyDeleted(entry.hash).apply(stored_ledger)
             del self.spent[entry.hash]
 
-    def shown(self, key: str) -> IssuedKey:
-        """Return a key as OpenRouter shows it.
+    def reported_key(self, key: str) -> IssuedKey:
+        """Return a key as OpenRouter reports it.
 
-        Just after midnight it may show old figures; and new ones before it, if our clock is slow.
+        The counters may reset after our midnight, or before it if our clock is slow.
         """
         now = self.clock.now()
-        lag = timedelta(minutes=self.draw.choice([-5, 0, 5]))
+        lag = timedelta(minutes=self.rng.choice([-5, 0, 5]))
 
         def since(period_start: datetime) -> float:
             return sum(usd for at, usd in self.spent[key].items() if at >= period_start)
@@ -138,32 +138,32 @@ class Life:
         total = sum(self.spent[key].values())
         return issued(key, name=marker, credits=SpendCounters(total, daily, weekly, monthly))
 
-    def look(self, *, whole: bool = False) -> None:
-        """Let one of the processes keep its books, which may have started anew."""
-        process = self.draw.choice(self.processes)
-        if self.draw.random() < 0.1:
+    def record_in_random_process(self, *, whole: bool = False) -> None:
+        """Record usage in a random process, which may restart first."""
+        process = self.rng.choice(self.processes)
+        if self.rng.random() < 0.1:
             process.boot()
         known = [
             entry
             for stored_ledger in self.ledgers.values()
             for entry in (stored_ledger.served, *stored_ledger.retiring)
         ]
-        keys = {entry.hash: self.shown(entry.hash) for entry in known if entry is not None}
-        unread = None if whole else self.draw.choice([None] * 9 + list(self.ledgers))
+        keys = {entry.hash: self.reported_key(entry.hash) for entry in known if entry is not None}
+        unread = None if whole else self.rng.choice([None] * 9 + list(self.ledgers))
         readable_ledgers = {
             name: stored_ledger for name, stored_ledger in self.ledgers.items() if name != unread
         }
         record_usage(process.context, readable_ledgers, keys)
 
-    def live(self, days: int) -> Iterator[None]:
-        """Live for some days in steps of about an hour."""
+    def run_for(self, days: int) -> Iterator[None]:
+        """Run for `days` in steps of about an hour."""
         until = self.clock.now() + days * DAY
         while self.clock.now() < until:
-            self.clock.advance(timedelta(minutes=self.draw.randrange(20, 80)))
-            name = self.draw.choice(list(self.ledgers))
-            roll = self.draw.random()
+            self.clock.advance(timedelta(minutes=self.rng.randrange(20, 80)))
+            name = self.rng.choice(list(self.ledgers))
+            roll = self.rng.random()
             if roll < 0.6:
-                self.use(name, self.draw.randrange(1, 500) / 100)
+                self.use(name, self.rng.randrange(1, 500) / 100)
             elif roll < 0.65:
                 self.rotate(name)
             elif roll < 0.7:
@@ -174,14 +174,14 @@ class Life:
 @pytest.mark.parametrize("seed", range(4 if FULL else 1))
 @pytest.mark.slow
 def test_every_week_and_month_is_right_to_the_cent(seed: int) -> None:
-    simulation = Life(seed)
+    simulation = UsageSimulation(seed)
     simulation.add("old", history=5000.0)
     simulation.add("new")
-    simulation.look(whole=True)
-    for step, _ in enumerate(simulation.live(45)):
+    simulation.record_in_random_process(whole=True)
+    for step, _ in enumerate(simulation.run_for(45)):
         if step == 300:
             simulation.add("later")
-        simulation.look()
+        simulation.record_in_random_process()
     context = simulation.harness.context
     ended = {
         name: dict(spent)
@@ -202,14 +202,14 @@ def test_every_week_and_month_is_right_to_the_cent(seed: int) -> None:
 
 @pytest.mark.slow
 def test_the_full_engine_reports_a_week_to_the_cent() -> None:
-    """Keys are made, limited and deleted by it, and it looks at everything once a day."""
+    """The engine itself creates, limits and deletes the keys, and resyncs once a day."""
     year = Year(TARGETS, WANTS, seed=3)
     for _ in range(10):
-        year.live(year.now + DAY, rotate=0.05)
+        year.run_until(year.now + DAY, rotate=0.05)
         year.daemon.boot()
-        year.configure()  # else it goes by what the last process has seen
+        year.configure()  # otherwise it relies on what the previous process observed
         year.configure(*TARGETS)
-    year.live(year.now + timedelta(hours=2))
+    year.run_until(year.now + timedelta(hours=2))
     week = read_period_usage(year.daemon.context.ledgers, "2026-W10")
     assert week is not None
     assert any(event.name == "key.delete" for _, event in year.harness.trail.lines)
@@ -241,7 +241,7 @@ def test_a_deleted_keys_last_spending_comes_from_the_ledger_or_from_newer_stored
 
 
 def test_a_month_without_any_poll_is_not_reported_with_another_months_spending() -> None:
-    simulation = Life(1)
+    simulation = UsageSimulation(1)
     simulation.add("svc")
     for at, usd in (("03-20", 0.0), ("03-25", 1000.0), ("04-10", 7.0)):
         simulation.clock.advance(
@@ -250,16 +250,16 @@ def test_a_month_without_any_poll_is_not_reported_with_another_months_spending()
         if usd:
             simulation.use("svc", usd)
         else:
-            simulation.look(whole=True)
+            simulation.record_in_random_process(whole=True)
     simulation.clock.advance(datetime.fromisoformat("2026-05-04T12:00Z") - simulation.clock.now())
-    simulation.look(whole=True)
+    simulation.record_in_random_process(whole=True)
     assert read_period_usage(simulation.harness.context.ledgers, "2026-04") is None
 
 
 def test_usage_fields_from_a_newer_rotator_are_preserved() -> None:
-    simulation = Life(1)
+    simulation = UsageSimulation(1)
     simulation.add("svc")
-    simulation.look(whole=True)
+    simulation.record_in_random_process(whole=True)
     path = "state/spend/so-far"
     written = simulation.harness.vault.current(path) or {}
     written["targets"] = {
@@ -269,7 +269,7 @@ def test_usage_fields_from_a_newer_rotator_are_preserved() -> None:
     simulation.use("svc", 3.0)
     simulation.clock.advance(DAY)
     simulation.harness.process.boot()
-    simulation.look(whole=True)
+    simulation.record_in_random_process(whole=True)
     document = simulation.harness.vault.current(path) or {}
     assert document["at"] != written["at"]
     assert document["targets"]["svc"][1] == 3.0
@@ -299,7 +299,7 @@ def test_the_current_report_has_each_customers_spending_limit_and_reset_time() -
 
 
 def _many(count: int, spent: SpendCounters) -> tuple[dict[str, Ledger], dict[str, IssuedKey]]:
-    """Return customers, and a key for each that has spent the same."""
+    """Return `count` customers' ledgers, and their keys, which have each spent `spent`."""
     names = {f"customers/{h(str(number))[:36]}": h(f"key {number}") for number in range(count)}
     keys = {key: issued(key, credits=spent) for key in names.values()}
     return {name: ledger(served=served(key)) for name, key in names.items()}, keys
@@ -307,7 +307,7 @@ def _many(count: int, spent: SpendCounters) -> tuple[dict[str, Ledger], dict[str
 
 @pytest.mark.slow
 def test_five_thousand_customers_with_limits_take_three_writes() -> None:
-    """One for the public figures, and two for the books, whose six decimals do not fit into 1 MiB."""
+    """One write for the report, and two for the usage snapshot, which exceeds 1 MiB."""
     harness = EngineHarness()
     ledgers, keys = _many(5000, SpendCounters(1234.123456, 1.123456, 12.123456, 123.123456))
     record_usage(harness.context, ledgers, keys, limit=250.0)
@@ -345,7 +345,7 @@ def test_a_report_with_additional_fields_from_a_newer_rotator_can_be_read() -> N
 def _record_usage_of_many(
     harness: EngineHarness, spent: float, month: float, limit: float | None = None
 ) -> None:
-    """Keep the books of 10,001 customers, each of which has spent the same."""
+    """Record the usage of 10,001 customers that have all spent the same amount."""
     ledgers, keys = _many(10_001, SpendCounters(spent, 0.0, 0.0, month))
     record_usage(harness.context, ledgers, keys, limit=limit)
 

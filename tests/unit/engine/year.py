@@ -125,7 +125,7 @@ class Year:
         self._last_usage[entry["hash"]] = {name: entry[name] for name in _USAGE_FIELDS}
         return entry
 
-    def live(self, until: datetime, *, rotate: float = 0.0) -> None:
+    def run_until(self, until: datetime, *, rotate: float = 0.0) -> None:
         """Run the simulation: spend, advance the time and poll the account, repeatedly.
 
         Args:

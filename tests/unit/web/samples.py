@@ -63,10 +63,10 @@ def digest(text: str) -> str:
 
 @dataclass(slots=True)
 class Sample:
-    """Targets (`made`) and the last reconcile report of each (`told`), by target name."""
+    """Targets and the last reconcile report of each, by target name."""
 
-    made: dict[str, Target] = field(default_factory=dict)
-    told: dict[str, ReconcileReport] = field(default_factory=dict)
+    targets: dict[str, Target] = field(default_factory=dict)
+    reports: dict[str, ReconcileReport] = field(default_factory=dict)
 
     def state(
         self,
@@ -81,7 +81,7 @@ class Sample:
     ) -> DaemonState:
         """Build the state of a daemon that has been running these targets for nine days."""
         daemon = SimpleNamespace(workers=8, heartbeat=timedelta(seconds=15))
-        sha256, targets = digest("configuration"), tuple(self.made.values())
+        sha256, targets = digest("configuration"), tuple(self.targets.values())
         backend = SimpleNamespace(title="Vault")
         config = SimpleNamespace(
             instance=instance,
@@ -96,8 +96,8 @@ class Sample:
             ActivityTracker(clock),
             RateLimiter(clock, 60),
         )
-        for name, report in self.told.items():
-            registry.record_report(self.made[name], report, HOUR)
+        for name, report in self.reports.items():
+            registry.record_report(self.targets[name], report, HOUR)
         if key_refused is not None:
             rate_limiter.block_writes(key_refused)
         rate_limiter.throttle(paused)
@@ -131,17 +131,17 @@ class Sample:
         """Add the snapshot's target, with the given plan."""
         ledger = snapshot.observed_ledger.ledger
         name = snapshot.target.name
-        self.made[name] = snapshot.target
+        self.targets[name] = snapshot.target
         failure = ledger.failure if ledger is not None else None
-        self.told[name] = ReconcileReport(
+        self.reports[name] = ReconcileReport(
             snapshot.target, at, planned, snapshot, (), failure, planned.wake_at
         )
 
     def unreachable(self, target: Target, detail: str, at: datetime = NOW) -> None:
         """Add a target that could not be observed."""
         failure = FailureRecord(Reason.UNAVAILABLE, detail, at - 25 * MINUTE, 5, at + 3 * MINUTE)
-        self.made[target.name] = target
-        self.told[target.name] = ReconcileReport(target, at, None, None, (), failure, at)
+        self.targets[target.name] = target
+        self.reports[target.name] = ReconcileReport(target, at, None, None, (), failure, at)
 
 
 def healthy_snapshot(number: int, *, age: timedelta | None = None, name: str = "") -> Snapshot:

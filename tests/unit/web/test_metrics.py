@@ -69,7 +69,7 @@ def value(samples: list[Line], name: str, **labels: str) -> float:
 
 def test_every_metric_is_present_from_the_first_scrape(clock: FakeClock) -> None:
     sample = fleet(2)
-    sample.told.clear()
+    sample.reports.clear()
     samples = scrape(sample, clock, AuditRecorder(Sink(), clock))
     there = {line.name for line in samples}
     missing = {metric.name for metric in METRIC_DEFINITIONS} - there

@@ -37,7 +37,7 @@ def render_page(sample: Sample, clock: FakeClock, query: str = "", **state: Any)
 
 
 def get_page(whole: WebApp, query: str) -> Page:
-    """The page for a query, which must be well-formed."""
+    """Request the page with a query, and assert that its HTML is well-formed."""
     response = whole.respond(WebRequest("GET", "/", query, "localhost:9464"))
     assert response.status == 200
     page = Page(response.body.decode())
@@ -46,7 +46,7 @@ def get_page(whole: WebApp, query: str) -> Page:
 
 
 def names(page: Page) -> list[str]:
-    """The targets that are listed, as cards and as lines, in order."""
+    """Return the names of the listed targets, from both cards and table rows, in order."""
     return [element.text for element in page.all("span", "name") if element.text in NAMES]
 
 
@@ -93,7 +93,7 @@ def test_unobserved_targets_are_shown_as_neither_healthy_nor_failing(
     clock: FakeClock,
 ) -> None:
     sample = fleet(3)
-    sample.told.clear()
+    sample.reports.clear()
     page = render_page(sample, clock)
     assert page.one("h1").text == "All 3 targets have not been checked yet"
     assert page.one("a", "chip").text == "3 not checked yet"
@@ -102,7 +102,7 @@ def test_unobserved_targets_are_shown_as_neither_healthy_nor_failing(
 
 def test_the_page_shows_that_it_is_waiting_for_vault(clock: FakeClock) -> None:
     sample = fleet(3)
-    sample.told.clear()
+    sample.reports.clear()
     page = render_page(sample, clock, ready=False)
     assert page.one("h1").text == "Waiting for Vault"
 
@@ -435,9 +435,9 @@ def test_the_page_follows_a_new_report(clock: FakeClock) -> None:
     state = sample.state(clock)
     whole = WebApp(state, sample_recorder(clock), host="127.0.0.1", page=True)
     assert get_page(whole, "").one("h1").text == "All 2 targets are healthy"
-    target = sample.made[name_of(1)]
+    target = sample.targets[name_of(1)]
     sample.unreachable(target, "vault: no route", NOW + MINUTE)
-    state.registry.record_report(target, sample.told[target.name], HOUR)
+    state.registry.record_report(target, sample.reports[target.name], HOUR)
     clock.advance(timedelta(seconds=1))
     assert get_page(whole, "").one("h1").text == "1 of 2 targets needs attention"
 

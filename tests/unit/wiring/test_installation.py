@@ -53,8 +53,8 @@ def test_the_installation_is_created_once_and_read_afterwards(
     assert stand.sandbox.vault.read("rotator/installation")["metadata"]["version"] == 1
 
 
-class Overtaken:
-    """A store in which somebody else does something right before our write."""
+class RacingStore:
+    """A store in which a concurrent action runs just before our write."""
 
     def __init__(self, inner: LedgerStore, before: Callable[[], None]) -> None:
         self._inner = inner
@@ -72,7 +72,7 @@ class Overtaken:
 
 
 def test_two_processes_that_start_concurrently_agree_on_the_id(context: Context) -> None:
-    overtaken = Overtaken(
+    overtaken = RacingStore(
         context.ledgers, lambda: None if read_installation(context.ledgers) else other()
     )
 
@@ -88,7 +88,7 @@ def test_a_write_whose_response_is_lost_is_resolved_by_reading_again(context: Co
         context.ledgers.write("installation", {"id": ID, "schema": 1, "instance": "prod"}, 0)
         raise OutcomeUnknownError("vault", "write", "the answer was lost")
 
-    ours = replace(context, ledgers=Overtaken(context.ledgers, lost), new_id=lambda: OTHER)
+    ours = replace(context, ledgers=RacingStore(context.ledgers, lost), new_id=lambda: OTHER)
     assert open_installation(ours, PROD).id == ID
 
 
@@ -130,7 +130,7 @@ def test_the_instance_name_is_omitted_if_an_earlier_releases_policy_forbids_the_
     def denied() -> None:
         raise RejectedError("vault", "write", "permission denied", status=403)
 
-    ours = replace(context, ledgers=Overtaken(context.ledgers, denied))
+    ours = replace(context, ledgers=RacingStore(context.ledgers, denied))
     assert open_installation(ours, PROD) == Installation(ID)
     with pytest.raises(RejectedError, match="permission denied"):
         open_installation(ours, COPY)
@@ -149,8 +149,8 @@ def test_a_deleted_installation_is_rebuilt_from_the_keys_only_by_adoption(
 
 
 @pytest.fixture
-def aged(stand: Stand, context: Context) -> Context:
-    """An installation with a key, of which Vault deleted the document for its age."""
+def expire_installation_document(stand: Stand, context: Context) -> Context:
+    """Set up an installation with a key, whose document `delete_version_after` has deleted."""
     stand.sandbox.vault.delete_version_after["rotator/installation"] = timedelta(minutes=5)
     open_installation(context, TEST)
     assert stand.call("run", "--once").exit_code == 0

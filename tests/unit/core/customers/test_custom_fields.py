@@ -14,7 +14,7 @@ from rotator.core.customers.stale_writes import restore_roster_settings
 from rotator.core.customers.sync import sync_roster
 from rotator.core.target import KeySettings
 from tests.unit.core.builders import NOW
-from tests.unit.core.customers.test_sync import GROUP, after, targets
+from tests.unit.core.customers.test_sync import GROUP, sync_in_order, targets
 
 FACTS = {
     "email": "beta@example.com",
@@ -34,8 +34,8 @@ NO_LIMIT = replace(GROUP, key=KeySettings(), max_limit=None)
 
 
 def test_custom_fields_are_ignored() -> None:
-    result = after({"beta": FACTS, "acme": FACTS | {"limit": 50}})
-    assert result == after({"beta": {}, "acme": {"limit": 50}})
+    result = sync_in_order({"beta": FACTS, "acme": FACTS | {"limit": 50}})
+    assert result == sync_in_order({"beta": {}, "acme": {"limit": 50}})
     assert targets(result).keys() == {"customers/beta", "customers/acme"}
 
 
@@ -61,19 +61,19 @@ def test_a_field_that_looks_like_a_misspelled_setting_is_rejected(
     name: str, value: Any, meant: str
 ) -> None:
     """Otherwise the customer might spend without the limit, or after the end."""
-    result = after({"beta": {**FACTS, name: value}}, group=NO_LIMIT)
+    result = sync_in_order({"beta": {**FACTS, name: value}}, group=NO_LIMIT)
     assert result.errors == {"beta": f'a setting has an unknown name (did you mean "{meant}"?)'}
     assert not result.roster.customers
-    kept = after({"beta": {"limit": 7}}, {"beta": {name: value}}, group=NO_LIMIT)
+    kept = sync_in_order({"beta": {"limit": 7}}, {"beta": {name: value}}, group=NO_LIMIT)
     assert (kept.roster.customers["beta"].limit, list(kept.errors)) == (7, ["beta"])
 
 
 def test_if_the_setting_itself_is_present_only_a_misspelling_of_it_is_rejected() -> None:
     own = {"limit": 5, "state": "active", "old_limit": 9, "status": "suspended"}
-    assert not after({"beta": own}).errors
-    assert after({"beta": own | {"Limit": 9}}).errors
+    assert not sync_in_order({"beta": own}).errors
+    assert sync_in_order({"beta": own | {"Limit": 9}}).errors
     sold = replace(GROUP, plans={"pro": CustomerPlan(limit=inf)})
-    assert not after({"beta": {"plan": "pro", "seat_limit": 9}}, group=sold).errors
+    assert not sync_in_order({"beta": {"plan": "pro", "seat_limit": 9}}, group=sold).errors
 
 
 def test_writing_a_setting_replaces_its_misspellings_and_keeps_custom_fields() -> None:
@@ -84,7 +84,9 @@ def test_writing_a_setting_replaces_its_misspellings_and_keeps_custom_fields() -
 
 
 def test_custom_fields_are_kept_when_a_stale_list_is_repaired() -> None:
-    roster = sync_roster(GROUP, after({"beta": {}}).roster, {"beta": {"limit": 5}}, NOW).roster
+    roster = sync_roster(
+        GROUP, sync_in_order({"beta": {}}).roster, {"beta": {"limit": 5}}, NOW
+    ).roster
     assert restore_roster_settings(roster, {"beta": FACTS}, {"beta"}) == {
         "beta": FACTS | {"state": "active", "limit": 5.0}
     }

@@ -7,7 +7,7 @@ import pytest
 from rotator.core.customers.ignored_stops import find_ignored_stops
 from rotator.core.target import AccessState
 from tests.unit.core.customers.test_custom_fields import FACTS
-from tests.unit.core.customers.test_sync import after
+from tests.unit.core.customers.test_sync import sync_in_order
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ from tests.unit.core.customers.test_sync import after
 )  # fmt: skip
 def test_a_field_that_looks_like_a_stop_is_detected_and_the_customer_stays_active(field, value):
     records = {"acme": {**FACTS, "state": "active", field: value}, "beta": FACTS}
-    followed = after(records)
+    followed = sync_in_order(records)
     assert find_ignored_stops(followed, records) == {"acme": field}
     assert followed.roster.customers["acme"].access is AccessState.ACTIVE
     assert not followed.errors
@@ -46,9 +46,9 @@ def test_a_field_that_looks_like_a_stop_is_detected_and_the_customer_stays_activ
     ],
 )
 def test_other_fields_and_customers_that_are_stopped_anyway_are_not_reported(record):
-    assert find_ignored_stops(after({"acme": record}), {"acme": record}) == {}
+    assert find_ignored_stops(sync_in_order({"acme": record}), {"acme": record}) == {}
 
 
 def test_a_record_that_was_written_as_a_string_is_checked_too():
     records = {"acme": '{"disabled": true}'}
-    assert find_ignored_stops(after(records), records) == {"acme": "disabled"}
+    assert find_ignored_stops(sync_in_order(records), records) == {"acme": "disabled"}

@@ -26,7 +26,9 @@ PRO = CustomerPlan(limit=50.0, limit_reset="monthly", policy="fast")
 SOLD = replace(GROUP, plans={"free": CustomerPlan(limit=5.0), "pro": PRO})
 
 
-def after(*steps: dict[str, Any], group: Group = SOLD, before: Roster | None = None) -> SyncResult:
+def sync_in_order(
+    *steps: dict[str, Any], group: Group = SOLD, before: Roster | None = None
+) -> SyncResult:
     """Sync the given customer lists in order, an hour apart, and return the last result."""
     result = SyncResult(before or Roster())
     for number, step in enumerate(steps):
@@ -43,7 +45,7 @@ def limits(result: SyncResult, group: Group = SOLD) -> dict[str, tuple[float | N
 
 
 def test_a_customer_gets_the_plans_settings_and_the_rest_from_the_group() -> None:
-    result = after({"acme": {"plan": "pro"}, "beta": {"plan": "free"}, "gamma": {}})
+    result = sync_in_order({"acme": {"plan": "pro"}, "beta": {"plan": "free"}, "gamma": {}})
     assert limits(result) == {
         "acme": (50, "monthly"),
         "beta": (5, "monthly"),
@@ -62,7 +64,9 @@ def test_the_next_key_gets_the_new_plans_guardrail_unless_one_was_attached_manua
     group = replace(SOLD, plans=plans)
 
     def next_key(plan: str, before: str) -> set[str]:
-        [customer] = group.build_targets(after({"acme": {"plan": plan}}, group=group).roster)
+        [customer] = group.build_targets(
+            sync_in_order({"acme": {"plan": plan}}, group=group).roster
+        )
         has = {A: frozenset({Attachment(AttachmentKind.GUARDRAIL, before)})}
         stored_ledger = ledger(served=served(guardrail="cheap"))
         return {
@@ -83,9 +87,11 @@ def test_the_next_key_gets_the_new_plans_guardrail_unless_one_was_attached_manua
 
 
 def test_a_plans_new_limit_applies_to_all_its_customers() -> None:
-    before = after({"acme": {"plan": "pro"}, "lost": {"plan": "pro"}, "beta": {"plan": "free"}})
+    before = sync_in_order(
+        {"acme": {"plan": "pro"}, "lost": {"plan": "pro"}, "beta": {"plan": "free"}}
+    )
     repriced = replace(SOLD, plans={**SOLD.plans, "pro": replace(PRO, limit=60.0, policy=None)})
-    result = after({"acme": {"plan": "pro"}}, group=repriced, before=before.roster)
+    result = sync_in_order({"acme": {"plan": "pro"}}, group=repriced, before=before.roster)
     assert limits(result, repriced) == {
         "acme": (60, "monthly"),
         "lost": (60, "monthly"),
@@ -96,9 +102,9 @@ def test_a_plans_new_limit_applies_to_all_its_customers() -> None:
 
 @pytest.mark.parametrize("wrong", [{"plan": "pro", "limits": 7}, {"plan": "gold"}, "pro"])
 def test_a_plans_new_limit_also_applies_to_a_customer_with_invalid_settings(wrong: Any) -> None:
-    before = after({"acme": {"plan": "pro"}}).roster
+    before = sync_in_order({"acme": {"plan": "pro"}}).roster
     repriced = replace(SOLD, plans={"pro": replace(PRO, limit=60.0)})
-    result = after({"acme": wrong}, group=repriced, before=before)
+    result = sync_in_order({"acme": wrong}, group=repriced, before=before)
     assert (list(result.errors), limits(result, repriced)) == (["acme"], {"acme": (60, "monthly")})
 
 
@@ -106,9 +112,9 @@ def test_a_plans_new_limit_also_applies_to_a_customer_with_invalid_settings(wron
 def test_a_customer_whose_plan_is_removed_keeps_its_settings(
     others: dict[str, CustomerPlan],
 ) -> None:
-    before = after({"acme": {"plan": "pro", "limit": 7}})
+    before = sync_in_order({"acme": {"plan": "pro", "limit": 7}})
     without = replace(SOLD, plans=others)
-    result = after(
+    result = sync_in_order(
         {"acme": {"plan": "pro", "limit": 7}, "new": {"plan": "pro"}},
         group=without,
         before=before.roster,
@@ -116,7 +122,7 @@ def test_a_customer_whose_plan_is_removed_keeps_its_settings(
     assert limits(result, without) == {"acme": (50, "monthly")}
     assert result.roster.customers["acme"].policy == "fast"
     assert list(result.errors) == ["new"]
-    moved = after({"acme": {"plan": "default"}}, group=without, before=result.roster)
+    moved = sync_in_order({"acme": {"plan": "default"}}, group=without, before=result.roster)
     assert limits(moved, without) == {"acme": (20, "monthly")}
 
 
@@ -124,7 +130,7 @@ def test_a_customer_whose_plan_is_removed_keeps_its_settings(
     "own", [{"limit": 400}, {"limit_reset": "daily"}, {"policy": "fast"}, {"limit": 9000}]
 )
 def test_in_a_group_with_plans_individual_settings_are_overridden(own: dict[str, Any]) -> None:
-    result = after({"acme": own, "beta": {"plan": "free", **own}, "gamma": {}})
+    result = sync_in_order({"acme": own, "beta": {"plan": "free", **own}, "gamma": {}})
     assert limits(result) == {
         "acme": (20, "monthly"),
         "beta": (5, "monthly"),
@@ -136,14 +142,14 @@ def test_in_a_group_with_plans_individual_settings_are_overridden(own: dict[str,
 
 def test_a_limit_accepted_before_the_group_had_plans_stays_until_it_is_cleared() -> None:
     settings = {"acme": {"limit": 100, "limit_reset": "never", "policy": "fast"}}
-    before = after(settings, group=GROUP)
-    result = after(settings, before=before.roster)
+    before = sync_in_order(settings, group=GROUP)
+    result = sync_in_order(settings, before=before.roster)
     assert (limits(result), result.overridden_by_plan) == ({"acme": (100, None)}, ())
-    higher = after({"acme": {"limit": 101}}, before=result.roster)
+    higher = sync_in_order({"acme": {"limit": 101}}, before=result.roster)
     assert (limits(higher), higher.overridden_by_plan) == ({"acme": (100, None)}, ("acme",))
     for requested in ({"plan": "pro"}, {"limit": "default", "limit_reset": "default"}):
         given_up = limits(
-            after({"acme": requested}, {"acme": {"plan": "default"}}, before=result.roster)
+            sync_in_order({"acme": requested}, {"acme": {"plan": "default"}}, before=result.roster)
         )
         assert given_up == {"acme": (20, "monthly")}
 
@@ -155,7 +161,7 @@ def test_writing_a_plan_removes_the_individual_limit_and_policy() -> None:
 
 
 def test_the_roster_stores_resolved_plan_settings_for_release_2_and_round_trips() -> None:
-    roster = after({"acme": {"plan": "pro"}}).roster
+    roster = sync_in_order({"acme": {"plan": "pro"}}).roster
     raised = sync_roster(
         SOLD,
         roster,
@@ -172,7 +178,7 @@ def test_the_roster_stores_resolved_plan_settings_for_release_2_and_round_trips(
 def test_a_secondary_group_applies_only_the_customers_state() -> None:
     second = replace(GROUP, name="background", is_primary=False, key=KeySettings(limit=3.0))
     secret = {"acme": {"plan": "pro"}, "beta": {"limit": 400, "state": "suspended"}}
-    result = after(secret, group=second)
+    result = sync_in_order(secret, group=second)
     assert limits(result, second) == {"acme": (3, None), "beta": (3, None)}
     assert (result.errors, result.overridden_by_plan) == ({}, ())
     assert result.roster.customers["beta"].access is AccessState.SUSPENDED
@@ -182,7 +188,7 @@ def test_a_secondary_group_applies_only_the_customers_state() -> None:
 
 
 def increase_limit(limit: float, until: datetime, *, group: Group = SOLD) -> SyncResult:
-    before = after({"acme": {"plan": "pro"}}).roster
+    before = sync_in_order({"acme": {"plan": "pro"}}).roster
     return sync_roster(
         group,
         before,
@@ -234,7 +240,7 @@ def test_a_temporary_limit_increase_cannot_exceed_openrouters_maximum() -> None:
 
 
 def test_an_invalid_limit_increase_leaves_a_customer_missing_from_the_list_unchanged() -> None:
-    before = after({"acme": {"plan": "pro"}}).roster
+    before = sync_in_order({"acme": {"plan": "pro"}}).roster
     result = sync_roster(
         SOLD, before, {}, NOW, limit_increases={"acme": LimitIncrease(40.0, NOW + DAY)}
     )
@@ -260,7 +266,7 @@ def spending(amount: float) -> dict[str, SpendingReading]:
 
 
 def test_a_lower_plan_limit_that_would_stop_many_customers_awaits_release() -> None:
-    before = after(MANY).roster
+    before = sync_in_order(MANY).roster
     result = sync_roster(LOWER, before, MANY, NOW + HOUR)
     assert may_lower_limits(LOWER, before, result.roster)
     assert (result.deferred_stops, set(limits(result, LOWER).values())) == ((), {(30, "monthly")})
@@ -275,7 +281,7 @@ def test_a_lower_plan_limit_that_would_stop_many_customers_awaits_release() -> N
 
 
 def test_byok_spending_counts_if_the_limit_includes_it() -> None:
-    before, counters = after(MANY).roster, SpendCounters(total=20.0, monthly=20.0)
+    before, counters = sync_in_order(MANY).roster, SpendCounters(total=20.0, monthly=20.0)
     spent = {name: SpendingReading(NOW, counters, counters) for name in MANY}
     for included, waiting in ((None, ()), (True, tuple(MANY))):
         group = replace(LOWER, key=replace(LOWER.key, include_byok_in_limit=included))
@@ -284,13 +290,13 @@ def test_byok_spending_counts_if_the_limit_includes_it() -> None:
 
 def test_the_expiry_of_a_limit_increase_is_never_deferred() -> None:
     given = {name: LimitIncrease(100, NOW + DAY) for name in MANY}
-    result = sync_roster(SOLD, after(MANY).roster, MANY, NOW, limit_increases=given)
+    result = sync_roster(SOLD, sync_in_order(MANY).roster, MANY, NOW, limit_increases=given)
     over = sync_roster(SOLD, result.roster, MANY, NOW + DAY, spent=spending(80.0))
     assert (over.deferred_stops, set(limits(over).values())) == ((), {(50, "monthly")})
 
 
 def test_deferred_limit_reductions_do_not_block_a_suspension() -> None:
-    before = after(MANY).roster
+    before = sync_in_order(MANY).roster
     secret = {**MANY, "c3": {"state": "suspended"}, "c4": {"state": "ended"}}
     for _ in range(2):
         result = sync_roster(LOWER, before, secret, NOW + HOUR, spent=spending(31.0))
@@ -305,7 +311,7 @@ def test_deferred_limit_reductions_do_not_block_a_suspension() -> None:
 
 def test_a_longer_limit_period_that_would_stop_many_customers_awaits_release() -> None:
     daily = replace(SOLD, plans={"pro": replace(PRO, limit_reset="daily")})
-    before = after(MANY, group=daily).roster
+    before = sync_in_order(MANY, group=daily).roster
     result = sync_roster(SOLD, before, MANY, NOW + HOUR)
     assert may_lower_limits(SOLD, before, result.roster)
     for spent, waiting in ((49.0, ()), (51.0, tuple(MANY))):

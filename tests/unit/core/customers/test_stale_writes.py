@@ -45,7 +45,7 @@ def sync_and_record(roster: Roster, fields: Mapping[str, Any], group: Group = GR
     return replace(after, write_history=extend_write_history(roster, after))
 
 
-def after(*lists: Mapping[str, Any], group: Group = GROUP) -> Roster:
+def roster_after(*lists: Mapping[str, Any], group: Group = GROUP) -> Roster:
     """Sync the given customer lists in order, and return the roster."""
     roster = Roster()
     for customer_list in lists:
@@ -59,7 +59,7 @@ CHANGED = (FOUR, FOUR | {"acme": OFF}, FOUR | {"acme": OFF, "beta": GONE})
 
 
 def test_a_list_that_reverts_several_writes_is_stale() -> None:
-    roster = after(*CHANGED)
+    roster = roster_after(*CHANGED)
     assert find_reverted_customers(roster, FOUR) == {"acme", "beta"}
     assert restore_roster_settings(roster, FOUR, {"acme", "beta"}) == CHANGED[-1]
 
@@ -78,15 +78,15 @@ def test_a_list_that_reverts_several_writes_is_stale() -> None:
 def test_a_list_that_does_not_revert_several_writes_is_not_stale(
     written: Mapping[str, Any],
 ) -> None:
-    assert not find_reverted_customers(after(*CHANGED), written)
+    assert not find_reverted_customers(roster_after(*CHANGED), written)
 
 
 def test_reverting_a_single_write_is_not_stale() -> None:
-    assert not find_reverted_customers(after(FOUR, FOUR | {"acme": OFF, "beta": OFF}), FOUR)
+    assert not find_reverted_customers(roster_after(FOUR, FOUR | {"acme": OFF, "beta": OFF}), FOUR)
 
 
 def test_a_list_that_includes_a_newly_added_customer_is_not_stale() -> None:
-    roster = after(*CHANGED, {**CHANGED[-1], "new": ON})
+    roster = roster_after(*CHANGED, {**CHANGED[-1], "new": ON})
     assert find_reverted_customers(roster, FOUR) == {"acme", "beta", "new"}
     assert not find_reverted_customers(roster, {**FOUR, "new": ON})
 
@@ -97,14 +97,14 @@ def test_the_one_new_change_in_a_stale_list_is_kept() -> None:
         lists.append(lists[-1] | {name: OFF})
     lists.append(lists[-1] | {"delta": {"state": "active", "plan": "pro"}})
     written = FOUR | {"delta": {"state": "active", "plan": "free"}}
-    assert find_reverted_customers(after(*lists), written) == {"acme", "beta", "gamma"}
+    assert find_reverted_customers(roster_after(*lists), written) == {"acme", "beta", "gamma"}
 
 
 def test_reverted_limits_are_detected_like_other_settings() -> None:
     first = {name: {"limit": 5} for name in ("acme", "beta")} | {"gamma": {}}
     lowered = first | {"acme": {"limit": 1, "limit_reset": "daily"}}
     suspended = lowered | {"gamma": {"state": "suspended"}}
-    roster = after(first, lowered, suspended, group=PLANLESS)
+    roster = roster_after(first, lowered, suspended, group=PLANLESS)
     assert find_reverted_customers(roster, first) == {"acme", "gamma"}
     restored = restore_roster_settings(roster, first, {"acme", "gamma"})
     assert sync_and_record(roster, restored, PLANLESS).customers == roster.customers
@@ -155,7 +155,7 @@ class Shop:
         self.truth[name] = {"state": "active", "plan": self.random.choice(["free", "free", "pro"])}
         return name
 
-    def those(self, state: str) -> list[str]:
+    def customers_in(self, state: str) -> list[str]:
         return [name for name, settings in self.truth.items() if settings["state"] == state]
 
     def move(self, names: list[str], state: str) -> str | None:
@@ -169,23 +169,25 @@ class Shop:
     def step(self, plans: Mapping[str, str]) -> str | None:
         """Move a random active customer to the next of `plans`."""
         names = [
-            customer for customer in self.those("active") if self.truth[customer]["plan"] in plans
+            customer
+            for customer in self.customers_in("active")
+            if self.truth[customer]["plan"] in plans
         ]
         if (name := self.move(names, "active")) is not None:
             self.truth[name]["plan"] = plans[self.truth[name]["plan"]]
         return name
 
     def purge(self) -> str | None:
-        ended = self.those("ended")
+        ended = self.customers_in("ended")
         if not ended and self.random.random() >= 0.3:
             return None
-        name = self.random.choice(ended or self.those("active"))
+        name = self.random.choice(ended or self.customers_in("active"))
         del self.truth[name]
         return name
 
-    def happen(self) -> str:
+    def apply_random_event(self) -> str:
         """Apply a random event to one customer, and return that customer."""
-        active, suspended = self.those("active"), self.those("suspended")
+        active, suspended = self.customers_in("active"), self.customers_in("suspended")
         kinds: dict[Callable[[], str | None], int] = {
             self.sign_up: 35,
             lambda: self.step({"free": "pro", "pro": "max"}): 14,
@@ -193,17 +195,17 @@ class Shop:
             lambda: self.move(active, "suspended"): 14,
             lambda: self.move(suspended, "active"): 13,
             lambda: self.move(active + suspended, "ended"): 8,
-            lambda: self.move(self.those("ended"), "active"): 2,
+            lambda: self.move(self.customers_in("ended"), "active"): 2,
             self.purge: 5,
         }
         (kind,) = self.random.choices(list(kinds), list(kinds.values()))
-        return (kind() if active else self.sign_up()) or self.happen()
+        return (kind() if active else self.sign_up()) or self.apply_random_event()
 
-    def dun(self) -> None:
+    def suspend_or_resume_batch(self) -> None:
         """Suspend a batch of customers whose card payments failed, or resume them."""
         active, suspended, chance = (
-            self.those("active"),
-            self.those("suspended"),
+            self.customers_in("active"),
+            self.customers_in("suspended"),
             self.random.random(),
         )
         if chance < 0.15 and len(active) > 5:
@@ -219,7 +221,7 @@ class Shop:
         elif paid:
             back = self.random.sample(suspended, self.random.randint(1, len(suspended)))
         else:
-            self.happen()
+            self.apply_random_event()
             return
         for name in set(back) & set(suspended):
             self.truth[name] = self.truth[name] | {"state": "active"}
@@ -230,13 +232,13 @@ class Shop:
         if style == "mixed":
             style = self.random.choice(["patch", "patch", "patch", "nightly"])
         if style == "patch":  # a patch removes no customer
-            name = self.happen()
+            name = self.apply_random_event()
             return self.lists[-1] | ({name: self.truth[name]} if name in self.truth else {})
         if style == "dunning":
-            self.dun()
+            self.suspend_or_resume_batch()
         else:
             for _ in range(self.random.randint(1, 25) if style == "nightly" else 1):
-                self.happen()
+                self.apply_random_event()
         written = dict(self.truth)
         if style == "nightly" and self.random.random() < 0.05:  # a sign-up during the export
             name = self.sign_up()

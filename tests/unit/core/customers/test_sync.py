@@ -37,7 +37,7 @@ GROUP = Group(
 MANY = {f"c{number}": {"state": "active"} for number in range(20)}
 
 
-def after(*steps: dict[str, Any], group: Group = GROUP) -> SyncResult:
+def sync_in_order(*steps: dict[str, Any], group: Group = GROUP) -> SyncResult:
     """Sync the given customer lists in order, an hour apart, and return the last result."""
     result = SyncResult(Roster())
     for number, step in enumerate(steps):
@@ -50,7 +50,7 @@ def targets(result: SyncResult, group: Group = GROUP) -> dict[str, Target]:
 
 
 def acme(*steps: Any) -> Target:
-    return targets(after(*({"acme": step} for step in steps)))["customers/acme"]
+    return targets(sync_in_order(*({"acme": step} for step in steps)))["customers/acme"]
 
 
 def test_the_customer_record_has_a_field_for_each_setting() -> None:
@@ -85,7 +85,7 @@ def test_a_customer_can_override_the_groups_settings() -> None:
 
 def test_each_id_has_a_path_and_a_marker_of_its_own() -> None:
     names = ("acme", "ACME", "acme.", "a+b@shop.example", "0", "a" * 128)
-    targets_by_name = targets(after({name: {} for name in names}))
+    targets_by_name = targets(sync_in_order({name: {} for name in names}))
     assert len({configured_target.secret for configured_target in targets_by_name.values()}) == len(
         names
     )
@@ -106,9 +106,9 @@ def test_default_goes_back_to_the_group() -> None:
 
 def test_only_unlimited_lifts_a_limit() -> None:
     free = replace(GROUP, max_limit=None)
-    targets_by_name = targets(after({"acme": {"limit": "unlimited"}}, group=free), free)
+    targets_by_name = targets(sync_in_order({"acme": {"limit": "unlimited"}}, group=free), free)
     assert targets_by_name["customers/acme"].key.limit == inf
-    assert "max_limit of $500" in after({"acme": {"limit": "unlimited"}}).errors["acme"]
+    assert "max_limit of $500" in sync_in_order({"acme": {"limit": "unlimited"}}).errors["acme"]
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_only_unlimited_lifts_a_limit() -> None:
 )
 def test_an_invalid_entry_is_reported_and_changes_nothing(name: str, value: Any) -> None:
     good = {"acme": {"limit": 50}, "other": {}}
-    result = after(good, {**good, name: value, "third": {}})
+    result = sync_in_order(good, {**good, name: value, "third": {}})
     assert list(result.errors) == [name]
     assert targets(result).keys() == {"customers/acme", "customers/other", "customers/third"}
     assert targets(result)["customers/acme"].key.limit == 50
@@ -152,7 +152,7 @@ def test_an_invalid_entry_is_reported_and_changes_nothing(name: str, value: Any)
 def test_an_error_in_another_setting_does_not_prevent_a_suspension(
     mistake: dict[str, Any],
 ) -> None:
-    result = after({"acme": {"limit": 50}}, {"acme": {"state": "suspended", **mistake}})
+    result = sync_in_order({"acme": {"limit": 50}}, {"acme": {"state": "suspended", **mistake}})
     assert list(result.errors) == ["acme"]
     target = targets(result)["customers/acme"]
     assert (target.access, target.key.limit) == (AccessState.SUSPENDED, 50)
@@ -162,14 +162,14 @@ def test_an_error_in_another_setting_does_not_prevent_a_suspension(
 
 def test_a_lowered_max_limit_holds_for_settings_that_were_accepted_before() -> None:
     lower = replace(GROUP, max_limit=30.0)
-    result = after({"acme": {"limit": 50}, "small": {"limit": 10}})
+    result = sync_in_order({"acme": {"limit": 50}, "small": {"limit": 10}})
     limits = {name: target.key.limit for name, target in targets(result, lower).items()}
     assert limits == {"customers/acme": 30.0, "customers/small": 10.0}
 
 
 def test_a_limit_above_openrouters_maximum_is_invalid_unless_it_was_accepted_earlier() -> None:
     free = replace(GROUP, max_limit=None)
-    result = after({"acme": {"limit": 1_000_000}}, group=free)
+    result = sync_in_order({"acme": {"limit": 1_000_000}}, group=free)
     assert result.errors == {"acme": 'limit must be below $1,000,000, "unlimited" or "default"'}
     since = NOW.isoformat()
     stored = {
@@ -202,7 +202,7 @@ def test_max_limit_holds_for_amount_and_period_together(
     key: KeySettings, settings: dict[str, Any], sent: tuple[float, str | None]
 ) -> None:
     group = replace(GROUP, key=key)
-    result = after({"acme": settings}, group=group)
+    result = sync_in_order({"acme": settings}, group=group)
     target = targets(result, group)["customers/acme"]
     assert (target.key.limit, target.key.resolve_limit_reset(None)) == sent
     assert decode_roster(encode_roster(result.roster)) == result.roster
@@ -232,7 +232,7 @@ def test_a_limit_accepted_before_max_limit_covered_periods_stays_until_it_is_cha
 def test_max_limit_applies_to_the_unspent_part_of_a_lifetime_limit() -> None:
     spent = {"acme": SpendingReading(NOW, SpendCounters(total=1000.0), SpendCounters())}
     bought = {"acme": {"limit": 1200, "limit_reset": "never"}}
-    before = after({"acme": {"limit": 400, "limit_reset": "never"}}).roster
+    before = sync_in_order({"acme": {"limit": 400, "limit_reset": "never"}}).roster
     assert "max_limit of $500" in sync_roster(GROUP, before, bought, NOW).errors["acme"]
     result = sync_roster(GROUP, before, bought, NOW, spent=spent)
     assert targets(result)["customers/acme"].key.limit == 1200
@@ -243,7 +243,7 @@ def test_max_limit_applies_to_the_unspent_part_of_a_lifetime_limit() -> None:
 
 
 def test_a_secret_that_was_emptied_or_overwritten_changes_nothing() -> None:
-    before = after({**MANY, "acme": {"limit": 50}})
+    before = sync_in_order({**MANY, "acme": {"limit": 50}})
     for left in ({}, {"new": {"state": "active"}}):
         result = sync_roster(GROUP, before.roster, left, NOW + DAY)
         assert result.roster.customers.items() >= before.roster.customers.items()
@@ -252,7 +252,7 @@ def test_a_secret_that_was_emptied_or_overwritten_changes_nothing() -> None:
 
 def test_a_mass_stop_awaits_release() -> None:
     off = {name: {"state": "ended"} for name in MANY}
-    result = after(MANY, off)
+    result = sync_in_order(MANY, off)
     assert set(result.deferred_stops) == set(MANY)
     assert {target.access for target in targets(result).values()} == {AccessState.ACTIVE}
     let_go = sync_roster(GROUP, result.roster, off, NOW + 2 * HOUR, release_deferred=True)
@@ -265,20 +265,20 @@ def test_stops_are_counted_over_a_day() -> None:
     few = [
         {**MANY, **{f"c{index}": {"state": "suspended"} for index in range(n)}} for n in range(5)
     ]
-    assert not after(*few[:4]).deferred_stops
-    assert after(*few).deferred_stops == ("c3",)
-    later = sync_roster(GROUP, after(*few).roster, few[4], NOW + 2 * DAY)
+    assert not sync_in_order(*few[:4]).deferred_stops
+    assert sync_in_order(*few).deferred_stops == ("c3",)
+    later = sync_roster(GROUP, sync_in_order(*few).roster, few[4], NOW + 2 * DAY)
     assert not later.deferred_stops
 
 
 @pytest.mark.parametrize("limit", [0, 0.01, 0.99])
 def test_a_limit_near_zero_counts_as_a_stop(limit: float) -> None:
     low = {name: {"limit": limit} for name in MANY}
-    result = after(MANY, low)
+    result = sync_in_order(MANY, low)
     assert set(result.deferred_stops) == set(MANY)
     assert {target.key.limit for target in targets(result).values()} == {20.0}
     one_by_one = [{**MANY, **dict(list(low.items())[:number])} for number in range(5)]
-    assert after(*one_by_one).deferred_stops == ("c3",)
+    assert sync_in_order(*one_by_one).deferred_stops == ("c3",)
     let_go = sync_roster(GROUP, result.roster, low, NOW + 2 * HOUR, release_deferred=True)
     assert {target.key.limit for target in targets(let_go).values()} == {limit}
 
@@ -288,7 +288,7 @@ def test_only_changes_that_stop_a_customer_are_deferred() -> None:
 
     def waits(before: dict[str, Any], then: dict[str, Any]) -> bool:
         steps = ({name: settings for name in MANY} for settings in (before, then))  # noqa: C420
-        return bool(after(*steps, group=free).deferred_stops)
+        return bool(sync_in_order(*steps, group=free).deferred_stops)
 
     assert not waits({}, {"limit": 10})
     assert not waits({"limit": "unlimited"}, {"limit": 1})
@@ -302,7 +302,7 @@ def test_explicitly_named_customers_are_never_deferred_and_do_not_count_toward_t
     None
 ):
     off = {name: {"state": "ended"} for name in MANY}
-    waiting = after(MANY, off)
+    waiting = sync_in_order(MANY, off)
     roster = waiting.roster
     for name in ("c0", "c1", "c2", "c3", "c4"):
         roster = sync_roster(GROUP, roster, off, NOW + HOUR, exempt_ids=[name]).roster
@@ -320,13 +320,13 @@ def test_a_percentage_threshold_is_based_on_the_customers_before_the_change() ->
     tenth = replace(GROUP, max_ended=SafetyThreshold(share=0.1))
     new: dict[str, Any] = {f"new{number}": {} for number in range(1000)}
     off = {name: {"state": "ended"} for name in MANY}
-    assert set(after(MANY, {**off, **new}, group=tenth).deferred_stops) == set(MANY)
+    assert set(sync_in_order(MANY, {**off, **new}, group=tenth).deferred_stops) == set(MANY)
 
 
 def test_customers_added_as_suspended_do_not_count_toward_the_threshold() -> None:
     suspended = {f"old{number}": {"state": "suspended"} for number in range(50)}
     few = {f"c{number}": {"state": "ended"} for number in range(3)}
-    assert not after({**MANY, **suspended}, {**MANY, **suspended, **few}).deferred_stops
+    assert not sync_in_order({**MANY, **suspended}, {**MANY, **suspended, **few}).deferred_stops
 
 
 def test_suspensions_by_an_earlier_release_count_toward_the_threshold() -> None:
@@ -342,14 +342,14 @@ def test_suspensions_by_an_earlier_release_count_toward_the_threshold() -> None:
 
 
 def test_an_ended_customer_missing_from_the_list_is_forgotten_after_a_few_days() -> None:
-    ended = after({"acme": {}}, {"acme": {"state": "ended"}})
+    ended = sync_in_order({"acme": {}}, {"acme": {"state": "ended"}})
     for days, known in ((1, True), (3, True), (5, False)):
         result = sync_roster(GROUP, ended.roster, {}, NOW + days * DAY)
         assert bool(result.roster.customers) == known
 
 
 def test_a_policy_that_is_gone_from_the_configuration_does_not_count() -> None:
-    result = after({"acme": {"policy": "fast"}})
+    result = sync_in_order({"acme": {"policy": "fast"}})
     without = replace(GROUP, policies={"standard": RotationPolicy()})
     assert targets(result, without)["customers/acme"].policy == RotationPolicy()
 
@@ -387,7 +387,7 @@ def test_a_damaged_document_is_rejected(document: dict[str, Any]) -> None:
 
 # The reset period of a limit.
 
-FOR_LIFE = replace(GROUP, key=replace(GROUP.key, limit=20.0, limit_reset=None))
+LIFETIME = replace(GROUP, key=replace(GROUP.key, limit=20.0, limit_reset=None))
 
 
 def test_a_customer_can_have_a_lifetime_limit_although_the_groups_limit_resets() -> None:
@@ -397,9 +397,9 @@ def test_a_customer_can_have_a_lifetime_limit_although_the_groups_limit_resets()
 
 @pytest.mark.parametrize("steps", [({},), ({"limit_reset": "monthly"}, {"limit_reset": "default"})])
 def test_a_customer_follows_the_group_and_not_an_old_key(steps: tuple[Any, ...]) -> None:
-    result = after(*({"acme": step} for step in steps), group=FOR_LIFE)
-    assert targets(result, FOR_LIFE)["customers/acme"].key.resolve_limit_reset("monthly") is None
-    monthly = replace(FOR_LIFE, key=replace(FOR_LIFE.key, limit_reset="monthly"))
+    result = sync_in_order(*({"acme": step} for step in steps), group=LIFETIME)
+    assert targets(result, LIFETIME)["customers/acme"].key.resolve_limit_reset("monthly") is None
+    monthly = replace(LIFETIME, key=replace(LIFETIME.key, limit_reset="monthly"))
     assert targets(result, monthly)["customers/acme"].key.resolve_limit_reset("daily") == "monthly"
 
 
@@ -409,16 +409,16 @@ def test_a_default_that_an_earlier_release_accepted_keeps_its_effect_until_it_ch
         "members": {"acme": {"state": "active", "since": "2026-01-01T00:00:00+00:00"}},
     }
     settings = {"acme": {"limit": 20, "limit_reset": "default"}}
-    followed = sync_roster(FOR_LIFE, decode_roster(document), settings, NOW)
+    followed = sync_roster(LIFETIME, decode_roster(document), settings, NOW)
     assert (
-        targets(followed, FOR_LIFE)["customers/acme"].key.resolve_limit_reset("monthly")
+        targets(followed, LIFETIME)["customers/acme"].key.resolve_limit_reset("monthly")
         == "monthly"
     )
 
 
 @pytest.mark.parametrize("period", ["never", "default"])
 def test_the_roster_omits_limit_reset_values_that_release_2_cannot_read(period: str) -> None:
-    roster = after({"acme": {"limit_reset": period}}).roster
+    roster = sync_in_order({"acme": {"limit_reset": period}}).roster
     document = json.loads(json.dumps(encode_roster(roster)))
     assert "limit_reset" not in document["members"]["acme"]
     assert decode_roster(document) == roster

@@ -52,7 +52,7 @@ from tests.unit.core.strategies import ledgers
 
 
 @pytest.fixture(autouse=True)
-def _decoders_made_anew() -> None:
+def _clear_decoder_cache() -> None:
     """Clear the decoder cache, because these tests also cover how decoders are built."""
     _build_decoder.cache_clear()
 
@@ -79,9 +79,9 @@ FULL = ledger(
 
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
 @given(ledgers())
-def test_every_ledger_round_trips(book: Ledger) -> None:
-    document = json.loads(json.dumps(encode_ledger(book), allow_nan=False))
-    assert decode_ledger(document) == book
+def test_every_ledger_round_trips(stored_ledger: Ledger) -> None:
+    document = json.loads(json.dumps(encode_ledger(stored_ledger), allow_nan=False))
+    assert decode_ledger(document) == stored_ledger
 
 
 def test_values_that_decoded_ledgers_share_are_interned() -> None:
@@ -347,7 +347,7 @@ def test_a_decode_error_names_the_extra_fields_and_truncates_them_at_200_charact
 # Ledgers of schema 1.
 
 
-def of_schema_1(stored_ledger: Ledger = FULL) -> dict[str, Any]:
+def encode_schema_1(stored_ledger: Ledger = FULL) -> dict[str, Any]:
     """Encode a ledger in schema 1."""
     document = copy.deepcopy(encode_ledger(stored_ledger))
     claim = document.pop("claim")
@@ -368,15 +368,15 @@ def with_limits_kept(stored_ledger: Ledger) -> Ledger:
 
 
 def test_a_schema_1_ledger_is_upgraded_to_the_current_format() -> None:
-    assert decode_ledger(of_schema_1()) == with_limits_kept(FULL)
-    assert decode_ledger(of_schema_1(ledger())) == with_limits_kept(ledger())
+    assert decode_ledger(encode_schema_1()) == with_limits_kept(FULL)
+    assert decode_ledger(encode_schema_1(ledger())) == with_limits_kept(ledger())
     assert decode_ledger(encode_ledger(with_limits_kept(FULL))) == with_limits_kept(FULL)
 
 
 def test_the_request_fields_of_schema_1_are_dropped() -> None:
     request_fields = {"id": "4711", "verb": "rotate", "by": "me@here"}
     document = {
-        **of_schema_1(),
+        **encode_schema_1(),
         "request": request_fields,
         "answers": [{"id": "0815", "result": "done"}],
     }
@@ -384,7 +384,7 @@ def test_the_request_fields_of_schema_1_are_dropped() -> None:
 
 
 def test_a_schema_1_ledger_may_lack_fields_that_were_added_later() -> None:
-    document = of_schema_1()
+    document = encode_schema_1()
     for gone in ("request", "answers", "deleted"):
         del document[gone]
     del document["served"]["compromised"], document["hold"]["until"]
@@ -393,7 +393,7 @@ def test_a_schema_1_ledger_may_lack_fields_that_were_added_later() -> None:
 
 def test_a_ledger_of_schema_1_without_its_claim_field_is_rejected() -> None:
     """Decoding a missing field as "no claim" would let two processes act concurrently."""
-    document = of_schema_1()
+    document = encode_schema_1()
     del document["pending"]
     with pytest.raises(LedgerDecodeError, match="ledger lacks pending"):
         decode_ledger(document)
@@ -402,7 +402,7 @@ def test_a_ledger_of_schema_1_without_its_claim_field_is_rejected() -> None:
 @pytest.mark.parametrize("why", Reason)
 def test_the_removal_mode_of_a_schema_1_key_is_derived_from_its_reason(why: Reason) -> None:
     stored_ledger = ledger(retiring=(retiring(B, why=why),), deleted=(quarantined(C, why=why),))
-    assert decode_ledger(of_schema_1(stored_ledger)) == with_limits_kept(stored_ledger)
+    assert decode_ledger(encode_schema_1(stored_ledger)) == with_limits_kept(stored_ledger)
 
 
 @pytest.mark.parametrize(
@@ -411,7 +411,7 @@ def test_the_removal_mode_of_a_schema_1_key_is_derived_from_its_reason(why: Reas
 )
 def test_a_ledger_of_schema_1_of_another_shape_is_rejected(field: str, value: Any) -> None:
     with pytest.raises(LedgerDecodeError):
-        decode_ledger({**of_schema_1(), field: value})
+        decode_ledger({**encode_schema_1(), field: value})
 
 
 def test_a_ledger_keeps_the_latest_head_of_each_recent_audit_trail() -> None:

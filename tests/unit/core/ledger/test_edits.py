@@ -109,10 +109,10 @@ def test_every_edit_is_in_this_test_and_has_a_name_of_its_own() -> None:
 
 
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
-@given(book=ledgers())
-def test_every_edit_applies_to_every_ledger_and_is_idempotent(book: Ledger) -> None:
+@given(stored_ledger=ledgers())
+def test_every_edit_applies_to_every_ledger_and_is_idempotent(stored_ledger: Ledger) -> None:
     for edit in ALL:  # in one test, because generating a ledger costs far more than an edit
-        once = edit.apply(book)
+        once = edit.apply(stored_ledger)
         assert edit.apply(once) == once, edit
         hashes = [key.hash for key in once.retiring]
         assert len(hashes) == len(set(hashes)), edit

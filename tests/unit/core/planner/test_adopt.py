@@ -36,7 +36,7 @@ from tests.unit.core.builders import (
 )
 
 ADOPT = OperatorRequest(adopt=True)
-BY_HAND = served(minted_by_us=False, claimed_at=None)
+CONSOLE_KEY = served(minted_by_us=False, claimed_at=None)
 
 
 def adopt_snapshot(stored_ledger: Ledger, **changes: Any) -> Snapshot:
@@ -48,7 +48,7 @@ def plan_adoption(snapshot: Snapshot) -> Plan:
 
 
 def test_adopting_an_overdue_external_key_restarts_its_age_without_rotating() -> None:
-    old = replace(BY_HAND, due_from=NOW - 300 * DAY)
+    old = replace(CONSOLE_KEY, due_from=NOW - 300 * DAY)
     result = plan_adoption(adopt_snapshot(ledger(served=old)))
     assert the_edit(result, AdoptServedKey) == AdoptServedKey(A, NOW)
     after = the_edit(result, AdoptServedKey).apply(ledger(served=old))
@@ -57,7 +57,7 @@ def test_adopting_an_overdue_external_key_restarts_its_age_without_rotating() ->
 
 
 def test_a_key_waiting_for_its_first_staggered_rotation_is_adopted_too() -> None:
-    old = replace(BY_HAND, due_from=NOW - 300 * DAY)
+    old = replace(CONSOLE_KEY, due_from=NOW - 300 * DAY)
     stored_ledger = ledger(served=old, first_seen=NOW - HOUR)
     assert the_edit(plan_adoption(adopt_snapshot(stored_ledger)), AdoptServedKey) == AdoptServedKey(
         A, NOW
@@ -65,7 +65,7 @@ def test_a_key_waiting_for_its_first_staggered_rotation_is_adopted_too() -> None
 
 
 def test_a_key_that_became_due_after_it_was_first_seen_is_adopted_too() -> None:
-    old = replace(BY_HAND, due_from=NOW - 40 * DAY)
+    old = replace(CONSOLE_KEY, due_from=NOW - 40 * DAY)
     stored_ledger = ledger(served=old)
     when = compute_rotation_due(snapshot(stored_ledger))
     assert when is not None
@@ -76,7 +76,7 @@ def test_a_key_that_became_due_after_it_was_first_seen_is_adopted_too() -> None:
 
 
 def test_a_key_that_is_not_overdue_keeps_its_schedule() -> None:
-    assert plan_adoption(adopt_snapshot(ledger(served=BY_HAND))).action is None
+    assert plan_adoption(adopt_snapshot(ledger(served=CONSOLE_KEY))).action is None
 
 
 def test_a_key_that_rotator_created_keeps_its_schedule_however_old_it_is() -> None:
@@ -87,7 +87,7 @@ def test_a_key_that_rotator_created_keeps_its_schedule_however_old_it_is() -> No
 @pytest.mark.parametrize("days", [1, 10, 400])
 def test_an_adoption_never_rotates_and_never_removes(days: int) -> None:
     strict = target(policy=policy(every=timedelta(hours=1)))
-    old = replace(BY_HAND, due_from=NOW - days * DAY)
+    old = replace(CONSOLE_KEY, due_from=NOW - days * DAY)
     result = plan_adoption(replace(adopt_snapshot(ledger(served=old)), target=strict))
     assert result.action is None or isinstance(result.action, UpdateLedger)
 
@@ -121,7 +121,7 @@ def test_a_foreign_value_that_matches_no_key_is_reported_with_both_remedies() ->
 
 
 def test_two_targets_that_serve_one_key_are_reported() -> None:
-    stored_ledger = ledger(served=BY_HAND)
+    stored_ledger = ledger(served=CONSOLE_KEY)
     twice = adopt_snapshot(stored_ledger, served_by_peers={A: frozenset({"search"})})
     assert [finding.reason for finding in plan_adoption(twice).findings] == [Reason.SERVED_TWICE]
 

@@ -67,7 +67,7 @@ from tests.unit.core.builders import (
     without_ledger,
 )
 
-NOBODYS = h("nobody's")
+FOREIGN_DIGEST = h("nobody's")
 """The digest of a value that matches no key of the account."""
 
 
@@ -159,7 +159,7 @@ def test_an_unusable_ledger_stops_all_actions_on_its_target(trouble: Reason) -> 
     bad = ObservedLedger(7, NOW, None, trouble, "line 1")
     everything = snapshot(
         observed_ledger=bad,
-        secret=observed_secret(4, NOBODYS),
+        secret=observed_secret(4, FOREIGN_DIGEST),
         listing=listing(issued(B)),
         request=OperatorRequest(),
     )
@@ -255,7 +255,9 @@ def test_a_retiring_key_found_in_an_intermediate_version_restarts_its_grace_peri
         B
     }
     assert (
-        keys_with_restarted_grace(snapshot_with_retiring_keys(version_digests={4: NOBODYS, 5: A}))
+        keys_with_restarted_grace(
+            snapshot_with_retiring_keys(version_digests={4: FOREIGN_DIGEST, 5: A})
+        )
         == set()
     )
 
@@ -304,7 +306,9 @@ def test_a_force_retired_or_compromised_key_gets_no_grace_period_from_being_serv
 def test_a_key_served_between_two_foreign_values_restarts_its_grace_period() -> None:
     stored_ledger = ledger(served=None, foreign=FOREIGN, retiring=(retiring(B), retiring(C)))
     observed = snapshot(
-        stored_ledger, secret=observed_secret(5, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+        stored_ledger,
+        secret=observed_secret(5, FOREIGN_DIGEST),
+        lookups=key_lookups(gone=(FOREIGN_DIGEST,)),
     )
     assert plan(observed).needs == (NeedSecretVersions((4,)),)
     assert keys_with_restarted_grace(replace(observed, version_digests={4: B})) == {B}
@@ -314,7 +318,9 @@ def test_a_value_that_appears_in_an_empty_field_restarts_every_grace_period() ->
     """It is unknown when the value appeared, and thus what the intermediate versions contained."""
     stored_ledger = ledger(served=None, retiring=(retiring(B), retiring(C)))
     observed = snapshot(
-        stored_ledger, secret=observed_secret(9, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+        stored_ledger,
+        secret=observed_secret(9, FOREIGN_DIGEST),
+        lookups=key_lookups(gone=(FOREIGN_DIGEST,)),
     )
     assert keys_with_restarted_grace(observed) == {B, C}
 
@@ -360,14 +366,14 @@ def test_if_a_foreign_value_vanished_the_target_gets_a_first_key() -> None:
 # Manually restored keys, and contested values.
 
 
-def put_back(**changes: object) -> Snapshot:
+def restored_key_snapshot(**changes: object) -> Snapshot:
     """Build a snapshot in which an operator has pasted B, a retiring key, over A."""
     stored_ledger = ledger(retiring=(retiring(B), quarantined(C)))
     return replace(snapshot(stored_ledger, secret=observed_secret(4, B)), **changes)  # type: ignore[arg-type]
 
 
 def test_a_key_that_is_put_back_is_served_and_the_newer_key_gets_a_full_grace_period() -> None:
-    observed = put_back()
+    observed = restored_key_snapshot()
     result = plan(observed)
     stored_ledger = after(observed, result)
     assert result.reason is Reason.PUT_BACK
@@ -530,7 +536,9 @@ def test_a_changed_value_that_the_ledger_does_not_know_is_looked_up() -> None:
 
 
 def test_a_value_that_no_key_explains_is_foreign_and_the_former_key_retires() -> None:
-    observed = snapshot(secret=observed_secret(4, NOBODYS), lookups=key_lookups(gone=(NOBODYS,)))
+    observed = snapshot(
+        secret=observed_secret(4, FOREIGN_DIGEST), lookups=key_lookups(gone=(FOREIGN_DIGEST,))
+    )
     result = plan(observed)
     stored_ledger = after(observed, result)
     assert result.reason is Reason.FOREIGN_VALUE
@@ -555,7 +563,7 @@ def test_a_limit_that_a_key_has_spent_already_waits_until_the_key_is_replaced(
 
 def test_a_foreign_value_in_a_new_target_is_recorded_as_foreign() -> None:
     observed = without_ledger(
-        secret=observed_secret(3, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+        secret=observed_secret(3, FOREIGN_DIGEST), lookups=key_lookups(gone=(FOREIGN_DIGEST,))
     )
     foreign = initial_ledger(plan(observed)).foreign
     assert foreign == ForeignValue(3, WRITTEN, since=NOW)
@@ -577,14 +585,14 @@ def test_a_foreign_value_is_never_overwritten_whatever_is_due_and_nothing_is_rem
 
 
 @pytest.mark.parametrize(
-    "demand",
+    "operator_request",
     [OperatorRequest(), OperatorRequest(compromised=True), OperatorRequest(names_target=False)],
 )
 def test_a_request_without_overwrite_foreign_does_not_replace_a_foreign_value(
-    demand: OperatorRequest,
+    operator_request: OperatorRequest,
 ) -> None:
     stored_ledger = ledger(served=None, foreign=FOREIGN)
-    assert plan(snapshot(stored_ledger, request=demand)).action is None
+    assert plan(snapshot(stored_ledger, request=operator_request)).action is None
 
 
 @pytest.mark.parametrize("compromised", [True, False])
@@ -600,7 +608,9 @@ def test_overwrite_foreign_replaces_a_foreign_value(compromised: bool) -> None:
 def test_a_changed_foreign_value_keeps_the_time_when_it_was_first_seen() -> None:
     stored_ledger = ledger(served=None, foreign=FOREIGN)
     observed = snapshot(
-        stored_ledger, secret=observed_secret(4, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+        stored_ledger,
+        secret=observed_secret(4, FOREIGN_DIGEST),
+        lookups=key_lookups(gone=(FOREIGN_DIGEST,)),
     )
     now_foreign = after(observed, plan(observed)).foreign
     assert now_foreign is not None
@@ -645,17 +655,17 @@ def invalid_key_snapshot(reason: Reason, **changes: object) -> Snapshot:
     return replace(base, **changes)  # type: ignore[arg-type]
 
 
-DEATHS = pytest.mark.parametrize("why", [Reason.GONE, Reason.EXPIRED, Reason.DISABLED])
+INVALID_REASONS = pytest.mark.parametrize("why", [Reason.GONE, Reason.EXPIRED, Reason.DISABLED])
 
 
-@DEATHS
+@INVALID_REASONS
 def test_an_invalid_served_key_is_replaced_immediately(why: Reason) -> None:
     result = plan(invalid_key_snapshot(why))
     assert (result.reason, result.urgent) == (why, True)
     assert isinstance(result.action, RotateKey)
 
 
-@DEATHS
+@INVALID_REASONS
 def test_a_key_counts_as_invalid_only_if_a_probe_with_the_key_is_rejected_too(why: Reason) -> None:
     assert plan(invalid_key_snapshot(why, served_key_accepted=None)).needs == (
         NeedServedKeyProbe(),
@@ -665,7 +675,7 @@ def test_a_key_counts_as_invalid_only_if_a_probe_with_the_key_is_rejected_too(wh
     ).needs == (NeedSecretValue(),)
 
 
-@DEATHS
+@INVALID_REASONS
 def test_if_the_key_still_works_the_management_key_belongs_to_another_account(why: Reason) -> None:
     result = plan(invalid_key_snapshot(why, served_key_accepted=True))
     assert (result.reason, result.action) == (Reason.WRONG_ACCOUNT, None)
@@ -673,13 +683,13 @@ def test_if_the_key_still_works_the_management_key_belongs_to_another_account(wh
     assert result.findings[0].attention
 
 
-@DEATHS
+@INVALID_REASONS
 def test_no_request_rotates_a_key_into_the_wrong_account(why: Reason) -> None:
     request = OperatorRequest(compromised=True)
     assert plan(invalid_key_snapshot(why, served_key_accepted=True, request=request)).action is None
 
 
-@DEATHS
+@INVALID_REASONS
 def test_too_many_invalid_keys_stop_all_rotations(why: Reason) -> None:
     result = plan(invalid_key_snapshot(why, invalid_peer_key_count=3))
     assert (result.reason, result.action) == (Reason.TOO_MANY_DEAD, None)
@@ -700,7 +710,7 @@ def test_a_manually_disabled_served_key_is_left_alone_by_default() -> None:
 
 
 @pytest.mark.parametrize(
-    ("demand", "passes"),
+    ("operator_request", "passes"),
     [
         (OperatorRequest(), True),
         (OperatorRequest(names_target=False), False),
@@ -711,10 +721,10 @@ def test_a_manually_disabled_served_key_is_left_alone_by_default() -> None:
     ids=["named", "all", "all compromised", "compromised", "done already"],
 )
 def test_only_a_named_or_emergency_rotation_replaces_a_manually_disabled_key(
-    demand: OperatorRequest, passes: bool
+    operator_request: OperatorRequest, passes: bool
 ) -> None:
     overdue = ledger(served=served(due_from=NOW - 300 * DAY))
-    observed = invalid_key_snapshot(Reason.DISABLED, target=target(), request=demand)
+    observed = invalid_key_snapshot(Reason.DISABLED, target=target(), request=operator_request)
     observed = replace(observed, observed_ledger=ObservedLedger(7, NOW - HOUR, overdue))
     assert bool(plan(observed).action) == passes
 
@@ -836,6 +846,8 @@ def test_a_deleted_key_put_back_is_the_served_one_among_several_that_were_delete
     assert back is not None
     assert back.hash == B
     unrecognized = snapshot(
-        stored_ledger, secret=observed_secret(4, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+        stored_ledger,
+        secret=observed_secret(4, FOREIGN_DIGEST),
+        lookups=key_lookups(gone=(FOREIGN_DIGEST,)),
     )
     assert plan(unrecognized).reason is Reason.FOREIGN_VALUE

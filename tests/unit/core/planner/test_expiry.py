@@ -47,7 +47,7 @@ def snapshot_with_lookup(stored_ledger: Ledger, **changes: Any) -> Snapshot:
     return snapshot(stored_ledger, **{"lookups": key_lookups(key), **changes})
 
 
-def until(day: datetime, **changes: Any) -> Target:
+def target_ending_at(day: datetime, **changes: Any) -> Target:
     return target(key=KeySettings(ends=day, **changes))
 
 
@@ -133,7 +133,10 @@ def test_access_that_has_ended_stays_ended_and_is_reported(
             names_target=True, compromised=compromised, baseline=RequestBaseline(A)
         )
         the_action(plan(replace(observed, request=request)), RotateKey)
-    assert plan(replace(observed, target=until(NOW + 9 * DAY))).reason is not Reason.ACCESS_OVER
+    assert (
+        plan(replace(observed, target=target_ending_at(NOW + 9 * DAY))).reason
+        is not Reason.ACCESS_OVER
+    )
 
 
 def test_a_key_that_expired_while_rotator_was_down_is_replaced_immediately() -> None:
@@ -147,7 +150,7 @@ def test_a_key_that_expired_while_rotator_was_down_is_replaced_immediately() -> 
 
 @pytest.mark.parametrize("lifetime", [None, 60 * DAY])
 def test_no_key_lives_longer_than_access(lifetime: timedelta | None) -> None:
-    aim = until(NOW + 9 * DAY, expires_in=lifetime)
+    aim = target_ending_at(NOW + 9 * DAY, expires_in=lifetime)
     rotate = the_action(
         plan(snapshot_with_lookup(ledger(), target=aim, request=OperatorRequest())), RotateKey
     )
@@ -156,7 +159,9 @@ def test_no_key_lives_longer_than_access(lifetime: timedelta | None) -> None:
 
 def test_a_key_that_expires_when_access_ends_is_not_replaced_early() -> None:
     ends = NOW + DAY
-    observed = snapshot_with_lookup(ledger(served=served(expires_at=ends)), target=until(ends))
+    observed = snapshot_with_lookup(
+        ledger(served=served(expires_at=ends)), target=target_ending_at(ends)
+    )
     result = plan(observed)
     assert result.action is None
     assert result.wake_at == ends + timedelta(seconds=1)
@@ -166,7 +171,7 @@ def test_a_key_that_expires_when_access_ends_is_not_replaced_early() -> None:
 
 
 def test_a_clock_that_leapt_ahead_ends_no_access() -> None:
-    observed = snapshot(target=until(NOW + DAY))
+    observed = snapshot(target=target_ending_at(NOW + DAY))
     assert observed.access is AccessState.ACTIVE
     assert replace(observed, now=NOW + 2 * DAY).access is AccessState.ACTIVE
     both = replace(observed, now=NOW + DAY, vault_now=NOW + DAY)

@@ -63,7 +63,7 @@ from tests.unit.core.builders import (
     without_ledger,
 )
 
-CALM = snapshot()
+IDLE = snapshot()
 ROTATE = RotateKey(claim(), NewKeySpec("name"))
 FENCE = FenceSecret(claim(ClaimKind.FENCE), ReleaseClaim())
 DISABLE_B = DisableOldKey(claim(ClaimKind.DISABLE), PATH)
@@ -73,12 +73,12 @@ ABANDON = RecoverClaim(claim(), AbandonAttempt(NONCE), fence=True)
 
 OLD = snapshot(ledger(retiring=(retiring(),)), lookups=key_lookups(issued(B)))
 """B's grace period is over, and a lookup shows that it is drained."""
-OVER = snapshot(
+QUARANTINE_OVER = snapshot(
     ledger(retiring=(quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY),)),
     lookups=key_lookups(issued(B, disabled=True)),
 )
 """B's quarantine is over, and a lookup shows that it is disabled."""
-BACK = replace(OLD, version_digests={2: B})
+CAN_ROLL_BACK = replace(OLD, version_digests={2: B})
 """A rollback to B is possible, because version 2 of the secret contains it."""
 EXPIRED = snapshot(ledger(claim=claim()))
 LIVE = snapshot(observed_ledger=ObservedLedger(7, NOW, ledger(claim=claim())))
@@ -86,19 +86,19 @@ ENDING = snapshot(observed_ledger=ObservedLedger(7, NOW - TIMEOUT, ledger(claim=
 """The claim expires exactly now."""
 
 
-def entry(base: Snapshot, **changes: Any) -> Snapshot:
+def with_retiring_key(base: Snapshot, **changes: Any) -> Snapshot:
     """Return the snapshot with fields of its only retiring key changed."""
     (only,) = base.ledger.retiring
     return with_ledger(base, retiring=(replace(only, **changes),))
 
 
-def foreign(base: Snapshot) -> Snapshot:
+def with_foreign_value(base: Snapshot) -> Snapshot:
     """Return the snapshot with a foreign value instead of its served key."""
     return with_ledger(base, served=None, foreign=FOREIGN)
 
 
 FIVE = KeyLimit(5.0, None, include_byok=False)
-LIMITED = replace(CALM, target=target(key=KeySettings(limit=5.0)))
+LIMITED = replace(IDLE, target=target(key=KeySettings(limit=5.0)))
 PAYROLL = {B: frozenset({"payroll"})}
 BROKEN: list[tuple[str, Snapshot, Action, str]] = [
     (
@@ -117,13 +117,13 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
     ),
     (
         "a rotation under a fence's claim",
-        CALM,
+        IDLE,
         RotateKey(FENCE.claim, ROTATE.new_key),
         "claim does not allow",
     ),
     (
         "a rollback under a rotation's claim",
-        BACK,
+        CAN_ROLL_BACK,
         RollBackKey(claim(), 2, enable=False),
         "does not allow",
     ),
@@ -135,18 +135,18 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
     ),
     (
         "a delete under a disable's claim",
-        OVER,
+        QUARANTINE_OVER,
         DeleteOldKey(DISABLE_B.claim, PATH),
         "claim does not allow this action",
     ),
     (
         "a fence under a rotation's claim",
-        CALM,
+        IDLE,
         FenceSecret(claim(), ReleaseClaim()),
         "claim does not allow this action",
     ),
     ("a live claim settled", LIVE, ABANDON, "the claim has not expired"),
-    ("no claim settled", CALM, ABANDON, "the claim has not expired"),
+    ("no claim settled", IDLE, ABANDON, "the claim has not expired"),
     (
         "a rollback's live claim settled in an emergency",
         replace(
@@ -158,17 +158,17 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
     ),
     (
         "a ledger over a ledger",
-        CALM,
+        IDLE,
         UpdateLedger(CreateLedger(ledger())),
         "there is a ledger already",
     ),
     (
         "a rotation for its age right after the last one",
-        with_ledger(CALM, served=served(published_at=NOW - MINUTE)),
+        with_ledger(IDLE, served=served(published_at=NOW - MINUTE)),
         ROTATE,
         "younger than any schedule allows",
     ),
-    ("a fence of nothing", replace(CALM, secret=DELETED), FENCE, "no live version to write"),
+    ("a fence of nothing", replace(IDLE, secret=DELETED), FENCE, "no live version to write"),
     (
         "a claim ended behind a fence of nothing",
         replace(EXPIRED, secret=DELETED),
@@ -178,13 +178,13 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
     ("a nonce abandoned without a fence", EXPIRED, replace(ABANDON, fence=False), "after a fence"),
     (
         "a nonce abandoned by a mere record",
-        CALM,
+        IDLE,
         UpdateLedger(AbandonAttempt(NONCE)),
         "only after a fence",
     ),
     # The served key.
     ("an old key enabled", OLD, EnableServedKey(B), "only a served key is enabled"),
-    ("an unknown key enabled", CALM, EnableServedKey(C), "only a served key is enabled"),
+    ("an unknown key enabled", IDLE, EnableServedKey(C), "only a served key is enabled"),
     ("an unknown key's limit", LIMITED, SetKeyLimit(C, FIVE), "the target's own keys"),
     (
         "the limit of a key that another target serves",
@@ -192,7 +192,7 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
         SetKeyLimit(A, FIVE),
         "the target's own keys",
     ),
-    ("a limit that nobody configured", CALM, SetKeyLimit(A, FIVE), "exceeds the configured limit"),
+    ("a limit that nobody configured", IDLE, SetKeyLimit(A, FIVE), "exceeds the configured limit"),
     (
         "a higher limit",
         LIMITED,
@@ -215,13 +215,13 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
     ("a key enabled without a ledger", without_ledger(), EnableServedKey(A), "only a served key"),
     (
         "a promotion of what is not read",
-        CALM,
+        IDLE,
         UpdateLedger(PromoteKey(served(B))),
         "was seen to hold",
     ),
     (
         "a promotion of another value",
-        replace(CALM, secret=observed_secret(4, C)),
+        replace(IDLE, secret=observed_secret(4, C)),
         UpdateLedger(PromoteKey(served(B))),
         "only a key that the secret was seen to hold",
     ),
@@ -232,44 +232,59 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
         "only a key that the secret was seen to hold",
     ),
     # Rollbacks.
-    ("a key in no entry served again", CALM, ROLL_BACK, "only a retiring key is served again"),
+    ("a key in no entry served again", IDLE, ROLL_BACK, "only a retiring key is served again"),
     ("a version not read", OLD, ROLL_BACK, "not seen to hold the key"),
-    ("another version", BACK, replace(ROLL_BACK, version=1), "not seen to hold the key"),
-    ("a key whose delete was claimed", entry(BACK, delete_claimed=True), ROLL_BACK, "claimed once"),
+    ("another version", CAN_ROLL_BACK, replace(ROLL_BACK, version=1), "not seen to hold the key"),
+    (
+        "a key whose delete was claimed",
+        with_retiring_key(CAN_ROLL_BACK, delete_claimed=True),
+        ROLL_BACK,
+        "claimed once",
+    ),
     (
         "a key that serves elsewhere",
-        replace(BACK, served_by_peers=PAYROLL),
+        replace(CAN_ROLL_BACK, served_by_peers=PAYROLL),
         ROLL_BACK,
         "another target",
     ),
-    ("a rollback over a foreign value", foreign(BACK), ROLL_BACK, "over a foreign value"),
+    (
+        "a rollback over a foreign value",
+        with_foreign_value(CAN_ROLL_BACK),
+        ROLL_BACK,
+        "over a foreign value",
+    ),
     (
         "a rollback without a live version",
-        replace(BACK, secret=DELETED),
+        replace(CAN_ROLL_BACK, secret=DELETED),
         ROLL_BACK,
         "without a live version",
     ),
     (
         "a disabled key published",
-        replace(BACK, lookups=key_lookups(issued(B, disabled=True))),
+        replace(CAN_ROLL_BACK, lookups=key_lookups(issued(B, disabled=True))),
         ROLL_BACK,
         "only an enabled key is published",
     ),
-    ("a key published without a look", replace(BACK, lookups={}), ROLL_BACK, "only an enabled key"),
+    (
+        "a key published without a look",
+        replace(CAN_ROLL_BACK, lookups={}),
+        ROLL_BACK,
+        "only an enabled key",
+    ),
     (
         "a key published that is gone",
-        replace(BACK, lookups=key_lookups(gone=(B,))),
+        replace(CAN_ROLL_BACK, lookups=key_lookups(gone=(B,))),
         replace(ROLL_BACK, enable=True),
         "only an enabled key is published",
     ),
     # Removals.
     (
         "the served key",
-        CALM,
+        IDLE,
         DisableOldKey(claim(ClaimKind.DISABLE, key=A), PATH),
         "only a retiring key is removed",
     ),
-    ("a key in no entry", CALM, DISABLE_B, "only a retiring key is removed"),
+    ("a key in no entry", IDLE, DISABLE_B, "only a retiring key is removed"),
     (
         "a served and retiring key",
         with_ledger(OLD, served=served(B)),
@@ -288,12 +303,12 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
         DISABLE_B,
         "another target serves this key",
     ),
-    ("a foreign value", foreign(OLD), DISABLE_B, "under a foreign value"),
+    ("a foreign value", with_foreign_value(OLD), DISABLE_B, "under a foreign value"),
     ("no live version", replace(OLD, secret=DELETED), DISABLE_B, "without a live version"),
     ("disagreeing clocks", replace(OLD, vault_now=NOW - HOUR), DISABLE_B, "the clocks disagree"),
     (
         "grace not over",
-        entry(OLD, since=NOW - DAY + MINUTE),
+        with_retiring_key(OLD, since=NOW - DAY + MINUTE),
         DISABLE_B,
         "its grace period is not over",
     ),
@@ -318,33 +333,45 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
     ),
     (
         "a key that was left behind",
-        entry(OLD, **retirement_fields(Reason.LEFT_BEHIND)),
+        with_retiring_key(OLD, **retirement_fields(Reason.LEFT_BEHIND)),
         DISABLE_B,
         "no proof that it is no longer used",
     ),
-    ("a delete without a look", replace(OVER, lookups={}), DELETE_B, "a lookup shows it disabled"),
+    (
+        "a delete without a look",
+        replace(QUARANTINE_OVER, lookups={}),
+        DELETE_B,
+        "a lookup shows it disabled",
+    ),
     (
         "a delete of an enabled key",
-        replace(OVER, lookups=key_lookups(issued(B))),
+        replace(QUARANTINE_OVER, lookups=key_lookups(issued(B))),
         DELETE_B,
         "a key is deleted only if a lookup shows it disabled",
     ),
-    ("a delete before a disable", entry(OVER, disabled_at=None), DELETE_B, "has not begun"),
+    (
+        "a delete before a disable",
+        with_retiring_key(QUARANTINE_OVER, disabled_at=None),
+        DELETE_B,
+        "has not begun",
+    ),
     (
         "a delete of what a person enabled",
-        entry(OVER, enabled_by_hand=True),
+        with_retiring_key(QUARANTINE_OVER, enabled_by_hand=True),
         DELETE_B,
         "has not begun",
     ),
     (
         "a delete in quarantine",
-        entry(OVER, disabled_at=NOW - 3 * DAY + MINUTE),
+        with_retiring_key(QUARANTINE_OVER, disabled_at=NOW - 3 * DAY + MINUTE),
         DELETE_B,
         "its quarantine is not over",
     ),
     (
         "a compromised key in quarantine",
-        entry(OVER, disabled_at=NOW - DAY, **retirement_fields(Reason.COMPROMISED)),
+        with_retiring_key(
+            QUARANTINE_OVER, disabled_at=NOW - DAY, **retirement_fields(Reason.COMPROMISED)
+        ),
         DELETE_B,
         "its quarantine is not over",
     ),
@@ -364,8 +391,8 @@ def test_a_violated_invariant_is_named_in_the_error(
 
 
 KEPT: list[tuple[str, Snapshot, Action | None]] = [
-    ("nothing", CALM, None),
-    ("a rotation", CALM, ROTATE),
+    ("nothing", IDLE, None),
+    ("a rotation", IDLE, ROTATE),
     ("a claim settled at its end", ENDING, ABANDON),
     (
         "a live claim settled in an emergency",
@@ -374,19 +401,19 @@ KEPT: list[tuple[str, Snapshot, Action | None]] = [
     ),
     (
         "a rotation for its age after Vault's clock was set back",
-        with_ledger(CALM, served=served(published_at=NOW + DAY)),
+        with_ledger(IDLE, served=served(published_at=NOW + DAY)),
         ROTATE,
     ),
-    ("a fence", CALM, FENCE),
-    ("a rollback", BACK, ROLL_BACK),
+    ("a fence", IDLE, FENCE),
+    ("a rollback", CAN_ROLL_BACK, ROLL_BACK),
     (
         "a rollback out of quarantine",
-        replace(BACK, lookups=key_lookups(issued(B, disabled=True))),
+        replace(CAN_ROLL_BACK, lookups=key_lookups(issued(B, disabled=True))),
         replace(ROLL_BACK, enable=True),
     ),
     ("a disable", OLD, DISABLE_B),
-    ("a delete", OVER, DELETE_B),
-    ("a served key enabled", CALM, EnableServedKey(A)),
+    ("a delete", QUARANTINE_OVER, DELETE_B),
+    ("a served key enabled", IDLE, EnableServedKey(A)),
     ("a limit", LIMITED, SetKeyLimit(A, FIVE)),
     (
         "a key promoted that the secret holds",
@@ -396,7 +423,9 @@ KEPT: list[tuple[str, Snapshot, Action | None]] = [
     ("a first ledger", without_ledger(), UpdateLedger(CreateLedger(ledger()))),
     (
         "a compromised key without a grace",
-        entry(replace(OLD, lookups={}), since=NOW, **retirement_fields(Reason.COMPROMISED)),
+        with_retiring_key(
+            replace(OLD, lookups={}), since=NOW, **retirement_fields(Reason.COMPROMISED)
+        ),
         DISABLE_B,
     ),
 ]

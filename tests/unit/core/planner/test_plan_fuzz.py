@@ -24,14 +24,14 @@ from tests.unit.core.builders import NOW, edit_of
 from tests.unit.core.strategies import snapshots
 
 
-def every_snapshot_has_a_plan_that_breaks_no_promise(snapshot: Snapshot) -> None:
+def check_plan_keeps_invariants(snapshot: Snapshot) -> None:
     plan = plan_target(snapshot)
     assert isinstance(plan.reason, Reason)
     assert not (plan.needs and plan.action is not None)
     assert plan_target(snapshot) == plan  # planning is deterministic
 
 
-def only_what_was_not_observed_is_asked_for(snapshot: Snapshot) -> None:
+def check_only_missing_observations_are_requested(snapshot: Snapshot) -> None:
     for need in plan_target(snapshot).needs:
         match need:
             case NeedSecretValue():
@@ -49,7 +49,7 @@ def only_what_was_not_observed_is_asked_for(snapshot: Snapshot) -> None:
                 assert snapshot.served_key_accepted is None
 
 
-def where_no_value_may_be_read_none_is_asked_for(snapshot: Snapshot) -> None:
+def check_no_forbidden_value_is_requested(snapshot: Snapshot) -> None:
     plan = plan_target(snapshot)
     if not snapshot.may_read_values:
         assert not any(
@@ -58,7 +58,7 @@ def where_no_value_may_be_read_none_is_asked_for(snapshot: Snapshot) -> None:
         )
 
 
-def under_anothers_claim_a_served_key_is_enabled_and_nothing_else_is_done(
+def check_foreign_claim_allows_only_enabling_the_served_key(
     snapshot: Snapshot,
 ) -> None:
     if snapshot.claim is not None:
@@ -69,20 +69,20 @@ def under_anothers_claim_a_served_key_is_enabled_and_nothing_else_is_done(
         assert change is None or isinstance(change, allowed)
 
 
-def nothing_is_written_to_a_secret_in_a_plan_that_may_not_read_it(snapshot: Snapshot) -> None:
+def check_unreadable_secret_is_not_written(snapshot: Snapshot) -> None:
     change = plan_target(snapshot).action
     if isinstance(change, FenceSecret | RollBackKey | RecoverClaim):
         assert snapshot.may_read_values
 
 
-def a_ledger_that_cannot_be_used_stays_as_it_is(snapshot: Snapshot) -> None:
+def check_unusable_ledger_is_unchanged(snapshot: Snapshot) -> None:
     if snapshot.observed_ledger.error is not None:
         plan = plan_target(snapshot)
         assert (plan.action, plan.needs) == (None, ())
         assert plan.findings[0].attention
 
 
-def a_plan_without_a_change_that_waits_says_until_when_in_the_future(
+def check_waiting_plan_wakes_in_the_future(
     snapshot: Snapshot,
 ) -> None:
     plan = plan_target(snapshot)
@@ -90,7 +90,7 @@ def a_plan_without_a_change_that_waits_says_until_when_in_the_future(
         assert plan.wake_at > NOW
 
 
-def what_a_plan_records_can_be_applied_and_applied_again(snapshot: Snapshot) -> None:
+def check_ledger_edit_is_idempotent(snapshot: Snapshot) -> None:
     edit = edit_of(plan_target(snapshot).action)
     if isinstance(edit, CreateLedger):
         assert snapshot.observed_ledger.ledger is None
@@ -105,11 +105,11 @@ def what_a_plan_records_can_be_applied_and_applied_again(snapshot: Snapshot) -> 
 @given(snapshots())
 def test_the_plan_of_any_snapshot_has_every_property(snapshot: Snapshot) -> None:
     """One test, because generating a snapshot costs far more than checking all properties."""
-    every_snapshot_has_a_plan_that_breaks_no_promise(snapshot)
-    only_what_was_not_observed_is_asked_for(snapshot)
-    where_no_value_may_be_read_none_is_asked_for(snapshot)
-    under_anothers_claim_a_served_key_is_enabled_and_nothing_else_is_done(snapshot)
-    nothing_is_written_to_a_secret_in_a_plan_that_may_not_read_it(snapshot)
-    a_ledger_that_cannot_be_used_stays_as_it_is(snapshot)
-    a_plan_without_a_change_that_waits_says_until_when_in_the_future(snapshot)
-    what_a_plan_records_can_be_applied_and_applied_again(snapshot)
+    check_plan_keeps_invariants(snapshot)
+    check_only_missing_observations_are_requested(snapshot)
+    check_no_forbidden_value_is_requested(snapshot)
+    check_foreign_claim_allows_only_enabling_the_served_key(snapshot)
+    check_unreadable_secret_is_not_written(snapshot)
+    check_unusable_ledger_is_unchanged(snapshot)
+    check_waiting_plan_wakes_in_the_future(snapshot)
+    check_ledger_edit_is_idempotent(snapshot)

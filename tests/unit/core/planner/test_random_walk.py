@@ -82,7 +82,7 @@ def new_world() -> World:
     return World(TARGET)
 
 
-class Life:
+class RandomWalk:
     """A `World`, and the operations that apply events to it."""
 
     def __init__(self) -> None:
@@ -90,25 +90,25 @@ class Life:
         self.world = new_world()
         self.ledgers: list[Ledger] = []
 
-    def one(self, which: int) -> str | None:
+    def pick_key(self, which: int) -> str | None:
         """Return one of the account's keys, chosen by `which`, or None if it has none."""
         hashes = sorted(self.world.keys)
         return hashes[which % len(hashes)] if hashes else None
 
-    def happen(self, event: Event) -> None:
+    def step(self, event: Event) -> None:
         """Advance the clock, apply the event, and run the planner until it has no action left."""
         world = self.world
         world.tick(event.gap)
         world.request, world.writes_left = None, None
-        self.disturb(event)
+        self.apply_event(event)
         with suppress(SimulatedCrash):
             world.run(listing=event.listing)
         if world.ledger is not None:
             self.ledgers.append(world.ledger)
 
-    def disturb(self, event: Event) -> None:
+    def apply_event(self, event: Event) -> None:
         """Apply the event, if it is possible in the current state."""
-        world, key = self.world, self.one(event.which)
+        world, key = self.world, self.pick_key(event.which)
         was_served = key in world.last_served  # only served keys have a known plaintext
         match event.what:
             case "die":
@@ -186,18 +186,18 @@ class Life:
 
 def run_events(sequence: list[Event]) -> World:
     """Run the events, let every claim expire, resync, and return the world."""
-    simulation = Life()
-    simulation.happen(Event("nothing", timedelta(), 0, listing=False))
+    simulation = RandomWalk()
+    simulation.step(Event("nothing", timedelta(), 0, listing=False))
     for event in sequence:
-        simulation.happen(event)
-    simulation.happen(Event("nothing", HOUR, 0, listing=True))
+        simulation.step(event)
+    simulation.step(Event("nothing", HOUR, 0, listing=True))
     return simulation.world
 
 
-calm = settings(max_examples=60, suppress_health_check=list(HealthCheck))
+walk_settings = settings(max_examples=60, suppress_health_check=list(HealthCheck))
 
 
-@calm
+@walk_settings
 @given(events)
 def test_after_any_events_the_planner_converges_and_the_ledger_matches_the_secret(
     story: list[Event],
@@ -213,7 +213,7 @@ def test_after_any_events_the_planner_converges_and_the_ledger_matches_the_secre
         assert ledger.foreign is not None
 
 
-@calm
+@walk_settings
 @given(events)
 @example(
     [
@@ -233,7 +233,7 @@ def test_after_any_events_the_ledger_tracks_or_reports_every_key_that_rotator_cr
     assert not forgotten
 
 
-@calm
+@walk_settings
 @given(events)
 def test_after_any_events_the_served_key_is_enabled_unless_an_operator_disabled_it(
     story: list[Event],

@@ -400,7 +400,7 @@ def test_all_that_is_known_of_a_key_is_remembered_when_it_retires_and_when_it_re
 # The state after a failed attempt.
 
 
-def lost(base: Snapshot, **changes: object) -> Snapshot:
+def after_failure(base: Snapshot, **changes: object) -> Snapshot:
     """Return the snapshot with a recorded failure and the given changes."""
     return replace(with_ledger(base, failure=FAILURE), **changes)  # type: ignore[arg-type]
 
@@ -408,10 +408,14 @@ def lost(base: Snapshot, **changes: object) -> Snapshot:
 @pytest.mark.parametrize(
     "observed",
     [
-        lost(snapshot(ROTATING, secret=observed_secret(3, A), listing=listing(SERVED))),
-        lost(snapshot(ROTATING, secret=DELETED, listing=listing(SERVED))),
-        lost(snapshot(ROTATING, secret=observed_secret(3, A), listing=listing(SERVED, NEW))),
-        lost(snapshot(ROTATING, secret=observed_secret(4, A), listing=listing(SERVED, NEW))),
+        after_failure(snapshot(ROTATING, secret=observed_secret(3, A), listing=listing(SERVED))),
+        after_failure(snapshot(ROTATING, secret=DELETED, listing=listing(SERVED))),
+        after_failure(
+            snapshot(ROTATING, secret=observed_secret(3, A), listing=listing(SERVED, NEW))
+        ),
+        after_failure(
+            snapshot(ROTATING, secret=observed_secret(4, A), listing=listing(SERVED, NEW))
+        ),
     ],
     ids=["not minted", "not minted, no version", "lost", "maybe served"],
 )
@@ -641,10 +645,10 @@ def test_a_missing_key_is_dropped_after_a_removal_claim_once_another_key_is_foun
 
 # Keys with our marker that no ledger tracks.
 
-CALM = snapshot(secret=observed_secret(3, A))
+IDLE = snapshot(secret=observed_secret(3, A))
 
 
-def late(key_hash: str = B, nonce: str = NONCE, **changes: object) -> object:
+def marked_key(key_hash: str = B, nonce: str = NONCE, **changes: object) -> object:
     """Build a key whose marker contains `nonce`."""
     return issued(key_hash, name=marked(nonce), **changes)
 
@@ -678,7 +682,7 @@ def test_a_key_that_appears_late_and_is_served_has_its_nonce_cleared() -> None:
 
 def test_a_marked_key_in_no_ledger_is_fenced_and_retires_with_a_full_grace() -> None:
     keys = listing(NEW, issued(C, name=marked(OTHER_NONCE)))
-    observed = replace(with_ledger(CALM, first_seen=NOW - HOUR), listing=keys)
+    observed = replace(with_ledger(IDLE, first_seen=NOW - HOUR), listing=keys)
     result = plan(observed)
     fence_claim = the_action(result, FenceSecret).claim
     assert fence_claim.kind is ClaimKind.FENCE
@@ -703,7 +707,7 @@ def test_an_orphan_without_a_live_version_retires_without_a_fence() -> None:
 
 
 def test_an_orphan_that_is_disabled_already_still_waits_its_quarantine() -> None:
-    lost = with_ledger(CALM, first_seen=NOW - HOUR)
+    lost = with_ledger(IDLE, first_seen=NOW - HOUR)
     observed = replace(lost, listing=listing(replace(NEW, disabled=True)))
     (entry,) = after(observed, plan(observed)).retiring
     place = compute_stage(entry, ledger().policy, NOW)
@@ -711,7 +715,7 @@ def test_an_orphan_that_is_disabled_already_still_waits_its_quarantine() -> None
 
 
 def test_a_listing_begun_before_the_ledger_was_read_makes_no_orphan() -> None:
-    observed = replace(CALM, listing=listing(NEW, fresh=False))
+    observed = replace(IDLE, listing=listing(NEW, fresh=False))
     assert plan(observed).needs == (NeedKeyListing(),)
 
 
@@ -728,13 +732,13 @@ def test_a_listing_begun_before_the_ledger_was_read_makes_no_orphan() -> None:
     ids=["unmarked", "suffixed", "prefixed", "upper case", "other installation", "other target"],
 )
 def test_foreign_keys_are_never_touched(key: object) -> None:
-    observed = replace(CALM, listing=listing(key, issued(A)))  # type: ignore[arg-type]
+    observed = replace(IDLE, listing=listing(key, issued(A)))  # type: ignore[arg-type]
     result = plan(observed)
     assert (result.reason, result.action, result.needs) == (Reason.NOT_DUE, None, ())
 
 
 def test_a_marked_key_that_another_target_serves_is_no_orphan() -> None:
-    observed = replace(CALM, listing=listing(NEW), served_by_peers={B: frozenset({"payroll"})})
+    observed = replace(IDLE, listing=listing(NEW), served_by_peers={B: frozenset({"payroll"})})
     assert plan(observed).action is None
 
 
@@ -752,7 +756,7 @@ def test_without_read_access_no_orphans_are_searched_for() -> None:
 
 
 def test_an_orphan_of_a_removed_target_is_left_alone() -> None:
-    observed = replace(CALM, listing=listing(NEW), target=target(is_configured=False))
+    observed = replace(IDLE, listing=listing(NEW), target=target(is_configured=False))
     assert plan(observed).action is None
 
 

@@ -79,12 +79,12 @@ from tests.unit.core.builders import (
 
 POLICY = RetirementPolicy.from_policy(policy())
 SECOND = timedelta(seconds=1)
-SILENCE = 25 * HOUR
+LONG_QUIET_PERIOD = 25 * HOUR
 """How long a key must be unused if it was used after its successor was published."""
 RETIRE = f"run `rotator retire billing {B[:12]}`"
 
 
-def still_used(used: datetime | None = None) -> Finding:
+def still_used_finding(used: datetime | None = None) -> Finding:
     last = f"It was last used on {used:%Y-%m-%d at %H:%M} UTC. " if used is not None else ""
     advice = "Make the application read its key again, and rotator will disable the old key."
     return Finding(
@@ -94,13 +94,13 @@ def still_used(used: datetime | None = None) -> Finding:
     )
 
 
-def old(*entries: RetiringKey, **changes: Any) -> Snapshot:
+def retiring_snapshot(*entries: RetiringKey, **changes: Any) -> Snapshot:
     """Build a snapshot with the given retiring keys. By default, a lookup shows B as drained."""
     base = snapshot(ledger(retiring=entries), lookups=key_lookups(issued(B)))
     return replace(base, **changes)
 
 
-def used(minutes: int = 1, key_hash: str = B, **changes: Any) -> dict[str, Any]:
+def recent_use(minutes: int = 1, key_hash: str = B, **changes: Any) -> dict[str, Any]:
     """Return the snapshot changes for a lookup of a key that was used `minutes` ago."""
     return {
         "lookups": key_lookups(issued(key_hash, last_used_at=NOW - minutes * MINUTE, **changes))
@@ -111,16 +111,16 @@ def used(minutes: int = 1, key_hash: str = B, **changes: Any) -> dict[str, Any]:
 
 
 def test_grace_counts_from_the_publish_and_gives_consumers_time() -> None:
-    waiting = old(retiring(since=NOW - DAY + SECOND))
+    waiting = retiring_snapshot(retiring(since=NOW - DAY + SECOND))
     result = plan(waiting)
     assert (result.action, result.needs) == (None, ())
     assert result.wake_at == NOW + 2 * SECOND  # +1 s for Vault's whole-second clock
-    assert isinstance(plan(old(retiring(since=NOW - DAY))).action, DisableOldKey)
+    assert isinstance(plan(retiring_snapshot(retiring(since=NOW - DAY))).action, DisableOldKey)
 
 
 def test_the_end_of_a_grace_period_is_evaluated_with_the_earlier_clock() -> None:
     for vault, local in ((NOW - MINUTE, NOW), (NOW, NOW - MINUTE)):
-        result = plan(old(retiring(since=NOW - DAY), vault_now=vault), local)
+        result = plan(retiring_snapshot(retiring(since=NOW - DAY), vault_now=vault), local)
         assert (result.action, result.needs) == (None, ())
         assert result.wake_at == local + MINUTE + SECOND
 
@@ -131,39 +131,41 @@ def test_each_old_key_has_its_own_timers() -> None:
         quarantined(C),
         retiring(D, since=NOW - DAY),
     )
-    observed = old(*entries, lookups=key_lookups(issued(D)))
+    observed = retiring_snapshot(*entries, lookups=key_lookups(issued(D)))
     result = plan(observed)
     assert the_action(result, DisableOldKey).claim.key == D
-    assert plan(old(*entries[:2])).wake_at == NOW + DAY + SECOND  # the earliest
+    assert plan(retiring_snapshot(*entries[:2])).wake_at == NOW + DAY + SECOND  # the earliest
 
 
 def test_one_plan_removes_at_most_one_key() -> None:
-    observed = old(retiring(B), retiring(C), lookups=key_lookups(issued(B), issued(C)))
+    observed = retiring_snapshot(
+        retiring(B), retiring(C), lookups=key_lookups(issued(B), issued(C))
+    )
     assert isinstance(plan(observed).action, DisableOldKey)
 
 
 def test_a_blocked_old_key_does_not_delay_the_next_one() -> None:
     blocked = retiring(B, since=NOW - 20 * DAY, looked_at=NOW - MINUTE, last_used_at=NOW - MINUTE)
-    observed = old(blocked, retiring(C), lookups=key_lookups(issued(C)))
+    observed = retiring_snapshot(blocked, retiring(C), lookups=key_lookups(issued(C)))
     result = plan(observed)
     assert the_action(result, DisableOldKey).claim.key == C
-    assert still_used(NOW - MINUTE) in result.findings
+    assert still_used_finding(NOW - MINUTE) in result.findings
 
 
 # The drain condition.
 
 
 def test_an_old_key_is_looked_up_once_its_grace_period_is_over() -> None:
-    assert plan(old(retiring(), lookups={})).needs == (NeedKeyLookup(B),)
+    assert plan(retiring_snapshot(retiring(), lookups={})).needs == (NeedKeyLookup(B),)
 
 
 def test_a_disable_needs_a_lookup_from_the_current_reconcile() -> None:
-    from_listing = old(retiring(), lookups={}, listing=None)
+    from_listing = retiring_snapshot(retiring(), lookups={}, listing=None)
     assert plan(from_listing).needs == (NeedKeyLookup(B),)
 
 
 def test_a_key_last_used_long_enough_ago_is_disabled_under_a_claim() -> None:
-    result = plan(old(retiring()))
+    result = plan(retiring_snapshot(retiring()))
     change = the_action(result, DisableOldKey)
     claim = change.claim
     assert (claim.kind, claim.key, claim.base_version) == (ClaimKind.DISABLE, B, 3)
@@ -192,7 +194,7 @@ def test_a_key_used_after_its_grace_period_needs_a_longer_silence(
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - hours * HOUR, usage=1.0)
     entry = replace(entry, quiet_since=NOW - hours * HOUR)
     lookups = key_lookups(issued(B, last_used_at=NOW - hours * HOUR))
-    result = plan(old(entry, target=accepts, lookups=lookups))
+    result = plan(retiring_snapshot(entry, target=accepts, lookups=lookups))
     assert isinstance(result.action, DisableOldKey) is quiet
 
 
@@ -213,7 +215,7 @@ def test_use_within_the_grace_period_does_not_block_retirement(evidence: DrainEv
 
 
 def test_a_key_without_usage_evidence_is_not_considered_quiet() -> None:
-    result = plan(old(retiring(), lookups=key_lookups(issued(B, last_used_at=None))))
+    result = plan(retiring_snapshot(retiring(), lookups=key_lookups(issued(B, last_used_at=None))))
     assert the_edit(result, SetFields).key == B
 
 
@@ -225,12 +227,14 @@ def test_an_unused_key_that_rotator_created_is_quiet(minutes: int, ours: bool, q
     since = NOW - POLICY.grace - minutes * MINUTE
     entry = retiring(since=since, minted_by_us=ours)
     lookups = key_lookups(issued(B, last_used_at=None, never_used=True, usage=0.0))
-    assert isinstance(plan(old(entry, lookups=lookups)).action, DisableOldKey) is quiet
+    assert (
+        isinstance(plan(retiring_snapshot(entry, lookups=lookups)).action, DisableOldKey) is quiet
+    )
 
 
 def test_a_never_served_key_is_not_removed_if_its_name_lacks_the_marker() -> None:
     entry = retiring(removal=RemovalMode.AT_ONCE, never_served=True, why=Reason.NEVER_SERVED)
-    result = plan(old(entry, lookups=key_lookups(issued(B, name="payroll"))))
+    result = plan(retiring_snapshot(entry, lookups=key_lookups(issued(B, name="payroll"))))
     assert (result.action, [finding.reason for finding in result.findings]) == (
         None,
         [Reason.NOT_OURS],
@@ -245,7 +249,7 @@ def test_an_abandoned_key_that_was_used_is_treated_as_an_ordinary_old_key(
     given_up = retiring(removal=RemovalMode.AT_ONCE, never_served=True, why=Reason.NEVER_SERVED)
     entry = replace(given_up, disabled_at=disabled_at)
     key = issued(B, last_used_at=NOW - HOUR, disabled=disabled_at is not None)
-    edit = the_edit(plan(old(entry, lookups=key_lookups(key))), SetFields)
+    edit = the_edit(plan(retiring_snapshot(entry, lookups=key_lookups(key))), SetFields)
     updated_entry = edit.apply(ledger(retiring=(entry,))).find_retiring_key(B)
     assert updated_entry is not None
     assert (updated_entry.why, updated_entry.removal) == (
@@ -262,49 +266,51 @@ def test_a_key_cannot_have_been_used_after_it_expired(minutes: int, quiet: bool)
     ended = NOW - minutes * MINUTE
     for used_at in (None, ended - SECOND):
         key = issued(B, last_used_at=used_at, expires_at=ended)
-        result = plan(old(retiring(), lookups=key_lookups(key)))
+        result = plan(retiring_snapshot(retiring(), lookups=key_lookups(key)))
         assert isinstance(result.action, DisableOldKey) is quiet
 
 
 def test_an_inconclusive_lookup_is_recorded_and_the_next_one_is_delayed() -> None:
-    observed = old(retiring(), **used(10))
+    observed = retiring_snapshot(retiring(), **recent_use(10))
     result = plan(observed)
     stored_ledger = after(observed, result)
     (entry,) = stored_ledger.retiring
     assert (entry.looked_at, entry.last_used_at) == (NOW, NOW - 10 * MINUTE)
     again = plan(snapshot(stored_ledger))
     assert (again.action, again.needs) == (None, ())
-    later = NOW - 10 * MINUTE + SILENCE  # the earliest time at which it can be drained
+    later = NOW - 10 * MINUTE + LONG_QUIET_PERIOD  # the earliest time at which it can be drained
     assert again.wake_at == later + SECOND
     assert plan(snapshot(stored_ledger, vault_now=later), later).needs == (NeedKeyLookup(B),)
 
 
 def test_a_local_clock_that_is_ahead_does_not_delay_the_next_lookup() -> None:
     ahead = 4 * MINUTE
-    observed = old(retiring(since=NOW - 2 * DAY), **used(minutes=1))
+    observed = retiring_snapshot(retiring(since=NOW - 2 * DAY), **recent_use(minutes=1))
     edit = the_edit(plan(replace(observed, now=NOW + ahead), NOW + ahead), SetFields)
     assert edit.values["looked_at"] == NOW
 
 
 def test_a_key_without_evidence_is_looked_up_at_most_every_half_of_quiet_for() -> None:
-    observed = old(retiring(), lookups=key_lookups(issued(B, last_used_at=None)))
+    observed = retiring_snapshot(retiring(), lookups=key_lookups(issued(B, last_used_at=None)))
     stored_ledger = after(observed, plan(observed))
     assert plan(snapshot(stored_ledger)).wake_at == NOW + 30 * MINUTE + SECOND
 
 
 def test_unchanged_spend_counters_are_not_evidence_by_default() -> None:
     entry = retiring(looked_at=NOW - 5 * HOUR, usage=1.0, quiet_since=NOW - 5 * HOUR)
-    observed = old(entry, lookups=key_lookups(issued(B, last_used_at=None, usage=1.0)))
+    observed = retiring_snapshot(
+        entry, lookups=key_lookups(issued(B, last_used_at=None, usage=1.0))
+    )
     assert isinstance(plan(observed).action, UpdateLedger)
 
 
 @pytest.mark.parametrize(
     ("usage", "quiet_since", "quiet"),
     [
-        (1.0, NOW - SILENCE, True),
-        (1.0, NOW - SILENCE + SECOND, False),
-        (1.5, NOW - SILENCE, False),
-        (None, NOW - SILENCE, False),
+        (1.0, NOW - LONG_QUIET_PERIOD, True),
+        (1.0, NOW - LONG_QUIET_PERIOD + SECOND, False),
+        (1.5, NOW - LONG_QUIET_PERIOD, False),
+        (None, NOW - LONG_QUIET_PERIOD, False),
         (1.0, None, False),
     ],
     ids=["still", "too briefly", "moved", "unknown", "first look"],
@@ -315,14 +321,14 @@ def test_unchanged_spend_counters_are_evidence_if_the_policy_accepts_them(
     accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - 5 * HOUR, quiet_since=quiet_since)
     lookups = key_lookups(issued(B, last_used_at=None, usage=usage))
-    result = plan(old(entry, target=accepts, lookups=lookups))
+    result = plan(retiring_snapshot(entry, target=accepts, lookups=lookups))
     assert isinstance(result.action, DisableOldKey) is quiet
 
 
 def test_a_changed_spend_counter_restarts_the_wait() -> None:
     accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(looked_at=NOW - HOUR, usage=1.0, quiet_since=NOW - HOUR)
-    observed = old(
+    observed = retiring_snapshot(
         entry, target=accepts, lookups=key_lookups(issued(B, last_used_at=None, usage=2.0))
     )
     read = replace(entry, usage=2.0, quiet_since=NOW, last_used_at=NOW - HOUR - 15 * MINUTE)
@@ -333,7 +339,9 @@ def test_a_changed_spend_counter_restarts_the_wait() -> None:
 def test_unchanged_spending_alone_counts_only_after_the_grace(hours: int, quiet: bool) -> None:
     accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(since=NOW - DAY - hours * HOUR)
-    result = plan(old(entry, target=accepts, lookups=key_lookups(issued(B, last_used_at=None))))
+    result = plan(
+        retiring_snapshot(entry, target=accepts, lookups=key_lookups(issued(B, last_used_at=None)))
+    )
     assert isinstance(result.action, DisableOldKey) is quiet
 
 
@@ -347,24 +355,27 @@ def test_unchanged_spending_alone_counts_only_after_the_grace(hours: int, quiet:
     ids=["no reading", "spending grew", "grace restarted"],
 )
 def test_a_drain_that_an_earlier_release_began_waits_for_two_equal_readings(stored: Any) -> None:
-    observed = old(retiring(since=NOW - 3 * DAY, **stored))
+    observed = retiring_snapshot(retiring(since=NOW - 3 * DAY, **stored))
     stored_ledger = after(observed, plan(observed))
     (entry,) = stored_ledger.retiring
     assert (entry.disabled_at, stored_ledger.claim, entry.usage) == (None, None, 1.0)
-    for at, quiet in ((NOW + 23 * HOUR, False), (NOW + SILENCE, True)):
+    for at, quiet in ((NOW + 23 * HOUR, False), (NOW + LONG_QUIET_PERIOD, True)):
         result = plan(snapshot(stored_ledger, lookups=observed.lookups, vault_now=at), at)
         assert isinstance(result.action, DisableOldKey) is quiet
 
 
 def test_a_key_whose_spending_is_not_reported_is_blocked_at_the_deadline() -> None:
-    result = plan(old(retiring(since=NOW - 8 * DAY), lookups=key_lookups(issued(B, usage=None))))
+    result = plan(
+        retiring_snapshot(retiring(since=NOW - 8 * DAY), lookups=key_lookups(issued(B, usage=None)))
+    )
     assert (type(result.action), result.reason) == (UpdateLedger, Reason.BLOCKED)
 
 
 def test_a_key_without_a_last_use_is_blocked_once_its_spending_has_stopped() -> None:
     entry = retiring(since=NOW - 8 * DAY, last_used_at=NOW - 7 * DAY - HOUR)
     assert (
-        plan(old(entry, lookups=key_lookups(issued(B, last_used_at=None)))).reason is Reason.BLOCKED
+        plan(retiring_snapshot(entry, lookups=key_lookups(issued(B, last_used_at=None)))).reason
+        is Reason.BLOCKED
     )
 
 
@@ -373,56 +384,60 @@ def test_quiet_since_is_recorded_with_the_later_clock() -> None:
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - 26 * HOUR, usage=1.0)
     lookups = key_lookups(issued(B, last_used_at=None, usage=2.0))
     for vault_now, since in ((NOW + 4 * MINUTE, NOW + 4 * MINUTE), (NOW - 4 * MINUTE, NOW)):
-        observed = old(entry, target=accepts, lookups=lookups, vault_now=vault_now)
+        observed = retiring_snapshot(entry, target=accepts, lookups=lookups, vault_now=vault_now)
         assert the_edit(plan(observed), SetFields).values["quiet_since"] == since
 
 
 # The deadline.
 
 
-def late(**changes: Any) -> Snapshot:
+def past_deadline_snapshot(**changes: Any) -> Snapshot:
     """Build a snapshot with a key that is still in use after its grace period and deadline."""
-    return old(retiring(since=NOW - 8 * DAY, **changes), **used())
+    return retiring_snapshot(retiring(since=NOW - 8 * DAY, **changes), **recent_use())
 
 
 def test_a_busy_key_is_waited_for_up_to_the_deadline() -> None:
-    observed = old(retiring(since=NOW - 8 * DAY + SECOND), **used())
+    observed = retiring_snapshot(retiring(since=NOW - 8 * DAY + SECOND), **recent_use())
     result = plan(observed)
     assert (result.reason, result.findings) == (Reason.STILL_USED, ())
 
 
 def test_after_the_deadline_keep_blocks_the_target_and_says_so() -> None:
-    result = plan(late())
+    result = plan(past_deadline_snapshot())
     assert isinstance(result.action, UpdateLedger)
-    assert result.findings == (still_used(),)
+    assert result.findings == (still_used_finding(),)
 
 
 def test_a_blocked_key_that_goes_quiet_is_disabled_after_all() -> None:
-    observed = old(retiring(since=NOW - 80 * DAY, looked_at=NOW - HOUR, quiet_since=NOW - SILENCE))
+    observed = retiring_snapshot(
+        retiring(since=NOW - 80 * DAY, looked_at=NOW - HOUR, quiet_since=NOW - LONG_QUIET_PERIOD)
+    )
     assert isinstance(plan(observed).action, DisableOldKey)
 
 
 def test_a_blocked_key_is_reported_between_its_lookups() -> None:
     blocked = retiring(since=NOW - 80 * DAY, looked_at=NOW - MINUTE, last_used_at=NOW - 2 * MINUTE)
-    result = plan(old(blocked, lookups={}))
-    assert (result.action, result.wake_at) == (None, NOW - MINUTE + SILENCE + SECOND)
-    assert result.findings == (still_used(NOW - 2 * MINUTE),)
+    result = plan(retiring_snapshot(blocked, lookups={}))
+    assert (result.action, result.wake_at) == (None, NOW - MINUTE + LONG_QUIET_PERIOD + SECOND)
+    assert result.findings == (still_used_finding(NOW - 2 * MINUTE),)
 
 
 THEN_DISABLE = target(policy=policy(then=DeadlineAction.DISABLE))
 
 
 def test_after_the_deadline_disable_disables_a_key_in_use() -> None:
-    result = plan(replace(late(), target=THEN_DISABLE))
+    result = plan(replace(past_deadline_snapshot(), target=THEN_DISABLE))
     assert result.reason is Reason.DEADLINE
     assert isinstance(result.action, DisableOldKey)
 
 
 def test_an_old_key_that_rotator_did_not_create_is_disabled_only_with_evidence() -> None:
-    result = plan(replace(late(minted_by_us=False), target=THEN_DISABLE))
+    result = plan(replace(past_deadline_snapshot(minted_by_us=False), target=THEN_DISABLE))
     assert isinstance(result.action, UpdateLedger)
-    assert result.findings == (still_used(),)
-    quiet = old(retiring(since=NOW - 8 * DAY, minted_by_us=False), target=THEN_DISABLE)
+    assert result.findings == (still_used_finding(),)
+    quiet = retiring_snapshot(
+        retiring(since=NOW - 8 * DAY, minted_by_us=False), target=THEN_DISABLE
+    )
     assert isinstance(plan(quiet).action, DisableOldKey)
 
 
@@ -430,7 +445,7 @@ def test_an_old_key_that_rotator_did_not_create_is_disabled_only_with_evidence()
 def test_an_old_key_that_rotator_did_not_create_is_disabled_if_retired_or_compromised(
     why: Reason,
 ) -> None:
-    observed = old(retiring(minted_by_us=False, why=why, since=NOW), **used(0))
+    observed = retiring_snapshot(retiring(minted_by_us=False, why=why, since=NOW), **recent_use(0))
     assert isinstance(plan(observed).action, DisableOldKey)
 
 
@@ -447,7 +462,7 @@ def test_a_lookup_is_due_at_the_deadline_if_the_policy_disables_keys_then() -> N
 
 def test_windows_gate_the_disable_of_an_old_key() -> None:
     closed = target(policy=policy(windows=(RotationWindow(frozenset({6}), 0, 60),)))
-    result = plan(old(retiring(), target=closed, lookups={}))
+    result = plan(retiring_snapshot(retiring(), target=closed, lookups={}))
     assert (result.action, result.needs) == (None, ())
     assert result.wake_at is not None
     assert result.wake_at - NOW == timedelta(days=3, hours=12, seconds=1)  # Sunday, midnight
@@ -455,9 +470,9 @@ def test_windows_gate_the_disable_of_an_old_key() -> None:
 
 def test_blackouts_gate_the_disable_and_windows_do_not_gate_the_delete() -> None:
     black = target(policy=policy(blackouts=(Blackout(NOW.date(), NOW.date()),)))
-    assert plan(old(retiring(), target=black)).action is None
+    assert plan(retiring_snapshot(retiring(), target=black)).action is None
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY)
-    observed = old(over, target=black, lookups=key_lookups(issued(B, disabled=True)))
+    observed = retiring_snapshot(over, target=black, lookups=key_lookups(issued(B, disabled=True)))
     assert isinstance(plan(observed).action, DeleteOldKey)
 
 
@@ -466,7 +481,8 @@ def test_an_immediate_removal_ignores_windows(why: Reason) -> None:
     closed = target(policy=policy(windows=(RotationWindow(frozenset({6}), 0, 60),)))
     unused = key_lookups(issued(B, last_used_at=None))
     assert isinstance(
-        plan(old(retiring(why=why), target=closed, lookups=unused)).action, DisableOldKey
+        plan(retiring_snapshot(retiring(why=why), target=closed, lookups=unused)).action,
+        DisableOldKey,
     )
 
 
@@ -486,16 +502,18 @@ STOPS: list[tuple[str, dict[str, Any], dict[str, Any], Reason]] = [
 @pytest.mark.parametrize("why", [Reason.SUPERSEDED, Reason.RETIRED])
 @pytest.mark.parametrize("stage", ["disable", "delete"])
 @pytest.mark.parametrize(
-    ("book", "world", "reason"), [case[1:] for case in STOPS], ids=[case[0] for case in STOPS]
+    ("ledger_changes", "world", "reason"),
+    [case[1:] for case in STOPS],
+    ids=[case[0] for case in STOPS],
 )
 def test_nothing_is_disabled_or_deleted_while_a_blocker_applies(
-    book: dict[str, Any], world: dict[str, Any], reason: Reason, stage: str, why: Reason
+    ledger_changes: dict[str, Any], world: dict[str, Any], reason: Reason, stage: str, why: Reason
 ) -> None:
     entry = retiring(why=why, since=NOW - 9 * DAY)
     if stage == "delete":
         entry = replace(entry, disabled_at=NOW - 8 * DAY)
     observed = snapshot(
-        ledger(retiring=(entry,), **book),
+        ledger(retiring=(entry,), **ledger_changes),
         lookups=key_lookups(issued(B, disabled=stage == "delete")),
     )
     result = plan(replace(observed, **world))
@@ -504,13 +522,16 @@ def test_nothing_is_disabled_or_deleted_while_a_blocker_applies(
 
 
 @pytest.mark.parametrize(
-    ("book", "world", "reason"), [case[1:] for case in STOPS], ids=[case[0] for case in STOPS]
+    ("ledger_changes", "world", "reason"),
+    [case[1:] for case in STOPS],
+    ids=[case[0] for case in STOPS],
 )
 def test_a_leaked_key_stays_enabled_only_while_a_target_serves_it(
-    book: dict[str, Any], world: dict[str, Any], reason: Reason
+    ledger_changes: dict[str, Any], world: dict[str, Any], reason: Reason
 ) -> None:
     observed = snapshot(
-        ledger(retiring=(retiring(why=Reason.COMPROMISED),), **book), lookups=key_lookups(issued(B))
+        ledger(retiring=(retiring(why=Reason.COMPROMISED),), **ledger_changes),
+        lookups=key_lookups(issued(B)),
     )
     served_elsewhere = reason is Reason.STILL_SERVED
     assert (
@@ -519,7 +540,7 @@ def test_a_leaked_key_stays_enabled_only_while_a_target_serves_it(
 
 
 def test_a_blocked_removal_is_reported_with_details() -> None:
-    twice = old(retiring(), served_by_peers={B: frozenset({"payroll", "crm"})})
+    twice = retiring_snapshot(retiring(), served_by_peers={B: frozenset({"payroll", "crm"})})
     assert plan(twice).findings == (
         Finding(
             Reason.STILL_SERVED,
@@ -528,7 +549,7 @@ def test_a_blocked_removal_is_reported_with_details() -> None:
         ),
     )
     for minutes, difference in ((-6, "+360"), (6, "-360")):
-        apart = old(retiring(since=NOW - 2 * DAY), vault_now=NOW + minutes * MINUTE)
+        apart = retiring_snapshot(retiring(since=NOW - 2 * DAY), vault_now=NOW + minutes * MINUTE)
         assert plan(apart).findings == (
             Finding(Reason.CLOCKS_DISAGREE, f"The local clock's offset is {difference} s."),
         )
@@ -543,7 +564,7 @@ def test_nothing_is_disabled_while_there_is_no_live_version() -> None:
 
 
 def test_a_clock_skew_of_five_minutes_is_tolerated() -> None:
-    observed = old(retiring(since=NOW - 2 * DAY), vault_now=NOW - 5 * MINUTE)
+    observed = retiring_snapshot(retiring(since=NOW - 2 * DAY), vault_now=NOW - 5 * MINUTE)
     assert isinstance(plan(observed).action, DisableOldKey)
 
 
@@ -575,17 +596,17 @@ def test_a_key_that_is_served_as_well_as_retiring_is_left_alone() -> None:
 
 
 def test_a_key_that_is_already_disabled_starts_its_quarantine_when_that_is_observed() -> None:
-    observed = old(retiring(), lookups=key_lookups(issued(B, disabled=True)))
+    observed = retiring_snapshot(retiring(), lookups=key_lookups(issued(B, disabled=True)))
     assert the_edit(plan(observed), RecordKeyDisabled) == RecordKeyDisabled(B, NOW)
 
 
 def test_quarantine_counts_from_the_actual_disable() -> None:
     entry = quarantined(since=NOW - 90 * DAY, disabled_at=NOW - 3 * DAY + SECOND)
-    observed = old(entry, lookups=key_lookups(issued(B, disabled=True)))
+    observed = retiring_snapshot(entry, lookups=key_lookups(issued(B, disabled=True)))
     result = plan(observed)
     assert (result.action, result.wake_at) == (None, NOW + 2 * SECOND)
     over = replace(entry, disabled_at=NOW - 3 * DAY)
-    result = plan(old(over, lookups=key_lookups(issued(B, disabled=True))))
+    result = plan(retiring_snapshot(over, lookups=key_lookups(issued(B, disabled=True))))
     change = the_action(result, DeleteOldKey)
     assert (change.claim.kind, change.claim.key) == (ClaimKind.DELETE, B)
     assert change.secret == PATH
@@ -594,11 +615,11 @@ def test_quarantine_counts_from_the_actual_disable() -> None:
 
 def test_a_delete_needs_a_lookup_from_the_current_reconcile() -> None:
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY)
-    assert plan(old(over, lookups={})).needs == (NeedKeyLookup(B),)
+    assert plan(retiring_snapshot(over, lookups={})).needs == (NeedKeyLookup(B),)
 
 
 def test_a_key_manually_enabled_in_quarantine_is_reported_and_not_deleted() -> None:
-    observed = old(quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY))
+    observed = retiring_snapshot(quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY))
     result = plan(observed)
     assert the_edit(result, SetFields) == mark_manually_enabled(B)
     stored_ledger = after(observed, result)
@@ -627,12 +648,14 @@ def test_force_retiring_a_quarantined_key_does_not_shorten_its_quarantine() -> N
 
 
 def test_a_missing_key_is_recorded_as_deleted_if_another_known_key_exists() -> None:
-    observed = old(retiring(), lookups=key_lookups(issued(A), gone=(B,)))
+    observed = retiring_snapshot(retiring(), lookups=key_lookups(issued(A), gone=(B,)))
     assert the_edit(plan(observed), RecordKeyDeleted).key == B
 
 
 def test_the_served_key_is_looked_up_first_to_confirm_the_account() -> None:
-    assert plan(old(retiring(), lookups=key_lookups(gone=(B,)))).needs == (NeedKeyLookup(A),)
+    assert plan(retiring_snapshot(retiring(), lookups=key_lookups(gone=(B,)))).needs == (
+        NeedKeyLookup(A),
+    )
 
 
 def test_no_deletion_is_recorded_if_no_known_key_exists() -> None:
@@ -646,7 +669,7 @@ def test_no_deletion_is_recorded_if_no_known_key_exists() -> None:
     assert not isinstance(edit_of(gone.action), RecordKeyDeleted)
 
 
-def gone_alone(**changes: Any) -> Plan:
+def plan_with_only_key_gone(**changes: Any) -> Plan:
     """Plan for a removed target that serves no key, and whose only retiring key B is gone."""
     stored_ledger = ledger(served=None, retiring=(retiring(),))
     base = snapshot(
@@ -656,7 +679,7 @@ def gone_alone(**changes: Any) -> Plan:
 
 
 def test_a_key_of_another_target_can_confirm_the_account() -> None:
-    assert gone_alone(canary_keys=(D,)).needs == (NeedKeyLookup(D),)
+    assert plan_with_only_key_gone(canary_keys=(D,)).needs == (NeedKeyLookup(D),)
 
 
 def test_another_missing_key_does_not_confirm_the_account() -> None:
@@ -670,7 +693,7 @@ def test_another_missing_key_does_not_confirm_the_account() -> None:
 
 
 def test_without_any_other_key_the_account_may_be_the_wrong_one() -> None:
-    result = gone_alone()
+    result = plan_with_only_key_gone()
     assert result.action is None
     assert result.findings[-1] == Finding(Reason.WRONG_ACCOUNT, "", B)
 
@@ -697,7 +720,7 @@ def test_up_to_three_other_keys_are_looked_up_starting_with_the_served_key(other
 
 
 def test_an_old_key_from_a_former_path_is_checked_against_that_path() -> None:
-    observed = old(retiring(secret=OTHER_PATH))
+    observed = retiring_snapshot(retiring(secret=OTHER_PATH))
     change = the_action(plan(observed), DisableOldKey)
     assert (change.claim.key, change.secret) == (B, OTHER_PATH)
 
@@ -724,10 +747,10 @@ def test_the_retirement_stages_come_in_order() -> None:
 
 
 MAY_DISABLE = RetirementPolicy.from_policy(policy(then=DeadlineAction.DISABLE))
-LOOKED = retiring(since=NOW - DAY, looked_at=NOW, last_used_at=NOW - MINUTE, usage=0.0)
+LOOKED_UP = retiring(since=NOW - DAY, looked_at=NOW, last_used_at=NOW - MINUTE, usage=0.0)
 """A key in use at the lookup that ended its grace period. It is drained at `DRAINED_AT`."""
-QUIET = NOW - MINUTE + SILENCE
-OVER = NOW + 7 * DAY
+DRAINED_AT = NOW - MINUTE + LONG_QUIET_PERIOD
+DEADLINE_AT = NOW + 7 * DAY
 """The deadline of that key."""
 
 
@@ -737,27 +760,27 @@ OVER = NOW + 7 * DAY
         (retiring(since=NOW, why=Reason.RETIRED), POLICY, NOW,
          RetirementProgress(KeyState.DISABLED, NOW, Reason.RETIRED, RetirementStage.DISABLE)),
         (retiring(since=NOW - DAY), POLICY, NOW, RetirementProgress(KeyState.UNCHANGED, NOW, Reason.SUPERSEDED, RetirementStage.LOOK)),
-        (LOOKED, POLICY, NOW, RetirementProgress(KeyState.UNCHANGED, QUIET, Reason.STILL_USED, RetirementStage.DRAIN)),
-        (LOOKED, POLICY, QUIET, RetirementProgress(KeyState.UNCHANGED, QUIET, Reason.STILL_USED, RetirementStage.LOOK)),
-        (replace(LOOKED, looked_at=OVER - MINUTE, last_used_at=OVER), POLICY, OVER - SECOND,
-         RetirementProgress(KeyState.UNCHANGED, OVER - MINUTE + SILENCE, Reason.STILL_USED, RetirementStage.DRAIN)),
-        (replace(LOOKED, looked_at=OVER - MINUTE, last_used_at=OVER), POLICY, OVER,
-         RetirementProgress(KeyState.UNCHANGED, OVER - MINUTE + SILENCE, Reason.BLOCKED, RetirementStage.BLOCKED)),
-        (replace(LOOKED, looked_at=OVER - MINUTE, last_used_at=OVER), MAY_DISABLE, OVER - SECOND,
-         RetirementProgress(KeyState.UNCHANGED, OVER, Reason.STILL_USED, RetirementStage.DRAIN)),
-        (replace(LOOKED, looked_at=OVER - MINUTE, last_used_at=OVER), MAY_DISABLE, OVER,
-         RetirementProgress(KeyState.UNCHANGED, OVER, Reason.STILL_USED, RetirementStage.LOOK)),
-        (replace(LOOKED, looked_at=OVER, last_used_at=OVER), MAY_DISABLE, OVER + MINUTE,
-         RetirementProgress(KeyState.UNCHANGED, OVER + MINUTE, Reason.STILL_USED, RetirementStage.LOOK)),
-        (replace(LOOKED, looked_at=OVER, last_used_at=OVER, minted_by_us=False), MAY_DISABLE,
-         OVER + MINUTE, RetirementProgress(KeyState.UNCHANGED, OVER + SILENCE, Reason.BLOCKED, RetirementStage.BLOCKED)),
-        (replace(LOOKED, quiet_since=NOW - 9 * MINUTE), POLICY, NOW,
-         RetirementProgress(KeyState.UNCHANGED, QUIET, Reason.STILL_USED, RetirementStage.DRAIN)),
-        (replace(LOOKED, since=NOW - 2 * DAY, quiet_since=NOW - 9 * MINUTE), replace(POLICY, evidence=DrainEvidence.USAGE),
-         NOW, RetirementProgress(KeyState.UNCHANGED, NOW - 9 * MINUTE + SILENCE, Reason.STILL_USED, RetirementStage.DRAIN)),
-        (replace(LOOKED, disabled_at=NOW), POLICY, NOW + HOUR,
+        (LOOKED_UP, POLICY, NOW, RetirementProgress(KeyState.UNCHANGED, DRAINED_AT, Reason.STILL_USED, RetirementStage.DRAIN)),
+        (LOOKED_UP, POLICY, DRAINED_AT, RetirementProgress(KeyState.UNCHANGED, DRAINED_AT, Reason.STILL_USED, RetirementStage.LOOK)),
+        (replace(LOOKED_UP, looked_at=DEADLINE_AT - MINUTE, last_used_at=DEADLINE_AT), POLICY, DEADLINE_AT - SECOND,
+         RetirementProgress(KeyState.UNCHANGED, DEADLINE_AT - MINUTE + LONG_QUIET_PERIOD, Reason.STILL_USED, RetirementStage.DRAIN)),
+        (replace(LOOKED_UP, looked_at=DEADLINE_AT - MINUTE, last_used_at=DEADLINE_AT), POLICY, DEADLINE_AT,
+         RetirementProgress(KeyState.UNCHANGED, DEADLINE_AT - MINUTE + LONG_QUIET_PERIOD, Reason.BLOCKED, RetirementStage.BLOCKED)),
+        (replace(LOOKED_UP, looked_at=DEADLINE_AT - MINUTE, last_used_at=DEADLINE_AT), MAY_DISABLE, DEADLINE_AT - SECOND,
+         RetirementProgress(KeyState.UNCHANGED, DEADLINE_AT, Reason.STILL_USED, RetirementStage.DRAIN)),
+        (replace(LOOKED_UP, looked_at=DEADLINE_AT - MINUTE, last_used_at=DEADLINE_AT), MAY_DISABLE, DEADLINE_AT,
+         RetirementProgress(KeyState.UNCHANGED, DEADLINE_AT, Reason.STILL_USED, RetirementStage.LOOK)),
+        (replace(LOOKED_UP, looked_at=DEADLINE_AT, last_used_at=DEADLINE_AT), MAY_DISABLE, DEADLINE_AT + MINUTE,
+         RetirementProgress(KeyState.UNCHANGED, DEADLINE_AT + MINUTE, Reason.STILL_USED, RetirementStage.LOOK)),
+        (replace(LOOKED_UP, looked_at=DEADLINE_AT, last_used_at=DEADLINE_AT, minted_by_us=False), MAY_DISABLE,
+         DEADLINE_AT + MINUTE, RetirementProgress(KeyState.UNCHANGED, DEADLINE_AT + LONG_QUIET_PERIOD, Reason.BLOCKED, RetirementStage.BLOCKED)),
+        (replace(LOOKED_UP, quiet_since=NOW - 9 * MINUTE), POLICY, NOW,
+         RetirementProgress(KeyState.UNCHANGED, DRAINED_AT, Reason.STILL_USED, RetirementStage.DRAIN)),
+        (replace(LOOKED_UP, since=NOW - 2 * DAY, quiet_since=NOW - 9 * MINUTE), replace(POLICY, evidence=DrainEvidence.USAGE),
+         NOW, RetirementProgress(KeyState.UNCHANGED, NOW - 9 * MINUTE + LONG_QUIET_PERIOD, Reason.STILL_USED, RetirementStage.DRAIN)),
+        (replace(LOOKED_UP, disabled_at=NOW), POLICY, NOW + HOUR,
          RetirementProgress(KeyState.DELETED, NOW + 3 * DAY, Reason.SUPERSEDED, RetirementStage.QUARANTINE)),
-        (replace(LOOKED, disabled_at=NOW), POLICY, NOW + 3 * DAY,
+        (replace(LOOKED_UP, disabled_at=NOW), POLICY, NOW + 3 * DAY,
          RetirementProgress(KeyState.DELETED, NOW + 3 * DAY, Reason.QUARANTINE_OVER, RetirementStage.DELETE)),
     ],
     ids=[
@@ -777,27 +800,33 @@ def test_a_keys_stage_is_computed_from_its_ledger_entry_alone(
     [
         (
             POLICY,
-            OVER,
+            DEADLINE_AT,
             25,
-            RetirementProgress(KeyState.DISABLED, OVER, Reason.DRAINED, RetirementStage.DISABLE),
+            RetirementProgress(
+                KeyState.DISABLED, DEADLINE_AT, Reason.DRAINED, RetirementStage.DISABLE
+            ),
         ),
         (
             POLICY,
             NOW,
             1,
-            RetirementProgress(KeyState.UNCHANGED, OVER, Reason.STILL_USED, RetirementStage.DRAIN),
+            RetirementProgress(
+                KeyState.UNCHANGED, DEADLINE_AT, Reason.STILL_USED, RetirementStage.DRAIN
+            ),
         ),
         (
             POLICY,
-            OVER,
+            DEADLINE_AT,
             24,
             RetirementProgress(KeyState.UNCHANGED, None, Reason.BLOCKED, RetirementStage.BLOCKED),
         ),
         (
             MAY_DISABLE,
-            OVER,
+            DEADLINE_AT,
             24,
-            RetirementProgress(KeyState.DISABLED, OVER, Reason.DEADLINE, RetirementStage.DISABLE),
+            RetirementProgress(
+                KeyState.DISABLED, DEADLINE_AT, Reason.DEADLINE, RetirementStage.DISABLE
+            ),
         ),
     ],
     ids=["quiet", "in use", "blocked", "deadline"],
@@ -813,7 +842,7 @@ def test_a_last_use_in_the_future_does_not_delay_the_next_lookup_for_years() -> 
     entry = retiring(B, since=NOW - 3 * DAY, looked_at=NOW, last_used_at=NOW + 3650 * DAY)
     place = compute_stage(entry, POLICY, NOW + MINUTE)
     assert place.until is not None
-    assert place.until <= NOW + SILENCE
+    assert place.until <= NOW + LONG_QUIET_PERIOD
 
 
 def test_an_old_key_that_a_removed_target_serves_again_is_left_behind() -> None:
@@ -832,7 +861,7 @@ def test_an_incidental_lookup_is_recorded_only_if_a_reading_is_due() -> None:
     """Otherwise an ended target would look the key up and record the result in an endless loop."""
     held = {B: (UnmanagedRef(SecretRef("secret/other", "KEY")),)}
     stored_ledger = ledger(
-        served=None, retiring=(LOOKED,), paused=Deactivation(Reason.ENDED, NOW - DAY)
+        served=None, retiring=(LOOKED_UP,), paused=Deactivation(Reason.ENDED, NOW - DAY)
     )
     known = key_lookups(issued(B, last_used_at=NOW))
     observed = snapshot(
@@ -843,6 +872,6 @@ def test_an_incidental_lookup_is_recorded_only_if_a_reading_is_due() -> None:
 
 
 def test_the_reason_for_forgetting_an_old_key_does_not_blame_the_served_key() -> None:
-    planned = plan(old(retiring(), lookups=key_lookups(issued(A), gone=(B,))))
+    planned = plan(retiring_snapshot(retiring(), lookups=key_lookups(issued(A), gone=(B,))))
     assert planned.reason is Reason.GONE
     assert "served" not in planned.reason.meaning

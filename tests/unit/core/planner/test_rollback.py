@@ -58,7 +58,7 @@ SETTLE = OperatorRequest(rollback=RollbackSelection())
 
 
 def rollback_snapshot(
-    *entries: RetiringKey, book: dict[str, Any] | None = None, **changes: Any
+    *entries: RetiringKey, ledger_changes: dict[str, Any] | None = None, **changes: Any
 ) -> Snapshot:
     """Build a snapshot that requests a rollback to B, which is enabled and in version 2."""
     entries = entries or (retiring(),)
@@ -67,7 +67,7 @@ def rollback_snapshot(
         "lookups": key_lookups(issued(B)),
         "version_digests": {2: B, 1: None},
     }
-    return snapshot(ledger(retiring=entries, **(book or {})), **{**base, **changes})
+    return snapshot(ledger(retiring=entries, **(ledger_changes or {})), **{**base, **changes})
 
 
 def rejection_finding(result: Plan) -> Finding:
@@ -82,7 +82,7 @@ def rejection_finding(result: Plan) -> Finding:
 # Choosing the key.
 
 
-def choice(*entries: RetiringKey, **changes: Any) -> str | Reason:
+def chosen_key(*entries: RetiringKey, **changes: Any) -> str | Reason:
     """Return the hash of the key chosen for a rollback, or the reason why there is none."""
     selection = choose_rollback_key(snapshot(ledger(retiring=entries, **changes)))
     return selection.reason if isinstance(selection, Finding) else selection.hash
@@ -90,7 +90,7 @@ def choice(*entries: RetiringKey, **changes: Any) -> str | Reason:
 
 def test_the_key_that_was_served_last_is_chosen() -> None:
     older = retiring(C, since=NOW - 3 * DAY)
-    assert choice(retiring(B), older) == choice(older, retiring(B)) == B
+    assert chosen_key(retiring(B), older) == chosen_key(older, retiring(B)) == B
 
 
 @pytest.mark.parametrize(
@@ -119,20 +119,20 @@ def test_the_key_that_was_served_last_is_chosen() -> None:
     ],
 )
 def test_the_chosen_key_may_be_in_any_retirement_stage(entry: RetiringKey) -> None:
-    assert choice(entry) == B
+    assert chosen_key(entry) == B
 
 
 @pytest.mark.parametrize("why", [Reason.ORPHANED, Reason.MAYBE_SERVED])
 def test_a_key_that_may_never_have_been_served_is_chosen_last(why: Reason) -> None:
-    assert choice(retiring(C, since=NOW - 9 * DAY), retiring(B, since=NOW, why=why)) == C
+    assert chosen_key(retiring(C, since=NOW - 9 * DAY), retiring(B, since=NOW, why=why)) == C
 
 
 @pytest.mark.parametrize("why", [Reason.NEVER_SERVED, Reason.COMPROMISED, Reason.LEFT_BEHIND])
 def test_a_never_served_compromised_or_left_behind_key_is_not_chosen(
     why: Reason,
 ) -> None:
-    assert choice(retiring(why=why)) is Reason.NO_OLDER_KEY
-    assert choice(retiring(C, since=NOW - 9 * DAY), retiring(B, why=why)) == C
+    assert chosen_key(retiring(why=why)) is Reason.NO_OLDER_KEY
+    assert chosen_key(retiring(C, since=NOW - 9 * DAY), retiring(B, why=why)) == C
 
 
 def test_the_rejection_says_that_a_compromised_key_must_be_named() -> None:
@@ -142,16 +142,16 @@ def test_the_rejection_says_that_a_compromised_key_must_be_named() -> None:
 
 
 def test_a_key_of_another_path_is_not_chosen() -> None:
-    assert choice(retiring(secret=OTHER_PATH)) is Reason.NO_OLDER_KEY
+    assert chosen_key(retiring(secret=OTHER_PATH)) is Reason.NO_OLDER_KEY
 
 
 def test_without_any_older_key_there_is_none() -> None:
-    assert choice() is Reason.NO_OLDER_KEY
+    assert chosen_key() is Reason.NO_OLDER_KEY
 
 
 def test_a_key_whose_delete_was_claimed_is_chosen_so_that_the_rejection_names_it() -> None:
     older = retiring(C, since=NOW - 3 * DAY)
-    assert choice(quarantined(B, delete_claimed=True, since=NOW), older) == B
+    assert chosen_key(quarantined(B, delete_claimed=True, since=NOW), older) == B
 
 
 # Finding its value and planning the action.
@@ -199,14 +199,16 @@ def test_the_newest_version_that_holds_the_value_is_taken() -> None:
     secret = observed_secret(9)
     ledger_changes = {"served": served(secret_version=9, secret_created_time=secret.created_time)}
     versions = {8: A, 7: None, 6: B, 5: B}
-    result = plan(rollback_snapshot(secret=secret, version_digests=versions, book=ledger_changes))
+    result = plan(
+        rollback_snapshot(secret=secret, version_digests=versions, ledger_changes=ledger_changes)
+    )
     assert the_action(result, RollBackKey).version == 6
 
 
 def test_versions_are_read_in_small_batches_up_to_a_limit() -> None:
     secret = observed_secret(500)
     ledger_changes = {"served": served(secret_version=500, secret_created_time=secret.created_time)}
-    base = rollback_snapshot(secret=secret, version_digests={}, book=ledger_changes)
+    base = rollback_snapshot(secret=secret, version_digests={}, ledger_changes=ledger_changes)
     read: dict[int, str | None] = {}
     rounds = 0
     while needs := plan(replace(base, version_digests=dict(read))).needs:
@@ -235,21 +237,25 @@ def test_a_key_whose_digest_differs_from_its_hash_is_found_by_its_digest() -> No
 
 def test_where_the_field_was_emptied_an_older_key_can_fill_it() -> None:
     entry = retiring(why=Reason.WITHDRAWN)
-    assert plan(rollback_snapshot(entry, book={"served": None})).needs == (NeedSecretValue(),)
+    assert plan(rollback_snapshot(entry, ledger_changes={"served": None})).needs == (
+        NeedSecretValue(),
+    )
     emptied = replace(observed_secret(3), value=ABSENT)
-    result = plan(rollback_snapshot(entry, book={"served": None}, secret=emptied))
+    result = plan(rollback_snapshot(entry, ledger_changes={"served": None}, secret=emptied))
     assert isinstance(result.action, RollBackKey)
 
 
-@pytest.mark.parametrize("book", [{"hold": HELD}, {"failure": FAILURE}])
-def test_neither_a_hold_nor_a_backoff_blocks_a_rollback(book: dict[str, Any]) -> None:
-    assert plan(rollback_snapshot(book=book)).reason is Reason.ROLLED_BACK
+@pytest.mark.parametrize("ledger_changes", [{"hold": HELD}, {"failure": FAILURE}])
+def test_neither_a_hold_nor_a_backoff_blocks_a_rollback(ledger_changes: dict[str, Any]) -> None:
+    assert plan(rollback_snapshot(ledger_changes=ledger_changes)).reason is Reason.ROLLED_BACK
 
 
 def test_a_rollback_precedes_a_due_rotation_and_any_removal() -> None:
     overdue = served(due_from=NOW - 90 * DAY)
     result = plan(
-        rollback_snapshot(retiring(), retiring(C, why=Reason.RETIRED), book={"served": overdue})
+        rollback_snapshot(
+            retiring(), retiring(C, why=Reason.RETIRED), ledger_changes={"served": overdue}
+        )
     )
     assert isinstance(result.action, RollBackKey)
 
@@ -266,7 +272,7 @@ def test_nothing_is_left_to_do_if_the_key_is_already_served() -> None:
 
 def test_a_rollback_without_a_selected_key_starts_no_other_action() -> None:
     overdue = served(due_from=NOW - 90 * DAY)
-    result = plan(rollback_snapshot(request=SETTLE, book={"served": overdue}))
+    result = plan(rollback_snapshot(request=SETTLE, ledger_changes={"served": overdue}))
     assert (result.reason, result.action, result.needs) == (Reason.NOT_DUE, None, ())
 
 
@@ -278,7 +284,7 @@ def test_an_out_of_band_change_is_handled_first() -> None:
 
 
 def test_a_problem_that_blocks_any_rollback_is_reported_before_a_key_is_chosen() -> None:
-    foreign = rollback_snapshot(request=SETTLE, book={"served": None, "foreign": FOREIGN})
+    foreign = rollback_snapshot(request=SETTLE, ledger_changes={"served": None, "foreign": FOREIGN})
     assert rejection_finding(plan(foreign)).reason is Reason.FOREIGN_VALUE
     twice = rollback_snapshot(request=SETTLE, served_by_peers={A: frozenset({"payroll"})})
     assert rejection_finding(plan(twice)).reason is Reason.SERVED_TWICE
@@ -295,7 +301,7 @@ def test_a_claim_of_another_process_is_waited_for() -> None:
 
 
 def test_an_expired_claim_is_recovered_first() -> None:
-    result = plan(rollback_snapshot(book={"claim": claim()}))
+    result = plan(rollback_snapshot(ledger_changes={"claim": claim()}))
     assert result.reason is Reason.CLAIM_EXPIRED
     assert isinstance(result.needs[0], NeedSecretValue)
 
@@ -334,7 +340,7 @@ def test_a_key_that_expires_by_the_later_clock_is_rejected() -> None:
 
 
 def test_a_foreign_value_is_not_overwritten() -> None:
-    foreign = rollback_snapshot(book={"served": None, "foreign": FOREIGN})
+    foreign = rollback_snapshot(ledger_changes={"served": None, "foreign": FOREIGN})
     finding = rejection_finding(plan(foreign))
     assert finding.reason is Reason.FOREIGN_VALUE
     assert finding.attention
@@ -342,7 +348,7 @@ def test_a_foreign_value_is_not_overwritten() -> None:
 
 def test_a_rollback_is_rejected_if_the_secret_has_no_live_version() -> None:
     emptied = rollback_snapshot(
-        retiring(why=Reason.WITHDRAWN), book={"served": None}, secret=DELETED
+        retiring(why=Reason.WITHDRAWN), ledger_changes={"served": None}, secret=DELETED
     )
     assert rejection_finding(plan(emptied)).reason is Reason.NO_LIVE_VERSION
 
@@ -381,7 +387,7 @@ ROTATE = "To create a new key, run `rotator rotate billing`."
 @pytest.mark.parametrize(
     ("observed", "finding"),
     [
-        (rollback_snapshot(request=SETTLE, secret=DELETED, book={"served": None}),
+        (rollback_snapshot(request=SETTLE, secret=DELETED, ledger_changes={"served": None}),
          Finding(Reason.NO_LIVE_VERSION, f"A rollback is not possible either. {ROTATE}")),
         (rollback_snapshot(retiring(C)), Finding(Reason.NO_OLDER_KEY, "The ledger no longer tracks it.", B)),
         (rollback_snapshot(retiring(secret=OTHER_PATH)),

@@ -60,7 +60,7 @@ DUE = ledger(served=served(due_from=NOW - 30 * DAY))
 """The ledger of a target whose key is thirty days old to the second."""
 
 
-def due(**changes: Any) -> Snapshot:
+def due_snapshot(**changes: Any) -> Snapshot:
     """Build a snapshot of a target that is due, with a lookup of its served key."""
     return replace(snapshot(DUE, lookups=key_lookups(issued(A))), **changes)
 
@@ -69,7 +69,7 @@ def due(**changes: Any) -> Snapshot:
 
 
 def test_a_key_that_reached_its_age_is_rotated_under_a_claim() -> None:
-    result = plan(due())
+    result = plan(due_snapshot())
     assert (result.reason, result.urgent) == (Reason.EVERY, False)
     claim = the_action(result, RotateKey).claim
     assert (claim.kind, claim.nonce) == (ClaimKind.ROTATE, DRAWN_NONCE)
@@ -78,7 +78,7 @@ def test_a_key_that_reached_its_age_is_rotated_under_a_claim() -> None:
 
 
 def test_a_due_key_is_looked_up_by_its_hash_without_a_listing() -> None:
-    assert plan(due(lookups={})).needs == (NeedKeyLookup(A),)
+    assert plan(due_snapshot(lookups={})).needs == (NeedKeyLookup(A),)
 
 
 def test_a_key_that_is_not_due_costs_nothing_and_says_when_it_will_be() -> None:
@@ -171,7 +171,7 @@ def test_windows_and_blackouts_gate_the_start_of_a_rotation(gate: str) -> None:
         if gate == "window"
         else policy(blackouts=(Blackout(NOW.date(), NOW.date()),))
     )
-    result = plan(due(target=target(policy=closed)))
+    result = plan(due_snapshot(target=target(policy=closed)))
     assert (result.action, result.needs) == (None, ())
     assert result.wake_at is not None
     assert result.wake_at > NOW
@@ -180,9 +180,9 @@ def test_windows_and_blackouts_gate_the_start_of_a_rotation(gate: str) -> None:
 def test_max_age_overrides_windows_and_not_blackouts() -> None:
     windows = (RotationWindow(frozenset({6}), 0, 60),)
     aged = policy(windows=windows, max_age=30 * DAY)
-    assert plan(due(target=target(policy=aged))).reason is Reason.MAX_AGE
+    assert plan(due_snapshot(target=target(policy=aged))).reason is Reason.MAX_AGE
     black = replace(aged, blackouts=(Blackout(NOW.date(), NOW.date()),))
-    assert plan(due(target=target(policy=black))).action is None
+    assert plan(due_snapshot(target=target(policy=black))).action is None
 
 
 @pytest.mark.parametrize("secret", [NO_SECRET, DELETED], ids=["never one", "deleted"])
@@ -195,7 +195,10 @@ def test_a_first_key_is_created_immediately_regardless_of_windows(secret: Any) -
 
 
 def test_a_removed_target_is_not_rotated() -> None:
-    assert plan(due(target=target(is_configured=False), request=OperatorRequest())).action is None
+    assert (
+        plan(due_snapshot(target=target(is_configured=False), request=OperatorRequest())).action
+        is None
+    )
 
 
 # Operator requests.
@@ -251,7 +254,7 @@ def test_an_emergency_ignores_windows_blackouts_and_holds() -> None:
 
 
 @pytest.mark.parametrize(
-    ("demand", "failure", "timeout"),
+    ("operator_request", "failure", "timeout"),
     [
         (OperatorRequest(compromised=True), None, EMERGENCY_CLAIM_TIMEOUT),
         (OperatorRequest(compromised=True), FAILURE, TIMEOUT),
@@ -260,9 +263,11 @@ def test_an_emergency_ignores_windows_blackouts_and_holds() -> None:
     ids=["emergency", "second try", "ordinary"],
 )
 def test_a_first_emergency_attempt_has_a_short_claim_timeout(
-    demand: OperatorRequest, failure: Any, timeout: Any
+    operator_request: OperatorRequest, failure: Any, timeout: Any
 ) -> None:
-    result = plan(snapshot(ledger(failure=failure), request=demand, lookups=key_lookups(issued(A))))
+    result = plan(
+        snapshot(ledger(failure=failure), request=operator_request, lookups=key_lookups(issued(A)))
+    )
     assert the_action(result, RotateKey).claim.timeout == timeout
 
 
@@ -290,7 +295,7 @@ def test_compromised_old_keys_are_disabled_urgently_once_the_new_key_is_served()
 def test_a_hold_stops_scheduled_rotation_and_max_age_too() -> None:
     held = replace(DUE, hold=HELD)
     aged = target(policy=policy(max_age=30 * DAY))
-    result = plan(due(observed_ledger=ObservedLedger(7, NOW, held), target=aged))
+    result = plan(due_snapshot(observed_ledger=ObservedLedger(7, NOW, held), target=aged))
     assert (result.reason, result.action) == (Reason.HELD, None)
     assert result.findings == (
         Finding(Reason.HELD, "By ops: audit week (run `rotator release billing` to end the hold)."),
@@ -320,14 +325,16 @@ def test_a_failure_with_nothing_left_to_retry_is_cleared_when_its_backoff_ends()
 
 def test_a_failure_backs_off_and_says_when_it_is_tried_again() -> None:
     failed = replace(DUE, failure=FAILURE)
-    result = plan(due(observed_ledger=ObservedLedger(7, NOW, failed)))
+    result = plan(due_snapshot(observed_ledger=ObservedLedger(7, NOW, failed)))
     assert (result.reason, result.action) == (Reason.BACKING_OFF, None)
     assert result.wake_at == FAILURE.next_try
     assert result.findings == (Finding(Reason.BACKING_OFF, "no answer"),)
-    observed = due(observed_ledger=ObservedLedger(7, NOW, failed), request=OperatorRequest())
+    observed = due_snapshot(
+        observed_ledger=ObservedLedger(7, NOW, failed), request=OperatorRequest()
+    )
     assert plan(observed).action
     assert plan(
-        due(observed_ledger=ObservedLedger(7, NOW, failed), vault_now=FAILURE.next_try),
+        due_snapshot(observed_ledger=ObservedLedger(7, NOW, failed), vault_now=FAILURE.next_try),
         FAILURE.next_try,
     ).action
 
@@ -340,9 +347,15 @@ def test_a_failure_stays_while_something_else_keeps_it_from_being_tried_again() 
         assert (result.reason, result.action, result.wake_at) == (Reason.HELD, None, None)
 
 
-@pytest.mark.parametrize("demand", [None, OperatorRequest(names_target=False)], ids=["due", "all"])
-def test_two_targets_that_serve_the_same_key_are_reported_and_not_rotated(demand: Any) -> None:
-    result = plan(due(served_by_peers={A: frozenset({"payroll"})}, request=demand))
+@pytest.mark.parametrize(
+    "operator_request", [None, OperatorRequest(names_target=False)], ids=["due", "all"]
+)
+def test_two_targets_that_serve_the_same_key_are_reported_and_not_rotated(
+    operator_request: Any,
+) -> None:
+    result = plan(
+        due_snapshot(served_by_peers={A: frozenset({"payroll"})}, request=operator_request)
+    )
     assert (result.reason, result.action) == (Reason.SERVED_TWICE, None)
     assert result.findings[0].reason is Reason.SERVED_TWICE
     assert "payroll" in result.findings[0].sentence
@@ -355,13 +368,17 @@ def test_a_shared_key_is_replaced_before_it_expires() -> None:
 
 
 def test_a_named_rotation_gives_a_target_with_a_shared_key_its_own_key() -> None:
-    result = plan(due(served_by_peers={A: frozenset({"payroll"})}, request=OperatorRequest()))
+    result = plan(
+        due_snapshot(served_by_peers={A: frozenset({"payroll"})}, request=OperatorRequest())
+    )
     assert isinstance(result.action, RotateKey)
 
 
 def test_a_compromised_key_is_replaced_though_another_target_serves_it_too() -> None:
     result = plan(
-        due(served_by_peers={A: frozenset({"payroll"})}, request=OperatorRequest(compromised=True))
+        due_snapshot(
+            served_by_peers={A: frozenset({"payroll"})}, request=OperatorRequest(compromised=True)
+        )
     )
     assert isinstance(result.action, RotateKey)
 
@@ -373,13 +390,15 @@ def test_two_targets_that_serve_the_same_key_are_reported_before_they_are_due() 
 
 def test_a_blocked_target_goes_on_rotating() -> None:
     blocked = retiring(B, since=NOW - 20 * DAY, looked_at=NOW - MINUTE, last_used_at=NOW - MINUTE)
-    observed = due(observed_ledger=ObservedLedger(7, NOW, replace(DUE, retiring=(blocked,))))
+    observed = due_snapshot(
+        observed_ledger=ObservedLedger(7, NOW, replace(DUE, retiring=(blocked,)))
+    )
     assert isinstance(plan(observed).action, RotateKey)
 
 
 def test_several_predecessors_do_not_keep_the_next_rotation_from_starting() -> None:
     old = (retiring(B), quarantined("c" * 64), retiring("d" * 64, since=NOW))
-    observed = due(observed_ledger=ObservedLedger(7, NOW, replace(DUE, retiring=old)))
+    observed = due_snapshot(observed_ledger=ObservedLedger(7, NOW, replace(DUE, retiring=old)))
     assert isinstance(plan(observed).action, RotateKey)
 
 
@@ -399,7 +418,7 @@ def replacement_spec(settings: KeySettings, old: Any, **changes: Any) -> NewKeyS
     return build_new_key_spec(snapshot(stored_ledger, target=target(key=settings)), old)
 
 
-def order(settings: KeySettings, old: Any, **changes: Any) -> NewKeySpec:
+def required_spec(settings: KeySettings, old: Any, **changes: Any) -> NewKeySpec:
     """Assert that `replacement_spec` returns a spec, and return it."""
     new = replacement_spec(settings, old, **changes)
     assert new is not None
@@ -410,7 +429,7 @@ NOTHING = KeySettings()
 
 
 def test_the_name_carries_instance_installation_target_and_nonce() -> None:
-    assert order(NOTHING, issued(A)).name == marked(DRAWN_NONCE)
+    assert required_spec(NOTHING, issued(A)).name == marked(DRAWN_NONCE)
 
 
 def test_what_the_configuration_leaves_out_is_inherited() -> None:
@@ -424,7 +443,7 @@ def test_what_the_configuration_leaves_out_is_inherited() -> None:
         creator_user_id="user-1",
         external_user="customer-7",
     )
-    new = order(NOTHING, old)
+    new = required_spec(NOTHING, old)
     assert (new.limit, new.limit_reset) == (50.0, "monthly")
     assert (new.include_byok_in_limit, new.workspace_id) == (True, "work-1")
     assert (new.creator_user_id, new.external_user) == ("user-1", "customer-7")
@@ -434,7 +453,7 @@ def test_what_the_configuration_leaves_out_is_inherited() -> None:
 def test_what_the_configuration_says_wins() -> None:
     old = issued(A, limit=50.0, limit_reset="monthly", include_byok_in_limit=True)
     settings = KeySettings(7.0, "daily", include_byok_in_limit=False, workspace_id="work-2")
-    new = order(settings, old)
+    new = required_spec(settings, old)
     assert (new.limit, new.limit_reset) == (7.0, "daily")
     assert (new.include_byok_in_limit, new.workspace_id) == (False, "work-2")
 
@@ -445,23 +464,23 @@ def test_what_the_configuration_says_wins() -> None:
 def test_a_lifetime_limit_is_inherited_as_the_remainder_and_is_0_if_exhausted(
     remaining: float, limit: float
 ) -> None:
-    assert order(NOTHING, issued(A, limit=50.0, limit_remaining=remaining)).limit == limit
+    assert required_spec(NOTHING, issued(A, limit=50.0, limit_remaining=remaining)).limit == limit
 
 
 def test_a_configured_cap_without_a_reset_does_not_refill_by_rotation() -> None:
     settings = KeySettings(limit=50.0)
-    assert order(settings, issued(A, limit=50.0, limit_remaining=2.0)).limit == 2.0
-    assert order(settings, issued(A, limit=90.0, limit_remaining=80.0)).limit == 50.0
-    assert order(settings, issued(A)).limit == 50.0  # the old one was unlimited
+    assert required_spec(settings, issued(A, limit=50.0, limit_remaining=2.0)).limit == 2.0
+    assert required_spec(settings, issued(A, limit=90.0, limit_remaining=80.0)).limit == 50.0
+    assert required_spec(settings, issued(A)).limit == 50.0  # the old one was unlimited
 
 
 def test_an_inherited_limit_is_capped_at_openrouters_maximum() -> None:
     old = issued(A, limit=5e6, limit_remaining=4e6, limit_reset="monthly")
-    assert order(NOTHING, old).limit == 999_999.99
+    assert required_spec(NOTHING, old).limit == 999_999.99
 
 
 def test_an_unlimited_key_stays_unlimited() -> None:
-    assert order(NOTHING, issued(A)).limit is None
+    assert required_spec(NOTHING, issued(A)).limit is None
 
 
 @pytest.mark.parametrize("settings", [NOTHING, KeySettings(limit=50.0)])
@@ -472,7 +491,7 @@ def test_unknown_limits_make_no_key(settings: KeySettings) -> None:
 
 def test_a_key_that_is_gone_is_replaced_by_what_is_remembered_of_it() -> None:
     monthly = KeyTerms(5.0, "monthly", include_byok_in_limit=True, creator_user_id="user-1")
-    new = order(NOTHING, None, terms=monthly, workspace="work-1")
+    new = required_spec(NOTHING, None, terms=monthly, workspace="work-1")
     assert (new.limit, new.limit_reset, new.include_byok_in_limit) == (5.0, "monthly", True)
     assert (new.workspace_id, new.creator_user_id) == ("work-1", "user-1")
 
@@ -481,19 +500,22 @@ def test_a_key_that_is_gone_with_a_lifetime_cap_makes_no_key_unless_one_is_confi
     lifetime = KeyTerms(5.0, None, include_byok_in_limit=False, creator_user_id=None)
     assert replacement_spec(NOTHING, None, terms=lifetime) is None
     assert replacement_spec(NOTHING, None, terms=None) is None
-    assert order(KeySettings(limit=9.0), None, terms=None).limit == 9.0
+    assert required_spec(KeySettings(limit=9.0), None, terms=None).limit == 9.0
 
 
 def test_a_lifetime_cap_does_not_grow_when_the_key_that_had_it_is_gone() -> None:
     lifetime = KeyTerms(5.0, None, include_byok_in_limit=False, creator_user_id=None)
-    assert order(KeySettings(limit=50.0), None, terms=lifetime).limit == 5.0
-    assert order(KeySettings(limit=3.0), None, terms=lifetime).limit == 3.0
-    assert order(KeySettings(limit=50.0), None, terms=replace(lifetime, limit=None)).limit == 50.0
-    assert order(KeySettings(50.0, "daily"), None, terms=lifetime).limit == 50.0
+    assert required_spec(KeySettings(limit=50.0), None, terms=lifetime).limit == 5.0
+    assert required_spec(KeySettings(limit=3.0), None, terms=lifetime).limit == 3.0
+    assert (
+        required_spec(KeySettings(limit=50.0), None, terms=replace(lifetime, limit=None)).limit
+        == 50.0
+    )
+    assert required_spec(KeySettings(50.0, "daily"), None, terms=lifetime).limit == 50.0
 
 
 def test_the_ledgers_workspace_is_used_if_the_response_omits_it() -> None:
-    assert order(NOTHING, issued(A), workspace="work-1").workspace_id == "work-1"
+    assert required_spec(NOTHING, issued(A), workspace="work-1").workspace_id == "work-1"
 
 
 def test_the_expiry_is_computed_from_now_in_whole_seconds() -> None:
@@ -520,13 +542,13 @@ def test_a_first_key_takes_what_the_configuration_says_alone() -> None:
 
 
 def test_no_key_is_created_if_the_limit_is_unknown_and_that_is_reported() -> None:
-    result = plan(due(lookups=key_lookups(issued(A, limits_known=False))))
+    result = plan(due_snapshot(lookups=key_lookups(issued(A, limits_known=False))))
     assert (result.reason, result.action) == (Reason.LIMIT_UNKNOWN, None)
     assert result.findings == (Finding(Reason.LIMIT_UNKNOWN),)
 
 
 def test_the_claim_names_the_workspace_in_which_the_key_will_be_found() -> None:
-    result = plan(due(lookups=key_lookups(issued(A, workspace_id="work-1"))))
+    result = plan(due_snapshot(lookups=key_lookups(issued(A, workspace_id="work-1"))))
     change = the_action(result, RotateKey)
     assert (change.claim.workspace, change.new_key.workspace_id) == ("work-1", "work-1")
 
@@ -542,7 +564,7 @@ def test_a_moved_target_is_published_at_its_new_path() -> None:
 # Checking the response to the create.
 
 
-ORDER = NewKeySpec(
+SPEC = NewKeySpec(
     "name",
     limit=454.542594979,
     limit_reset="daily",
@@ -557,10 +579,10 @@ def created_key(**changes: Any) -> IssuedKey:
     """Build a created key that matches `SPEC`, apart from the given changes."""
     new_key = issued(
         A,
-        limit=ORDER.limit,
+        limit=SPEC.limit,
         limit_reset="daily",
         include_byok_in_limit=True,
-        expires_at=ORDER.expires_at,
+        expires_at=SPEC.expires_at,
         workspace_id="work-1",
         creator_user_id="user-1",
     )
@@ -579,7 +601,7 @@ def created_key(**changes: Any) -> IssuedKey:
     ids=["as asked", "rounded", "with a fraction of a second", "told less", "limits unknown"],
 )
 def test_a_key_that_matches_its_spec_has_no_mismatch(changes: dict[str, Any]) -> None:
-    assert describe_spec_mismatch(ORDER, created_key(**changes)) == ""
+    assert describe_spec_mismatch(SPEC, created_key(**changes)) == ""
 
 
 @pytest.mark.parametrize(("got", "as_ordered"), [(49.99, True), (49.98, False), (50.01, False)])
@@ -613,7 +635,7 @@ def test_a_limit_may_be_up_to_a_cent_less_than_was_asked_for(got: float, as_orde
     ],
 )
 def test_a_mismatch_describes_the_field_that_differs(changes: dict[str, Any], said: str) -> None:
-    assert describe_spec_mismatch(ORDER, created_key(**changes)) == said
+    assert describe_spec_mismatch(SPEC, created_key(**changes)) == said
 
 
 def test_unrequested_fields_may_have_any_value_except_a_limit_or_an_expiry() -> None:
@@ -630,6 +652,6 @@ def test_unrequested_fields_may_have_any_value_except_a_limit_or_an_expiry() -> 
 
 def test_fields_missing_from_the_response_are_filled_from_the_spec() -> None:
     silent = created_key(expires_at=None, workspace_id=None, creator_user_id=None)
-    assert fill_missing_fields(ORDER, silent) == created_key()
+    assert fill_missing_fields(SPEC, silent) == created_key()
     other = created_key(expires_at=NOW, workspace_id="work-2", creator_user_id="user-2")
-    assert fill_missing_fields(ORDER, other) == other
+    assert fill_missing_fields(SPEC, other) == other

@@ -46,13 +46,13 @@ SECOND = timedelta(seconds=1)
 SUSPENDED = Deactivation(Reason.SUSPENDED, NOW)
 
 
-def shown(observed: Snapshot) -> TargetStatus:
+def target_status(observed: Snapshot) -> TargetStatus:
     """Return the target's status, as commands show it."""
     return build_target_status(observed, plan(observed))
 
 
 def test_an_idle_target_is_ok_and_shows_its_next_rotation() -> None:
-    status = shown(snapshot())
+    status = target_status(snapshot())
     assert (status.state, status.served is not None) == (TargetState.OK, True)
     assert status.due_why is Reason.EVERY
     assert status.next_due is not None
@@ -81,14 +81,14 @@ def test_an_idle_target_is_ok_and_shows_its_next_rotation() -> None:
     ],
 )
 def test_the_state_is_the_most_severe_one_that_applies(seen: Snapshot, state: TargetState) -> None:
-    assert shown(seen).state is state
+    assert target_status(seen).state is state
 
 
 @settings(max_examples=600 if FULL else 60, suppress_health_check=list(HealthCheck))
 @given(snapshots())
 def test_a_state_that_needs_attention_has_a_matching_finding(seen: Snapshot) -> None:
     """Otherwise a command exits with 3, and no notification, metric or check explains why."""
-    status = shown(seen)
+    status = target_status(seen)
     if status.state in ATTENTION_STATES:
         assert status.state in {finding.state for finding in status.findings}
 
@@ -96,13 +96,16 @@ def test_a_state_that_needs_attention_has_a_matching_finding(seen: Snapshot) -> 
 def test_a_key_is_overdue_once_it_is_older_than_the_policy_allows_and_not_before() -> None:
     oldest = NOW - WRITTEN
     strict = replace(snapshot(), target=target(policy=policy(max_age=oldest)))
-    assert (shown(strict).state, shown(strict).max_age_at) == (TargetState.DUE, NOW)
+    assert (target_status(strict).state, target_status(strict).max_age_at) == (TargetState.DUE, NOW)
     strict = replace(snapshot(), target=target(policy=policy(max_age=oldest - SECOND)))
-    assert (shown(strict).state, shown(strict).max_age_at) == (TargetState.OVERDUE, NOW - SECOND)
+    assert (target_status(strict).state, target_status(strict).max_age_at) == (
+        TargetState.OVERDUE,
+        NOW - SECOND,
+    )
     off = replace(
         strict, observed_ledger=replace(strict.observed_ledger, ledger=ledger(paused=SUSPENDED))
     )
-    assert shown(off).max_age_at is None, "a key that is off cannot be too old"
+    assert target_status(off).max_age_at is None, "a key that is off cannot be too old"
 
 
 def test_a_key_that_is_still_used_after_the_deadline_blocks_where_it_is_not_to_be_disabled() -> (
@@ -110,14 +113,14 @@ def test_a_key_that_is_still_used_after_the_deadline_blocks_where_it_is_not_to_b
 ):
     strict = RetirementPolicy.from_policy(policy(then=DeadlineAction.KEEP))
     old = retiring(since=NOW - 20 * DAY, looked_at=NOW, last_used_at=NOW)
-    status = shown(snapshot(ledger(retiring=(old,), policy=strict)))
+    status = target_status(snapshot(ledger(retiring=(old,), policy=strict)))
     assert status.state is TargetState.BLOCKED
     (entry,) = status.retiring
     assert (entry.progress.stage, entry.progress.why) == (RetirementStage.BLOCKED, Reason.BLOCKED)
 
 
 def test_an_old_key_is_shown_with_its_stage_and_its_times() -> None:
-    (entry,) = shown(snapshot(ledger(retiring=(quarantined(),)))).retiring
+    (entry,) = target_status(snapshot(ledger(retiring=(quarantined(),)))).retiring
     assert (entry.key, entry.progress.stage) == (quarantined(), RetirementStage.QUARANTINE)
     assert entry.grace_ends_at == NOW - DAY
     assert entry.progress.until is not None
@@ -137,7 +140,7 @@ def test_all_that_is_remembered_of_a_target_is_shown() -> None:
     observed = snapshot(
         stored_ledger, target=target(policy=policy(max_age=90 * DAY)), vault_now=NOW - HOUR
     )
-    assert shown(observed) == TargetStatus(
+    assert target_status(observed) == TargetStatus(
         target=observed.target,
         state=TargetState.FAILING,
         ledger=stored_ledger,
@@ -168,7 +171,7 @@ def test_all_that_is_remembered_of_a_target_is_shown() -> None:
 
 
 def test_a_change_in_progress_is_shown_with_its_end() -> None:
-    status = shown(snapshot(ledger(claim=claim()), vault_now=NOW - HOUR))
+    status = target_status(snapshot(ledger(claim=claim()), vault_now=NOW - HOUR))
     assert status.state is TargetState.CHANGING
     assert status.claim_expires_at == NOW - HOUR + SETTINGS.claim_timeout
 
@@ -224,7 +227,7 @@ def test_a_change_in_progress_is_shown_with_its_end() -> None:
     ],
 )
 def test_the_impact_on_applications_is_stated_in_one_sentence(seen: Snapshot, says: str) -> None:
-    assert shown(seen).consumer_impact == says
+    assert target_status(seen).consumer_impact == says
 
 
 def test_an_overdue_finding_mentions_the_policys_windows() -> None:

@@ -23,7 +23,7 @@ ACCEPTED = {
     "36500d": MAX_DURATION,
 }
 
-REFUSED = [
+REJECTED = [
     "", " ", "5", "-5s", "+5s", "5 s", " 5s", "5s ", "5S", "5min", "1y", "1mo", "s", ".5s", "5.s",
     "1e3s", "1,5h", "1h 30m", "30m1h", "1h1h", "0.0001ms", "36501d", "999999999999w", "٣s", "1h\n",
 ]  # fmt: skip
@@ -34,7 +34,7 @@ def test_a_duration_is_a_number_and_a_unit_or_several(text: str, duration: timed
     assert parse_duration(text) == duration
 
 
-@pytest.mark.parametrize("text", REFUSED)
+@pytest.mark.parametrize("text", REJECTED)
 def test_an_invalid_duration_is_rejected_with_the_valid_format(text: str) -> None:
     with pytest.raises(ValueError, match=r"1h30m|at most 36500d|whole number of microseconds"):
         parse_duration(text)

@@ -32,7 +32,7 @@ LORD_HOWE = ZoneInfo("Australia/Lord_Howe")
 
 DAY = timedelta(days=1)
 HOUR = timedelta(hours=1)
-MADE = datetime(2026, 6, 1, 12, tzinfo=UTC)  # a Monday
+CREATED = datetime(2026, 6, 1, 12, tzinfo=UTC)  # a Monday
 WEEK = 7 * DAY
 OFFICE = RotationWindow(frozenset(range(5)), 9 * 60, 17 * 60)
 
@@ -43,11 +43,11 @@ def cron(expression: str, zone: ZoneInfo = BERLIN, **changes: object) -> Rotatio
 
 def due(
     policy: RotationPolicy,
-    now: datetime = MADE,
+    now: datetime = CREATED,
     *,
     name: str = "billing-api",
-    due_from: datetime = MADE,
-    first_seen: datetime = MADE - 365 * DAY,
+    due_from: datetime = CREATED,
+    first_seen: datetime = CREATED - 365 * DAY,
     adopt_over: timedelta = WEEK,
 ) -> RotationDue:
     return compute_scheduled_rotation(
@@ -63,20 +63,20 @@ def at(text: str) -> datetime:
 
 
 def test_every_counts_from_the_creation_of_the_served_key() -> None:
-    assert due(RotationPolicy()) == RotationDue(MADE + 30 * DAY, Reason.EVERY)
+    assert due(RotationPolicy()) == RotationDue(CREATED + 30 * DAY, Reason.EVERY)
 
 
 def test_jitter_is_subtracted_from_every() -> None:
     policy = RotationPolicy(jitter=6 * HOUR)
     early = compute_stable_jitter("billing-api", 6 * HOUR)
     assert timedelta() < early < 6 * HOUR
-    assert due(policy).at == MADE + 30 * DAY - early
+    assert due(policy).at == CREATED + 30 * DAY - early
 
 
 def test_a_rotation_is_due_at_its_instant_and_not_a_moment_earlier() -> None:
     policy = RotationPolicy()
     for late, is_due in ((-timedelta(microseconds=1), False), (timedelta(), True), (DAY, True)):
-        now = MADE + 30 * DAY + late
+        now = CREATED + 30 * DAY + late
         assert (due(policy, now).at <= now) is is_due
 
 
@@ -141,7 +141,7 @@ def test_an_old_key_is_disabled_by_the_same_windows_and_blackouts() -> None:
 
 
 def test_a_target_first_seen_overdue_is_staggered_over_the_adoption_period() -> None:
-    first_seen = MADE + 100 * DAY
+    first_seen = CREATED + 100 * DAY
     due_time = due(RotationPolicy(), first_seen, first_seen=first_seen)
     assert due_time.reason is Reason.ADOPTED
     assert due_time.at == first_seen + compute_stable_jitter("billing-api", WEEK)
@@ -149,17 +149,17 @@ def test_a_target_first_seen_overdue_is_staggered_over_the_adoption_period() -> 
 
 
 def test_a_target_first_seen_in_time_is_due_by_its_schedule() -> None:
-    first_seen = MADE + 29 * DAY
-    assert due(RotationPolicy(), first_seen, first_seen=first_seen).at == MADE + 30 * DAY
-    just = MADE + 30 * DAY - timedelta(microseconds=1)
+    first_seen = CREATED + 29 * DAY
+    assert due(RotationPolicy(), first_seen, first_seen=first_seen).at == CREATED + 30 * DAY
+    just = CREATED + 30 * DAY - timedelta(microseconds=1)
     assert due(RotationPolicy(), just, first_seen=just).reason is Reason.EVERY
-    late = MADE + 30 * DAY
+    late = CREATED + 30 * DAY
     assert due(RotationPolicy(), late, first_seen=late).reason is Reason.ADOPTED
 
 
 def test_the_adoption_ends_with_the_first_key_of_our_own() -> None:
-    first_seen = MADE - DAY
-    due_time = due(RotationPolicy(), MADE, first_seen=first_seen, due_from=MADE)
+    first_seen = CREATED - DAY
+    due_time = due(RotationPolicy(), CREATED, first_seen=first_seen, due_from=CREATED)
     assert due_time.reason is Reason.EVERY
 
 
@@ -172,7 +172,7 @@ def test_the_adoption_ends_with_the_first_key_of_our_own() -> None:
     ],
 )
 def test_adoption_spreads_cron_and_even_max_age(policy: RotationPolicy) -> None:
-    first_seen = MADE + 100 * DAY
+    first_seen = CREATED + 100 * DAY
     dues = [due(policy, first_seen, name=f"t{n}", first_seen=first_seen) for n in range(200)]
     assert {due_time.reason for due_time in dues} == {Reason.ADOPTED}
     for day in range(7):
@@ -182,11 +182,11 @@ def test_adoption_spreads_cron_and_even_max_age(policy: RotationPolicy) -> None:
 
 def test_an_adopted_target_waits_for_a_window_although_it_is_past_max_age() -> None:
     policy = RotationPolicy(max_age=45 * DAY, windows=(RotationWindow(frozenset({5}), 0, 60),))
-    first_seen = MADE + 100 * DAY
+    first_seen = CREATED + 100 * DAY
     due_time = due(policy, first_seen, first_seen=first_seen)
     assert due_time.reason is Reason.ADOPTED
     assert is_window_open(policy, due_time.at)
-    # Only when that window was missed does the greatest age pass over windows again.
+    # `max_age` overrides the windows again only if that window was missed.
     late = due_time.at + 2 * HOUR
     assert due(policy, late, first_seen=first_seen).reason is Reason.MAX_AGE
     assert due(policy, late, first_seen=first_seen).at <= late
@@ -219,12 +219,12 @@ def test_cron_expressions_have_the_meaning_of_debians_cron(
 @pytest.mark.parametrize(
     ("zone", "expression", "day", "expected"),
     [
-        # The skipped time comes when the clock is put forward, and once.
+        # A skipped time fires once, when the clock is put forward.
         (BERLIN, "30 2 * * *", "2026-03-29", ["01:00"]),
         (BERLIN, "0 3 * * *", "2026-03-29", ["01:00"]),
         (NEW_YORK, "30 2 * * *", "2026-03-08", ["07:00"]),
         (LORD_HOWE, "15 2 * * *", "2026-10-03", ["15:30"]),
-        # The repeated time comes once.
+        # A repeated time fires once.
         (BERLIN, "30 2 * * *", "2026-10-25", ["00:30"]),
         (NEW_YORK, "30 1 * * *", "2026-11-01", ["05:30"]),
         (LORD_HOWE, "45 1 * * *", "2026-04-04", ["14:45"]),
@@ -267,7 +267,7 @@ def test_a_cron_time_is_skipped_while_the_served_key_is_young() -> None:
 
 def test_a_key_created_at_a_cron_time_is_not_due_immediately_without_min_age() -> None:
     policy = cron("0 12 * * *", ZoneInfo("UTC"), min_age=timedelta())
-    assert due(policy).at == MADE + DAY
+    assert due(policy).at == CREATED + DAY
 
 
 @pytest.mark.parametrize(
@@ -285,7 +285,7 @@ def test_an_impossible_cron_expression_is_an_error_that_names_it(
     expression: str, error: str
 ) -> None:
     with pytest.raises(ValueError) as raised:
-        find_next_cron_time(cron(expression), MADE)
+        find_next_cron_time(cron(expression), CREATED)
     assert str(raised.value) == error
     twice = f"cron '{expression}' does not match twice in fifty years"
     for ask in (sample_cron_times, get_rotation_period, compute_max_rotation_interval):
@@ -296,7 +296,7 @@ def test_an_impossible_cron_expression_is_an_error_that_names_it(
 
 def test_a_policy_with_neither_a_period_nor_a_cron_expression_is_an_error() -> None:
     with pytest.raises(ValueError, match="five fields"):
-        find_next_cron_time(RotationPolicy(every=None, cron=None), MADE)
+        find_next_cron_time(RotationPolicy(every=None, cron=None), CREATED)
     with pytest.raises(ValueError, match="five fields"):
         compute_max_rotation_interval(RotationPolicy(every=None, cron=None))
 
@@ -389,7 +389,7 @@ POLICIES = st.builds(
     windows=st.sampled_from([(), (OFFICE,), (RotationWindow(frozenset({6}), 23 * 60, 180),)]),
     blackouts=st.sampled_from([(), (Blackout(date(2026, 12, 20), date(2027, 1, 5)),)]),
 )
-NOW = st.integers(0, 500 * 24 * 60).map(lambda minutes: MADE + timedelta(minutes=minutes))
+NOW = st.integers(0, 500 * 24 * 60).map(lambda minutes: CREATED + timedelta(minutes=minutes))
 
 
 @given(POLICIES, NOW, st.integers(0, 200), st.integers(-50, 200))
@@ -428,12 +428,12 @@ def test_many_targets_that_were_made_together_are_replaced_over_the_whole_period
             compute_scheduled_rotation(
                 policy,
                 f"customers/c{number}",
-                MADE,
-                due_from=MADE,
+                CREATED,
+                due_from=CREATED,
                 first_seen=None,
                 adopt_over=timedelta(),
             ).at
-            - MADE
+            - CREATED
         )
         // DAY
         for number in range(3000)

@@ -43,7 +43,7 @@ def wall(zone: ZoneInfo, text: str, fold: int = 0) -> datetime:
 
 
 def open_minutes(given_policy: RotationPolicy, start: str, end: str) -> int:
-    """How many minutes of a stretch of wall time are open."""
+    """Return the number of open minutes between two local times."""
     at, until = wall(given_policy.timezone, start), wall(given_policy.timezone, end)
     count = 0
     while at < until:
@@ -53,8 +53,10 @@ def open_minutes(given_policy: RotationPolicy, start: str, end: str) -> int:
 
 
 @pytest.fixture(params=["Pacific/Honolulu", "UTC", "Pacific/Kiritimati"])
-def _machine_in(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """The machine has a zone of its own: the last one of a day, or the first one."""
+def _machine_time_zone(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[None]:
+    """Set the machine's time zone to an extreme offset, which must not affect any result."""
     with monkeypatch.context() as changed:
         changed.setenv("TZ", request.param)
         time.tzset()
@@ -266,7 +268,7 @@ def test_days_are_those_of_the_policys_zone_whatever_the_machines_own(zone: Zone
     assert compute_max_closed_duration(daily) == timedelta(hours=40)
 
 
-# --- how long it stays closed -----------------------------------------------------------------
+# --- the longest time without an open window ------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -336,8 +338,8 @@ INSTANTS = st.integers(0, 365 * 24 * 60 * 60).map(
 )
 
 
-def by_definition(given_policy: RotationPolicy, at: datetime) -> bool:
-    """Whether it is open, said directly: in some window's span, in no blackout."""
+def is_open_by_definition(given_policy: RotationPolicy, at: datetime) -> bool:
+    """A reference implementation: return whether `at` is in a window and in no blackout."""
     zone = given_policy.timezone
     today = at.astimezone(zone).date()
     if any(
@@ -363,10 +365,10 @@ def test_an_opening_is_open_and_nothing_before_it_is(
 ) -> None:
     opening = find_next_opening(given_policy, at)
     assert opening >= at
-    assert by_definition(given_policy, opening)
+    assert is_open_by_definition(given_policy, opening)
     assert find_next_opening(given_policy, opening) == opening
     between = at + (opening - at) * share
     if between < opening:
-        assert not by_definition(given_policy, between)
+        assert not is_open_by_definition(given_policy, between)
         assert find_next_opening(given_policy, between) == opening
     assert opening - at <= compute_max_closed_duration(given_policy) + timedelta(hours=1)

@@ -21,7 +21,7 @@ from rotator.core.spending.thresholds import (
 )
 from rotator.core.target import KeySettings, OverLimitAction
 from tests.unit.core.builders import A, B, issued, ledger
-from tests.unit.core.spending.test_limits import changes, key, seen
+from tests.unit.core.spending.test_limits import key, limit_changes, listing_snapshot
 
 LIFETIME = KeySettings(limit=10.0, over_limit=OverLimitAction.DISABLE)
 
@@ -61,7 +61,9 @@ def test_rotations_lose_no_cent_to_floating_point_error():
 @pytest.mark.parametrize(("spent", "limit"), [(0.0, 10.125), (2.304567, 7.82), (10.12, 0.0)])
 def test_a_new_key_gets_whole_cents_of_a_configured_lifetime_limit(spent, limit):
     old = lifetime_key(A, spent, 10.125)
-    observed = seen(old, settings=KeySettings(limit=10.125), book=ledger(whole_life=True))
+    observed = listing_snapshot(
+        old, settings=KeySettings(limit=10.125), stored_ledger=ledger(whole_life=True)
+    )
     assert build_new_key_spec(observed, old).limit == limit
 
 
@@ -70,23 +72,28 @@ def test_a_new_key_gets_whole_cents_of_a_configured_lifetime_limit(spent, limit)
 )
 def test_a_new_key_gets_whole_cents_of_an_inherited_lifetime_limit(spent, limit):
     old = lifetime_key(A, spent, 10.125)
-    assert build_new_key_spec(seen(old, settings=KeySettings(), book=ledger()), old).limit == limit
+    assert (
+        build_new_key_spec(
+            listing_snapshot(old, settings=KeySettings(), stored_ledger=ledger()), old
+        ).limit
+        == limit
+    )
 
 
 def test_a_raised_lifetime_limit_is_whole_cents_too():
     keys = lifetime_key(A, 0.0, 1.0), replace(lifetime_key(B, 2.304567, 10.0), disabled=True)
-    assert changes(seen(*keys, settings=LIFETIME)) == {A: 7.69}
+    assert limit_changes(listing_snapshot(*keys, settings=LIFETIME)) == {A: 7.69}
 
 
 @pytest.mark.parametrize(
     ("spent", "limit"), [(12.345678912, 12.34), (12.299999999999999, 12.3), (0.004, 0.0)]
 )
 def test_a_key_is_stopped_with_one_write_that_openrouter_has_no_reason_to_round(spent, limit):
-    assert changes(seen(key(A, spent), key(B, 20.0))) == {A: limit}
+    assert limit_changes(listing_snapshot(key(A, spent), key(B, 20.0))) == {A: limit}
 
 
 def test_a_key_that_an_earlier_release_stopped_at_its_exact_spending_is_left_alone():
-    assert plan_limits(seen(key(A, 12.345678, 12.345678), key(B, 20.0))) is None
+    assert plan_limits(listing_snapshot(key(A, 12.345678, 12.345678), key(B, 20.0))) is None
 
 
 @pytest.mark.parametrize(
@@ -96,7 +103,7 @@ def test_a_key_that_an_earlier_release_stopped_at_its_exact_spending_is_left_alo
 )
 def test_a_target_is_over_its_limit_if_no_key_gets_the_last_fraction(old, spent, limit, is_over):
     keys = lifetime_key(A, spent, limit), replace(lifetime_key(B, old, 10.0), disabled=True)
-    observed = seen(*keys, settings=LIFETIME)
+    observed = listing_snapshot(*keys, settings=LIFETIME)
     assert should_deactivate_for_limit(observed) is is_over
     assert (compute_budget_usage(observed).spent_fraction >= 1) is is_over
     assert plan_limit_warning(observed).action.edit.warning.share == (100 if is_over else 90)
@@ -109,14 +116,16 @@ def test_a_target_is_over_its_limit_if_no_key_gets_the_last_fraction(old, spent,
 
 def test_a_served_key_with_nothing_left_is_over_the_limit_if_earlier_spending_is_unknown():
     assert should_deactivate_for_limit(
-        seen(lifetime_key(A, 0.0, 0.0), settings=LIFETIME, book=ledger())
+        listing_snapshot(lifetime_key(A, 0.0, 0.0), settings=LIFETIME, stored_ledger=ledger())
     )
     assert not should_deactivate_for_limit(
-        seen(lifetime_key(A, 0.0, 0.01), settings=LIFETIME, book=ledger())
+        listing_snapshot(lifetime_key(A, 0.0, 0.01), settings=LIFETIME, stored_ledger=ledger())
     )
 
 
 def test_a_limit_of_one_cent_can_be_spent_in_full():
     cent = replace(LIFETIME, limit=0.01)
-    observed = seen(lifetime_key(A, 0.001, 0.01), settings=cent, book=ledger(whole_life=True))
+    observed = listing_snapshot(
+        lifetime_key(A, 0.001, 0.01), settings=cent, stored_ledger=ledger(whole_life=True)
+    )
     assert (should_deactivate_for_limit(observed), plan_limits(observed)) == (False, None)

@@ -43,7 +43,7 @@ def planned_warning(
     key: IssuedKey | None = None,
     **settings: Any,
 ) -> LimitWarning | None:
-    """The warning that is planned once the served key has spent so much this month."""
+    """Return the planned warning when the served key has spent `spent` this month."""
     figures = SpendCounters(total=spent, daily=spent, weekly=spent, monthly=spent)
     observed = snapshot(
         stored_ledger or ledger(whole_life=True),

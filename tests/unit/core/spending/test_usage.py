@@ -23,7 +23,7 @@ def test_a_fraction_of_a_cent_hides_nothing_that_was_spent_today(spent: float) -
     )
     first = advance_usage(None, NOW, {A: before}, ledgers, {})
     second = advance_usage(first, NOW + timedelta(minutes=1), {A: after}, ledgers, {})
-    for minute in (2, 3, 4):  # other processes read what was written down
+    for minute in (2, 3, 4):  # other processes read the stored snapshot
         stored = UsageSnapshot.from_json(second.to_json())
         second = advance_usage(stored, NOW + timedelta(minutes=minute), {A: after}, ledgers, {})
     credits_spent = second.get_target_spending("app").credits

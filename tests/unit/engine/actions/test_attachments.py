@@ -29,23 +29,23 @@ GUARDRAIL = Attachment(AttachmentKind.GUARDRAIL, STRICT)
 LISTS = {Attachment(kind, f"{kind}-1") for kind in AttachmentKind if kind.is_allowlist}
 ALL: set[Attachment] = {GUARDRAIL, *LISTS}
 HOUR = timedelta(hours=1)
-NOW, LEAKED = OperatorRequest(), OperatorRequest(compromised=True)
+ROTATE_NOW, LEAKED = OperatorRequest(), OperatorRequest(compromised=True)
 
 
-def adopted(*places: Attachment) -> EngineHarness:
-    """Return a target whose key a person made and attached to some things; rotator knows the key."""
+def adopted_harness(*places: Attachment) -> EngineHarness:
+    """Return a harness that has adopted a console key with the given attachments."""
     harness = EngineHarness()
     created = harness.account.make(NewKeySpec("made long ago", limit=50.0, limit_reset="daily"))
     harness.account.lists = {kind: frozenset() for kind in LISTS}
-    put(harness, created.key.hash, *places)
+    set_attachments(harness, created.key.hash, *places)
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: created.secret.reveal()})
     harness.run()
     return harness
 
 
-def put(harness: EngineHarness, key: str, *places: Attachment) -> None:
-    """Let a person attach a key to some things, and to no others."""
-    take_out(harness, key)
+def set_attachments(harness: EngineHarness, key: str, *places: Attachment) -> None:
+    """Replace a key's attachments out of band."""
+    detach_all(harness, key)
     for attachment in places:
         if attachment.kind.is_allowlist:
             harness.account.lists[attachment] |= {key}
@@ -57,7 +57,7 @@ def put(harness: EngineHarness, key: str, *places: Attachment) -> None:
             harness.account.guardrails[key] = attachment.id
 
 
-def take_out(harness: EngineHarness, key: str) -> None:
+def detach_all(harness: EngineHarness, key: str) -> None:
     harness.account.guardrails.pop(key, None)
     for place, listed in harness.account.lists.items():
         harness.account.lists[place] = listed - {key}
@@ -65,15 +65,15 @@ def take_out(harness: EngineHarness, key: str) -> None:
         harness.account.policies[policy] = assigned - {key}
 
 
-def served(harness: EngineHarness) -> str:
+def served_hash(harness: EngineHarness) -> str:
     key_hash = harness.served_hash()
     assert key_hash is not None
     return key_hash
 
 
-def attached(harness: EngineHarness, key: str | None = None) -> set[Attachment]:
-    """Return what a key is attached to, or else the served one."""
-    key, guardrails = key or served(harness), harness.account.guardrails
+def attachments_of(harness: EngineHarness, key: str | None = None) -> set[Attachment]:
+    """Return the attachments of a key, by default of the served key."""
+    key, guardrails = key or served_hash(harness), harness.account.guardrails
     attachments = (
         {Attachment(AttachmentKind.GUARDRAIL, guardrails[key])} if key in guardrails else set()
     )
@@ -81,16 +81,16 @@ def attached(harness: EngineHarness, key: str | None = None) -> set[Attachment]:
     return attachments | {place for place, listed in harness.account.lists.items() if key in listed}
 
 
-def leak(harness: EngineHarness) -> None:
-    """Let an operator say that the target's keys leaked."""
-    harness.excused.update(harness.account.keys)
-    harness.run(demand=LEAKED)
+def run_emergency(harness: EngineHarness) -> None:
+    """Run an emergency rotation, as if the target's keys had leaked."""
+    harness.exempt_keys.update(harness.account.keys)
+    harness.run(request=LEAKED)
 
 
-def findings(harness: EngineHarness) -> set[Reason]:
-    """Return what `status` says of the target, in a process of its own."""
+def attention_findings(harness: EngineHarness) -> set[Reason]:
+    """Return the findings that need attention, as a separate `status` process sees them."""
     observation = observe(
-        harness.another("status").context, harness.targets[0], may_read_values=False
+        harness.start_process("status").context, harness.targets[0], may_read_values=False
     )
     return {
         finding.reason
@@ -102,35 +102,35 @@ def findings(harness: EngineHarness) -> set[Reason]:
 READS = (*(f"{kind}s" for kind in LISTABLE_KINDS), "policies", "assignment")
 
 
-def fail(harness: EngineHarness, *calls: str, kind: Kind = Kind.ERROR) -> None:
+def fail_calls(harness: EngineHarness, *calls: str, kind: Kind = Kind.ERROR) -> None:
     harness.faults.choose = lambda _, name, __: kind if name in calls else None
 
 
-def rotated() -> EngineHarness:
-    """Return a target whose ledger knows what its key is attached to."""
-    harness = adopted(*ALL)
-    harness.run(demand=NOW)
+def rotated_harness() -> EngineHarness:
+    """Return a harness after one rotation, so that the ledger records the key's attachments."""
+    harness = adopted_harness(*ALL)
+    harness.run(request=ROTATE_NOW)
     harness.clock.advance(HOUR / 10)
     return harness
 
 
 def test_no_key_is_created_while_the_old_keys_attachments_are_unknown() -> None:
-    harness = adopted(*ALL)
-    old = served(harness)
-    fail(harness, *READS)
-    report = harness.run(demand=NOW)
+    harness = adopted_harness(*ALL)
+    old = served_hash(harness)
+    fail_calls(harness, *READS)
+    report = harness.run(request=ROTATE_NOW)
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAVAILABLE
-    assert (served(harness), harness.account.minted) == (old, 1)
+    assert (served_hash(harness), harness.account.minted) == (old, 1)
 
 
 def test_a_new_key_that_cannot_be_attached_is_abandoned_and_the_old_key_stays() -> None:
-    harness = adopted(*ALL)
-    old = served(harness)
-    fail(harness, "attach", kind=Kind.REFUSED)
-    harness.run(demand=NOW)
-    harness.live(HOUR / 60)
-    assert served(harness) == old
+    harness = adopted_harness(*ALL)
+    old = served_hash(harness)
+    fail_calls(harness, "attach", kind=Kind.REFUSED)
+    harness.run(request=ROTATE_NOW)
+    harness.run_for(HOUR / 60)
+    assert served_hash(harness) == old
     ledger = harness.ledger()
     assert ledger is not None
     assert ledger.failure is not None
@@ -139,35 +139,35 @@ def test_a_new_key_that_cannot_be_attached_is_abandoned_and_the_old_key_stays() 
     assert harness.context.rate_limiter.create_backoff_until(detail, "another", now), (
         "one tries for all"
     )
-    harness.live(4 * HOUR)
+    harness.run_for(4 * HOUR)
     assert not any(
         harness.account.accepts(key_hash) for key_hash in harness.account.keys if key_hash != old
     )
 
 
 def test_a_leaked_key_is_replaced_immediately_and_the_new_key_is_attached_later() -> None:
-    harness = adopted(*ALL)
-    harness.run(demand=NOW)
-    old, started = served(harness), harness.clock.monotonic()
-    fail(harness, *READS, "attach")
-    leak(harness)
-    assert served(harness) != old
+    harness = adopted_harness(*ALL)
+    harness.run(request=ROTATE_NOW)
+    old, started = served_hash(harness), harness.clock.monotonic()
+    fail_calls(harness, *READS, "attach")
+    run_emergency(harness)
+    assert served_hash(harness) != old
     assert not harness.account.accepts(old)
     assert harness.clock.monotonic() - started < 5.0
-    assert attached(harness) == set()
-    assert Reason.UNGUARDED in findings(harness)
-    harness.live(HOUR)
-    assert Reason.UNGUARDED in findings(harness)
+    assert attachments_of(harness) == set()
+    assert Reason.UNGUARDED in attention_findings(harness)
+    harness.run_for(HOUR)
+    assert Reason.UNGUARDED in attention_findings(harness)
     harness.faults.choose = lambda *_: None
-    harness.live(2 * HOUR)
-    assert attached(harness) == ALL
-    assert Reason.UNGUARDED not in findings(harness)
+    harness.run_for(2 * HOUR)
+    assert attachments_of(harness) == ALL
+    assert Reason.UNGUARDED not in attention_findings(harness)
 
 
 def test_a_restarted_process_schedules_the_retry_of_missing_attachments() -> None:
-    harness = rotated()
-    fail(harness, *READS, "attach")
-    leak(harness)
+    harness = rotated_harness()
+    fail_calls(harness, *READS, "attach")
+    run_emergency(harness)
     harness.run()
     harness.process.boot()
     harness.run()
@@ -177,22 +177,22 @@ def test_a_restarted_process_schedules_the_retry_of_missing_attachments() -> Non
     assert wake_at - harness.clock.now() < HOUR / 10
     harness.clock.advance(wake_at - harness.clock.now())
     harness.run()
-    assert attached(harness) == ALL
+    assert attachments_of(harness) == ALL
 
 
 def test_an_allowlist_that_was_deleted_in_the_meantime_is_not_retried() -> None:
-    harness = rotated()
-    fail(harness, *READS, "attach")
-    leak(harness)
+    harness = rotated_harness()
+    fail_calls(harness, *READS, "attach")
+    run_emergency(harness)
     gone = min(LISTS)
     del harness.account.lists[gone]
     harness.faults.choose = lambda *_: None
-    harness.live(2 * HOUR)
-    assert attached(harness) == ALL - {gone}
-    assert Reason.UNGUARDED not in findings(harness)
+    harness.run_for(2 * HOUR)
+    assert attachments_of(harness) == ALL - {gone}
+    assert Reason.UNGUARDED not in attention_findings(harness)
 
 
-def note(times: dict[str, float], harness: EngineHarness, key: str) -> None:
+def record_time(times: dict[str, float], harness: EngineHarness, key: str) -> None:
     times[key] = harness.clock.monotonic()
 
 
@@ -200,12 +200,12 @@ def test_a_hanging_service_costs_an_emergency_three_seconds_and_no_other_call() 
     took, others = list[float](), list[list[str]]()
     about = {"audit.append", *(f"openrouter.{call}" for call in (*READS, "attach"))}
     for hangs in (False, True):
-        harness = rotated()
+        harness = rotated_harness()
         harness.account.hangs, started = hangs, harness.clock.monotonic()
-        old, before = served(harness), len(harness.faults.calls)
+        old, before = served_hash(harness), len(harness.faults.calls)
         off = dict[str, float]()
-        harness.account.on_disable = partial(note, off, harness)
-        leak(harness)
+        harness.account.on_disable = partial(record_time, off, harness)
+        run_emergency(harness)
         took.append(off[old] - started)
         others.append([call for call in harness.faults.calls[before:] if call not in about])
     assert others[0] == others[1]
@@ -216,110 +216,110 @@ def test_a_hanging_service_costs_an_emergency_three_seconds_and_no_other_call() 
 def test_an_attachment_outage_does_not_block_the_rotation_of_a_key_without_attachments(
     hangs: bool,
 ) -> None:
-    harness = adopted()
-    harness.run(demand=NOW)
-    harness.live(3 * HOUR)
-    old, started, harness.account.hangs = served(harness), harness.clock.monotonic(), hangs
+    harness = adopted_harness()
+    harness.run(request=ROTATE_NOW)
+    harness.run_for(3 * HOUR)
+    old, started, harness.account.hangs = served_hash(harness), harness.clock.monotonic(), hangs
     if not hangs:
-        fail(harness, *READS)
-    harness.run(demand=NOW)
-    assert served(harness) != old
+        fail_calls(harness, *READS)
+    harness.run(request=ROTATE_NOW)
+    assert served_hash(harness) != old
     assert harness.clock.monotonic() - started < 15.0
-    put(harness, served(harness), *ALL)
+    set_attachments(harness, served_hash(harness), *ALL)
     harness.account.hangs, harness.faults.choose = False, lambda *_: None
-    harness.run(demand=NOW)
-    harness.live(2 * HOUR)
-    assert attached(harness) == ALL, "what came meanwhile is made up for"
+    harness.run(request=ROTATE_NOW)
+    harness.run_for(2 * HOUR)
+    assert attachments_of(harness) == ALL, "what came meanwhile is made up for"
 
 
 def test_attachments_that_were_unknown_in_an_emergency_are_added_later() -> None:
-    harness = adopted(*ALL)
-    fail(harness, *READS)
-    leak(harness)
-    assert attached(harness) == set()
-    harness.process.boot()  # the command has ended, and the daemon was not there
+    harness = adopted_harness(*ALL)
+    fail_calls(harness, *READS)
+    run_emergency(harness)
+    assert attachments_of(harness) == set()
+    harness.process.boot()  # the command has exited, and no daemon was running
     harness.faults.choose = lambda *_: None
-    harness.live(HOUR)
-    assert attached(harness) == ALL
+    harness.run_for(HOUR)
+    assert attachments_of(harness) == ALL
 
 
 def test_the_replacement_of_a_deleted_key_gets_its_attachments() -> None:
-    harness = adopted(*ALL)
-    harness.run(demand=NOW)
-    gone = served(harness)
-    harness.excused.add(gone)
-    take_out(harness, gone)
+    harness = adopted_harness(*ALL)
+    harness.run(request=ROTATE_NOW)
+    gone = served_hash(harness)
+    harness.exempt_keys.add(gone)
+    detach_all(harness, gone)
     del harness.account.keys[gone]
-    harness.live(HOUR)
-    assert harness.account.accepts(served(harness))
-    assert attached(harness) == ALL
+    harness.run_for(HOUR)
+    assert harness.account.accepts(served_hash(harness))
+    assert attachments_of(harness) == ALL
 
 
 def test_a_rollback_restores_the_attachments_of_the_old_key() -> None:
-    harness = adopted()
-    old = served(harness)
-    put(harness, old, *ALL)
-    harness.run(demand=NOW)
-    take_out(harness, old)
-    harness.run(demand=OperatorRequest(rollback=RollbackSelection(old)))
-    assert (served(harness), attached(harness)) == (old, ALL)
+    harness = adopted_harness()
+    old = served_hash(harness)
+    set_attachments(harness, old, *ALL)
+    harness.run(request=ROTATE_NOW)
+    detach_all(harness, old)
+    harness.run(request=OperatorRequest(rollback=RollbackSelection(old)))
+    assert (served_hash(harness), attachments_of(harness)) == (old, ALL)
 
 
 def test_a_missing_permission_blocks_rotation_only_if_the_key_has_a_known_attachment() -> None:
-    known, unknown = adopted(*ALL), adopted(*ALL)
-    known.run(demand=NOW)
+    known, unknown = adopted_harness(*ALL), adopted_harness(*ALL)
+    known.run(request=ROTATE_NOW)
     for harness in (known, unknown):
-        old = served(harness)
+        old = served_hash(harness)
         harness.account.withheld.add(AttachmentKind.PROVIDER_KEY)
         harness.process.boot()
-        harness.run(demand=NOW)
-        assert (served(harness) == old) is (harness is known)
+        harness.run(request=ROTATE_NOW)
+        assert (served_hash(harness) == old) is (harness is known)
         assert "lacks a permission" in (describe_missing_permissions(harness.context) or "")
 
 
 def test_a_key_that_reports_a_guardrail_is_not_replaced_by_a_key_without_it() -> None:
-    harness = adopted(GUARDRAIL)
-    old = served(harness)
+    harness = adopted_harness(GUARDRAIL)
+    old = served_hash(harness)
     harness.account.withheld.add(AttachmentKind.GUARDRAIL)
-    harness.run(demand=NOW)
-    assert served(harness) == old
+    harness.run(request=ROTATE_NOW)
+    assert served_hash(harness) == old
     harness.account.withheld.clear()
-    harness.live(2 * HOUR)
-    harness.run(demand=NOW)
-    assert served(harness) != old
-    assert attached(harness) == {GUARDRAIL}
+    harness.run_for(2 * HOUR)
+    harness.run(request=ROTATE_NOW)
+    assert served_hash(harness) != old
+    assert attachments_of(harness) == {GUARDRAIL}
 
 
 def test_a_rotation_reads_attachments_once_before_and_once_after_the_publish() -> None:
-    harness = rotated()
-    harness.live(2 * HOUR)
+    harness = rotated_harness()
+    harness.run_for(2 * HOUR)
     before = len(harness.faults.calls)
-    harness.run(demand=NOW)
-    assert findings(harness) == set()
+    harness.run(request=ROTATE_NOW)
+    assert attention_findings(harness) == set()
     harness.clock.advance(HOUR / 60)
-    harness.live(3 * HOUR)
+    harness.run_for(3 * HOUR)
     calls = harness.faults.calls[before:]
     assert calls.count("openrouter.attach") == len(ALL)
     assert calls.count("openrouter.guardrails") == 2
 
 
 def test_an_allowlist_that_keeps_losing_the_key_is_written_once_per_read() -> None:
-    harness = rotated()
-    take_out(harness, served(harness))
+    harness = rotated_harness()
+    detach_all(harness, served_hash(harness))
     before, harness.account.attach = len(harness.faults.calls), lambda *_: None  # type: ignore[method-assign]
-    harness.live(3 * HOUR)
+    harness.run_for(3 * HOUR)
     tries = harness.faults.calls[before:].count("openrouter.attach")
     assert 0 < tries <= 3 * len(LISTS)
 
 
 def test_an_account_without_attachments_is_read_only_in_minutes_with_a_rotation() -> None:
-    harness = adopted()
-    harness.live(5 * HOUR)
+    harness = adopted_harness()
+    harness.run_for(5 * HOUR)
     assert "openrouter.guardrails" not in harness.faults.calls
     for _ in range(3):
-        harness.run(demand=NOW)
+        harness.run(request=ROTATE_NOW)
         harness.clock.advance(HOUR / 4)
-    harness.live(5 * HOUR)
+    harness.run_for(5 * HOUR)
     assert harness.faults.calls.count("openrouter.guardrails") == 3
     ledger = harness.ledger()
     assert ledger is not None
@@ -327,82 +327,82 @@ def test_an_account_without_attachments_is_read_only_in_minutes_with_a_rotation(
 
 
 def test_the_first_attachment_of_an_account_is_not_missed() -> None:
-    harness = adopted()
-    harness.run(demand=NOW)
+    harness = adopted_harness()
+    harness.run(request=ROTATE_NOW)
     harness.clock.advance(HOUR / 20)
-    put(harness, served(harness), *ALL)
-    harness.run(demand=NOW)
-    assert attached(harness) == ALL
+    set_attachments(harness, served_hash(harness), *ALL)
+    harness.run(request=ROTATE_NOW)
+    assert attachments_of(harness) == ALL
 
 
 def test_attachments_cached_before_a_key_existed_do_not_apply_to_it() -> None:
-    harness = adopted()
-    harness.run(demand=NOW)
+    harness = adopted_harness()
+    harness.run(request=ROTATE_NOW)
     created = harness.account.make(NewKeySpec("pasted", limit=5.0))
-    put(harness, created.key.hash, *ALL)
+    set_attachments(harness, created.key.hash, *ALL)
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: created.secret.reveal()})
-    harness.run(demand=NOW)
-    assert served(harness) != created.key.hash
-    assert attached(harness) == ALL
+    harness.run(request=ROTATE_NOW)
+    assert served_hash(harness) != created.key.hash
+    assert attachments_of(harness) == ALL
 
 
 def test_after_a_leak_the_new_key_replaces_the_old_key_on_a_full_allowlist() -> None:
-    harness = rotated()
+    harness = rotated_harness()
     harness.clock.advance(HOUR)
     others = {
         harness.account.make(NewKeySpec(f"by hand {number}")).key.hash for number in range(98)
     }
     for place, listed in harness.account.lists.items():
         harness.account.lists[place] = listed | others
-    leak(harness)
+    run_emergency(harness)
     harness.clock.advance(timedelta(minutes=15))
     harness.run(full=True)
     harness.run()
-    assert attached(harness) == ALL
+    assert attachments_of(harness) == ALL
 
 
 def test_attachments_that_an_operator_added_or_removed_stay_that_way() -> None:
-    harness = adopted(*ALL)
-    old = served(harness)
-    harness.run(demand=NOW)
-    take_out(harness, served(harness))
-    harness.live(3 * HOUR)
-    assert attached(harness) == LISTS, (
+    harness = adopted_harness(*ALL)
+    old = served_hash(harness)
+    harness.run(request=ROTATE_NOW)
+    detach_all(harness, served_hash(harness))
+    harness.run_for(3 * HOUR)
+    assert attachments_of(harness) == LISTS, (
         "while the old key is on a list, the new one belongs there, too"
     )
-    for key_hash in (old, served(harness)):
-        take_out(harness, key_hash)
-    harness.live(3 * HOUR)
-    harness.run(demand=NOW)
-    assert attached(harness) == set()
-    harness.account.guardrails[served(harness)] = OTHER
+    for key_hash in (old, served_hash(harness)):
+        detach_all(harness, key_hash)
+    harness.run_for(3 * HOUR)
+    harness.run(request=ROTATE_NOW)
+    assert attachments_of(harness) == set()
+    harness.account.guardrails[served_hash(harness)] = OTHER
     harness.clock.advance(2 * HOUR)
-    harness.run(demand=NOW)
-    assert attached(harness) == {replace(GUARDRAIL, id=OTHER)}
+    harness.run(request=ROTATE_NOW)
+    assert attachments_of(harness) == {replace(GUARDRAIL, id=OTHER)}
 
 
 def test_an_old_key_is_removed_from_its_allowlists_when_it_is_disabled() -> None:
-    harness = adopted(*ALL)
+    harness = adopted_harness(*ALL)
     for _ in range(3):
-        harness.run(demand=NOW)
-        harness.live(12 * HOUR)
+        harness.run(request=ROTATE_NOW)
+        harness.run_for(12 * HOUR)
     on_lists = set().union(*harness.account.lists.values())
-    assert served(harness) in on_lists
+    assert served_hash(harness) in on_lists
     assert all(harness.account.accepts(key_hash) for key_hash in on_lists)
 
 
 def test_an_old_key_that_is_pasted_back_gets_its_attachments_again() -> None:
-    harness = adopted(*ALL)
-    harness.run(demand=NOW)
-    old, before = served(harness), harness.vault.current(PATH)
+    harness = adopted_harness(*ALL)
+    harness.run(request=ROTATE_NOW)
+    old, before = served_hash(harness), harness.vault.current(PATH)
     assert before is not None
-    harness.run(demand=NOW)
-    harness.live(2 * HOUR)
-    assert attached(harness, old) == {GUARDRAIL}, "it is disabled, and waits to be deleted"
-    harness.excused.add(old)
+    harness.run(request=ROTATE_NOW)
+    harness.run_for(2 * HOUR)
+    assert attachments_of(harness, old) == {GUARDRAIL}, "it is disabled, and waits to be deleted"
+    harness.exempt_keys.add(old)
     harness.vault.put(PATH, before)
-    harness.live(HOUR)
-    assert (served(harness), attached(harness)) == (old, ALL)
+    harness.run_for(HOUR)
+    assert (served_hash(harness), attachments_of(harness)) == (old, ALL)
 
 
 def test_a_first_key_gets_the_configured_guardrail_and_a_later_key_the_operators_choice() -> None:
@@ -411,14 +411,16 @@ def test_a_first_key_gets_the_configured_guardrail_and_a_later_key_the_operators
     )
     harness.vault.on_write = lambda _: None
     harness.run()
-    assert attached(harness) == {GUARDRAIL}
-    harness.account.guardrails[served(harness)] = OTHER
-    harness.run(demand=NOW)
-    assert attached(harness) == {replace(GUARDRAIL, id=OTHER)}
+    assert attachments_of(harness) == {GUARDRAIL}
+    harness.account.guardrails[served_hash(harness)] = OTHER
+    harness.run(request=ROTATE_NOW)
+    assert attachments_of(harness) == {replace(GUARDRAIL, id=OTHER)}
 
 
-def configured(guardrail: str | None, harness: EngineHarness | None = None) -> EngineHarness:
-    """Return a target for whose keys a guardrail is configured, or change that of one that is there."""
+def harness_with_guardrail(
+    guardrail: str | None, harness: EngineHarness | None = None
+) -> EngineHarness:
+    """Configure a guardrail for the target of `harness` or of a new harness, and return it."""
     key = KeySettings(limit=5.0, limit_reset="daily", guardrail=guardrail)
     soon = replace(POLICY, grace=HOUR / 10, quarantine=HOUR / 10)
     if harness is None:
@@ -431,31 +433,31 @@ def configured(guardrail: str | None, harness: EngineHarness | None = None) -> E
 
 @pytest.mark.parametrize(("old", "new"), [(STRICT, OTHER), (STRICT, ""), ("", OTHER)])
 def test_a_changed_guardrail_setting_is_applied_to_the_served_key_once(old: str, new: str) -> None:
-    harness = configured(old)
-    key, before = served(harness), len(harness.faults.calls)
-    configured(new, harness)
+    harness = harness_with_guardrail(old)
+    key, before = served_hash(harness), len(harness.faults.calls)
+    harness_with_guardrail(new, harness)
     wanted = {replace(GUARDRAIL, id=new)} if new else set()
-    assert (served(harness), attached(harness)) == (key, wanted)
-    harness.live(3 * HOUR)
+    assert (served_hash(harness), attachments_of(harness)) == (key, wanted)
+    harness.run_for(3 * HOUR)
     calls = harness.faults.calls[before:]
     assert calls.count("openrouter.attach") + calls.count("openrouter.detach") == 1
-    harness.run(demand=NOW)
-    assert served(harness) != key
-    assert attached(harness) == wanted
-    configured(old, harness)
-    assert attached(harness) == ({replace(GUARDRAIL, id=old)} if old else set()), "and back"
+    harness.run(request=ROTATE_NOW)
+    assert served_hash(harness) != key
+    assert attachments_of(harness) == wanted
+    harness_with_guardrail(old, harness)
+    assert attachments_of(harness) == ({replace(GUARDRAIL, id=old)} if old else set()), "and back"
     assert not [event for _, event in harness.trail.lines if event.name == "target.attention"]
 
 
 def test_a_key_keeps_its_guardrail_while_the_setting_is_absent() -> None:
-    harness = configured(STRICT)
-    configured(None, harness)
-    harness.run(demand=NOW)
-    harness.live(3 * HOUR)
-    assert attached(harness) == {GUARDRAIL}
-    configured("", harness)
-    harness.run(demand=NOW)
-    assert attached(harness) == set()
+    harness = harness_with_guardrail(STRICT)
+    harness_with_guardrail(None, harness)
+    harness.run(request=ROTATE_NOW)
+    harness.run_for(3 * HOUR)
+    assert attachments_of(harness) == {GUARDRAIL}
+    harness_with_guardrail("", harness)
+    harness.run(request=ROTATE_NOW)
+    assert attachments_of(harness) == set()
     ledger = harness.ledger()
     assert ledger is not None
     assert "guardrail" not in encode_ledger(ledger)["served"], "older releases can read it"
@@ -463,71 +465,74 @@ def test_a_key_keeps_its_guardrail_while_the_setting_is_absent() -> None:
 
 @pytest.mark.parametrize(("by_hand", "after"), [("", OTHER), (LOOSE, LOOSE)])
 def test_a_manual_change_overrides_the_configured_guardrail(by_hand: str, after: str) -> None:
-    harness = configured(STRICT)
+    harness = harness_with_guardrail(STRICT)
     wanted = {replace(GUARDRAIL, id=by_hand)} if by_hand else set()
-    put(harness, served(harness), *wanted)
-    harness.live(3 * HOUR)
-    assert attached(harness) == wanted
-    harness.run(demand=NOW)
-    harness.live(3 * HOUR)
+    set_attachments(harness, served_hash(harness), *wanted)
+    harness.run_for(3 * HOUR)
+    assert attachments_of(harness) == wanted
+    harness.run(request=ROTATE_NOW)
+    harness.run_for(3 * HOUR)
     ledger = harness.ledger()
     assert ledger is not None
     assert not ledger.retiring
-    assert attached(harness) == wanted, "the next key is as the old one"
-    configured(OTHER, harness)
-    assert attached(harness) == {replace(GUARDRAIL, id=after)}
+    assert attachments_of(harness) == wanted, "the next key is as the old one"
+    harness_with_guardrail(OTHER, harness)
+    assert attachments_of(harness) == {replace(GUARDRAIL, id=after)}
 
 
 @pytest.mark.parametrize("kind", list(Kind))
 def test_a_changed_guardrail_setting_is_applied_despite_a_fault_at_any_call(kind: Kind) -> None:
-    harness = configured(STRICT)
+    harness = harness_with_guardrail(STRICT)
     before = len(harness.faults.calls)
-    configured(OTHER, harness)
+    harness_with_guardrail(OTHER, harness)
     for number in range(1, len(harness.faults.calls) - before + 1):
-        harness = configured(STRICT)
-        key = served(harness)
+        harness = harness_with_guardrail(STRICT)
+        key = served_hash(harness)
         harness.faults.plan[len(harness.faults.calls) + number] = kind
-        configured(OTHER, harness)
-        harness.live(2 * HOUR)
-        assert (served(harness), attached(harness)) == (key, {replace(GUARDRAIL, id=OTHER)}), number
+        harness_with_guardrail(OTHER, harness)
+        harness.run_for(2 * HOUR)
+        assert (served_hash(harness), attachments_of(harness)) == (
+            key,
+            {replace(GUARDRAIL, id=OTHER)},
+        ), number
 
 
 def test_a_configured_guardrail_that_cannot_be_attached_is_reported_and_retried() -> None:
-    harness = configured(STRICT)
+    harness = harness_with_guardrail(STRICT)
     harness.account.withheld.add(AttachmentKind.GUARDRAIL)
-    configured(OTHER, harness)
-    assert attached(harness) == {GUARDRAIL}
-    assert Reason.UNGUARDED in findings(harness)
+    harness_with_guardrail(OTHER, harness)
+    assert attachments_of(harness) == {GUARDRAIL}
+    assert Reason.UNGUARDED in attention_findings(harness)
     tries = harness.faults.calls.count("openrouter.guardrails")
-    harness.live(HOUR / 2)
+    harness.run_for(HOUR / 2)
     assert harness.faults.calls.count("openrouter.guardrails") - tries < 10
     harness.account.withheld.clear()
-    harness.live(3 * HOUR)
-    assert attached(harness) == {replace(GUARDRAIL, id=OTHER)}
-    assert Reason.UNGUARDED not in findings(harness)
+    harness.run_for(3 * HOUR)
+    assert attachments_of(harness) == {replace(GUARDRAIL, id=OTHER)}
+    assert Reason.UNGUARDED not in attention_findings(harness)
 
 
 def test_a_key_in_a_new_workspace_gets_the_configured_guardrail() -> None:
-    harness = adopted(GUARDRAIL)
+    harness = adopted_harness(GUARDRAIL)
     harness.account.workspaces = {"there"}
     key = replace(harness.targets[0].key, workspace_id="there", guardrail=OTHER)
     harness.targets = (replace(harness.targets[0], key=key),)
-    harness.run(demand=NOW)
-    assert attached(harness) == {replace(GUARDRAIL, id=OTHER)}
+    harness.run(request=ROTATE_NOW)
+    assert attachments_of(harness) == {replace(GUARDRAIL, id=OTHER)}
 
 
 def test_attachments_are_recorded_despite_a_crash_after_an_emergency_publish() -> None:
-    harness = adopted(*ALL)
-    harness.run(demand=NOW)
+    harness = adopted_harness(*ALL)
+    harness.run(request=ROTATE_NOW)
     harness.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
-    leak(harness)
+    run_emergency(harness)
     harness.faults.choose = lambda *_: None
-    harness.live(HOUR)
+    harness.run_for(HOUR)
     ledger = harness.ledger()
     assert ledger is not None
     assert ledger.served is not None
     assert (set(ledger.served.attached), ledger.served.unguarded) == (ALL, False)
-    assert attached(harness) == ALL
+    assert attachments_of(harness) == ALL
 
 
 def test_a_known_missing_permission_is_reported_although_a_later_probe_fails(monkeypatch) -> None:

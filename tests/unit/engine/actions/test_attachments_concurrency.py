@@ -32,7 +32,7 @@ PROCESSES, ROTATIONS = 10, 2
 
 
 class Clock(SystemClock):
-    """The real one, until a test moves it on."""
+    """The real clock, plus an offset that a test can increase."""
 
     ahead = timedelta()
 
@@ -44,7 +44,7 @@ class Clock(SystemClock):
 
 
 class Process:
-    """A process with a client and a target of its own, whose key a person made."""
+    """A process with its own client and its own target, which serves a console key."""
 
     def __init__(self, sandbox: Sandbox, clock: Clock, name: str) -> None:
         self.targets = (target(name),)
@@ -68,8 +68,8 @@ class Process:
         created = self.issuer.create(NewKeySpec("made by hand", limit=5.0, limit_reset="daily"))
         self.vault.put(PATH, {FIELD: created.secret.reveal()})
 
-    def run(self, demand: OperatorRequest | None = None) -> None:
-        resync(self.context, self.targets, get_request=lambda _: demand)
+    def run(self, request: OperatorRequest | None = None) -> None:
+        resync(self.context, self.targets, get_request=lambda _: request)
 
     def served(self) -> str:
         return Secret((self.vault.current(PATH) or {})[FIELD]).sha256()
@@ -102,7 +102,7 @@ def test_concurrent_rotations_leave_every_served_key_on_the_allowlist_and_never_
                 process.run(OperatorRequest())
 
         def edit() -> None:
-            """Save a page of the console again and again that was loaded a moment ago."""
+            """Repeatedly save a slightly outdated allowlist, as a page of the console does."""
             while not finished.is_set():
                 shown = {*(sandbox.account.listed_in(path, place) or ())}
                 finished.wait(0.02)

@@ -21,75 +21,75 @@ from tests.unit.engine.invariants import BrokenInvariantError
 from tests.unit.engine.observation.test_key_watch import Watcher
 
 ROTATED = POLICY.every + timedelta(minutes=30) if POLICY.every else timedelta()
-"""After so long there is a second key, and the first one is in its grace period."""
+"""The time after which there is a second key, and the first key is in its grace period."""
 
 
 LEDGER = f"{FakeLedgers.prefix}targets/app"
 
 
-def turn(harness: EngineHarness, access: AccessState) -> None:
+def set_access(harness: EngineHarness, access: AccessState) -> None:
     """Suspend, end or resume the first target."""
     harness.targets = (replace(harness.targets[0], access=access),)
 
 
-def working(harness: EngineHarness) -> set[str]:
+def working_keys(harness: EngineHarness) -> set[str]:
     return {key_hash for key_hash in harness.account.keys if harness.account.accepts(key_hash)}
 
 
 def test_a_suspended_target_has_no_working_key_and_resumes_with_the_same_key() -> None:
     harness = EngineHarness()
-    harness.live(ROTATED)
+    harness.run_for(ROTATED)
     served = harness.served_hash()
-    assert len(working(harness)) == 2
-    turn(harness, AccessState.SUSPENDED)
+    assert len(working_keys(harness)) == 2
+    set_access(harness, AccessState.SUSPENDED)
     harness.run()
-    assert not working(harness)
-    harness.live(timedelta(days=3))
+    assert not working_keys(harness)
+    harness.run_for(timedelta(days=3))
     assert harness.served_hash() == served
-    turn(harness, AccessState.ACTIVE)
+    set_access(harness, AccessState.ACTIVE)
     harness.run()
-    assert working(harness) >= {served}
-    harness.come_to_rest()
+    assert working_keys(harness) >= {served}
+    harness.converge()
 
 
 def test_restoring_a_ledger_from_a_suspension_does_not_cut_a_grace_period_short() -> None:
     harness = EngineHarness()
     harness.run()
     first = harness.served_hash()
-    turn(harness, AccessState.SUSPENDED)
+    set_access(harness, AccessState.SUSPENDED)
     harness.run()
     suspended = harness.vault.current(LEDGER)
     assert suspended is not None
-    turn(harness, AccessState.ACTIVE)
-    harness.live(ROTATED)
+    set_access(harness, AccessState.ACTIVE)
+    harness.run_for(ROTATED)
     assert harness.served_hash() != first
     harness.vault.put(LEDGER, suspended)
     harness.run()
-    assert working(harness) == {first, harness.served_hash()}
+    assert working_keys(harness) == {first, harness.served_hash()}
 
 
 def test_a_disable_that_succeeds_on_retry_leaves_no_failure() -> None:
     harness = EngineHarness()
     harness.run()
-    turn(harness, AccessState.SUSPENDED)
+    set_access(harness, AccessState.SUSPENDED)
     harness.faults.choose = nth("openrouter.disable", 1, Kind.ERROR)
     assert harness.run().failure is not None
-    assert working(harness)
+    assert working_keys(harness)
     assert harness.run().failure is None
-    assert not working(harness)
+    assert not working_keys(harness)
 
 
 def test_an_ended_target_is_disabled_immediately_and_can_resume_during_quarantine() -> None:
     harness = EngineHarness()
     harness.run(full=True)
     served = harness.served_hash()
-    turn(harness, AccessState.ENDED)
+    set_access(harness, AccessState.ENDED)
     harness.run()
-    assert not working(harness)
-    harness.live(POLICY.quarantine - timedelta(minutes=1))
-    turn(harness, AccessState.ACTIVE)
+    assert not working_keys(harness)
+    harness.run_for(POLICY.quarantine - timedelta(minutes=1))
+    set_access(harness, AccessState.ACTIVE)
     harness.run()
-    assert working(harness) == {served}
+    assert working_keys(harness) == {served}
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_an_ended_target_is_disabled_immediately_and_can_resume_during_quarantin
 def test_ending_access_waits_for_the_rate_limiter_but_suspending_does_not(
     access: AccessState, seconds: int
 ) -> None:
-    """Else a thousand trials that end at one midnight would take all places of the next half hour."""
+    """Otherwise 1,000 trials that end at midnight would use all write permits for half an hour."""
     others = (target(name, path=f"secret/{name}") for name in ("two", "three"))
     harness = EngineHarness(targets=(target(), *others))
     harness.run(full=True)
@@ -110,30 +110,30 @@ def test_ending_access_waits_for_the_rate_limiter_but_suspending_does_not(
     )
     started = harness.clock.monotonic()
     harness.run(full=True)
-    assert not working(harness)
+    assert not working_keys(harness)
     assert harness.clock.monotonic() - started == pytest.approx(seconds)
 
 
 def test_after_the_quarantine_nothing_is_left_of_a_target_that_ended() -> None:
     harness = EngineHarness()
-    harness.live(ROTATED)
-    turn(harness, AccessState.ENDED)
-    harness.live(POLICY.quarantine + timedelta(minutes=1))
+    harness.run_for(ROTATED)
+    set_access(harness, AccessState.ENDED)
+    harness.run_for(POLICY.quarantine + timedelta(minutes=1))
     assert harness.vault.current(PATH) == {"OTHER": "stays"}
     assert not harness.account.keys
-    harness.live(timedelta(days=2))
-    harness.check_at_rest()
-    turn(harness, AccessState.ACTIVE)
+    harness.run_for(timedelta(days=2))
+    harness.check_steady_state()
+    set_access(harness, AccessState.ACTIVE)
     harness.run()
-    assert working(harness) == {harness.served_hash()}
+    assert working_keys(harness) == {harness.served_hash()}
 
 
 def test_ending_a_target_writes_no_field_that_an_earlier_release_rejects() -> None:
-    """After a downgrade, each customer who ever left would need attention, and could not return."""
+    """Otherwise, after a downgrade, ended customers would need attention and stay ended."""
     harness = EngineHarness()
     harness.run(full=True)
-    turn(harness, AccessState.ENDED)
-    harness.live(POLICY.quarantine + timedelta(minutes=1))
+    set_access(harness, AccessState.ENDED)
+    harness.run_for(POLICY.quarantine + timedelta(minutes=1))
     assert not harness.account.keys
     assert not [
         version for version in harness.vault.paths[LEDGER] if "vacant" in (version.data or {})
@@ -141,14 +141,14 @@ def test_ending_a_target_writes_no_field_that_an_earlier_release_rejects() -> No
 
 
 def test_a_customer_who_resumes_at_the_last_moment_keeps_the_field() -> None:
-    """Another process may have heard of it earlier, so it is asked before the field goes."""
+    """Another process may have seen the resume, so the state is re-read before the removal."""
     harness = EngineHarness()
     harness.run()
     served = harness.served_hash()
-    turn(harness, AccessState.ENDED)
+    set_access(harness, AccessState.ENDED)
     harness.run()
     ended = harness.targets[0]
-    turn(harness, AccessState.ACTIVE)
+    set_access(harness, AccessState.ACTIVE)
     harness.clock.advance(ended.policy.quarantine + timedelta(minutes=1))
     reconcile(harness.context, ended)
     assert harness.served_hash() == served
@@ -158,41 +158,41 @@ def test_a_customer_who_resumes_at_the_last_moment_keeps_the_field() -> None:
 def test_the_keys_of_an_ended_target_are_deleted_even_if_its_secret_was_deleted() -> None:
     harness = EngineHarness()
     harness.run(full=True)
-    turn(harness, AccessState.ENDED)
+    set_access(harness, AccessState.ENDED)
     harness.run()
     harness.checker.other_field_value = None
     harness.vault.delete(PATH)
-    harness.live(POLICY.quarantine + timedelta(hours=2))
+    harness.run_for(POLICY.quarantine + timedelta(hours=2))
     assert not harness.account.keys
-    harness.check_at_rest()
+    harness.check_steady_state()
 
 
 def test_a_delayed_removal_of_the_field_does_not_leave_a_resumed_target_without_a_key() -> None:
     harness = EngineHarness()
     harness.run(full=True)
-    turn(harness, AccessState.ENDED)
+    set_access(harness, AccessState.ENDED)
     harness.faults.choose = nth("vault.write", 1, Kind.VERY_LATE)
-    harness.live(POLICY.quarantine + timedelta(minutes=1))
+    harness.run_for(POLICY.quarantine + timedelta(minutes=1))
     assert harness.faults.hit
-    turn(harness, AccessState.ACTIVE)
-    harness.live(timedelta(hours=1))
-    assert working(harness) == {harness.served_hash()}
+    set_access(harness, AccessState.ACTIVE)
+    harness.run_for(timedelta(hours=1))
+    assert working_keys(harness) == {harness.served_hash()}
 
 
 def test_a_key_that_an_active_target_serves_stays_enabled_when_its_peer_is_suspended() -> None:
-    """A command knows nothing yet of the other targets."""
+    """A command starts without any knowledge of the other targets."""
     harness = EngineHarness(targets=(target(), target("two", path="secret/two")))
-    harness.live(ROTATED)
+    harness.run_for(ROTATED)
     harness.vault.put("secret/two", harness.vault.current(PATH) or {})
     harness.run(full=True)
     first, two = harness.targets
     harness.targets = (replace(first, access=AccessState.SUSPENDED), two)
-    report = reconcile(harness.another().context, harness.targets[0])
+    report = reconcile(harness.start_process().context, harness.targets[0])
     assert report.plan is not None
     assert Reason.STILL_SERVED in {finding.reason for finding in report.plan.findings}
     own = {
         key_hash
-        for key_hash in working(harness)
+        for key_hash in working_keys(harness)
         if harness.account.keys[key_hash].name.split("/")[3] == "app"
     }
     assert own == {harness.served_hash()}, "its old key is off"
@@ -201,34 +201,34 @@ def test_a_key_that_an_active_target_serves_stays_enabled_when_its_peer_is_suspe
 def test_a_failure_is_cleared_once_all_keys_are_disabled() -> None:
     harness = EngineHarness()
     harness.run(full=True)
-    turn(harness, AccessState.SUSPENDED)
+    set_access(harness, AccessState.SUSPENDED)
     harness.faults.choose = nth("openrouter.disable", 1, Kind.ERROR)
-    harness.live(timedelta(hours=2))
+    harness.run_for(timedelta(hours=2))
     assert harness.faults.hit
-    harness.check_at_rest()
+    harness.check_steady_state()
 
 
 def test_a_key_enabled_manually_during_a_suspension_is_disabled_at_the_next_poll() -> None:
     harness = EngineHarness()
     harness.run(full=True)
     served = harness.served_hash() or ""
-    turn(harness, AccessState.SUSPENDED)
+    set_access(harness, AccessState.SUSPENDED)
     harness.run()
     watcher = Watcher(harness)
     assert watcher.watch() == ()
     harness.account.change(served, disabled=False)
     assert watcher.watch() == ("app",)
-    assert not working(harness)
+    assert not working_keys(harness)
 
 
 def test_a_rotation_request_for_a_suspended_target_reports_the_suspension() -> None:
     harness = EngineHarness()
     harness.run(full=True)
-    turn(harness, AccessState.SUSPENDED)
+    set_access(harness, AccessState.SUSPENDED)
     for request in (OperatorRequest(), OperatorRequest(compromised=True)):
         outcome = rotate_key(operation(harness.context, harness.targets[0]), request)
         assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.SUSPENDED)
-    assert not working(harness)
+    assert not working_keys(harness)
 
 
 @pytest.mark.parametrize("access", [AccessState.SUSPENDED, AccessState.ENDED])
@@ -236,21 +236,21 @@ def test_a_rotation_request_for_a_suspended_target_reports_the_suspension() -> N
 def test_a_single_trouble_at_any_call_leaves_no_working_key_and_the_way_back(
     access: AccessState, kind: Kind, sample
 ) -> None:
-    """Suspended or ended for a while, and active again, with one trouble at each call in turn."""
+    """Suspends or ends a target and resumes it, with one fault at each call in turn."""
 
     def life(fault_at: int | None = None) -> list[str]:
         harness = EngineHarness()
-        harness.live(ROTATED)
+        harness.run_for(ROTATED)
         before = len(harness.faults.calls)
         if fault_at is not None:
             harness.faults.plan[before + fault_at] = kind
-        turn(harness, access)
-        harness.live(timedelta(hours=1))
-        if working(harness):
+        set_access(harness, access)
+        harness.run_for(timedelta(hours=1))
+        if working_keys(harness):
             raise BrokenInvariantError("a key of a paused target works")
-        turn(harness, AccessState.ACTIVE)
-        harness.live(timedelta(hours=1))
-        harness.come_to_rest()
+        set_access(harness, AccessState.ACTIVE)
+        harness.run_for(timedelta(hours=1))
+        harness.converge()
         return harness.faults.calls[before:]
 
     broken = []
@@ -264,18 +264,18 @@ def test_a_single_trouble_at_any_call_leaves_no_working_key_and_the_way_back(
 
 def test_a_key_that_leaks_during_a_suspension_never_works_again() -> None:
     harness = EngineHarness()
-    harness.live(ROTATED)
-    leaked = working(harness)
+    harness.run_for(ROTATED)
+    leaked = working_keys(harness)
     assert len(leaked) == 2
-    turn(harness, AccessState.SUSPENDED)
+    set_access(harness, AccessState.SUSPENDED)
     harness.run()
     outcome = rotate_key(
         operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True)
     )
     assert outcome.reason is Reason.SUSPENDED
-    turn(harness, AccessState.ACTIVE)
+    set_access(harness, AccessState.ACTIVE)
     harness.run()
-    assert working(harness) == {harness.served_hash()}
+    assert working_keys(harness) == {harness.served_hash()}
     assert harness.served_hash() not in leaked
 
 
@@ -283,17 +283,17 @@ def test_a_key_that_could_only_be_disabled_late_has_its_whole_quarantine() -> No
     harness = EngineHarness()
     harness.run(full=True)
     served = harness.served_hash() or ""
-    turn(harness, AccessState.ENDED)
+    set_access(harness, AccessState.ENDED)
     harness.faults.choose = lambda _, name, __: Kind.ERROR if name == "disable" else None
-    harness.live(POLICY.quarantine)
-    assert working(harness) == {served}, "OpenRouter was away for all that time"
+    harness.run_for(POLICY.quarantine)
+    assert working_keys(harness) == {served}, "OpenRouter was away for all that time"
     harness.faults.choose = lambda *_: None
-    while working(harness):
-        harness.live(timedelta(minutes=1))
-    harness.live(POLICY.quarantine - timedelta(minutes=5))
-    turn(harness, AccessState.ACTIVE)
+    while working_keys(harness):
+        harness.run_for(timedelta(minutes=1))
+    harness.run_for(POLICY.quarantine - timedelta(minutes=5))
+    set_access(harness, AccessState.ACTIVE)
     harness.run()
-    assert working(harness) == {served}
+    assert working_keys(harness) == {served}
 
 
 @pytest.mark.parametrize("suspended", [0, 1])
@@ -307,7 +307,7 @@ def test_a_leaked_key_is_disabled_even_if_a_suspended_target_shares_it(suspended
     harness.targets = tuple(targets)
     harness.run(full=True)
     leaked = harness.served_hash() or ""
-    harness.excused.add(leaked)
+    harness.exempt_keys.add(leaked)
     outcome = rotate_key(
         operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True)
     )
@@ -327,13 +327,13 @@ def test_a_customer_whose_ledger_was_lost_while_suspended_works_again_afterwards
     harness = EngineHarness()
     harness.run(full=True)
     served = harness.served_hash() or ""
-    turn(harness, AccessState.SUSPENDED)
+    set_access(harness, AccessState.SUSPENDED)
     harness.run()
     harness.vault.forget("state/targets/app")
     harness.run(full=True)
-    turn(harness, AccessState.ACTIVE)
+    set_access(harness, AccessState.ACTIVE)
     harness.run(full=True)
-    assert working(harness) == {served}
+    assert working_keys(harness) == {served}
 
 
 def test_a_key_disabled_manually_days_after_a_suspension_stays_disabled() -> None:
@@ -345,16 +345,16 @@ def test_a_key_disabled_manually_days_after_a_suspension_stays_disabled() -> Non
     )
     harness.run(full=True)
     served = harness.served_hash() or ""
-    turn(harness, AccessState.SUSPENDED)
+    set_access(harness, AccessState.SUSPENDED)
     harness.run()
-    turn(harness, AccessState.ACTIVE)
+    set_access(harness, AccessState.ACTIVE)
     harness.run(full=True)
-    assert working(harness) == {served}
-    harness.live(timedelta(days=3))
-    harness.excused.add(served)
+    assert working_keys(harness) == {served}
+    harness.run_for(timedelta(days=3))
+    harness.exempt_keys.add(served)
     harness.account.change(served, disabled=True)
     harness.run(full=True)
-    assert not working(harness)
+    assert not working_keys(harness)
     assert Reason.DISABLED_BY_HAND in {
         finding.reason
         for plan in [harness.reports["app"].plan]
@@ -365,14 +365,14 @@ def test_a_key_disabled_manually_days_after_a_suspension_stays_disabled() -> Non
 
 def test_a_manually_enabled_old_key_is_deleted_after_a_suspension() -> None:
     harness = EngineHarness()
-    harness.live(ROTATED + POLICY.grace + timedelta(hours=1))
+    harness.run_for(ROTATED + POLICY.grace + timedelta(hours=1))
     (old,) = (
         key_hash for key_hash in harness.account.keys if not harness.account.accepts(key_hash)
     )
-    harness.excused.add(old)
+    harness.exempt_keys.add(old)
     harness.account.change(old, disabled=False)
-    harness.live(POLICY.quarantine)
-    harness.account.change(old, disabled=True)  # it was a stale answer, or he thought better of it
-    turn(harness, AccessState.SUSPENDED)
-    harness.live(POLICY.quarantine + timedelta(hours=2))
+    harness.run_for(POLICY.quarantine)
+    harness.account.change(old, disabled=True)  # a stale response, or the operator undid the change
+    set_access(harness, AccessState.SUSPENDED)
+    harness.run_for(POLICY.quarantine + timedelta(hours=2))
     assert old not in harness.account.keys

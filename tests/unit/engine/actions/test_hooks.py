@@ -21,13 +21,13 @@ from rotator.errors import TransientError
 from rotator.services.status_query import StatusRow
 from tests.unit.engine.harness import POLICY, EngineHarness, operation
 
-LIFE = timedelta(hours=26)
-"""Two rotations, and the end of the first old key."""
+TWO_ROTATIONS = timedelta(hours=26)
+"""Long enough for two rotations and the deletion of the first old key."""
 
 
 @dataclass
-class Heard:
-    """Hooks of a test, which fail while it says so."""
+class RecordingHooks:
+    """Hooks that record their calls, and fail for the events in `fail`."""
 
     on: frozenset[HookEvent] = frozenset(HookEvent)
     fail: frozenset[HookEvent] = frozenset()
@@ -44,7 +44,7 @@ class Heard:
         self.calls.append((event, facts["key"]))
 
 
-def harness_with(hooks: Heard) -> EngineHarness:
+def harness_with(hooks: RecordingHooks) -> EngineHarness:
     harness = EngineHarness()
     harness.process.context = replace(harness.context, hooks=hooks)
     return harness
@@ -57,10 +57,10 @@ def published(harness: EngineHarness) -> list[str | None]:
 
 
 def test_hooks_run_once_for_each_new_key_and_before_each_old_key_is_disabled() -> None:
-    hooks = Heard()
+    hooks = RecordingHooks()
     harness = harness_with(hooks)
-    harness.live(LIFE)
-    harness.come_to_rest()
+    harness.run_for(TWO_ROTATIONS)
+    harness.converge()
     published_keys = [key for event, key in hooks.calls if event is HookEvent.PUBLISHED]
     assert published_keys == published(harness)
     assert len(published_keys) > 2
@@ -71,21 +71,21 @@ def test_hooks_run_once_for_each_new_key_and_before_each_old_key_is_disabled() -
 
 @pytest.mark.parametrize("event", HookEvent)
 def test_an_old_key_stays_until_the_hook_succeeds(event: HookEvent) -> None:
-    hooks = Heard(fail=frozenset({event}))
+    hooks = RecordingHooks(fail=frozenset({event}))
     harness = harness_with(hooks)
-    harness.live(LIFE)
+    harness.run_for(TWO_ROTATIONS)
     assert all(harness.account.accepts(key_hash or "") for key_hash in published(harness))
     ledger = harness.ledger()
     assert ledger is not None
     assert ledger.failure is not None
     assert ledger.failure.reason is Reason.HOOK_FAILED
     hooks.fail = frozenset()
-    harness.come_to_rest()
+    harness.converge()
     assert hooks.calls
 
 
 def test_a_manual_rotation_reports_a_failed_hook() -> None:
-    harness = harness_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
+    harness = harness_with(RecordingHooks(fail=frozenset({HookEvent.PUBLISHED})))
     outcome = rotate_key(
         operation(harness.context, harness.targets[0]), OperatorRequest(names_target=True)
     )
@@ -95,7 +95,7 @@ def test_a_manual_rotation_reports_a_failed_hook() -> None:
 
 
 def test_the_plan_says_that_a_failed_hook_runs_again() -> None:
-    harness = harness_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
+    harness = harness_with(RecordingHooks(fail=frozenset({HookEvent.PUBLISHED})))
     harness.run()
     harness.clock.advance(timedelta(minutes=1))
     snapshot = observe(harness.context, harness.targets[0], may_read_values=False).snapshot
@@ -105,21 +105,21 @@ def test_the_plan_says_that_a_failed_hook_runs_again() -> None:
 
 
 def test_a_hook_that_always_fails_does_not_stop_rotations() -> None:
-    harness = harness_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
+    harness = harness_with(RecordingHooks(fail=frozenset({HookEvent.PUBLISHED})))
     harness.targets = (
         replace(harness.targets[0], key=KeySettings(expires_in=timedelta(hours=20))),
     )
-    harness.live(timedelta(days=3))
+    harness.run_for(timedelta(days=3))
     assert harness.account.accepts(harness.served_hash() or "")
     assert len(published(harness)) >= 5
 
 
 def test_a_leaked_key_does_not_wait_for_a_hook() -> None:
-    hooks = Heard(fail=frozenset(HookEvent))
+    hooks = RecordingHooks(fail=frozenset(HookEvent))
     harness = harness_with(hooks)
     harness.run(full=True)
     leaked = harness.served_hash() or ""
-    harness.excused.add(leaked)
+    harness.exempt_keys.add(leaked)
     outcome = rotate_key(
         operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True)
     )
@@ -130,9 +130,9 @@ def test_a_leaked_key_does_not_wait_for_a_hook() -> None:
 def test_a_new_hook_does_not_run_for_keys_that_were_already_published() -> None:
     harness = EngineHarness()
     harness.run(full=True)
-    hooks = Heard()
+    hooks = RecordingHooks()
     harness.process.context = replace(harness.context, hooks=hooks)
-    harness.live(POLICY.grace)
+    harness.run_for(POLICY.grace)
     assert not hooks.calls
     assert (
         rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest()).new

@@ -53,13 +53,13 @@ def test_a_key_embedded_in_text_is_adopted_and_only_the_key_is_replaced(
     assert ledger is not None
     assert ledger.served is not None
     assert ledger.served.hash == created.key.hash
-    harness.live(timedelta(days=2))
+    harness.run_for(timedelta(days=2))
     served = harness.served_hash()
     assert served not in (None, created.key.hash)
     assert created.key.hash in harness.account.deleted
     assert limit.matches_key(harness.account.keys[served or ""])
     assert _value(harness) == _filled(form, extract_key(_value(harness)))
-    harness.check_at_rest()
+    harness.check_steady_state()
 
 
 def test_a_rollback_puts_the_old_key_into_the_current_text() -> None:
@@ -94,14 +94,14 @@ def test_a_text_with_a_key_of_another_account_stays_foreign_and_only_the_key_is_
 ):
     harness = EngineHarness()
     _put(harness, f"KEY=sk-or-v1-{'f' * 64}")
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     harness.run(full=True)
     ledger = harness.ledger()
     assert ledger is not None
     assert ledger.foreign is not None
-    harness.live(timedelta(days=1))
+    harness.run_for(timedelta(days=1))
     assert _value(harness) == f"KEY=sk-or-v1-{'f' * 64}"
-    harness.run(demand=OperatorRequest(overwrite_foreign=True))
+    harness.run(request=OperatorRequest(overwrite_foreign=True))
     assert harness.account.accepts(harness.served_hash() or "")
     assert _value(harness) == f"KEY={extract_key(_value(harness))}"
 
@@ -113,8 +113,8 @@ def test_an_old_key_is_not_disabled_while_the_text_contains_it_next_to_another_k
     harness.clock.advance(timedelta(hours=12))
     harness.run()
     _put(harness, f"A={old}\nB={_value(harness)}")
-    harness.excused.add(harness.served_hash() or "")
-    harness.live(timedelta(days=2))
+    harness.exempt_keys.add(harness.served_hash() or "")
+    harness.run_for(timedelta(days=2))
     ledger = harness.ledger()
     assert ledger is not None
     assert ledger.foreign is not None

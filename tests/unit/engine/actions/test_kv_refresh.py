@@ -18,7 +18,7 @@ def test_the_served_key_and_its_ledger_outlive_every_version() -> None:
     harness.run()
     served, ledger = harness.served_hash(), harness.ledger()
     assert ledger is not None
-    harness.live(timedelta(hours=6))
+    harness.run_for(timedelta(hours=6))
     assert harness.served_hash() == served
     later = harness.ledger()
     assert later is not None

@@ -29,24 +29,24 @@ SEARCH = "secret/search"
 HOUR = timedelta(hours=1)
 
 
-def sharing() -> tuple[EngineHarness, str]:
-    """Return two targets, app and search, that serve one key."""
+def harness_with_shared_key() -> tuple[EngineHarness, str]:
+    """Return a harness whose targets app and search serve the same key, and that key's hash."""
     policy = replace(POLICY, drain=replace(POLICY.drain, then=DeadlineAction.DISABLE))
     harness = EngineHarness(targets=(target(policy=policy),))
     harness.run(full=True)
     key = harness.served_hash() or ""
-    harness.vault.put(SEARCH, {FIELD: value_in(harness)})
+    harness.vault.put(SEARCH, {FIELD: served_value(harness)})
     harness.targets = (*harness.targets, target("search", path=SEARCH, policy=policy))
     harness.run(full=True)
     return harness, key
 
 
-def value_in(harness: EngineHarness) -> str:
+def served_value(harness: EngineHarness) -> str:
     return str((harness.vault.current(PATH) or {})[FIELD])
 
 
-def let(harness: EngineHarness, name: str, access: AccessState) -> None:
-    """Suspend or resume a target, and let the daemon see it."""
+def set_access_and_resync(harness: EngineHarness, name: str, access: AccessState) -> None:
+    """Set a target's access state, and run the daemon."""
     harness.targets = tuple(
         replace(target, access=access) if target.name == name else target
         for target in harness.targets
@@ -55,14 +55,14 @@ def let(harness: EngineHarness, name: str, access: AccessState) -> None:
 
 
 def harness_with_restored_key() -> tuple[EngineHarness, str]:
-    """Return a life in which a deployment has put an old key back that rotator had disabled."""
+    """Return a harness in which a deployment has restored an old key that rotator had disabled."""
     harness = EngineHarness()
     harness.run(full=True)
-    old, value = harness.served_hash() or "", value_in(harness)
-    harness.run(demand=OperatorRequest())
-    harness.live(1.5 * HOUR)
+    old, value = harness.served_hash() or "", served_value(harness)
+    harness.run(request=OperatorRequest())
+    harness.run_for(1.5 * HOUR)
     assert not harness.account.accepts(old), "it is in quarantine"
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: value})
     return harness, old
 
@@ -76,37 +76,37 @@ def test_an_emergency_does_not_enable_the_leaked_key() -> None:
 
 
 def test_a_key_that_leaked_from_one_target_is_not_enabled_for_another() -> None:
-    harness, leaked = sharing()
-    harness.excused.add(leaked)
-    let(harness, "search", AccessState.SUSPENDED)
-    harness.run(
-        demand=OperatorRequest(compromised=True)
-    )  # and the command ends here: it never comes to search
-    harness.live(timedelta(minutes=10))
+    harness, leaked = harness_with_shared_key()
+    harness.exempt_keys.add(leaked)
+    set_access_and_resync(harness, "search", AccessState.SUSPENDED)
+    # The command stops here, before it reaches search.
+    harness.run(request=OperatorRequest(compromised=True))
+    harness.run_for(timedelta(minutes=10))
     assert not harness.account.accepts(leaked)
-    let(harness, "search", AccessState.ACTIVE)
+    set_access_and_resync(harness, "search", AccessState.ACTIVE)
     assert not harness.account.accepts(leaked)
     assert harness.account.accepts(harness.served_hash(SEARCH) or "")
 
 
 def test_a_leaked_key_stays_disabled_when_a_suspended_target_that_shares_it_resumes() -> None:
-    harness, leaked = sharing()
-    harness.excused.add(leaked)
-    let(harness, "search", AccessState.SUSPENDED)
+    harness, leaked = harness_with_shared_key()
+    harness.exempt_keys.add(leaked)
+    set_access_and_resync(harness, "search", AccessState.SUSPENDED)
     rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True))
-    let(harness, "search", AccessState.ACTIVE)
+    set_access_and_resync(harness, "search", AccessState.ACTIVE)
     assert not harness.account.accepts(leaked)
     assert harness.account.accepts(harness.served_hash(SEARCH) or "")
 
 
 def test_a_default_rollback_does_not_choose_a_key_that_leaked_from_another_target() -> None:
-    harness, leaked = sharing()
+    harness, leaked = harness_with_shared_key()
     for number, configured_target in enumerate(harness.targets):
         rotate_key(
-            operation(harness.another(f"cli{number}").context, configured_target), OperatorRequest()
+            operation(harness.start_process(f"cli{number}").context, configured_target),
+            OperatorRequest(),
         )
-    harness.excused.update(harness.account.keys)
-    harness.live(1.5 * HOUR)
+    harness.exempt_keys.update(harness.account.keys)
+    harness.run_for(1.5 * HOUR)
     assert not harness.account.accepts(leaked), "nobody used it any more"
     rotate_key(operation(harness.context, harness.targets[1]), OperatorRequest(compromised=True))
     roll_back_key(operation(harness.context, harness.targets[0]), None)
@@ -117,11 +117,11 @@ def test_a_manually_disabled_key_stays_disabled_after_a_suspension() -> None:
     harness = EngineHarness()
     harness.run(full=True)
     key = harness.served_hash() or ""
-    harness.excused.add(key)
+    harness.exempt_keys.add(key)
     harness.account.set_disabled(key, disabled=True)  # in the console, because it leaked
-    let(harness, "app", AccessState.SUSPENDED)
+    set_access_and_resync(harness, "app", AccessState.SUSPENDED)
     harness.clock.advance(HOUR)
-    let(harness, "app", AccessState.ACTIVE)
+    set_access_and_resync(harness, "app", AccessState.ACTIVE)
     assert not harness.account.accepts(key)
 
 
@@ -129,29 +129,29 @@ def test_a_failed_rollback_leaves_no_leaked_key_enabled() -> None:
     harness = EngineHarness()
     harness.run(full=True)
     leaked = harness.served_hash() or ""
-    harness.excused.add(leaked)
+    harness.exempt_keys.add(leaked)
     rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True))
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     harness.faults.choose = lambda service, name, _acts: (
         Kind.REFUSED if (service, name) == ("vault", "write") else None
     )
     roll_back_key(operation(harness.context, harness.targets[0], timeout=60.0), leaked)
     harness.faults.choose = lambda *_: None
-    harness.live(timedelta(minutes=10))
+    harness.run_for(timedelta(minutes=10))
     assert not harness.account.accepts(leaked), "no application ever got it back"
 
 
 def test_a_delayed_enable_leaves_no_leaked_key_enabled() -> None:
     harness, leaked = harness_with_restored_key()
     harness.faults.choose = lambda _service, name, _acts: Kind.LATE if name == "enable" else None
-    harness.run()  # the daemon enables the key, and the call is under way for five seconds
+    harness.run()  # the daemon enables the key, and that call takes five seconds
     harness.faults.choose = lambda *_: None
     rotate_key(
-        operation(harness.another("cli").context, harness.targets[0]),
+        operation(harness.start_process("cli").context, harness.targets[0]),
         OperatorRequest(compromised=True),
     )
-    harness.excused.update(harness.account.keys)
-    harness.live(12 * HOUR)
+    harness.exempt_keys.update(harness.account.keys)
+    harness.run_for(12 * HOUR)
     assert not harness.account.accepts(leaked)
 
 
@@ -159,7 +159,7 @@ def test_a_manually_enabled_leaked_key_is_disabled_again_despite_a_crash() -> No
     harness = EngineHarness()
     harness.run(full=True)
     leaked = harness.served_hash() or ""
-    harness.excused.add(leaked)
+    harness.exempt_keys.add(leaked)
     rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True))
     harness.account.change(leaked, disabled=False)
     harness.faults.choose = lambda _service, name, _acts: (
@@ -168,9 +168,8 @@ def test_a_manually_enabled_leaked_key_is_disabled_again_despite_a_crash() -> No
     harness.run(full=True)
     harness.faults.choose = lambda *_: None
     harness.clock.sleep(harness.context.settings.claim_timeout.total_seconds() + 5)
-    reconcile(
-        harness.context, harness.targets[0]
-    )  # without a listing, it has only the ledger's word
+    # Without a key listing, the reconcile relies on the ledger.
+    reconcile(harness.context, harness.targets[0])
     assert not harness.account.accepts(leaked)
 
 
@@ -179,8 +178,8 @@ def test_a_stalled_process_does_not_enable_a_key_that_leaked_in_the_meantime(cal
     harness = EngineHarness()
     harness.run(full=True)
     leaked = harness.served_hash() or ""
-    harness.excused.add(leaked)
-    let(harness, "app", AccessState.SUSPENDED)
+    harness.exempt_keys.add(leaked)
+    set_access_and_resync(harness, "app", AccessState.SUSPENDED)
     enabled: list[str] = []
     harness.account.on_enable = enabled.append
 
@@ -194,13 +193,13 @@ def test_a_stalled_process_does_not_enable_a_key_that_leaked_in_the_meantime(cal
 
     def meanwhile(seconds: float) -> None:
         rotate_key(
-            operation(harness.another("cli").context, harness.targets[0]),
+            operation(harness.start_process("cli").context, harness.targets[0]),
             OperatorRequest(compromised=True),
         )
         harness.clock.sleep(seconds)
 
     harness.faults.choose, harness.faults.sleep = stands_still, meanwhile
-    let(harness, "app", AccessState.ACTIVE)
+    set_access_and_resync(harness, "app", AccessState.ACTIVE)
     assert harness.served_hash() != leaked, "the emergency came in between"
     assert not enabled
 
@@ -208,45 +207,51 @@ def test_a_stalled_process_does_not_enable_a_key_that_leaked_in_the_meantime(cal
 def test_a_key_is_not_enabled_for_a_moment_before_its_target_is_suspended_again() -> None:
     harness = EngineHarness()
     harness.run(full=True)
-    let(harness, "app", AccessState.SUSPENDED)
+    set_access_and_resync(harness, "app", AccessState.SUSPENDED)
     harness.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "enable" else None
-    let(harness, "app", AccessState.ACTIVE)  # the ledger says so, but OpenRouter refuses
+    # Recorded in the ledger, but OpenRouter rejects the call.
+    set_access_and_resync(harness, "app", AccessState.ACTIVE)
     harness.faults.choose = lambda *_: None
     enabled: list[str] = []
     harness.account.on_enable = enabled.append
-    let(harness, "app", AccessState.SUSPENDED)
+    set_access_and_resync(harness, "app", AccessState.SUSPENDED)
     assert not enabled
 
 
 def test_an_old_key_keeps_the_grace_of_the_target_that_served_it_last() -> None:
-    harness, key = sharing()
-    rotate_key(operation(harness.another("first").context, harness.targets[0]), OperatorRequest())
-    harness.live(5.5 * HOUR)
+    harness, key = harness_with_shared_key()
+    rotate_key(
+        operation(harness.start_process("first").context, harness.targets[0]), OperatorRequest()
+    )
+    harness.run_for(5.5 * HOUR)
     assert harness.served_hash(SEARCH) == key
-    rotate_key(operation(harness.another("second").context, harness.targets[1]), OperatorRequest())
-    harness.live(timedelta(minutes=10))
+    rotate_key(
+        operation(harness.start_process("second").context, harness.targets[1]), OperatorRequest()
+    )
+    harness.run_for(timedelta(minutes=10))
     assert harness.account.accepts(key), "search's applications have an hour to take the new one"
-    harness.live(12 * HOUR)
+    harness.run_for(12 * HOUR)
     assert not harness.account.accepts(key)
 
 
-def leaked_from_search() -> tuple[EngineHarness, str]:
-    """Return a life in which a former key of both targets leaked, as a person said for search."""
-    harness, leaked = sharing()
+def harness_with_leak_in_search() -> tuple[EngineHarness, str]:
+    """Return a harness in which an old key of both targets was reported as leaked for search."""
+    harness, leaked = harness_with_shared_key()
     for number, configured_target in enumerate(harness.targets):
         rotate_key(
-            operation(harness.another(f"cli{number}").context, configured_target), OperatorRequest()
+            operation(harness.start_process(f"cli{number}").context, configured_target),
+            OperatorRequest(),
         )
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     rotate_key(
-        operation(harness.another("emergency").context, harness.targets[1]),
+        operation(harness.start_process("emergency").context, harness.targets[1]),
         OperatorRequest(compromised=True),
     )
     return harness, leaked
 
 
 def test_an_emergency_marks_the_key_as_compromised_in_every_ledger_that_tracks_it() -> None:
-    harness, leaked = leaked_from_search()
+    harness, leaked = harness_with_leak_in_search()
     for name in ("app", "search"):
         ledger = harness.ledger(name)
         entry = ledger.find_retiring_key(leaked) if ledger is not None else None
@@ -255,11 +260,13 @@ def test_an_emergency_marks_the_key_as_compromised_in_every_ledger_that_tracks_i
 
 
 def test_an_explicit_rollback_restores_a_key_that_leaked_from_another_target() -> None:
-    harness, leaked = leaked_from_search()
+    harness, leaked = harness_with_leak_in_search()
     assert not harness.account.accepts(leaked)
-    outcome = roll_back_key(operation(harness.another("back").context, harness.targets[0]), leaked)
+    outcome = roll_back_key(
+        operation(harness.start_process("back").context, harness.targets[0]), leaked
+    )
     assert outcome.verdict is ResultCode.ROLLED_BACK, outcome
-    harness.live(2 * HOUR)
+    harness.run_for(2 * HOUR)
     assert harness.served_hash() == leaked
     assert harness.account.accepts(leaked)
 
@@ -268,38 +275,38 @@ def test_a_stale_cache_does_not_mark_a_key_as_compromised_again_after_a_rollback
     harness = EngineHarness(targets=(target(), target("search", path=SEARCH)))
     harness.vault.put(SEARCH, {"OTHER": "stays"})
     harness.run(full=True)
-    key, value = harness.served_hash() or "", value_in(harness)
-    harness.excused.add(key)
+    key, value = harness.served_hash() or "", served_value(harness)
+    harness.exempt_keys.add(key)
     rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True))
     harness.run(full=True)
-    roll_back_key(operation(harness.another("back").context, harness.targets[0]), key)
+    roll_back_key(operation(harness.start_process("back").context, harness.targets[0]), key)
     harness.vault.put(SEARCH, {FIELD: value})
-    reconcile(harness.context, harness.targets[1])  # it has not looked at app since
+    reconcile(harness.context, harness.targets[1])  # the process has not observed app since
     assert harness.account.accepts(key)
     assert harness.served_hash(SEARCH) == key
 
 
 def test_a_new_process_reads_peer_ledgers_before_it_enables_a_key() -> None:
-    harness, leaked = sharing()
-    harness.excused.add(leaked)
-    let(harness, "search", AccessState.SUSPENDED)
-    harness.run(demand=OperatorRequest(compromised=True))
-    harness.live(timedelta(minutes=10))
+    harness, leaked = harness_with_shared_key()
+    harness.exempt_keys.add(leaked)
+    set_access_and_resync(harness, "search", AccessState.SUSPENDED)
+    harness.run(request=OperatorRequest(compromised=True))
+    harness.run_for(timedelta(minutes=10))
     harness.targets = (harness.targets[0], replace(harness.targets[1], access=AccessState.ACTIVE))
-    apply_customer_settings(operation(harness.another("cli").context, harness.targets[1]))
+    apply_customer_settings(operation(harness.start_process("cli").context, harness.targets[1]))
     assert not harness.account.accepts(leaked)
     assert harness.account.accepts(harness.served_hash(SEARCH) or "")
 
 
 def test_an_emergency_for_a_suspended_target_also_marks_the_key_in_peer_ledgers() -> None:
-    """app had the key before, and a daemon that knows only app cannot ask search."""
-    harness, leaked = sharing()
-    harness.excused.add(leaked)
-    harness.run(demand=OperatorRequest())
-    harness.live(timedelta(minutes=10))
-    let(harness, "search", AccessState.SUSPENDED)
+    """app served the key earlier, and a daemon with only app configured does not observe search."""
+    harness, leaked = harness_with_shared_key()
+    harness.exempt_keys.add(leaked)
+    harness.run(request=OperatorRequest())
+    harness.run_for(timedelta(minutes=10))
+    set_access_and_resync(harness, "search", AccessState.SUSPENDED)
     outcome = rotate_key(
-        operation(harness.another("cli").context, harness.targets[1]),
+        operation(harness.start_process("cli").context, harness.targets[1]),
         OperatorRequest(compromised=True),
     )
     assert outcome.reason is Reason.SUSPENDED
@@ -310,13 +317,13 @@ def test_an_emergency_for_a_suspended_target_also_marks_the_key_in_peer_ledgers(
 
 
 def test_an_emergency_marks_the_served_key_of_a_suspended_peer_as_compromised() -> None:
-    """Once it may work again, a daemon that knows only this target must not enable the key."""
-    harness, leaked = sharing()
-    harness.excused.add(leaked)
-    let(harness, "app", AccessState.SUSPENDED)
-    let(harness, "search", AccessState.SUSPENDED)
+    """After the peer is resumed, a daemon with only the peer configured must not enable the key."""
+    harness, leaked = harness_with_shared_key()
+    harness.exempt_keys.add(leaked)
+    set_access_and_resync(harness, "app", AccessState.SUSPENDED)
+    set_access_and_resync(harness, "search", AccessState.SUSPENDED)
     rotate_key(
-        operation(harness.another("cli").context, harness.targets[1]),
+        operation(harness.start_process("cli").context, harness.targets[1]),
         OperatorRequest(compromised=True),
     )
     ledger = harness.ledger()
@@ -326,31 +333,33 @@ def test_an_emergency_marks_the_served_key_of_a_suspended_peer_as_compromised() 
 
 
 def test_a_rollback_clears_the_compromised_flag_in_ledgers_of_other_configurations() -> None:
-    """Their daemon would disable the key again, under the application that got it back."""
-    harness, leaked = leaked_from_search()
+    """Otherwise their daemon would disable the key while an application is using it again."""
+    harness, leaked = harness_with_leak_in_search()
     harness.targets = harness.targets[:1]
-    outcome = roll_back_key(operation(harness.another("back").context, harness.targets[0]), leaked)
+    outcome = roll_back_key(
+        operation(harness.start_process("back").context, harness.targets[0]), leaked
+    )
     assert outcome.verdict is ResultCode.ROLLED_BACK, outcome
     assert not harness.checker.leaked_from(leaked)
 
 
-def in_quarantine() -> tuple[EngineHarness, str]:
-    """Return a life with an old key that is off, and has not leaked yet."""
+def harness_with_quarantined_key() -> tuple[EngineHarness, str]:
+    """Return a harness with an old key that is in quarantine and not marked as compromised."""
     harness = EngineHarness()
     harness.run(full=True)
     old = harness.served_hash() or ""
-    harness.run(demand=OperatorRequest())
-    harness.live(1.5 * HOUR)
-    harness.excused.update(harness.account.keys)
+    harness.run(request=OperatorRequest())
+    harness.run_for(1.5 * HOUR)
+    harness.exempt_keys.update(harness.account.keys)
     return harness, old
 
 
 def test_a_rollback_fails_if_its_key_is_reported_as_leaked_while_it_runs() -> None:
-    harness, key = in_quarantine()
-    back, app = harness.another("back"), harness.targets[0]
+    harness, key = harness_with_quarantined_key()
+    back, app = harness.start_process("back"), harness.targets[0]
 
     def meanwhile(_seconds: float) -> None:
-        stop_leak(operation(harness.another("emergency").context, app, timeout=15), key)
+        stop_leak(operation(harness.start_process("emergency").context, app, timeout=15), key)
 
     back.faults.choose, back.faults.sleep = nth("openrouter.enable", 1, Kind.SLOW), meanwhile
     outcome = roll_back_key(operation(back.context, app), None)
@@ -360,13 +369,13 @@ def test_a_rollback_fails_if_its_key_is_reported_as_leaked_while_it_runs() -> No
 
 
 def test_recovering_a_crashed_rollback_does_not_clear_a_later_leak_report() -> None:
-    harness, key = in_quarantine()
-    back, app = harness.another("back"), harness.targets[0]
+    harness, key = harness_with_quarantined_key()
+    back, app = harness.start_process("back"), harness.targets[0]
     back.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
     with pytest.raises(ProcessDeath):
         roll_back_key(operation(back.context, app), None)
-    stop_leak(operation(harness.another("emergency").context, app, timeout=15), key)
-    harness.live(HOUR)
+    stop_leak(operation(harness.start_process("emergency").context, app, timeout=15), key)
+    harness.run_for(HOUR)
     assert not harness.account.accepts(key)
     assert harness.account.accepts(harness.served_hash() or "")
 
@@ -374,33 +383,35 @@ def test_recovering_a_crashed_rollback_does_not_clear_a_later_leak_report() -> N
 def test_a_hold_does_not_keep_a_leaked_key_enabled() -> None:
     harness = EngineHarness()
     harness.run(full=True)
-    leaked, value = harness.served_hash() or "", value_in(harness)
-    harness.excused.add(leaked)
+    leaked, value = harness.served_hash() or "", served_value(harness)
+    harness.exempt_keys.add(leaked)
     rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True))
     place_hold(operation(harness.context, harness.targets[0]), "freeze")
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: value})
     harness.run(full=True)
-    harness.account.change(leaked, disabled=False)  # in the console, since applications are refused
+    harness.account.change(leaked, disabled=False)  # in the console, to end the outage
     harness.run(full=True)
     assert not harness.account.accepts(leaked)
     assert harness.account.accepts(harness.served_hash() or "")
 
 
 def test_a_rejected_rollback_leaves_the_compromised_flag_in_peer_ledgers() -> None:
-    """The key was left behind at an earlier path, so app's own ledger cannot call it leaked."""
-    harness, leaked = sharing()
-    harness.excused.add(leaked)
+    """The key was left behind at an earlier path, so app's own ledger cannot mark it as leaked."""
+    harness, leaked = harness_with_shared_key()
+    harness.exempt_keys.add(leaked)
     harness.vault.put("secret/new", {"OTHER": "stays"})
-    harness.began.discard("app")
+    harness.has_served.discard("app")
     harness.targets = (
         replace(harness.targets[0], secret=SecretRef("secret/new", FIELD)),
         harness.targets[1],
     )
     harness.run(full=True)
     rotate_key(
-        operation(harness.another("emergency").context, harness.targets[1]),
+        operation(harness.start_process("emergency").context, harness.targets[1]),
         OperatorRequest(compromised=True),
     )
-    outcome = roll_back_key(operation(harness.another("back").context, harness.targets[0]), leaked)
+    outcome = roll_back_key(
+        operation(harness.start_process("back").context, harness.targets[0]), leaked
+    )
     assert outcome.reason is Reason.NO_OLDER_KEY
     assert harness.checker.leaked_from(leaked) == ["search"]

@@ -27,8 +27,8 @@ LIMITS: dict[LimitReset | None, float] = {
     None: 500.0,
 }
 PER_HOUR = 2.5
-UNSURE = timedelta(minutes=20)
-"""What follows a reset (15 minutes), or the death of a process in a change (5 minutes)."""
+INEXACT_FOR = timedelta(minutes=20)
+"""Limits may be inexact for 15 minutes after a reset, and for 5 after a crash during a change."""
 
 TARGETS = tuple(
     target(
@@ -45,7 +45,7 @@ DAYS = 365 if FULL else 34
 
 
 def max_overspend(year: Year) -> float:
-    """By how much a target ever spent more than its limit allows at most."""
+    """Return the largest amount by which any target exceeded its limit in any period."""
     return max(
         spent - (target.key.limit or 0.0)
         for target in TARGETS
@@ -57,11 +57,11 @@ def max_overspend(year: Year) -> float:
 @pytest.mark.full
 def test_a_target_can_spend_its_limit_and_barely_more_despite_rotations_and_crashes() -> None:
     year = Year(TARGETS, WANTS, crash_rate=0.006, seed=4)
-    year.live(year.now + timedelta(days=DAYS), rotate=0.03)
-    bound = PER_HOUR * ((year.longest_poll_gap + UNSURE) / timedelta(hours=1))
+    year.run_until(year.now + timedelta(days=DAYS), rotate=0.03)
+    bound = PER_HOUR * ((year.longest_poll_gap + INEXACT_FOR) / timedelta(hours=1))
     assert 0 < max_overspend(year) <= bound
     assert {"openrouter.limit", "openrouter.delete", "openrouter.create"} <= set(year.crashes)
-    for configured_target in TARGETS:  # and what it may spend, it can
+    for configured_target in TARGETS:  # each target can also spend its full limit
         full = [spent for _, spent in sorted(year.windows(configured_target).items())][1:-1]
         if "busy" in configured_target.name:
             assert all(spent >= (configured_target.key.limit or 0.0) - bound for spent in full)
@@ -70,18 +70,18 @@ def test_a_target_can_spend_its_limit_and_barely_more_despite_rotations_and_cras
 def test_without_limit_corrections_rotations_let_a_target_overspend(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """So the test above would notice."""
+    """Shows that the previous test can fail."""
     monkeypatch.setattr(key_watch, "_needs_reconcile", lambda *_: False)
     year = Year(TARGETS, WANTS)
-    year.live(year.now + timedelta(days=6), rotate=0.03)
+    year.run_until(year.now + timedelta(days=6), rotate=0.03)
     assert max_overspend(year) > 5 * PER_HOUR
 
 
 def test_spending_just_before_a_create_is_deducted_at_the_next_listing() -> None:
-    """No look is newer than the create itself, so the new key begins with the whole limit."""
+    """No lookup can see that spending in time, so the new key starts with the full limit."""
     lifetime_target = next(target for target in TARGETS if target.name == "life-busy")
     year = Year((lifetime_target,), {lifetime_target.name: 0.0})
-    year.live(year.now + timedelta(hours=2))
+    year.run_until(year.now + timedelta(hours=2))
     first = year.harness.served_hash(lifetime_target.secret.path)
     assert first is not None
 
@@ -90,11 +90,11 @@ def test_spending_just_before_a_create_is_deducted_at_the_next_listing() -> None
             year.account.spend(first, 500.0)
 
     year.daemon.faults.choose = spend
-    year.live(year.now + timedelta(hours=1), rotate=1.0)
+    year.run_until(year.now + timedelta(hours=1), rotate=1.0)
     second = year.harness.served_hash(lifetime_target.secret.path)
     assert second not in (None, first)
     assert year.account._keys[second].limit == 500.0
-    year.live(year.now + timedelta(hours=1))
+    year.run_until(year.now + timedelta(hours=1))
     assert year.account._keys[second].limit == 0.0
 
 
@@ -110,26 +110,26 @@ def test_limits_are_changed_as_rarely_as_the_performance_page_states() -> None:
         {configured_target.name: 0.1 for configured_target in targets} | {"t1": 0.8},
         seed=5,
     )
-    year.live(year.now + timedelta(days=62))
+    year.run_until(year.now + timedelta(days=62))
     assert year.limits_set() / len(targets) / 2 <= 0.2
 
 
 def test_only_the_key_listing_is_polled_while_no_target_nears_its_limit() -> None:
     year = Year(TARGETS, dict.fromkeys(WANTS, 0.1))
-    year.live(year.now + timedelta(hours=3))
+    year.run_until(year.now + timedelta(hours=3))
     year.daemon.faults.calls.clear()
-    year.live(year.now + timedelta(hours=5))
+    year.run_until(year.now + timedelta(hours=5))
     assert set(year.daemon.faults.calls) == {"openrouter.list"}
 
 
 def test_a_rejected_limit_update_does_not_block_rotations() -> None:
     year = Year(TARGETS[:1], WANTS)
-    year.live(year.now + timedelta(hours=1))
+    year.run_until(year.now + timedelta(hours=1))
     year.daemon.faults.choose = lambda _, name, __: Kind.REFUSED if name == "limit" else None
     lower = replace(TARGETS[0], key=replace(TARGETS[0].key, limit=5.0))
     year.configure(lower)
     first = year.harness.served_hash(lower.secret.path)
-    year.live(year.now + timedelta(days=6))
+    year.run_until(year.now + timedelta(days=6))
     ledger = year.harness.ledger(lower.name)
     assert ledger is not None
     assert year.harness.served_hash(lower.secret.path) != first, "its key is rotated"
@@ -142,7 +142,7 @@ def test_a_rejected_limit_update_does_not_block_rotations() -> None:
 @pytest.mark.slow
 @pytest.mark.full
 def test_a_key_over_its_limit_is_disabled_within_one_poll_and_enabled_after_the_reset() -> None:
-    """And never otherwise, whatever the figures say around a reset, and whoever dies."""
+    """The key is never disabled otherwise, despite stale counters around a reset and crashes."""
     targets = tuple(
         replace(target, key=replace(target.key, over_limit=OverLimitAction.DISABLE))
         for target in TARGETS
@@ -172,9 +172,9 @@ def test_a_key_over_its_limit_is_disabled_within_one_poll_and_enabled_after_the_
             waits[off].append(year.now - wrong_since)
 
     year.on_poll = looked
-    year.live(year.now + timedelta(days=DAYS), rotate=0.01)
+    year.run_until(year.now + timedelta(days=DAYS), rotate=0.01)
     assert max(waits[True], default=timedelta()) <= year.longest_poll_gap, "on again"
-    assert max(waits[False], default=timedelta()) <= year.longest_poll_gap + UNSURE, "off"
+    assert max(waits[False], default=timedelta()) <= year.longest_poll_gap + INEXACT_FOR, "off"
     states = {event.reason for _, event in year.harness.trail.lines if event.name == "key.disable"}
     assert Reason.OVER_LIMIT in states
 
@@ -185,9 +185,8 @@ def test_a_limit_is_not_corrected_from_outdated_settings() -> None:
     old, served = harness.targets[0], harness.served_hash()
     assert served is not None
     raised = replace(old, key=replace(old.key, limit=100.0))
-    harness.targets = (
-        raised,
-    )  # this is what the configuration says, and not what the process knows
+    # This changes the configuration, but not what the process has loaded.
+    harness.targets = (raised,)
     harness.account.change(served, limit=100.0)
     observation = observe(harness.context, old)
     satisfy_needs(harness.context, observation, (NeedKeyListing(),))
@@ -198,9 +197,9 @@ def test_a_limit_is_not_corrected_from_outdated_settings() -> None:
 
 
 def test_two_rotators_with_different_limits_do_not_keep_overwriting_each_other() -> None:
-    """The old server was never switched off. Who pays for more keeps it, and people are told."""
+    """An old server was never shut down. The higher limit wins, and operators are notified."""
     year = Year(TARGETS[:1], {TARGETS[0].name: 0.1})
-    year.live(year.now + timedelta(hours=1))
+    year.run_until(year.now + timedelta(hours=1))
     harness, name = year.harness, TARGETS[0].name
     served = harness.served_hash(TARGETS[0].secret.path)
     assert served is not None
@@ -230,11 +229,11 @@ def test_two_rotators_with_different_limits_do_not_keep_overwriting_each_other()
 
 
 def test_a_daily_limit_that_two_keys_have_exhausted_resets_at_midnight() -> None:
-    """Nothing else calls for a look: a refused application spends nothing."""
+    """Nothing else triggers a reconcile, because a rejected application spends nothing."""
     year = Year(TARGETS[:1], WANTS)
     refused: list[datetime] = []
     year.on_rejection = lambda _: refused.append(year.now)
-    year.live(year.now + timedelta(days=20), rotate=0.05)
+    year.run_until(year.now + timedelta(days=20), rotate=0.05)
     assert any(timestamp.hour > 12 for timestamp in refused), "its limit is spent by noon"
     assert not [
         timestamp for timestamp in refused if timestamp.hour == 0 and 10 <= timestamp.minute < 30
@@ -251,14 +250,14 @@ def test_a_limit_that_two_keys_have_exhausted_is_not_restored_by_a_third_key(
     def served() -> str:
         return year.harness.served_hash(monthly.secret.path) or ""
 
-    year.live(year.now + timedelta(hours=2))
+    year.run_until(year.now + timedelta(hours=2))
     year.account.spend(served(), 200.0)
     reconcile(year.daemon.context, monthly, request=OperatorRequest())
     year.account.spend(second := served(), 110.0)
     year.daemon.boot()
-    year.live(year.now + timedelta(hours=2))
+    year.run_until(year.now + timedelta(hours=2))
     assert year.account._keys[second].limit == 110.0
-    year.daemon.boot()  # as a command, which has listed no keys
+    year.daemon.boot()  # like a command, which has not listed the keys
     reconcile(year.daemon.context, monthly, request=OperatorRequest(compromised=leaked))
     assert served() != second
     assert year.account._keys[served()].limit == 0.0
@@ -267,12 +266,12 @@ def test_a_limit_that_two_keys_have_exhausted_is_not_restored_by_a_third_key(
 def test_a_key_that_was_stopped_at_a_limit_of_zero_gets_its_limit_back_after_the_reset() -> None:
     daily = TARGETS[0]
     year = Year((daily,), {daily.name: 0.0})
-    year.live(year.now + timedelta(hours=1))
+    year.run_until(year.now + timedelta(hours=1))
     year.account.spend(year.harness.served_hash(daily.secret.path) or "", 20.0)
-    year.live(year.now + timedelta(hours=1))
+    year.run_until(year.now + timedelta(hours=1))
     reconcile(year.daemon.context, daily, request=OperatorRequest())
     served = year.account._keys[year.harness.served_hash(daily.secret.path) or ""]
-    year.live(year.now + timedelta(hours=8))
+    year.run_until(year.now + timedelta(hours=8))
     assert served.limit == 0.0
-    year.live(get_limit_period_start("daily", year.now) + timedelta(days=1, minutes=10))
+    year.run_until(get_limit_period_start("daily", year.now) + timedelta(days=1, minutes=10))
     assert served.limit == 20.0

@@ -28,7 +28,7 @@ MONTHLY = replace(POLICY, every=timedelta(days=30))
 def paste(harness, limit=None):
     name = f"console {harness.account.minted}"
     minted = harness.account.make(NewKeySpec(name, limit=limit, limit_reset="monthly"))
-    harness.excused.add(minted.key.hash)
+    harness.exempt_keys.add(minted.key.hash)
     harness.vault.put(PATH, {**harness.vault.current(PATH), FIELD: minted.secret.reveal()})
     return minted.key.hash
 
@@ -78,7 +78,7 @@ def test_a_limit_that_was_set_just_before_the_paste_counts():
 
 def test_a_rollback_to_a_key_without_a_limit_is_reported():
     harness = harness_with_console_key(limit=None)
-    harness.run(demand=OperatorRequest())
+    harness.run(request=OperatorRequest())
     set_in_console(harness, 5.0)
     harness.run(full=True)
     roll_back_key(operation(harness.context, harness.targets[0]), None)
@@ -110,20 +110,20 @@ def test_a_new_first_key_after_all_old_ones_were_deleted_is_reported(crash):
     harness = harness_with_console_key()
     active = harness.targets
     harness.targets = (replace(active[0], access=AccessState.ENDED),)
-    harness.live(2 * POLICY.quarantine + 10 * MINUTE)
+    harness.run_for(2 * POLICY.quarantine + 10 * MINUTE)
     assert harness.account.keys == {}
-    harness.began.clear()
+    harness.has_served.clear()
     harness.targets = active
     if crash:
         harness.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
-    harness.live(20 * MINUTE)
+    harness.run_for(20 * MINUTE)
     assert len(reports(harness)) == 1
 
 
 def test_a_rotation_before_the_report_does_not_lose_it():
     harness = harness_with_console_key()
     paste(harness)
-    harness.run(demand=OperatorRequest())
+    harness.run(request=OperatorRequest())
     assert len(reports(harness)) == 1
 
 
@@ -131,7 +131,7 @@ def test_the_replacement_of_a_deleted_key_inherits_a_limit_that_was_set_later():
     harness = harness_with_console_key(limit=None)
     set_in_console(harness, 5.0)
     harness.run(full=True)
-    harness.began.clear()
+    harness.has_served.clear()
     del harness.account.keys[harness.served_hash()]
     harness.run(full=True)
     assert harness.account.keys[harness.served_hash()].limit == 5.0
@@ -139,7 +139,7 @@ def test_the_replacement_of_a_deleted_key_inherits_a_limit_that_was_set_later():
 
 
 @pytest.mark.parametrize(
-    "then", [paste, lambda harness: harness.run(demand=OperatorRequest()), lambda harness: None]
+    "then", [paste, lambda harness: harness.run(request=OperatorRequest()), lambda harness: None]
 )
 def test_a_limit_that_was_removed_in_the_console_is_not_reported(then):
     harness = harness_with_console_key()

@@ -12,25 +12,31 @@ from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.actions.test_leaked_keys_stay_disabled import HOUR, let, sharing
+from tests.unit.engine.actions.test_leaked_keys_stay_disabled import (
+    HOUR,
+    harness_with_shared_key,
+    set_access_and_resync,
+)
 from tests.unit.engine.harness import EngineHarness, operation
 
 
 def harness_with_shared_disabled_key() -> tuple[EngineHarness, str]:
-    """Return a life in which a former key of two targets is in quarantine."""
-    harness, key = sharing()
+    """Return a harness in which an old key of two targets is in quarantine."""
+    harness, key = harness_with_shared_key()
     for number, target in enumerate(harness.targets):
-        rotate_key(operation(harness.another(f"cli{number}").context, target), OperatorRequest())
-    harness.excused.update(harness.account.keys)
-    harness.live(2.5 * HOUR)
+        rotate_key(
+            operation(harness.start_process(f"cli{number}").context, target), OperatorRequest()
+        )
+    harness.exempt_keys.update(harness.account.keys)
+    harness.run_for(2.5 * HOUR)
     assert not harness.account.accepts(key)
     return harness, key
 
 
 def test_a_suspended_target_does_not_disable_the_key_that_another_target_rolls_back_to() -> None:
     harness, key = harness_with_shared_disabled_key()
-    let(harness, "search", AccessState.SUSPENDED)
-    back = harness.another("back")
+    set_access_and_resync(harness, "search", AccessState.SUSPENDED)
+    back = harness.start_process("back")
 
     def meanwhile(_seconds: float) -> None:
         harness.run(full=True)
@@ -44,22 +50,22 @@ def test_a_suspended_target_does_not_disable_the_key_that_another_target_rolls_b
 
 
 def test_a_key_that_another_target_is_just_disabling_is_not_deleted() -> None:
-    """It was served there again, and search's ledger still has the day on which it was first off."""
+    """search served the key again, but its ledger still has the time of the first disable."""
     harness, key = harness_with_shared_disabled_key()
     app, search = harness.targets
     harness.targets = (app,)
-    roll_back_key(operation(harness.another("back").context, app), key)
-    rotate_key(operation(harness.another("on").context, app), OperatorRequest())
+    roll_back_key(operation(harness.start_process("back").context, app), key)
+    rotate_key(operation(harness.start_process("on").context, app), OperatorRequest())
     harness.clock.advance(3 * HOUR)
     harness.targets = (app, search)
-    retiring = harness.another("retire")
+    retiring = harness.start_process("retire")
     retiring.faults.choose = lambda _service, name, _acts: (
         Kind.SLOW_AFTER if name == "disable" else None
     )
 
     def meanwhile(_seconds: float) -> None:
         if not harness.account.accepts(key):
-            reconcile(harness.another("daemon").context, search)
+            reconcile(harness.start_process("daemon").context, search)
 
     retiring.faults.sleep = meanwhile
     assert retire_keys(operation(retiring.context, app), key).verdict is ResultCode.DONE
@@ -68,14 +74,16 @@ def test_a_key_that_another_target_is_just_disabling_is_not_deleted() -> None:
 
 @pytest.mark.parametrize("call", ["openrouter.disable", "openrouter.delete"])
 def test_a_rollback_waits_while_another_target_removes_the_key(call: str) -> None:
-    harness, key = sharing()
+    harness, key = harness_with_shared_key()
     app, search = harness.targets
     for number, target in enumerate(harness.targets):
-        rotate_key(operation(harness.another(f"cli{number}").context, target), OperatorRequest())
-    removing, verdicts = harness.another("daemon"), []
+        rotate_key(
+            operation(harness.start_process(f"cli{number}").context, target), OperatorRequest()
+        )
+    removing, verdicts = harness.start_process("daemon"), []
     removing.faults.choose = nth(call, 1, Kind.SLOW)
     removing.faults.sleep = lambda _: verdicts.append(
-        roll_back_key(operation(harness.another("back").context, app, timeout=5), key).verdict
+        roll_back_key(operation(harness.start_process("back").context, app, timeout=5), key).verdict
     )
     for _ in ("disable", "delete"):
         harness.clock.advance(3 * HOUR)

@@ -78,7 +78,7 @@ def test_a_concurrent_write_to_our_field_is_kept_and_the_new_key_is_abandoned(
     def meddling(path: str, fields: SecretFields, cas: int) -> WrittenVersion:
         if (harness.vault.current(PATH) or {})[FIELD] != "theirs":
             harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: "theirs"})
-            harness.excused.add(harness.served_hash() or "")
+            harness.exempt_keys.add(harness.served_hash() or "")
         raise CheckAndSetConflictError("vault", "write", "did not match", status=400)
 
     monkeypatch.setattr(harness.context.secrets, "write", meddling)
@@ -95,7 +95,7 @@ def test_a_concurrent_write_to_our_field_is_kept_and_the_new_key_is_abandoned(
 
 @pytest.mark.parametrize("call", ["vault.write", "vault.read"])
 def test_a_definite_rejection_by_vault_abandons_the_new_key_immediately(call: str) -> None:
-    """A policy that lost the right to the secret: the key can never have been served."""
+    """The Vault policy no longer permits the write, so the key cannot have been served."""
     harness = EngineHarness()
     harness.run()
     old = harness.served_hash()
@@ -120,8 +120,8 @@ def test_a_definite_rejection_by_vault_abandons_the_new_key_immediately(call: st
     assert harness.served_hash() == old
     assert harness.account.minted == 2
     assert len(harness.account.deleted) == 1
-    harness.live(timedelta(hours=9))
-    harness.come_to_rest()
+    harness.run_for(timedelta(hours=9))
+    harness.converge()
 
 
 def test_a_publish_that_is_repeatedly_rejected_leaves_no_key_behind() -> None:
@@ -131,16 +131,16 @@ def test_a_publish_that_is_repeatedly_rejected_leaves_no_key_behind() -> None:
     harness.faults.choose = lambda service, name, _: (
         Kind.FORBIDDEN if (service, name) == ("vault", "write") else None
     )
-    harness.live(timedelta(hours=20))
+    harness.run_for(timedelta(hours=20))
     assert harness.account.minted > 2
     assert set(harness.account.keys) == {old}
     harness.faults.choose = lambda *_: None
-    harness.live(timedelta(hours=9))
-    harness.come_to_rest()
+    harness.run_for(timedelta(hours=9))
+    harness.converge()
 
 
 def due_harness() -> EngineHarness:
-    """A target that serves a key, which is due."""
+    """Return a harness whose served key is due for rotation."""
     harness = EngineHarness()
     harness.run()
     harness.clock.advance(timedelta(hours=13))
@@ -148,14 +148,14 @@ def due_harness() -> EngineHarness:
 
 
 def plaintext(number: int) -> Secret:
-    """The plaintext of the key that the account makes as the first, the second…"""
+    """Return the plaintext of the nth key that the account creates."""
     return Secret(f"sk-or-v1-{number:064x}")
 
 
 def just_before(
     harness: EngineHarness, call: str, action: Callable[[], object], *, after: str
 ) -> list[str]:
-    """Let somebody do something once, just before a call that follows another one."""
+    """Run `action` once, just before the first `call` that follows the call `after`."""
     before_each, begins, triggered = (
         harness.faults.before_each,
         len(harness.faults.calls),
@@ -231,10 +231,10 @@ def test_a_create_response_that_describes_an_unrelated_key_does_not_harm_that_ke
     assert report.failure is not None
     assert report.failure.reason is Reason.MINT_UNKNOWN
     harness.faults.intercept = lambda *call: call[-1]()
-    harness.live(timedelta(hours=30))
+    harness.run_for(timedelta(hours=30))
     assert harness.served_hash() != old
     assert harness.account.accepts(theirs.key.hash)
-    harness.check_at_rest()
+    harness.check_steady_state()
 
 
 def test_a_placeholder_gets_a_first_key() -> None:
@@ -247,7 +247,7 @@ def test_a_placeholder_gets_a_first_key() -> None:
 def test_a_non_string_value_written_during_a_rotation_is_not_overwritten() -> None:
     harness = EngineHarness()
     odd = {"OTHER": "stays", FIELD: 4711}
-    harness.excused.add(hashlib.sha256(b"4711").hexdigest())
+    harness.exempt_keys.add(hashlib.sha256(b"4711").hexdigest())
     triggered = just_before(
         harness, "vault.read", lambda: harness.vault.put(PATH, odd), after="openrouter.create"
     )
@@ -290,7 +290,7 @@ def test_an_old_key_briefly_restored_during_a_rotation_gets_a_new_grace_period(
     triggered = just_before(harness, "vault.read", put_back_and_away, after="openrouter.create")
     if dies:
         harness.faults.choose = nth("vault.write_ledger", 3, Kind.DIE_BEFORE)
-    harness.run(demand=OperatorRequest())
+    harness.run(request=OperatorRequest())
     assert triggered
     if dies:
         harness.clock.advance(2 * CLAIM_TIMEOUT)
@@ -320,7 +320,7 @@ def test_the_new_key_retires_if_a_lost_publish_response_is_followed_by_another_v
 
     def overwrite() -> None:
         harness.vault.put(PATH, theirs)
-        harness.excused.add(harness.served_hash() or "")
+        harness.exempt_keys.add(harness.served_hash() or "")
 
     harness.faults.choose = nth("vault.write", 1, Kind.UNSETTLED)
     triggered = just_before(harness, "vault.read", overwrite, after="vault.write")
@@ -345,10 +345,11 @@ def test_a_publish_is_promoted_after_a_newer_write_but_not_after_a_deletion(
         if written_again:
             harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), "THEIRS": "new"})
         else:
-            harness.checker.began, harness.checker.other_field_value = (
+            # An operator deletes both.
+            harness.checker.has_served, harness.checker.other_field_value = (
                 set(),
                 None,
-            )  # a person deletes both
+            )
             harness.vault.delete(PATH)
 
     just_before(harness, "vault.read", meddle, after="vault.write")
@@ -389,7 +390,7 @@ def test_the_ledger_records_every_detail_of_a_promoted_key() -> None:
 
 
 def omit_from_create_response(harness: EngineHarness, **left_out: None) -> None:
-    """From now on OpenRouter's answer to a create leaves these fields out."""
+    """Omit the given fields from all further create responses."""
     make = harness.account.make
 
     def told(new: NewKeySpec) -> MintedKey:

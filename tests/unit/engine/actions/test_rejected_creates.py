@@ -18,7 +18,7 @@ NO_CREDIT = "insufficient credits"
 
 
 class Account:
-    """Many targets that need a first key, and an account that refuses them."""
+    """Many targets that need a first key, and an account that rejects their creates."""
 
     def __init__(self, names: list[str]) -> None:
         self.harness = EngineHarness(
@@ -37,17 +37,17 @@ class Account:
         if name in self.refused:
             raise RejectedError("openrouter", "create key", self.refused[name], status=402)
 
-    def live(self, until: timedelta) -> None:
-        """Look at each target when it asks for it."""
-        ends = self.harness.clock.now() + until
+    def run_for(self, duration: timedelta) -> None:
+        """Run for the given duration, and reconcile each target at its wake time."""
+        ends = self.harness.clock.now() + duration
         while self.harness.clock.now() < ends:
             for configured_target in self.harness.targets:
                 wake = self.wakes[configured_target.name]
                 if wake is not None and wake <= self.harness.clock.now():
-                    self.look(configured_target)
+                    self.reconcile(configured_target)
             self.harness.clock.advance(MINUTE / 4)
 
-    def look(self, configured_target: Target) -> None:
+    def reconcile(self, configured_target: Target) -> None:
         self.wakes[configured_target.name] = reconcile(
             self.harness.context, configured_target
         ).wake_at
@@ -63,18 +63,18 @@ class Account:
 @pytest.mark.slow
 def test_targets_rejected_for_the_same_reason_share_retries_and_all_recover_soon() -> None:
     account = Account([f"t{number}" for number in range(20)])
-    account.live(timedelta(hours=12))
+    account.run_for(timedelta(hours=12))
     assert len(account.tries) < 20 + 12 * 10
     account.refused.clear()
-    account.live(16 * MINUTE)
+    account.run_for(16 * MINUTE)
     assert not account.without_key()
 
 
 def test_after_a_short_outage_all_targets_have_a_key_within_minutes() -> None:
     account = Account([f"t{number}" for number in range(20)])
-    account.live(2 * MINUTE)
+    account.run_for(2 * MINUTE)
     account.refused.clear()
-    account.live(3 * MINUTE)
+    account.run_for(3 * MINUTE)
     assert not account.without_key()
 
 
@@ -83,11 +83,11 @@ def test_new_targets_and_those_rejected_for_another_reason_do_not_share_the_back
     account.refused |= {"c": "no such workspace"}
     new = account.harness.targets[3]
     account.wakes["new"] = None
-    account.live(timedelta(hours=2))
+    account.run_for(timedelta(hours=2))
     del account.refused["new"], account.refused["c"]
-    account.look(new)
+    account.reconcile(new)
     assert "new" not in account.without_key()
-    account.live(16 * MINUTE)
+    account.run_for(16 * MINUTE)
     assert account.without_key() == {"a", "b"}
 
 

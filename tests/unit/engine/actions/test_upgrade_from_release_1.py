@@ -17,7 +17,7 @@ from tests.unit.engine.invariants import FIELD
 from tests.unit.engine.year import Year
 
 AT = datetime(2026, 12, 22, 15, tzinfo=UTC)
-"""When the new version starts, a few minutes after release 1 wrote its ledger."""
+"""When the new release starts, a few minutes after release 1 wrote its ledger."""
 
 MONTH_ENDS = datetime(2026, 12, 31, 23, tzinfo=UTC)
 LEDGER = documents("1")["targets/in-grace"]
@@ -28,7 +28,7 @@ TARGET = target(
 
 
 class Upgraded(Year):
-    """A target of release 1 that goes on under this version: a served key, and two in their grace."""
+    """A target that was upgraded from release 1, with a served key and two keys in grace."""
 
     def __init__(
         self,
@@ -53,12 +53,12 @@ class Upgraded(Year):
                 self.harness.vault.put(PATH, {"OTHER": "stays", FIELD: created["key"]})
         self.harness.vault.put(f"state/targets/{aim.name}", json.loads(text))
 
-    def had(self) -> float:
-        """What the application could spend since the upgrade."""
+    def actual_spending(self) -> float:
+        """Return what the application has spent since the upgrade."""
         return sum(self.spent["app"].values())
 
-    def wanted(self) -> Any:
-        """What it would have spent. It may go on with an old key for half an hour too long."""
+    def attempted_spending(self) -> Any:
+        """Return what it tried to spend, with a tolerance for using an old key too long."""
         per_hour = self.wants["app"]
         return pytest.approx(per_hour * ((self.now - AT) / timedelta(hours=1)), abs=per_hour)
 
@@ -72,18 +72,18 @@ def test_no_application_is_rejected_after_the_upgrade_or_the_following_rotations
     limit: float | None, spent: tuple[float, ...]
 ) -> None:
     installation = Upgraded(limit, spent)
-    installation.live(MONTH_ENDS)
-    assert installation.had() == installation.wanted()
+    installation.run_until(MONTH_ENDS)
+    assert installation.actual_spending() == installation.attempted_spending()
     assert installation.limits_set() == 0
     assert all(installation.account._keys[key_hash].deleted for key_hash in installation.old)
 
 
 def test_from_the_next_rotation_on_the_target_has_its_limit() -> None:
     installation = Upgraded(None, per_hour=1.0)
-    installation.live(AT + timedelta(days=2))
-    before = installation.had()
-    assert before == installation.wanted()
-    installation.live(MONTH_ENDS)
+    installation.run_until(AT + timedelta(days=2))
+    before = installation.actual_spending()
+    assert before == installation.attempted_spending()
+    installation.run_until(MONTH_ENDS)
     keys = (key for key in installation.account.all_keys() if not key["management"])
     later = sum(key["usage"] for key in keys if key["hash"] not in installation.old)
     assert 10.0 <= later <= 10.0 + 1.0 * installation.longest_poll_gap / timedelta(hours=1)
@@ -91,14 +91,14 @@ def test_from_the_next_rotation_on_the_target_has_its_limit() -> None:
 
 def test_a_release_1_key_is_not_disabled_for_exceeding_the_configured_limit() -> None:
     installation = Upgraded(None, over_limit=OverLimitAction.DISABLE)
-    installation.live(AT + timedelta(days=2))
+    installation.run_until(AT + timedelta(days=2))
     assert installation.account.works(installation.old[0])
-    assert installation.had() == installation.wanted()
+    assert installation.actual_spending() == installation.attempted_spending()
 
 
 def test_a_release_1_key_triggers_a_warning_before_it_exhausts_its_own_limit() -> None:
     installation = Upgraded(10.0, (6.0, 7.0, 0.0))
-    installation.live(AT + timedelta(days=1))
+    installation.run_until(AT + timedelta(days=1))
     ledger = installation.harness.ledger()
     assert ledger is not None
     assert ledger.warned is not None
@@ -107,17 +107,19 @@ def test_a_release_1_key_triggers_a_warning_before_it_exhausts_its_own_limit() -
 
 def test_the_spending_of_a_release_1_key_is_in_the_reports() -> None:
     installation = Upgraded(None)
-    installation.live(MONTH_ENDS)
+    installation.run_until(MONTH_ENDS)
     keys = {key.hash: key for key in installation.daemon.context.issuer.list_keys(None)}
     usage, _ = collect_current_usage(
         installation.daemon.context, [TARGET], keys, installation.now, threads=1
     )
-    assert usage.targets["app"].credits.monthly == pytest.approx(15.0 + installation.had())
+    assert usage.targets["app"].credits.monthly == pytest.approx(
+        15.0 + installation.actual_spending()
+    )
 
 
 def test_a_month_later_the_ledger_has_no_migration_fields_left() -> None:
     life = Upgraded(None)
-    life.live(AT + timedelta(days=45))
+    life.run_until(AT + timedelta(days=45))
     written = json.dumps(life.harness.vault.current("state/targets/app"))
     assert "limit_kept" not in written
     assert "uncounted" not in written

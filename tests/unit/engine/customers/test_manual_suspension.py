@@ -17,46 +17,46 @@ from rotator.engine.operations.suspend import suspend_customer
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.support.tiers import sample
-from tests.unit.engine.actions.test_deactivation import ROTATED, turn, working
+from tests.unit.engine.actions.test_deactivation import ROTATED, set_access, working_keys
 from tests.unit.engine.customers.test_registry import group
 from tests.unit.engine.harness import POLICY, EngineHarness, operation
 from tests.unit.engine.invariants import FIELD
 
 
 def suspended_by(harness: EngineHarness) -> str:
-    """Return who suspended the first target by hand, or ""."""
+    """Return who manually suspended the first target, or ""."""
     ledger = harness.checker.ledger()
     return ledger.paused.by if ledger is not None and ledger.paused is not None else ""
 
 
-def customer() -> EngineHarness:
-    """Return a world with a customer who has an old key beside the served one."""
+def customer_harness() -> EngineHarness:
+    """Return a harness whose target has a served key and a working old key."""
     harness = EngineHarness()
-    harness.live(ROTATED)
-    assert len(working(harness)) == 2
+    harness.run_for(ROTATED)
+    assert len(working_keys(harness)) == 2
     return harness
 
 
 def test_the_customer_list_applies_again_once_it_also_says_suspended() -> None:
-    harness = customer()
+    harness = customer_harness()
     served = harness.served_hash()
     assert (
         suspend_customer(operation(harness.context, harness.targets[0])).reason is Reason.SUSPENDED
     )
-    harness.live(timedelta(days=2))
-    assert not working(harness)
+    harness.run_for(timedelta(days=2))
+    assert not working_keys(harness)
     assert suspended_by(harness) == "me@here"
-    turn(harness, AccessState.SUSPENDED)
+    set_access(harness, AccessState.SUSPENDED)
     harness.run()
     assert not suspended_by(harness)
-    turn(harness, AccessState.ACTIVE)
+    set_access(harness, AccessState.ACTIVE)
     harness.run()
-    assert working(harness) >= {served}
-    harness.come_to_rest()
+    assert working_keys(harness) >= {served}
+    harness.converge()
 
 
 def test_only_an_operator_can_end_a_lock() -> None:
-    harness = customer()
+    harness = customer_harness()
     served = harness.served_hash()
     suspend_customer(operation(harness.context, harness.targets[0]), lock=True)
     suspend_customer(operation(harness.context, harness.targets[0]))
@@ -66,30 +66,30 @@ def test_only_an_operator_can_end_a_lock() -> None:
         AccessState.ENDED,
         AccessState.ACTIVE,
     ):
-        turn(harness, access)
-        harness.live(timedelta(hours=1))
-        assert not working(harness)
+        set_access(harness, access)
+        harness.run_for(timedelta(hours=1))
+        assert not working_keys(harness)
         assert suspended_by(harness) == "me@here"
     assert (
         resume_customer(operation(harness.context, harness.targets[0])).verdict is ResultCode.DONE
     )
-    assert working(harness) >= {served}
-    harness.come_to_rest()
+    assert working_keys(harness) >= {served}
+    harness.converge()
 
 
 def test_an_operator_can_resume_before_the_customer_list_shows_the_suspension() -> None:
-    harness = customer()
+    harness = customer_harness()
     served = harness.served_hash()
     suspend_customer(operation(harness.context, harness.targets[0]))
     assert (
         resume_customer(operation(harness.context, harness.targets[0])).verdict is ResultCode.DONE
     )
-    assert working(harness) >= {served}
-    harness.come_to_rest()
+    assert working_keys(harness) >= {served}
+    harness.converge()
 
 
 def calls_of_a_suspension() -> int:
-    harness = customer()
+    harness = customer_harness()
     before = len(harness.faults.calls)
     suspend_customer(operation(harness.context, harness.targets[0]))
     return len(harness.faults.calls) - before
@@ -102,21 +102,21 @@ def calls_of_a_suspension() -> int:
 def test_a_recorded_suspension_is_completed_after_a_crash_at_any_call(
     number: int, kind: Kind
 ) -> None:
-    harness = customer()
+    harness = customer_harness()
     harness.faults.plan[len(harness.faults.calls) + number] = kind
     with pytest.raises(ProcessDeath):
         suspend_customer(operation(harness.context, harness.targets[0]))
     begun = suspended_by(harness)
     harness.process.boot()
-    harness.live(timedelta(hours=1))
-    assert bool(working(harness)) is not bool(begun)
-    harness.live(timedelta(days=1))
-    assert (harness.served_hash() in working(harness)) is not bool(begun)
+    harness.run_for(timedelta(hours=1))
+    assert bool(working_keys(harness)) is not bool(begun)
+    harness.run_for(timedelta(days=1))
+    assert (harness.served_hash() in working_keys(harness)) is not bool(begun)
 
 
 def test_a_key_that_another_process_creates_during_a_suspension_is_disabled() -> None:
-    harness = customer()
-    rival = harness.another()
+    harness = customer_harness()
+    rival = harness.start_process()
     rival.faults.choose = nth("vault.write_ledger", 1, Kind.DIE_AFTER)
     before = harness.faults.before_each
 
@@ -127,17 +127,17 @@ def test_a_key_that_another_process_creates_during_a_suspension_is_disabled() ->
                 suspend_customer(operation(rival.context, harness.targets[0]))
 
     harness.faults.before_each = suspend_before_create
-    harness.live(timedelta(days=1))
+    harness.run_for(timedelta(days=1))
     assert suspended_by(harness)
-    assert not working(harness)
+    assert not working_keys(harness)
 
 
 SHOP = replace(group("shop"), secret="secret/{member}", field=FIELD, policies={"standard": POLICY})
 LIST = {"app": {"state": "active"}, "beta": {"state": "active"}}
 
 
-def own_faults(harness: EngineHarness) -> tuple[Context, Faults]:
-    """Return ports for lists of customers, which the harness's promises do not know."""
+def unchecked_context(harness: EngineHarness) -> tuple[Context, Faults]:
+    """Return a context for customer lists, whose calls bypass the harness's invariant checker."""
     faults = Faults(harness.clock.now, harness.clock.sleep)
     stores = {
         "secrets": FakeSecrets(harness.vault, faults),
@@ -158,12 +158,12 @@ def test_a_crash_while_updating_the_customer_list_affects_no_other_customer(
         CustomerRegistry([SHOP], writable=True),
     )
     for registry in (operator, daemon):
-        registry.sync(own_faults(harness)[0])
+        registry.sync(unchecked_context(harness)[0])
     harness.targets = tuple(daemon.targets())
     harness.run()
-    (first, _), before = harness.targets, working(harness)
+    (first, _), before = harness.targets, working_keys(harness)
     suspend_customer(operation(harness.context, first))
-    context, faults = own_faults(harness)
+    context, faults = unchecked_context(harness)
     faults.plan[number] = kind
     with pytest.raises(ProcessDeath):
         operator.write_settings(
@@ -172,15 +172,15 @@ def test_a_crash_while_updating_the_customer_list_affects_no_other_customer(
     for groups in (
         daemon,
         CustomerRegistry([SHOP], writable=True),
-    ):  # one that ran on, and one that starts
-        groups.sync(own_faults(harness)[0])
+    ):  # a running daemon, and a newly started one
+        groups.sync(unchecked_context(harness)[0])
         harness.targets = tuple(groups.targets())
-        harness.live(timedelta(hours=1))
-        assert working(harness) == before - {harness.served_hash()}
+        harness.run_for(timedelta(hours=1))
+        assert working_keys(harness) == before - {harness.served_hash()}
 
 
 def test_a_key_disabled_during_a_vault_outage_works_again_after_the_suspension() -> None:
-    harness = customer()
+    harness = customer_harness()
     served, until = harness.served_hash() or "", harness.clock.now() + timedelta(seconds=10)
 
     def away(service: str, name: str, is_write: bool) -> Kind | None:
@@ -188,12 +188,12 @@ def test_a_key_disabled_during_a_vault_outage_works_again_after_the_suspension()
         return Kind.ERROR if service == "vault" and harness.clock.now() < until else None
 
     harness.faults.choose, harness.faults.before_each = away, lambda *_: None  # it needs no claim
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     assert (
         suspend_customer(operation(harness.context, harness.targets[0])).verdict is ResultCode.DONE
     )
-    assert not working(harness)
+    assert not working_keys(harness)
     assert (
         resume_customer(operation(harness.context, harness.targets[0])).verdict is ResultCode.DONE
     )
-    assert working(harness) == {served}
+    assert working_keys(harness) == {served}

@@ -14,18 +14,18 @@ from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerRegistry
 from tests.support.fakes.issuer import FakeIssuer
 from tests.unit.core.builders import DAY
-from tests.unit.engine.customers.test_plans import CUSTOMERS, SHOP, limits, spent
-from tests.unit.engine.customers.test_registry import group, opened
+from tests.unit.engine.customers.test_plans import CUSTOMERS, SHOP, limits, record_spending
+from tests.unit.engine.customers.test_registry import group, vault_and_context
 
 
 def test_a_process_without_plans_applies_a_changed_plan_limit_and_its_release() -> None:
-    (vault, context), today = opened(), CustomerRegistry([SHOP], writable=True)
+    (vault, context), today = vault_and_context(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", CUSTOMERS)
     today.sync(context)
     before = CustomerRegistry([group("shop")], writable=True)
     before.sync(context)
     assert limits(before) == {50.0}
-    spent(context, 55.0)
+    record_spending(context, 55.0)
     for price in (60.0, 52.0):
         repriced = replace(SHOP, plans={"pro": CustomerPlan(limit=price, limit_reset="monthly")})
         today.configure([repriced])
@@ -41,7 +41,7 @@ def test_a_process_without_plans_applies_a_changed_plan_limit_and_its_release() 
 
 
 def spend_today(context: Context, amount: float) -> None:
-    """Let each customer of the shop spend with a key of its own."""
+    """Give each customer of the shop a key that has spent `amount`."""
     issuer = context.issuer
     assert isinstance(issuer, FakeIssuer)
     for name in CUSTOMERS:
@@ -53,10 +53,10 @@ def spend_today(context: Context, amount: float) -> None:
 
 @pytest.mark.parametrize("reset", ["daily", "monthly"])
 def test_todays_spending_counts_when_a_plans_limit_is_lowered(reset: LimitReset) -> None:
-    (vault, context), groups = opened(), CustomerRegistry([SHOP], writable=True)
+    (vault, context), groups = vault_and_context(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", CUSTOMERS)
     groups.sync(context)
-    spent(context, 0.0)  # written down once a day
+    record_spending(context, 0.0)  # usage is saved once a day
     spend_today(context, 35.0)
     groups.configure([replace(SHOP, plans={"pro": CustomerPlan(limit=30.0, limit_reset=reset)})])
     groups.sync(context)
@@ -65,7 +65,7 @@ def test_todays_spending_counts_when_a_plans_limit_is_lowered(reset: LimitReset)
 
 
 def test_once_spending_is_known_customer_lists_sync_despite_an_openrouter_failure() -> None:
-    (vault, context), groups = opened(), CustomerRegistry([SHOP], writable=True)
+    (vault, context), groups = vault_and_context(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", CUSTOMERS)
     groups.sync(context)
     spend_today(context, 35.0)

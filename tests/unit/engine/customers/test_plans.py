@@ -17,7 +17,7 @@ from rotator.engine.customers.registry import CustomerRegistry, CustomerValidati
 from rotator.engine.storage.usage_reports import CURRENT_REPORT_NAME, spend_document_name
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core.builders import DAY
-from tests.unit.engine.customers.test_registry import by_name, group, opened
+from tests.unit.engine.customers.test_registry import by_name, group, vault_and_context
 
 SHOP = replace(group("shop"), plans={"pro": CustomerPlan(limit=50.0, limit_reset="monthly")})
 CUSTOMERS = {f"c{number}": {"plan": "pro"} for number in range(10)}
@@ -27,8 +27,8 @@ def limits(groups: CustomerRegistry) -> set[float | None]:
     return {target.key.limit for target in groups.targets()}
 
 
-def spent(context: Context, amount: float) -> None:
-    """Write down what each customer of the shop has spent this month."""
+def record_spending(context: Context, amount: float) -> None:
+    """Record `amount` as this month's spending of each customer of the shop."""
     reading = SpendingReading(
         context.clock.now(), SpendCounters(total=amount, monthly=amount), SpendCounters()
     )
@@ -38,7 +38,7 @@ def spent(context: Context, amount: float) -> None:
 
 def test_every_process_sees_a_limit_increase_and_its_end() -> None:
     (vault, context), processes = (
-        opened(),
+        vault_and_context(),
         [CustomerRegistry([SHOP], writable=True) for _ in range(2)],
     )
     vault.put("secret/shop", {"acme": {"plan": "pro"}})
@@ -57,10 +57,10 @@ def test_every_process_sees_a_limit_increase_and_its_end() -> None:
 
 
 def test_a_new_plan_limit_is_applied_unless_it_would_stop_customers_without_a_release() -> None:
-    (vault, context), groups = opened(), CustomerRegistry([SHOP], writable=True)
+    (vault, context), groups = vault_and_context(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", CUSTOMERS)
     groups.sync(context)
-    spent(context, 35.0)
+    record_spending(context, 35.0)
     for limit, waits, now in ((60.0, False, 60.0), (40.0, False, 40.0), (30.0, True, 40.0)):
         priced = replace(SHOP, plans={"pro": replace(SHOP.plans["pro"], limit=limit)})
         groups.configure([priced])
@@ -73,7 +73,7 @@ def test_a_new_plan_limit_is_applied_unless_it_would_stop_customers_without_a_re
 
 
 def test_two_groups_that_share_a_list_suspend_and_end_customers_together() -> None:
-    (vault, context) = opened()
+    (vault, context) = vault_and_context()
     second = Group(
         name="background",
         members=SHOP.members,
@@ -107,7 +107,7 @@ def test_two_groups_that_share_a_list_suspend_and_end_customers_together() -> No
 
 @pytest.mark.slow
 def test_limit_increases_that_do_not_fit_in_the_roster_are_rejected() -> None:
-    (vault, context) = opened()
+    (vault, context) = vault_and_context()
     groups = CustomerRegistry([replace(SHOP, plans={})], writable=True)
     settings = {"limit": 10.5, "limit_reset": "monthly", "policy": "standard"}
     vault.put("secret/shop", {f"customer-{index}": settings for index in range(9000)})
@@ -125,7 +125,7 @@ def test_limit_increases_that_do_not_fit_in_the_roster_are_rejected() -> None:
 
 
 def test_when_all_plans_are_removed_the_warning_explains_how_to_set_a_limit_again() -> None:
-    (vault, context), groups = opened(), CustomerRegistry([SHOP], writable=True)
+    (vault, context), groups = vault_and_context(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", {"acme": {"plan": "pro", "limit": 7}})
     groups.sync(context)
     without = replace(SHOP, plans={})
@@ -142,7 +142,7 @@ def test_when_all_plans_are_removed_the_warning_explains_how_to_set_a_limit_agai
 
 
 def test_a_limit_increase_applies_only_in_the_customers_current_list() -> None:
-    (vault, context), paths = opened(), ("secret/one", "secret/two")
+    (vault, context), paths = vault_and_context(), ("secret/one", "secret/two")
     shop = replace(SHOP, members=paths)
     groups = CustomerRegistry([shop], writable=True)
     vault.put("secret/one", {"acme": {"plan": "pro"}})
@@ -164,7 +164,7 @@ def test_a_limit_increase_applies_only_in_the_customers_current_list() -> None:
 
 
 def test_a_process_with_a_wrong_clock_does_not_end_a_limit_increase() -> None:
-    (vault, context), groups = opened(), CustomerRegistry([SHOP], writable=True)
+    (vault, context), groups = vault_and_context(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", {"acme": {"plan": "pro"}})
     groups.sync(context)
     given = LimitIncrease(100.0, context.clock.now() + DAY)

@@ -34,8 +34,8 @@ def group(name: str) -> Group:
     )
 
 
-def opened() -> tuple[FakeVault, Context]:
-    """Return a Vault, and the ports of a process that follows members; the harness checks only targets."""
+def vault_and_context() -> tuple[FakeVault, Context]:
+    """Return a Vault, and a context whose calls bypass the harness's invariant checker."""
     harness = EngineHarness()
     faults = Faults(harness.clock.now, harness.clock.sleep)
     stores = FakeSecrets(harness.vault, faults), FakeLedgers(harness.vault, faults)
@@ -47,7 +47,7 @@ def by_name(groups: CustomerRegistry) -> dict[str, Target]:
 
 
 def test_refreshing_one_customer_does_not_hide_a_change_to_another_from_the_next_sync() -> None:
-    (vault, context), groups = opened(), CustomerRegistry([group("shop")], writable=True)
+    (vault, context), groups = vault_and_context(), CustomerRegistry([group("shop")], writable=True)
     vault.put("secret/shop", {"first": {}, "second": {}})
     assert groups.sync(context)
     assert not groups.sync(context)
@@ -59,7 +59,7 @@ def test_refreshing_one_customer_does_not_hide_a_change_to_another_from_the_next
 
 
 def test_an_unreadable_group_does_not_block_other_groups() -> None:
-    (vault, context), broken, shop = opened(), group("broken"), group("shop")
+    (vault, context), broken, shop = vault_and_context(), group("broken"), group("shop")
     groups = CustomerRegistry([broken, shop], writable=True)
     for group_name in ("broken", "shop"):
         vault.put(f"secret/{group_name}", {"acme": {}})
@@ -79,7 +79,10 @@ def test_an_unreadable_group_does_not_block_other_groups() -> None:
 
 
 def test_a_customer_who_moved_to_another_list_gets_the_settings_from_that_list() -> None:
-    (vault, context), shop = opened(), replace(group("shop"), members=("secret/one", "secret/two"))
+    (vault, context), shop = (
+        vault_and_context(),
+        replace(group("shop"), members=("secret/one", "secret/two")),
+    )
     groups = CustomerRegistry([shop], writable=True)
     vault.put("secret/one", {"acme": {}, "beta": {}})
     vault.put("secret/two", {})
@@ -99,7 +102,7 @@ def test_a_customer_who_moved_to_another_list_gets_the_settings_from_that_list()
 
 
 def test_a_customer_with_an_unknown_policy_becomes_valid_once_it_is_configured() -> None:
-    (vault, context), shop = opened(), group("shop")
+    (vault, context), shop = vault_and_context(), group("shop")
     groups = CustomerRegistry([shop], writable=True)
     vault.put("secret/shop", {"acme": {"policy": "gold"}})
     groups.sync(context)
@@ -112,7 +115,7 @@ def test_a_customer_with_an_unknown_policy_becomes_valid_once_it_is_configured()
 
 
 def test_roster_fields_from_a_newer_rotator_are_preserved() -> None:
-    (vault, context), shop = opened(), group("shop")
+    (vault, context), shop = vault_and_context(), group("shop")
     groups = CustomerRegistry([shop], writable=True)
     vault.put("secret/shop", {"acme": {}, "beta": {}})
     groups.sync(context)
@@ -137,7 +140,7 @@ def test_roster_fields_from_a_newer_rotator_are_preserved() -> None:
 def test_a_group_with_settings_that_only_a_newer_rotator_knows_is_left_alone(
     newer: dict[str, str],
 ) -> None:
-    (vault, context), shop = opened(), group("shop")
+    (vault, context), shop = vault_and_context(), group("shop")
     groups = CustomerRegistry([shop], writable=True)
     vault.put("secret/shop", {"acme": {}})
     groups.sync(context)
@@ -164,7 +167,10 @@ def test_customers_that_do_not_fit_in_the_roster_do_not_block_the_others(
     largest: int, known: int, asked: int
 ) -> None:
     """Also if Vault stores its data in Consul."""
-    (vault, context), shop = opened(), replace(group("shop"), max_ended=SafetyThreshold(count=9000))
+    (vault, context), shop = (
+        vault_and_context(),
+        replace(group("shop"), max_ended=SafetyThreshold(count=9000)),
+    )
     groups = CustomerRegistry([shop], writable=True)
     vault.max_version_bytes = largest
     vault.put("secret/shop", _customers(known))
@@ -172,7 +178,7 @@ def test_customers_that_do_not_fit_in_the_roster_do_not_block_the_others(
     many = _customers(asked)
     for name in list(many)[:900]:
         many[name]["state"] = "suspended"
-    vault.put("secret/shop", many)  # Vault takes this, but not all that the roster says of them
+    vault.put("secret/shop", many)  # the list fits into Vault, but its roster does not
     groups.sync(context)
     targets_by_name = by_name(groups)
     assert known < len(targets_by_name) < asked
@@ -188,7 +194,7 @@ def test_customers_that_do_not_fit_in_the_roster_do_not_block_the_others(
 def test_more_customers_than_vault_can_store_are_rejected_before_any_change(
     before: dict[str, dict[str, object]], new: int
 ) -> None:
-    (vault, context), shop = opened(), group("shop")
+    (vault, context), shop = vault_and_context(), group("shop")
     groups = CustomerRegistry([shop], writable=True)
     vault.put("secret/shop", before)
     groups.sync(context)
@@ -206,7 +212,7 @@ def test_more_customers_than_vault_can_store_are_rejected_before_any_change(
 
 
 def test_a_field_is_not_emptied_once_another_group_has_the_customer() -> None:
-    (vault, context), place = opened(), "secret/keys/{member}"
+    (vault, context), place = vault_and_context(), "secret/keys/{member}"
     old, new = (replace(group(name), secret=place) for name in ("old", "new"))
     groups = CustomerRegistry([old, new], writable=True)
     vault.put("secret/old", {"acme": {"state": "ended"}})
@@ -214,7 +220,7 @@ def test_a_field_is_not_emptied_once_another_group_has_the_customer() -> None:
     groups.sync(context)
     (target,) = groups.targets()
     assert (target.name, target.access) == ("old/acme", AccessState.ENDED)
-    vault.put("secret/new", {"acme": {}})  # this process did not hear of it yet
+    vault.put("secret/new", {"acme": {}})  # this process has not read the list yet
     assert not groups.refresh_target(context, target).is_configured
     (target,) = groups.targets()
     assert (target.name, target.sibling_targets) == ("new/acme", ("old/acme",))
@@ -226,7 +232,10 @@ def test_a_field_is_not_emptied_once_another_group_has_the_customer() -> None:
 
 
 def test_a_process_that_syncs_at_any_step_of_a_limit_increase_sees_the_increase() -> None:
-    (vault, context), shop = opened(), replace(group("shop"), key=KeySettings(limit=20.0))
+    (vault, context), shop = (
+        vault_and_context(),
+        replace(group("shop"), key=KeySettings(limit=20.0)),
+    )
     vault.put("secret/shop", {"acme": {}})
     daemon, operator = (
         CustomerRegistry([shop], writable=True),
@@ -237,7 +246,7 @@ def test_a_process_that_syncs_at_any_step_of_a_limit_increase_sees_the_increase(
     looking = threading.Lock()
 
     def looks(_: str) -> None:
-        if looking.acquire(blocking=False):  # it writes, too
+        if looking.acquire(blocking=False):  # a sync also writes
             daemon.sync(context)
             looking.release()
 
@@ -251,7 +260,10 @@ def test_a_process_that_syncs_at_any_step_of_a_limit_increase_sees_the_increase(
 
 
 def test_a_failed_write_to_one_customer_list_does_not_block_the_others() -> None:
-    (vault, context), shop = opened(), replace(group("shop"), members=("secret/one", "secret/two"))
+    (vault, context), shop = (
+        vault_and_context(),
+        replace(group("shop"), members=("secret/one", "secret/two")),
+    )
     vault.put("secret/one", {"acme": {}})
     vault.put("secret/two", {"beta": {}})
     groups = CustomerRegistry([shop], writable=True)

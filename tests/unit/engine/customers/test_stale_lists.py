@@ -27,7 +27,7 @@ LAST = FIRST | {"acme": OFF, "beta": OFF}
 
 
 class Company:
-    """A customers' list, and the ports of a process that follows it."""
+    """A customer list, and the context of a process that syncs it."""
 
     def __init__(self) -> None:
         self.harness = EngineHarness()
@@ -39,14 +39,14 @@ class Company:
         stores = FakeSecrets(self.vault, faults), FakeLedgers(self.vault, faults)
         return faults, replace(self.harness.context, secrets=stores[0], ledgers=stores[1])
 
-    def follow(self, *lists: dict[str, Any]) -> CustomerRegistry:
-        """Write lists one after the other, and let a new process follow each."""
+    def sync_each(self, *lists: dict[str, Any]) -> CustomerRegistry:
+        """Write the lists in order, and sync in a new process after each write."""
         for customer_list in lists:
-            groups = self.follow_once(customer_list)
+            groups = self.sync_once(customer_list)
         return groups
 
-    def follow_once(self, *lists: dict[str, Any]) -> CustomerRegistry:
-        """Write lists one after the other, and let a new process follow all of them in one look."""
+    def sync_once(self, *lists: dict[str, Any]) -> CustomerRegistry:
+        """Write the lists in order, and then sync once in a new process."""
         for customer_list in lists:
             self.vault.put(LIST, customer_list)
         groups = CustomerRegistry([SHOP], writable=True)
@@ -62,14 +62,14 @@ def inactive_targets(groups: CustomerRegistry) -> set[str]:
 @pytest.fixture
 def company() -> Company:
     company = Company()
-    company.follow(FIRST, FIRST | {"acme": OFF}, LAST)
+    company.sync_each(FIRST, FIRST | {"acme": OFF}, LAST)
     return company
 
 
 def test_two_customers_reactivated_separately_between_syncs_are_both_active(
     company: Company,
 ) -> None:
-    groups = company.follow_once(LAST | {"beta": ON}, FIRST)
+    groups = company.sync_once(LAST | {"beta": ON}, FIRST)
     assert not inactive_targets(groups)
     assert not list(groups.warnings())
     assert company.vault.current(LIST) == FIRST
@@ -77,7 +77,7 @@ def test_two_customers_reactivated_separately_between_syncs_are_both_active(
 
 def test_a_repair_also_restores_fields_that_are_not_settings(company: Company) -> None:
     new = LAST | {"delta": ON | {"email": "delta@example.com"}}
-    company.follow(new, FIRST)
+    company.sync_each(new, FIRST)
     assert company.vault.current(LIST) == new
 
 
@@ -98,28 +98,28 @@ SUSPENDED = LAST | {"gamma": OFF}
 def test_a_stale_list_among_other_writes_is_repaired(
     company: Company, lists: list[dict[str, Any]], right: dict[str, Any]
 ) -> None:
-    groups = company.follow_once(*lists)
+    groups = company.sync_once(*lists)
     assert company.vault.current(LIST) == right
     assert inactive_targets(groups) == {
         f"shop/{name}" for name, settings in right.items() if settings == OFF
     }
     assert any("outdated copy" in note for note in groups.warnings())
     before = len(company.vault.paths[LIST])
-    company.follow_once()
+    company.sync_once()
     assert len(company.vault.paths[LIST]) == before
 
 
 def test_writes_between_two_syncs_are_recorded_individually() -> None:
     company = Company()
-    company.follow(FIRST)
-    company.follow_once(FIRST | {"acme": OFF}, LAST)
-    assert inactive_targets(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
+    company.sync_each(FIRST)
+    company.sync_once(FIRST | {"acme": OFF}, LAST)
+    assert inactive_targets(company.sync_each(FIRST)) == {"shop/acme", "shop/beta"}
 
 
 def test_a_stale_list_does_not_undo_suspensions_made_since_the_last_sync() -> None:
     company = Company()
-    company.follow(FIRST)
-    assert inactive_targets(company.follow_once(FIRST | {"acme": OFF}, LAST, FIRST)) == {
+    company.sync_each(FIRST)
+    assert inactive_targets(company.sync_once(FIRST | {"acme": OFF}, LAST, FIRST)) == {
         "shop/acme",
         "shop/beta",
     }
@@ -129,12 +129,12 @@ def test_a_stale_list_does_not_undo_suspensions_made_since_the_last_sync() -> No
 def test_a_list_is_accepted_if_an_earlier_version_was_destroyed(company: Company) -> None:
     company.vault.put(LIST, LAST | {"gamma": OFF})
     company.vault.destroy(LIST, len(company.vault.paths[LIST]))
-    assert not inactive_targets(company.follow(FIRST))
+    assert not inactive_targets(company.sync_each(FIRST))
 
 
 def test_a_list_is_accepted_if_there_were_more_writes_than_vault_keeps(company: Company) -> None:
     changes = [LAST | {"gamma": {**ON, "limit": number}} for number in range(1, 12)]
-    assert not inactive_targets(company.follow_once(*changes, FIRST))
+    assert not inactive_targets(company.sync_once(*changes, FIRST))
 
 
 def test_a_customer_who_signs_up_during_a_repair_is_kept(company: Company) -> None:
@@ -143,7 +143,7 @@ def test_a_customer_who_signs_up_during_a_repair_is_kept(company: Company) -> No
             company.vault.put(LIST, FIRST | {"new": ON})
 
     company.faults.before_each = before_each
-    assert inactive_targets(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
+    assert inactive_targets(company.sync_each(FIRST)) == {"shop/acme", "shop/beta"}
     assert company.vault.current(LIST) == LAST | {"new": ON}
 
 
@@ -151,7 +151,7 @@ def test_a_customer_who_signs_up_during_a_repair_is_kept(company: Company) -> No
 def test_a_crash_during_a_repair_reactivates_no_customer(company: Company, kind: Kind) -> None:
     company.faults.choose = next_write(kind)
     with pytest.raises(ProcessDeath):
-        company.follow(FIRST)
+        company.sync_each(FIRST)
     groups = CustomerRegistry([SHOP], writable=True)
     groups.sync(company.context)
     assert inactive_targets(groups) == {"shop/acme", "shop/beta"}
@@ -180,7 +180,7 @@ def test_a_read_only_process_warns_of_a_stale_list_without_repairing_it(company:
 
 
 def test_the_stale_list_warning_lasts_two_days(company: Company) -> None:
-    groups = company.follow(FIRST)
+    groups = company.sync_each(FIRST)
     assert any("outdated copy" in note for note in groups.warnings())
     company.harness.clock.sleep(timedelta(days=2).total_seconds())
     assert groups.sync(company.context)
@@ -188,7 +188,7 @@ def test_the_stale_list_warning_lasts_two_days(company: Company) -> None:
 
 
 def test_the_stale_list_warning_ends_once_its_changes_are_made_explicitly(company: Company) -> None:
-    groups = company.follow(FIRST)
+    groups = company.sync_each(FIRST)
     for name, is_seen in (("acme", True), ("beta", False)):
         groups.write_settings(company.context, SHOP, {name: ON}, bypass_stop_limit=True)
         groups.sync(company.context)
@@ -198,7 +198,7 @@ def test_the_stale_list_warning_ends_once_its_changes_are_made_explicitly(compan
 def test_a_command_that_reactivates_several_customers_is_not_a_stale_write(
     company: Company,
 ) -> None:
-    groups = company.follow(LAST)
+    groups = company.sync_each(LAST)
     groups.write_settings(company.context, SHOP, {"acme": ON, "beta": ON})
     groups.sync(company.context)
     assert not inactive_targets(groups)
@@ -206,29 +206,29 @@ def test_a_command_that_reactivates_several_customers_is_not_a_stale_write(
 
 
 def test_a_command_and_the_unsynced_write_before_it_count_as_two_writes(company: Company) -> None:
-    groups = company.follow(FIRST, FIRST)
+    groups = company.sync_each(FIRST, FIRST)
     company.vault.put(LIST, FIRST | {"beta": OFF})
     groups.write_settings(company.context, SHOP, {"acme": OFF}, bypass_stop_limit=True)
-    assert inactive_targets(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
+    assert inactive_targets(company.sync_each(FIRST)) == {"shop/acme", "shop/beta"}
 
 
 def test_a_command_repairs_a_stale_list_that_it_finds(company: Company) -> None:
-    groups = company.follow(LAST)
+    groups = company.sync_each(LAST)
     company.vault.put(LIST, FIRST)
     groups.write_settings(company.context, SHOP, {"gamma": OFF}, bypass_stop_limit=True)
     assert company.vault.current(LIST) == SUSPENDED
-    assert inactive_targets(company.follow_once()) == {"shop/acme", "shop/beta", "shop/gamma"}
+    assert inactive_targets(company.sync_once()) == {"shop/acme", "shop/beta", "shop/gamma"}
 
 
 @pytest.mark.slow
 def test_the_write_history_takes_no_roster_space_from_customers(company: Company) -> None:
     many = {f"customer-{number:05}": ON for number in range(9000)}
-    groups = company.follow(many)
+    groups = company.sync_each(many)
     path = FakeLedgers.prefix + roster_document_name(SHOP, LIST)
     bare = encode_roster(
         replace(groups.customer_lists()[0].sync_result.roster, write_history=(), stale_write=None)
     )
     assert measure_json_bytes(company.vault.current(path)) - measure_json_bytes(bare) < 64 * 1024
-    groups = company.follow(dict.fromkeys(many, OFF))
+    groups = company.sync_each(dict.fromkeys(many, OFF))
     assert len(inactive_targets(groups)) >= 9000
     assert "writes" not in (company.vault.current(path) or {})

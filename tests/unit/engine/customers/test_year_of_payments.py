@@ -16,7 +16,7 @@ from rotator.core.customers.scheduled_settings import append_schedule_step
 from rotator.core.keys.model import get_limit_period_start
 from rotator.core.target import SafetyThreshold, Target
 from tests.support.tiers import FULL
-from tests.unit.engine.actions.test_limits import UNSURE
+from tests.unit.engine.actions.test_limits import INEXACT_FOR
 from tests.unit.engine.customers.test_year_of_plans import Shop
 
 DAYS = 365 if FULL else 63
@@ -29,16 +29,16 @@ DECISIONS = {
     "credit": ["buys credit"],
 }
 FASTEST = 0.5
-"""US dollars that a customer spends in an hour at most."""
+"""The most that a customer spends per hour, in US dollars."""
 LATE = timedelta(hours=1 if CUSTOMERS < 100 else 4)
-"""What is written counts from the next look on."""
+"""How long a change may take to apply, because it waits for the next poll."""
 SOON = timedelta(minutes=6)
-"""The same around midnight, where looks are closer."""
+"""The same bound around midnight, when polls are more frequent."""
 
 
 @dataclass
 class Customer:
-    """What the shop knows of a customer: all that was paid for."""
+    """The shop's record of everything that a customer has paid for."""
 
     name: str
     changed: datetime
@@ -60,8 +60,8 @@ class Customer:
         return {"state": state, "plan": plan, **bought}
 
 
-class Till(Shop):
-    """Sells plans by the month, credit, and months that begin on another day."""
+class PaymentShop(Shop):
+    """A shop that sells monthly plans, prepaid credit, and billing months that start on any day."""
 
     def __init__(self, seed: int, customers: int = CUSTOMERS) -> None:
         super().__init__(seed)
@@ -69,7 +69,7 @@ class Till(Shop):
         pace = random.Random(seed)
         self.year.crash_rate = 0  # so that the bounds are exact
         self.year.poll_interval = LATE
-        self.year.saves_usage = True  # they say what is left of credit that is more than max_limit
+        self.year.saves_usage = True  # saved usage determines the remaining credit above max_limit
         if CUSTOMERS >= 100:  # each listing takes a second
             self.year.midnight_window = timedelta(minutes=5), timedelta(minutes=20)
         self.year.wants = {f"shop/{name}": pace.uniform(0.01, FASTEST) for name in names}
@@ -88,7 +88,7 @@ class Till(Shop):
         self.write(*self.customers.values())
 
     def change(self, what: str) -> None:
-        """Customers decide here, not the shop."""
+        """Do nothing, because only customers initiate changes in this simulation."""
 
     def spent(self, name: str, since: date = date.min) -> float:
         return sum(
@@ -96,7 +96,7 @@ class Till(Shop):
         )
 
     def left(self, customer: Customer) -> float:
-        """Return what a customer can still spend of what was paid for."""
+        """Return the remainder of what a customer has paid for."""
         now = self.year.now
         if customer.ends is not None and customer.ends <= now:
             return 0.0
@@ -107,7 +107,7 @@ class Till(Shop):
         )
 
     def pay(self, customer: Customer, what: str) -> None:
-        """Let something happen. What is true by then must be written now, and is once more later."""
+        """Apply a payment event. The resulting state is written now, and again later."""
         now, rng = self.year.now, self.rng
         month = get_limit_period_start("monthly", get_limit_period_start("monthly", now) + 32 * DAY)
         customer.plan, customer.then = (
@@ -140,10 +140,10 @@ class Till(Shop):
     def write(self, *customers: Customer) -> None:
         self.secret.update({customer.name: customer.settings() for customer in customers})
         self.year.harness.vault.put("secret/shop", self.secret)
-        self.follow()
+        self.sync()
 
     def day(self) -> None:
-        """Let a day begin: with months that renew, what somebody decides, and events that come again."""
+        """Start a day: renew billing months, apply customers' decisions, and redeliver events."""
         now = self.year.now
         for customer in self.customers.values():
             if (
@@ -175,7 +175,7 @@ class Till(Shop):
 @pytest.mark.timeout(7200 if CUSTOMERS < 100 else 0)
 @pytest.mark.full
 def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
-    shop = Till(seed=int(os.environ.get("ROTATOR_SEED", "1")))
+    shop = PaymentShop(seed=int(os.environ.get("ROTATOR_SEED", "1")))
     year = shop.year
     wrong: list[str] = []
     count: Counter[str] = Counter()
@@ -184,7 +184,7 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
         return shop.customers[target.name.partition("/")[2]]
 
     def is_followed(customer: Customer) -> bool:
-        """Tell whether rotator has looked twice since something changed: what was paid, or the month."""
+        """Return whether rotator has polled twice since both the last payment and midnight."""
         midnight = get_limit_period_start("daily", year.now)
         return year.now - customer.changed > 2 * LATE and year.now - midnight > SOON
 
@@ -197,7 +197,7 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
     def spends(target: Target, amount: float) -> None:
         customer = who(target)
         over = -shop.left(customer)
-        bound = FASTEST * ((year.longest_poll_gap + UNSURE) / timedelta(hours=1))
+        bound = FASTEST * ((year.longest_poll_gap + INEXACT_FOR) / timedelta(hours=1))
         if over > bound and is_followed(customer):
             wrong.append(f"{year.now} {customer} spends {amount:.2f}, {over:.2f} too much")
 
@@ -205,7 +205,7 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
     started = year.now
     while year.now < started + DAYS * DAY and not wrong:
         shop.day()
-        year.live(year.now + DAY, rotate=0.002)
+        year.run_until(year.now + DAY, rotate=0.002)
     print(shop.done, count, year.longest_poll_gap, year.crashes)
     assert not wrong, wrong[:5]
     assert count["refused"]
@@ -215,8 +215,8 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
 @pytest.mark.full
 @pytest.mark.timeout(1800)
 def test_a_thousand_changes_at_one_midnight_take_a_thousand_calls_and_need_no_release() -> None:
-    """Half of the customers go down to a limit below what they spent last month, and half end."""
-    shop = Till(seed=1, customers=0)
+    """Half of the customers downgrade to a limit below last month's spending. The others end."""
+    shop = PaymentShop(seed=1, customers=0)
     year, names = shop.year, [f"p{number}" for number in range(1000)]
     shop.group = replace(shop.group, max_ended=SafetyThreshold(count=3))
     shop.groups.configure([shop.group])
@@ -227,11 +227,11 @@ def test_a_thousand_changes_at_one_midnight_take_a_thousand_calls_and_need_no_re
 
     def write() -> None:
         year.harness.vault.put("secret/shop", shop.secret)
-        shop.follow()
+        shop.sync()
 
     write()
     year.on_poll = shop.follow
-    year.live(month - 2 * LATE)
+    year.run_until(month - 2 * LATE)
     later = (
         {"plan": append_schedule_step("pro", month, "free")},
         {"state": append_schedule_step("active", month, "ended")},
@@ -239,34 +239,34 @@ def test_a_thousand_changes_at_one_midnight_take_a_thousand_calls_and_need_no_re
     shop.secret = {name: later[number % 2] for number, name in enumerate(names)}
     write()
     assert shop.done.pop("release"), "a person agreed when it was written"
-    year.live(month - LATE / 2)
+    year.run_until(month - LATE / 2)
     before = len(year.harness.trail.lines)
 
     def calls() -> int:
         lines = year.harness.trail.lines[before:]
         return sum(event.name.startswith("key.") for _, event in lines) // 2  # intent and outcome
 
-    year.live(month + timedelta(minutes=10))
+    year.run_until(month + timedelta(minutes=10))
     assert calls() == len(names)
     year.wants = dict.fromkeys(year.wants, 0.0)
-    year.live(month + 2 * LATE)
+    year.run_until(month + 2 * LATE)
     assert calls() == len(names), "also once OpenRouter's figures are sure"
     assert "release" not in shop.done
 
 
 def test_a_customer_who_returns_after_months_can_spend_exactly_the_new_credit() -> None:
-    """The sum is more than `max_limit`, and the books have forgotten them by then."""
-    shop = Till(seed=1, customers=2)
+    """The total exceeds `max_limit`, and the stored usage no longer includes the customer."""
+    shop = PaymentShop(seed=1, customers=2)
     year, customer = shop.year, shop.customers["p0"]
     customer.plan, customer.credit, year.wants["shop/p0"] = "credit", 280.0, 20.0
     shop.write(customer)
-    year.live(year.now + 2 * DAY)
+    year.run_until(year.now + 2 * DAY)
     customer.ends = get_limit_period_start("daily", year.now)
     shop.write(customer)
-    year.live(year.now + 2 * DAY)
+    year.run_until(year.now + 2 * DAY)
     year.harness.clock.advance(100 * DAY)
-    year.live(year.now + DAY)
+    year.run_until(year.now + DAY)
     customer.ends, customer.credit = None, 330.0
     shop.write(customer)
-    year.live(year.now + DAY)
+    year.run_until(year.now + DAY)
     assert shop.spent("p0") == pytest.approx(330.0)

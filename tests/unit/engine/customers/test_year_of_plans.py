@@ -20,7 +20,7 @@ from tests.support.fakes.faults import Faults
 from tests.support.fakes.sandbox import SandboxIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.support.tiers import FULL
-from tests.unit.engine.actions.test_limits import UNSURE
+from tests.unit.engine.actions.test_limits import INEXACT_FOR
 from tests.unit.engine.customers.test_registry import group
 from tests.unit.engine.harness import POLICY
 from tests.unit.engine.year import Year
@@ -39,7 +39,7 @@ MOST = 300.0
 
 
 class Shop:
-    """Somebody who sells plans, and changes something twice a day."""
+    """A shop that sells plans, and makes two changes a day."""
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
@@ -63,7 +63,7 @@ class Shop:
 
     @property
     def context(self) -> Context:
-        """The daemon's, which dies only while it changes keys."""
+        """Return a context without faults: the daemon crashes only while it changes keys."""
         harness, account = self.year.harness, self.year.account
         faults = Faults(harness.clock.now, harness.clock.sleep)
         issuer = SandboxIssuer(account, self.year.management_key, faults)
@@ -80,7 +80,7 @@ class Shop:
         return CustomerPlan(price, PERIODS[name], self.rng.choice((None, "fast")))
 
     def change(self, what: str) -> None:
-        """Do one thing, and let rotator follow it."""
+        """Make one change, and sync the customer list."""
         name, rng = self.rng.choice(CUSTOMERS), self.rng
         self.done[what] += 1
         if what == "replace_list":
@@ -115,19 +115,19 @@ class Shop:
                 del plans[sold]
             self.sell(plans)
         self.year.harness.vault.put("secret/shop", self.secret)
-        self.follow()
+        self.sync()
 
     def sell(self, plans: dict[str, CustomerPlan]) -> None:
         self.group = replace(self.group, plans=plans)
         self.groups.configure([self.group])
 
-    def follow(self) -> None:
+    def sync(self) -> None:
         if self.groups.sync(self.context):
             self.year.configure(*self.groups.targets())
         if any("rotator release" in note for note in self.groups.warnings()):
             self.done["release"] += 1
             self.groups.release_deferred_stops(self.context, self.group)
-            self.follow()
+            self.sync()
 
 
 @pytest.mark.slow
@@ -138,7 +138,7 @@ def test_no_customer_overspends_the_effective_limit_however_plans_change() -> No
     over: dict[tuple[str, KeySettings, datetime], float] = defaultdict(float)
 
     def spends(target: Target, amount: float) -> None:
-        """Add up what goes beyond the limit that counts. Of a lowered one, the rest was allowed before."""
+        """Sum the spending above the current limit, except what an earlier limit allowed."""
         period_start = get_limit_period_start(target.key.resolve_limit_reset(None), year.now)
         days = year.spent[target.name].items()
         spent = sum(daily_amount for day, daily_amount in days if day >= period_start.date())
@@ -158,11 +158,13 @@ def test_no_customer_overspends_the_effective_limit_however_plans_change() -> No
     ]
     for _ in range(2 * DAYS):
         shop.change(shop.rng.choice(changes))
-        year.live(year.now + timedelta(hours=12), rotate=0.01)
-        shop.follow()
+        year.run_until(year.now + timedelta(hours=12), rotate=0.01)
+        shop.sync()
     print(shop.done, max(over.values()), year.longest_poll_gap)
     assert (
-        0 < max(over.values()) <= PER_HOUR * ((year.longest_poll_gap + UNSURE) / timedelta(hours=1))
+        0
+        < max(over.values())
+        <= PER_HOUR * ((year.longest_poll_gap + INEXACT_FOR) / timedelta(hours=1))
     )
     assert all(shop.done[change] for change in changes)
     assert shop.done["release"] > 1

@@ -16,14 +16,14 @@ HOUR = timedelta(hours=1)
 
 
 def without_hooks(harness: EngineHarness) -> EngineHarness:
-    """The account's hooks know one Vault only: the tests look at both."""
+    """Disable the invariant checks of the account, which know only one of the two Vaults."""
     harness.account.on_make = lambda _: None
     harness.account.on_disable = harness.account.on_delete = lambda _: None
     return harness
 
 
 def copy_installation(harness: EngineHarness) -> EngineHarness:
-    """A copy of Vault beside the first one, with a rotator of its own on the same account."""
+    """Return a second installation on the same account, with a copy of the first one's Vault."""
     other = EngineHarness()
     other.account, other.clock = harness.account, harness.clock
     other.checker.account = harness.account
@@ -53,7 +53,7 @@ def rotate_on_schedule(harness: EngineHarness) -> str:
 
 
 def reported_untracked_keys(harness: EngineHarness) -> list[str | None]:
-    """The keys of which people were told that nobody knows who made them."""
+    """Return the keys that were reported as untracked."""
     events = harness.trail.events(TargetAttention.name)
     return [event.key_hash for event in events if event.reason == Reason.UNEXPLAINED_KEY]
 
@@ -96,10 +96,10 @@ def test_old_keys_are_removed_again_once_an_operator_disables_the_untracked_key(
     staging.run()
     theirs = staging.served_hash() or ""
     production.run(full=True)
-    production.live(12 * HOUR)
+    production.run_for(12 * HOUR)
     assert production.account.accepts(old)
     production.account.change(theirs, disabled=True)
-    production.live(9 * HOUR)
+    production.run_for(9 * HOUR)
     assert old in production.account.deleted
     assert theirs in production.account.keys, "nobody but a person touches it"
 
@@ -113,15 +113,15 @@ def test_after_a_restore_an_operator_can_adopt_the_keys_that_the_backup_does_not
     harness.run()
     assert reported_untracked_keys(harness) == [newer]
     harness.adopt_all()
-    harness.live(10 * HOUR)
+    harness.run_for(10 * HOUR)
     assert newer in harness.account.deleted
-    harness.check_at_rest()
+    harness.check_steady_state()
 
 
 def test_a_key_that_another_process_creates_during_a_listing_is_not_untracked() -> None:
     harness = running_harness()
     harness.clock.advance(9 * HOUR + timedelta(minutes=1))
-    rival, list_keys = harness.another(), harness.context.issuer.list_keys
+    rival, list_keys = harness.start_process(), harness.context.issuer.list_keys
 
     def meanwhile(workspace: str | None) -> tuple[IssuedKey, ...]:
         rival.run()
@@ -139,8 +139,8 @@ def test_a_key_from_a_delayed_abandoned_create_is_an_orphan_and_not_untracked() 
     harness.run()
     assert harness.faults.hit
     value = harness.vault.current(PATH) or {}
-    harness.vault.put(PATH, value)  # somebody writes it again, so the new key may have been served
-    harness.live(10 * HOUR)
+    harness.vault.put(PATH, value)  # rewritten out of band, so the new key may have been served
+    harness.run_for(10 * HOUR)
     assert reported_untracked_keys(harness) == []
     ledger = harness.ledger()
     assert ledger is not None

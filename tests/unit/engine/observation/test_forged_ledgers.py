@@ -26,7 +26,7 @@ LIES: dict[str, Callable[[RetiringKey], RetiringKey]] = {
 
 
 def _retired(harness: EngineHarness, key_hash: str) -> RetiringKey:
-    """An entry that asks for a disable at once."""
+    """Build a retiring key that is due to be disabled immediately."""
     return RetiringKey(
         hash=key_hash,
         value_sha256=key_hash,
@@ -40,7 +40,7 @@ def _retired(harness: EngineHarness, key_hash: str) -> RetiringKey:
 
 
 def _forge(harness: EngineHarness, ledger: Ledger) -> None:
-    """Write a ledger past the program."""
+    """Write a ledger directly to Vault, bypassing rotator."""
     document = json.loads(json.dumps(encode_ledger(ledger)))
     harness.vault.put(FakeLedgers.prefix + ledger_document_name("app"), document)
 

@@ -16,8 +16,8 @@ from tests.unit.engine.invariants import FIELD
 MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
 
 
-class Drained:
-    """A target with the default waits, just rotated. Its old key's `last_used_at` never moves again."""
+class DrainScenario:
+    """A just-rotated target with the default policy, whose old key's `last_used_at` is frozen."""
 
     def __init__(self, evidence=DrainEvidence.LAST_USED):
         policy = RotationPolicy(every=365 * DAY, drain=DrainPolicy(evidence=evidence))
@@ -28,7 +28,7 @@ class Drained:
         self.old = harness.served_hash()
         harness.account.use(self.old)
         harness.clock.advance(2 * DAY)
-        harness.run(demand=OperatorRequest())
+        harness.run(request=OperatorRequest())
         harness.clock.advance(timedelta(seconds=2))  # so that a run after one day is past the grace
         self.published = harness.clock.now()
         assert harness.served_hash() != self.old
@@ -47,10 +47,10 @@ class Drained:
         return key is None or key.disabled
 
     def run_until(self, age, *, cron=None):
-        """Run a daemon, or a new process at each interval, until so long after the publication."""
+        """Run a daemon, or a new process every `cron`, until `age` after the publish."""
         harness, end = self.harness, self.published + age
         if cron is None:
-            harness.live(end - harness.clock.now())
+            harness.run_for(end - harness.clock.now())
         while cron is not None and harness.clock.now() + cron <= end:
             harness.clock.advance(cron)
             harness.process.boot()
@@ -71,7 +71,7 @@ RUNNERS = pytest.mark.parametrize("cron", [None, 6 * HOUR, DAY], ids=["daemon", 
     ids=["busy", "nightly just after", "nightly", "nightly just before"],
 )
 def test_a_key_in_paid_use_is_disabled_only_after_its_use_ends(first, pause, evidence, cron):
-    drain = Drained(evidence)
+    drain = DrainScenario(evidence)
     drain.requests = [first + number * pause for number in range(3 * DAY // pause)]
     last = drain.requests[-1]
     drain.run_until(last + DAY, cron=cron)
@@ -83,20 +83,20 @@ def test_a_key_in_paid_use_is_disabled_only_after_its_use_ends(first, pause, evi
 
 @RUNNERS
 def test_a_key_that_spent_nothing_since_the_rotation_is_disabled_when_grace_ends(cron):
-    drain = Drained()
+    drain = DrainScenario()
     drain.run_until(DAY + MINUTE, cron=cron)
     assert drain.is_disabled
 
 
 def test_late_settlement_of_the_last_requests_is_not_use_after_the_publication():
-    drain = Drained()
+    drain = DrainScenario()
     drain.requests = [2 * MINUTE]
     drain.run_until(DAY + 11 * MINUTE)
     assert drain.is_disabled
 
 
 def test_a_key_that_still_spends_at_the_deadline_is_blocked_and_its_use_is_shown():
-    drain = Drained()
+    drain = DrainScenario()
     drain.requests = [HOUR + days * DAY for days in range(9)]
     drain.run_until(9 * DAY, cron=DAY)
     assert drain.findings() == [Reason.BLOCKED]
@@ -105,7 +105,7 @@ def test_a_key_that_still_spends_at_the_deadline_is_blocked_and_its_use_is_shown
 
 
 def test_a_key_that_keeps_spending_is_recorded_less_and_less_often():
-    drain = Drained()
+    drain = DrainScenario()
     drain.requests = [hours * HOUR for hours in range(1, 5 * 24)]
     drain.run_until(4 * DAY)
     recorded_at = set()
@@ -116,7 +116,7 @@ def test_a_key_that_keeps_spending_is_recorded_less_and_less_often():
 
 
 def test_a_monthly_cron_job_reports_no_blocked_key_while_it_waits_for_the_second_reading():
-    drain = Drained()
+    drain = DrainScenario()
     drain.requests = [HOUR]
     drain.run_until(30 * DAY, cron=30 * DAY)
     assert (drain.is_disabled, drain.findings()) == (False, [])
@@ -125,7 +125,7 @@ def test_a_monthly_cron_job_reports_no_blocked_key_while_it_waits_for_the_second
 
 
 def test_a_key_that_was_replaced_manually_is_kept_while_it_spends():
-    drain = Drained()
+    drain = DrainScenario()
     harness = drain.harness
     drain.old = harness.served_hash()
     harness.account.use(drain.old)

@@ -15,12 +15,12 @@ from tests.support.fakes.faults import Kind
 from tests.unit.engine.harness import EngineHarness
 
 ID = "0123456789abcdef"
-WANTED = InstallationConfig("prod", None, "secret/rotator", frozenset())
+CONFIG = InstallationConfig("prod", None, "secret/rotator", frozenset())
 FAILED = "store: store the installation id: the document is missing after the write"
 
 
 def context_with_lost_responses(choose: Callable[[int], Kind]) -> Context:
-    """A process whose writes of ledgers, counted from 1, are answered by nothing."""
+    """Return a context that loses the responses to chosen ledger writes, numbered from 1."""
     harness, writes = EngineHarness(), list[str]()
 
     def lost(service: str, name: str, is_write: bool) -> Kind | None:
@@ -30,7 +30,7 @@ def context_with_lost_responses(choose: Callable[[int], Kind]) -> Context:
         writes.append(name)
         return choose(len(writes))
 
-    harness.faults.before_each = lambda *_: None  # there is no audit trail for it
+    harness.faults.before_each = lambda *_: None  # these writes are not audited
     harness.faults.choose = lost
     return replace(harness.context, new_id=lambda: ID)
 
@@ -38,7 +38,7 @@ def context_with_lost_responses(choose: Callable[[int], Kind]) -> Context:
 def test_creating_the_id_fails_if_several_writes_have_no_effect() -> None:
     context = context_with_lost_responses(lambda _: Kind.NO_EFFECT_LOST)
     with pytest.raises(TransientError, match=rf"^{FAILED}$"):
-        open_installation(context, WANTED)
+        open_installation(context, CONFIG)
     assert read_installation(context.ledgers) is None
 
 
@@ -46,7 +46,7 @@ def test_an_id_from_the_last_write_is_found_although_its_response_was_lost() -> 
     context = context_with_lost_responses(
         lambda write: Kind.UNSETTLED if write == 3 else Kind.NO_EFFECT_LOST
     )
-    installation = open_installation(context, WANTED)
+    installation = open_installation(context, CONFIG)
     assert installation == read_installation(context.ledgers) == Installation(ID, "prod")
 
 

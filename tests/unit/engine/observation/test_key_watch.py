@@ -25,7 +25,7 @@ from tests.unit.engine.harness import INSTALLATION, EngineHarness, operation, ta
 
 
 class Watcher:
-    """A process that lists the account's keys, and looks at the targets with news."""
+    """A process that polls the key listing, and reconciles the targets that changed."""
 
     def __init__(self, harness: EngineHarness) -> None:
         self.harness = harness
@@ -38,7 +38,7 @@ class Watcher:
         return [report.snapshot for report in self.reports.values() if report.snapshot is not None]
 
     def watch(self) -> tuple[str, ...]:
-        """Return the targets with news, after a look at each."""
+        """Poll once, reconcile the targets that changed, and return their names."""
         context = self.harness.context
         account, changed_targets = poll_key_listing(context, self.snapshots())
         for configured_target in self.harness.targets:
@@ -74,7 +74,7 @@ def test_a_served_key_that_was_deleted_in_the_console_is_replaced() -> None:
     harness = EngineHarness()
     watcher = Watcher(harness)
     served = harness.served_hash() or ""
-    harness.excused.add(served)
+    harness.exempt_keys.add(served)
     harness.account.keys.pop(served)
     assert watcher.watch() == ("app",)
     assert harness.account.accepts(harness.served_hash() or "")
@@ -85,8 +85,8 @@ def test_a_served_key_that_a_late_disable_hit_is_enabled() -> None:
     harness = EngineHarness()
     harness.run()
     old = harness.served_hash() or ""
-    harness.excused.add(old)
-    harness.run(demand=OperatorRequest())
+    harness.exempt_keys.add(old)
+    harness.run(request=OperatorRequest())
     assert retire_keys(operation(harness.context, harness.targets[0]), None).keys == (old,)
     assert roll_back_key(operation(harness.context, harness.targets[0]), None).new == old
     watcher = Watcher(harness)
@@ -100,9 +100,9 @@ def test_an_emergency_that_crashed_before_the_disable_is_finished() -> None:
     harness = EngineHarness()
     watcher = Watcher(harness)
     leaked = harness.served_hash() or ""
-    harness.excused.add(leaked)
-    operator = harness.another("operator")
-    operator.faults.choose = nth("openrouter.get", 2, Kind.DIE_BEFORE)  # the look before a disable
+    harness.exempt_keys.add(leaked)
+    operator = harness.start_process("operator")
+    operator.faults.choose = nth("openrouter.get", 2, Kind.DIE_BEFORE)  # the pre-disable lookup
     with pytest.raises(ProcessDeath):
         rotate_key(
             operation(operator.context, harness.targets[0]), OperatorRequest(compromised=True)
@@ -117,7 +117,7 @@ def test_a_key_that_another_process_created_is_known_after_one_reconcile() -> No
     harness = EngineHarness()
     watcher = Watcher(harness)
     before = harness.served_hash()
-    rotate_key(operation(harness.another().context, harness.targets[0]), OperatorRequest())
+    rotate_key(operation(harness.start_process().context, harness.targets[0]), OperatorRequest())
     assert harness.served_hash() != before
     assert watcher.watch() == ("app",)
     served = watcher.snapshots()[0].ledger.served
@@ -145,7 +145,7 @@ def test_when_many_keys_become_invalid_none_is_replaced_and_each_is_reconciled_o
     watcher = Watcher(harness)
     minted = harness.account.minted
     for key_hash in list(harness.account.keys):
-        harness.excused.add(key_hash)
+        harness.exempt_keys.add(key_hash)
         harness.account.set_disabled(key_hash, disabled=True)
     assert len(watcher.watch()) == 6
     reasons = {report.plan.reason for report in watcher.reports.values() if report.plan is not None}
@@ -156,9 +156,9 @@ def test_when_many_keys_become_invalid_none_is_replaced_and_each_is_reconciled_o
 
 
 def test_a_key_that_was_wrongly_recorded_as_deleted_triggers_a_reconcile() -> None:
-    """OpenRouter may answer 404 for a key that it has, and then the key works on unseen."""
+    """OpenRouter may return 404 for an existing key, which would then keep working unnoticed."""
     harness = EngineHarness()
-    harness.live(timedelta(hours=12, minutes=5))
+    harness.run_for(timedelta(hours=12, minutes=5))
     old = next(key_hash for key_hash in harness.account.keys if key_hash != harness.served_hash())
     watcher = Watcher(harness)
     report = watcher.reports["app"]
@@ -170,7 +170,7 @@ def test_a_key_that_was_wrongly_recorded_as_deleted_triggers_a_reconcile() -> No
 
 
 def test_a_served_key_that_reappears_after_a_404_triggers_a_reconcile() -> None:
-    """Its target stands still meanwhile, also if it was suspended and the key must go off."""
+    """Until then the target is blocked, even if it was suspended and the key must be disabled."""
     harness = EngineHarness()
     watcher = Watcher(harness)
     report, served = watcher.reports["app"], harness.served_hash() or ""
@@ -183,18 +183,18 @@ def test_a_served_key_that_reappears_after_a_404_triggers_a_reconcile() -> None:
 
 def test_a_key_that_was_rolled_back_to_and_then_disabled_triggers_a_reconcile() -> None:
     harness = EngineHarness()
-    harness.live(timedelta(hours=12, minutes=30))  # the first key has its grace period
+    harness.run_for(timedelta(hours=12, minutes=30))  # the first key is in its grace period
     watcher = Watcher(harness)
     assert watcher.watch() == ()
     new = harness.served_hash() or ""
-    other = harness.another()
+    other = harness.start_process()
     assert (
         roll_back_key(operation(other.context, harness.targets[0]), None).verdict
         is ResultCode.ROLLED_BACK
     )
     old = harness.served_hash() or ""
     assert old != new
-    harness.excused.add(old)
+    harness.exempt_keys.add(old)
     harness.account.change(old, disabled=True)
     assert watcher.watch() == ("app",)
     served = watcher.reports["app"].snapshot

@@ -46,10 +46,10 @@ def test_an_old_value_pasted_back_in_its_grace_is_served_and_the_newer_key_retir
     assert ledger.served.hash == old_hash
     assert ledger.served.due_from == harness.clock.now()
     assert [entry.hash for entry in ledger.retiring] == [newer]
-    harness.live(timedelta(hours=8))
+    harness.run_for(timedelta(hours=8))
     assert harness.served_hash() == old_hash
     assert newer in harness.account.deleted
-    harness.check_at_rest()
+    harness.check_steady_state()
 
 
 def test_an_old_value_pasted_back_in_quarantine_is_enabled_immediately() -> None:
@@ -60,43 +60,43 @@ def test_an_old_value_pasted_back_in_quarantine_is_enabled_immediately() -> None
     harness.clock.advance(timedelta(hours=12))
     harness.run()
     while not harness.account.keys[old_hash].disabled:
-        harness.live(timedelta(minutes=10))
-    harness.excused.add(old_hash)
+        harness.run_for(timedelta(minutes=10))
+    harness.exempt_keys.add(old_hash)
     _paste(harness, old)
     harness.run(full=True)
     assert harness.account.accepts(old_hash)
-    harness.excused.clear()
-    harness.live(timedelta(hours=9))
-    harness.check_at_rest()
+    harness.exempt_keys.clear()
+    harness.run_for(timedelta(hours=9))
+    harness.check_steady_state()
 
 
 def _compromised(harness: EngineHarness) -> tuple[str, str]:
-    """The value and the hash of a key that was called compromised, and is disabled for that."""
+    """Return the value and the hash of a key that was disabled as compromised."""
     harness.run()
     old, old_hash = _value(harness), harness.served_hash()
     assert old_hash is not None
     harness.clock.advance(timedelta(minutes=10))
-    harness.excused.add(old_hash)
-    harness.run(demand=OperatorRequest(compromised=True))
+    harness.exempt_keys.add(old_hash)
+    harness.run(request=OperatorRequest(compromised=True))
     assert harness.account.keys[old_hash].disabled
     return old, old_hash
 
 
 def _deleted(harness: EngineHarness) -> tuple[str, str]:
-    """The value and the hash of an old key that is no more."""
+    """Return the value and the hash of an old key that was deleted."""
     harness.run()
     old, old_hash = _value(harness), harness.served_hash()
     assert old_hash is not None
     harness.clock.advance(timedelta(hours=12))
     harness.run()
     while old_hash in harness.account.keys:
-        harness.live(timedelta(minutes=30))
-    harness.excused.add(old_hash)
+        harness.run_for(timedelta(minutes=30))
+    harness.exempt_keys.add(old_hash)
     return old, old_hash
 
 
 def _enabled(harness: EngineHarness) -> list[str | None]:
-    """The hashes of the keys that were enabled, as the trail tells."""
+    """Return the hashes of the keys that were enabled, according to the audit trail."""
     return [event.key_hash for event in harness.trail.events(KeyEnable.name)]
 
 
@@ -113,14 +113,14 @@ def test_a_compromised_key_pasted_back_is_immediately_replaced_by_the_key_it_dis
     assert {entry.hash: entry.why for entry in ledger.retiring} == {old_hash: Reason.COMPROMISED}
     reasons = [event.reason for event in harness.trail.events(TargetAttention.name)]
     assert reasons == [Reason.PUT_BACK_COMPROMISED]
-    harness.live(timedelta(hours=9))
+    harness.run_for(timedelta(hours=9))
     assert _enabled(harness) == []
-    harness.check_at_rest()
+    harness.check_steady_state()
 
 
 @pytest.mark.parametrize("end", ["deleted", "compromised"])
 def test_an_invalid_key_that_is_written_repeatedly_is_rolled_back_each_time(end: str) -> None:
-    """Terraform, for instance. No new key is made for it, or there would be one with each run."""
+    """Terraform does this, for example. Rotating instead would create a key for each run."""
     harness = EngineHarness()
     old, old_hash = _compromised(harness) if end == "compromised" else _deleted(harness)
     good, minted = harness.served_hash(), harness.account.minted
@@ -146,9 +146,9 @@ def test_invalid_keys_restored_into_many_targets_do_not_count_as_an_outage() -> 
     harness.run()
     old = {path: harness.vault.current(path) for path in paths}
     gone = {path: harness.served_hash(path) for path in paths}
-    harness.live(timedelta(days=2))
+    harness.run_for(timedelta(days=2))
     assert not any(harness.account.accepts(key_hash or "") for key_hash in gone.values())
-    harness.excused.update(key_hash for key_hash in gone.values() if key_hash is not None)
+    harness.exempt_keys.update(key_hash for key_hash in gone.values() if key_hash is not None)
     for path in paths:
         harness.vault.put(path, old[path] or {})
     harness.run(full=True)
@@ -159,8 +159,8 @@ def test_invalid_keys_restored_into_many_targets_do_not_count_as_an_outage() -> 
 def test_a_compromised_key_is_served_as_any_other_once_it_was_rolled_back_to_by_its_hash() -> None:
     harness = EngineHarness()
     _, old_hash = _compromised(harness)
-    harness.run(demand=OperatorRequest(rollback=RollbackSelection(old_hash)))
-    harness.live(timedelta(hours=3))
+    harness.run(request=OperatorRequest(rollback=RollbackSelection(old_hash)))
+    harness.run_for(timedelta(hours=3))
     assert harness.served_hash() == old_hash
     assert harness.account.accepts(old_hash)
 
@@ -181,7 +181,7 @@ def test_a_second_paste_back_within_a_period_is_contested_until_a_release() -> N
         finding.reason is Reason.CONTESTED for finding in report.plan.findings
     )
     served = harness.served_hash()
-    harness.live(timedelta(hours=30))
+    harness.run_for(timedelta(hours=30))
     assert harness.served_hash() == served
     release_hold(operation(harness.context, harness.targets[0]))
     harness.run()
@@ -189,13 +189,13 @@ def test_a_second_paste_back_within_a_period_is_contested_until_a_release() -> N
 
 
 def test_restoring_the_served_key_over_a_foreign_value_is_not_contested() -> None:
-    """`rotator status` advises it, and it undoes nothing that rotator wrote."""
+    """`rotator status` recommends this, and it undoes nothing that rotator wrote."""
     harness = EngineHarness()
     harness.run()
     value, served = _value(harness), harness.served_hash()
     for _ in range(2):
         _paste(harness, "something-else")
-        harness.excused.add(harness.served_hash() or "")
+        harness.exempt_keys.add(harness.served_hash() or "")
         harness.run()
         _paste(harness, value)
         harness.run()
@@ -213,14 +213,14 @@ def test_a_foreign_value_is_reported_and_never_overwritten_until_allowed() -> No
     _paste(harness, "something-else")
     foreign = harness.served_hash()
     assert foreign is not None
-    harness.excused.add(foreign)
-    harness.live(timedelta(hours=30))
+    harness.exempt_keys.add(foreign)
+    harness.run_for(timedelta(hours=30))
     assert harness.served_hash() == foreign
     assert harness.account.accepts(former)
-    harness.run(demand=OperatorRequest(overwrite_foreign=True))
+    harness.run(request=OperatorRequest(overwrite_foreign=True))
     assert harness.account.accepts(harness.served_hash() or "")
-    harness.live(timedelta(hours=9))
-    harness.check_at_rest()
+    harness.run_for(timedelta(hours=9))
+    harness.check_steady_state()
 
 
 def test_the_restored_value_of_a_deleted_key_is_replaced_immediately() -> None:
@@ -228,14 +228,14 @@ def test_the_restored_value_of_a_deleted_key_is_replaced_immediately() -> None:
     harness.run()
     old, old_hash = _value(harness), harness.served_hash()
     assert old_hash is not None
-    harness.live(timedelta(hours=19))
+    harness.run_for(timedelta(hours=19))
     assert old_hash in harness.account.deleted
-    harness.excused.add(old_hash)
+    harness.exempt_keys.add(old_hash)
     _paste(harness, old)
     harness.run()
     assert harness.account.accepts(harness.served_hash() or "")
-    harness.live(timedelta(hours=9))
-    harness.check_at_rest()
+    harness.run_for(timedelta(hours=9))
+    harness.check_steady_state()
 
 
 def test_a_foreign_value_is_adopted_at_the_next_resync_once_its_key_appears() -> None:
@@ -244,8 +244,8 @@ def test_a_foreign_value_is_adopted_at_the_next_resync_once_its_key_appears() ->
     minted = harness.account.make(NewKeySpec("made by hand"))
     harness.account.keys.pop(minted.key.hash)
     _paste(harness, minted.secret.reveal())
-    harness.excused.add(minted.key.hash)
-    harness.live(timedelta(hours=2))
+    harness.exempt_keys.add(minted.key.hash)
+    harness.run_for(timedelta(hours=2))
     harness.account.keys[minted.key.hash] = minted.key
     harness.run(full=True)
     ledger = harness.ledger()
@@ -260,12 +260,12 @@ def test_a_manually_disabled_served_key_is_left_alone_by_default() -> None:
     harness.run()
     served = harness.served_hash()
     assert served is not None
-    harness.excused.add(served)
+    harness.exempt_keys.add(served)
     harness.account.set_disabled(served, disabled=True)
-    harness.live(timedelta(hours=13))
+    harness.run_for(timedelta(hours=13))
     assert harness.served_hash() == served
     assert not harness.account.accepts(served)
-    harness.run(demand=OperatorRequest())
+    harness.run(request=OperatorRequest())
     assert harness.account.accepts(harness.served_hash() or "")
 
 
@@ -276,9 +276,9 @@ def test_a_manually_disabled_served_key_is_replaced_if_the_policy_says_so() -> N
     harness.run()
     served = harness.served_hash()
     assert served is not None
-    harness.excused.add(served)
+    harness.exempt_keys.add(served)
     harness.account.set_disabled(served, disabled=True)
-    harness.live(timedelta(hours=2))
+    harness.run_for(timedelta(hours=2))
     assert harness.account.accepts(harness.served_hash() or "")
 
 
@@ -287,7 +287,7 @@ def test_a_served_key_deleted_at_openrouter_is_replaced_at_the_next_resync() -> 
     harness.run()
     served = harness.served_hash()
     assert served is not None
-    harness.excused.add(served)
+    harness.exempt_keys.add(served)
     harness.account.keys.pop(served)
     harness.run(full=True)
     assert harness.account.accepts(harness.served_hash() or "")
@@ -324,15 +324,15 @@ def test_a_lost_ledger_is_rebuilt_and_its_predecessors_get_a_full_grace() -> Non
     assert ledger is not None
     assert [entry.hash for entry in ledger.retiring] == [old]
     assert ledger.retiring[0].why is Reason.ORPHANED
-    harness.live(timedelta(hours=9))
-    harness.check_at_rest()
+    harness.run_for(timedelta(hours=9))
+    harness.check_steady_state()
 
 
 def test_a_deleted_secret_gets_a_first_key_again_and_the_former_key_retires() -> None:
     harness = EngineHarness()
     harness.run()
     former = harness.served_hash()
-    harness.began.clear()
+    harness.has_served.clear()
     harness.checker.other_field_value = None
     harness.vault.delete(PATH)
     harness.run(full=True)
@@ -384,7 +384,7 @@ def test_a_removed_target_still_retires_its_old_keys() -> None:
     old = ledger.retiring[0].hash
     harness.targets = harness.targets[:1]
     served = harness.served_hash("secret/other")
-    harness.live(timedelta(hours=9))
+    harness.run_for(timedelta(hours=9))
     assert old in harness.account.deleted
     assert served is not None
     assert harness.account.accepts(served)
@@ -397,8 +397,8 @@ def test_a_target_moved_to_another_path_starts_there_with_a_first_key() -> None:
     left = harness.served_hash()
     harness.vault.put("secret/new", {"OTHER": "stays"})
     harness.targets = (target(path="secret/new"),)
-    harness.began.clear()
-    harness.live(timedelta(hours=9))
+    harness.has_served.clear()
+    harness.run_for(timedelta(hours=9))
     assert harness.account.accepts(harness.served_hash("secret/new") or "")
     assert left is not None
     assert harness.account.accepts(left)
@@ -413,7 +413,7 @@ def test_a_target_that_moves_takes_its_spending_cap_and_workspace_along() -> Non
     harness.run()
     harness.vault.put("secret/new", {"OTHER": "stays"})
     harness.targets = (replace(plain, secret=SecretRef("secret/new", FIELD)),)
-    harness.began.clear()
+    harness.has_served.clear()
     harness.run(full=True)
     new = harness.account.keys[harness.served_hash("secret/new") or ""]
     assert (new.limit, new.limit_reset) == (20.0, "monthly")
@@ -427,7 +427,7 @@ def test_a_target_that_moves_takes_along_what_is_left_of_a_lifetime_cap() -> Non
     harness.account.change(left, limit_remaining=2.0)
     harness.vault.put("secret/new", {"OTHER": "stays"})
     harness.targets = (target(path="secret/new", key=KeySettings(limit=50.0)),)
-    harness.began.clear()
+    harness.has_served.clear()
     harness.run(full=True)
     assert harness.account.keys[harness.served_hash("secret/new") or ""].limit == 2.0
 
@@ -440,13 +440,13 @@ def test_a_held_target_is_not_rotated_and_keeps_its_old_keys() -> None:
     harness.run()
     place_hold(operation(harness.context, harness.targets[0]), "audit")
     served = harness.served_hash()
-    harness.live(timedelta(hours=40))
+    harness.run_for(timedelta(hours=40))
     assert harness.served_hash() == served
     assert old is not None
     assert harness.account.accepts(old)
     release_hold(operation(harness.context, harness.targets[0]))
-    harness.live(timedelta(hours=10))
-    harness.check_at_rest()
+    harness.run_for(timedelta(hours=10))
+    harness.check_steady_state()
 
 
 def test_the_retire_command_disables_a_blocked_key_immediately() -> None:
@@ -456,9 +456,9 @@ def test_the_retire_command_disables_a_blocked_key_immediately() -> None:
     old = harness.served_hash()
     assert old is not None
     harness.run()
-    harness.live(timedelta(hours=7))
+    harness.run_for(timedelta(hours=7))
     assert harness.account.accepts(old)
-    harness.excused.add(old)
+    harness.exempt_keys.add(old)
     assert retire_keys(operation(harness.context, harness.targets[0]), None).keys == (old,)
     harness.run()
     assert not harness.account.accepts(old)
@@ -472,11 +472,11 @@ def test_a_retiring_key_that_is_served_at_a_path_left_behind_is_left_alone_and_r
     harness.run()
     harness.vault.put("secret/new", {"OTHER": "stays"})
     harness.targets = (target(path="secret/new"),)
-    harness.began.clear()
+    harness.has_served.clear()
     harness.run(full=True)
     _paste(harness, old_value, PATH)
     writes = len(harness.vault.paths["state/targets/app"])
-    harness.live(timedelta(hours=9))
+    harness.run_for(timedelta(hours=9))
     assert old is not None
     assert harness.account.accepts(old)
     ledger = harness.ledger()
@@ -491,7 +491,7 @@ def test_a_retiring_key_that_is_served_at_a_path_left_behind_is_left_alone_and_r
 def test_an_old_key_restored_for_a_removed_target_still_works_when_it_is_replaced_again(
     *, seen: bool
 ) -> None:
-    """rotator does not watch that secret any more. The key may have been served until just now."""
+    """rotator no longer watches that secret, so the key may have been served until just now."""
     harness = EngineHarness((target(), target("two", path="secret/two")))
     harness.run(full=True)
     harness.clock.advance(timedelta(hours=12, minutes=1))
@@ -502,12 +502,12 @@ def test_an_old_key_restored_for_a_removed_target_still_works_when_it_is_replace
     harness.targets = harness.targets[:1]
     _paste(harness, old_value, "secret/two")
     if seen:
-        harness.live(timedelta(hours=9))
+        harness.run_for(timedelta(hours=9))
     harness.clock.advance(timedelta(hours=9))
     _paste(harness, new_value, "secret/two")
     harness.run(full=True)
     assert harness.account.accepts(old)
-    harness.live(timedelta(hours=30))
+    harness.run_for(timedelta(hours=30))
     assert old not in harness.account.keys
 
 
@@ -519,8 +519,8 @@ def test_a_restored_vault_that_serves_a_disabled_key_gets_a_new_key() -> None:
     harness.run()
     newer = harness.served_hash()
     while not harness.account.keys[old].disabled:
-        harness.live(timedelta(minutes=10))
-    harness.excused.add(old)
+        harness.run_for(timedelta(minutes=10))
+    harness.exempt_keys.add(old)
     harness.vault.paths = backup
     harness.process.boot()
     harness.run()
@@ -528,8 +528,8 @@ def test_a_restored_vault_that_serves_a_disabled_key_gets_a_new_key() -> None:
     assert harness.account.accepts(harness.served_hash() or "")
     assert _enabled(harness) == [], "it may have leaked, and nobody knows that any more"
     harness.adopt_all()  # the backup does not know the newer key
-    harness.live(timedelta(hours=9))
-    harness.check_at_rest()
+    harness.run_for(timedelta(hours=9))
+    harness.check_steady_state()
 
 
 def test_a_manually_disabled_served_key_is_left_alone_even_if_it_displaced_a_newer_key() -> None:
@@ -540,7 +540,7 @@ def test_a_manually_disabled_served_key_is_left_alone_even_if_it_displaced_a_new
     harness.run()
     _paste(harness, value)
     harness.run(full=True)
-    harness.excused.add(old)
+    harness.exempt_keys.add(old)
     harness.account.change(old, disabled=True)
     report = harness.run(full=True)
     assert report.plan is not None
@@ -554,9 +554,9 @@ def test_the_finding_for_a_pasted_old_key_of_another_target_advises_replacing_it
     harness.run(full=True)
     old, value = harness.served_hash() or "", _value(harness)
     rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest())
-    harness.live(timedelta(hours=1, minutes=30))
+    harness.run_for(timedelta(hours=1, minutes=30))
     assert not harness.account.accepts(old)
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     _paste(harness, value, "secret/other")
     harness.run(full=True)
     (event,) = harness.trail.events(TargetAttention.name)
@@ -570,7 +570,7 @@ def test_a_leaked_key_that_is_pasted_into_another_target_is_replaced_there() -> 
     harness.vault.put("secret/other", {})
     harness.run(full=True)
     leaked, value = harness.served_hash() or "", _value(harness)
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     assert rotate_key(
         operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True)
     ).keys == (leaked,)
@@ -585,22 +585,22 @@ def test_a_shared_leaked_key_is_replaced_even_if_the_emergency_command_crashed()
     harness.vault.put("secret/other", {})
     harness.run(full=True)
     leaked = harness.served_hash() or ""
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     _paste(harness, _value(harness), "secret/other")
     harness.run(full=True)
-    operator = harness.another("operator")
+    operator = harness.start_process("operator")
     operator.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
     with pytest.raises(ProcessDeath):
         rotate_key(
             operation(operator.context, harness.targets[0]), OperatorRequest(compromised=True)
         )
-    harness.live(timedelta(minutes=2))
+    harness.run_for(timedelta(minutes=2))
     assert harness.served_hash() != leaked
 
 
 def _empty(harness: EngineHarness) -> None:
-    """Take the key out of the secret, as `vault kv put` of another field does."""
-    harness.began.clear()
+    """Remove the key from the secret, as a `vault kv put` of another field does."""
+    harness.has_served.clear()
     harness.vault.put(PATH, {"OTHER": "stays"})
 
 
@@ -609,9 +609,9 @@ def test_a_deployment_that_replaces_all_fields_each_day_does_not_keep_old_keys_f
     harness.run()
     first = harness.served_hash()
     for _ in range(5):
-        harness.live(POLICY.grace * 0.75)
+        harness.run_for(POLICY.grace * 0.75)
         _empty(harness)
-        harness.live(timedelta(minutes=1))
+        harness.run_for(timedelta(minutes=1))
         assert harness.served_hash() is not None
     events = [event for _, event in harness.trail.lines if isinstance(event, TargetAttention)]
     assert [event.reason for event in events] == [Reason.WITHDRAWN] * 5
@@ -620,11 +620,11 @@ def test_a_deployment_that_replaces_all_fields_each_day_does_not_keep_old_keys_f
 
 
 def test_a_key_that_was_served_between_two_reconciles_gets_a_new_grace_period() -> None:
-    """The field is empty before and after, and only Vault's older versions tell."""
+    """The field is empty at both reconciles, so only Vault's older versions show the key."""
     harness = EngineHarness()
     harness.run()
     old, old_hash = _value(harness), harness.served_hash() or ""
-    harness.live(timedelta(hours=12, minutes=40))
+    harness.run_for(timedelta(hours=12, minutes=40))
     _empty(harness)
     harness.faults.choose = nth("openrouter.create", 1, Kind.FORBIDDEN)
     harness.run()
@@ -635,7 +635,7 @@ def test_a_key_that_was_served_between_two_reconciles_gets_a_new_grace_period() 
     _paste(harness, old)
     _empty(harness)
     pasted = harness.clock.now()
-    harness.live(timedelta(minutes=30))
+    harness.run_for(timedelta(minutes=30))
     ledger = harness.ledger()
     assert ledger is not None
     assert ledger.served is not None

@@ -26,11 +26,11 @@ LEAKED = OperatorRequest(compromised=True)
 
 @pytest.fixture
 def harness() -> EngineHarness:
-    """A target with an old key in its grace period."""
+    """Return a harness with an old key in its grace period."""
     new_harness = EngineHarness()
     new_harness.run(full=True)
-    new_harness.run(demand=OperatorRequest())
-    new_harness.excused.update(new_harness.account.keys)
+    new_harness.run(request=OperatorRequest())
+    new_harness.exempt_keys.update(new_harness.account.keys)
     return new_harness
 
 
@@ -41,7 +41,7 @@ def document(harness: EngineHarness) -> dict[str, Any]:
 
 
 def write(harness: EngineHarness, **changes: Any) -> dict[str, Any]:
-    """Let a newer rotator write the target's ledger, with changes to today's."""
+    """Write the target's ledger as a newer release would, with unknown fields and `changes`."""
     written = {**document(harness), "told": ["leak"], **changes}
     written["served"]["region"] = written["retiring"][0]["region"] = "eu"
     written["policy"]["pace"] = {"daily": 1}

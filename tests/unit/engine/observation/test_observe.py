@@ -46,7 +46,7 @@ from tests.unit.engine.invariants import FIELD
 
 
 def rotated_harness() -> EngineHarness:
-    """A target that serves its second key."""
+    """Return a harness whose target serves its second key."""
     harness = EngineHarness()
     harness.run()
     harness.clock.advance(timedelta(hours=13))
@@ -55,7 +55,7 @@ def rotated_harness() -> EngineHarness:
 
 
 def normalize_ids(snapshot: Snapshot) -> Snapshot:
-    """The same with the drawn numbers of no importance."""
+    """Return the snapshot with its random claim IDs replaced by fixed ones."""
     return replace(snapshot, claim_ids=ClaimIds("a", "b"))
 
 
@@ -138,7 +138,7 @@ def test_the_served_value_is_read_only_once_for_repeated_probes() -> None:
     satisfy_needs(harness.context, observation, (NeedServedKeyProbe(),))
     new_calls = harness.faults.calls[calls:]
     assert new_calls == ["vault.read", "openrouter.whoami", "openrouter.whoami"]
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     harness.account.rejected_keys.add(harness.served_hash() or "")
     satisfy_needs(harness.context, observation, (NeedServedKeyProbe(),))
     assert observation.snapshot.served_key_accepted is False
@@ -150,7 +150,7 @@ def test_a_non_string_field_has_a_digest_and_a_missing_field_has_none() -> None:
     satisfy_needs(harness.context, observation, (NeedSecretValue(),))
     assert observation.snapshot.secret.value == ObservedValue(None)
     number = hashlib.sha256(b"5").hexdigest()
-    harness.excused.add(number)
+    harness.exempt_keys.add(number)
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: 5})
     satisfy_needs(harness.context, observation, (NeedSecretValue(),))
     assert observation.snapshot.secret.value == ObservedValue(number)
@@ -273,7 +273,7 @@ def test_a_target_whose_secret_changed_is_unobserved_until_its_value_is_read() -
 def test_a_value_without_a_ledger_counts_as_served_by_its_own_hash() -> None:
     harness = EngineHarness()
     digest = Secret("made by hand").sha256()
-    harness.excused.add(digest)
+    harness.exempt_keys.add(digest)
     harness.vault.put(PATH, {FIELD: "made by hand", "OTHER": "stays"})
     observation = observe(harness.context, harness.targets[0])
     satisfy_needs(harness.context, observation, (NeedSecretValue(),))
@@ -290,7 +290,7 @@ def test_reading_a_value_updates_the_vault_time() -> None:
 
 
 class Workspaces(FakeIssuer):
-    """An account with one key in each of some workspaces, and no others."""
+    """An account with one key in each of the given workspaces, and no other workspaces."""
 
     def __init__(self, harness: EngineHarness, *there: str, default: str | None = "") -> None:
         super().__init__(harness.account, harness.faults)
@@ -329,7 +329,7 @@ def test_an_account_without_a_default_workspace_is_listed_like_any_other() -> No
     for named in (frozenset[str](), frozenset({"w2"})):
         with pytest.raises(
             RejectedError, match="no default"
-        ):  # an empty listing would make all keys dead
+        ):  # an empty listing would make all keys look deleted
             list_account_keys(context, named)
 
 

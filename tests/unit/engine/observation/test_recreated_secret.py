@@ -28,7 +28,7 @@ def harness_with_deleted_secret(*, all_versions=True):
     harness.run()
     old = harness.served_hash()
     harness.clock.advance(MINUTE)
-    harness.began.clear()
+    harness.has_served.clear()
     harness.checker.other_field_value = None
     (harness.vault.forget if all_versions else harness.vault.delete)(PATH)
     return harness, old
@@ -54,7 +54,7 @@ def test_the_old_key_needs_attention_immediately_and_is_not_disabled_by_any_dead
         (finding,) = target_status.attention_findings
         assert (finding.reason, finding.key) == (Reason.SECRET_RECREATED, old)
         assert f"rotator retire app {old[:12]}" in finding.detail
-        harness.live(2 * DEADLINE)
+        harness.run_for(2 * DEADLINE)
         assert harness.account.accepts(old)
 
 
@@ -62,7 +62,7 @@ def test_the_old_key_needs_attention_immediately_and_is_not_disabled_by_any_dead
 def test_an_interrupted_publish_does_not_lose_the_finding(kind):
     harness, old = harness_with_deleted_secret()
     harness.faults.choose = nth("vault.write", 1, kind)
-    harness.live(2 * DEADLINE)
+    harness.run_for(2 * DEADLINE)
     assert harness.account.accepts(old)
     assert (Reason.SECRET_RECREATED, old) in {
         (x.reason, x.key) for x in status(harness).attention_findings
@@ -71,17 +71,17 @@ def test_an_interrupted_publish_does_not_lose_the_finding(kind):
 
 def test_a_soft_deleted_version_does_not_count_as_a_recreated_secret():
     harness, old = harness_with_deleted_secret(all_versions=False)
-    harness.live(DEADLINE)
+    harness.run_for(DEADLINE)
     assert not harness.account.accepts(old)
 
 
 def test_retire_disables_the_key_and_clears_the_finding():
     harness, old = harness_with_recreated_secret()
-    harness.excused.add(old)
+    harness.exempt_keys.add(old)
     retire_keys(operation(harness.context, harness.targets[0]), old[:12])
     assert not harness.account.accepts(old)
     assert_cleared(harness)
-    harness.live(POLICY.quarantine + 2 * MINUTE)
+    harness.run_for(POLICY.quarantine + 2 * MINUTE)
     assert old in harness.account.deleted
 
 
@@ -90,7 +90,7 @@ def test_a_leak_is_not_delayed(before_recreation):
     harness, old = (
         harness_with_deleted_secret() if before_recreation else harness_with_recreated_secret()
     )
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True))
     assert not harness.account.accepts(old)
     assert_cleared(harness)
@@ -108,7 +108,7 @@ def test_a_suspension_is_not_delayed(access):
 @pytest.mark.parametrize("how", ["disabled", "deleted", "expired"])
 def test_the_finding_ends_when_the_key_no_longer_works(how):
     harness, old = harness_with_recreated_secret()
-    harness.excused.add(old)
+    harness.exempt_keys.add(old)
     if how == "deleted":
         del harness.account.keys[old]
     else:
@@ -117,5 +117,5 @@ def test_the_finding_ends_when_the_key_no_longer_works(how):
     harness.clock.advance(MINUTE)
     harness.run(full=True)
     assert_cleared(harness)
-    harness.live(DEADLINE)
+    harness.run_for(DEADLINE)
     assert harness.ledger().retiring == ()

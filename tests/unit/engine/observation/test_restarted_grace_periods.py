@@ -32,7 +32,7 @@ def rotated_harness(then=DeadlineAction.KEEP):
     harness.run()
     old = harness.served_hash()
     harness.clock.advance(MINUTE)
-    harness.run(demand=OperatorRequest())
+    harness.run(request=OperatorRequest())
     return harness, old
 
 
@@ -52,7 +52,7 @@ def keep_rewriting(harness, duration, path=PATH):
 
 def status(harness):
     """Return the view of a process that reads no secret values."""
-    context, watched = harness.another("status").context, harness.targets[0]
+    context, watched = harness.start_process("status").context, harness.targets[0]
     observation = observe(context, watched, may_read_values=False)
     plan = resolve_plan(context, observation)
     return ReconcileReport(watched, harness.clock.now(), plan, observation.snapshot).status
@@ -84,7 +84,7 @@ def test_the_daemon_wakes_for_a_deadline_that_falls_within_a_restarted_grace():
 def test_an_unused_key_is_disabled_once_the_writes_stop():
     harness, old = rotated_harness()
     keep_rewriting(harness, DEADLINE + STEP)
-    harness.live(POLICY.grace + POLICY.drain.quiet_for + 10 * MINUTE)
+    harness.run_for(POLICY.grace + POLICY.drain.quiet_for + 10 * MINUTE)
     assert not harness.account.accepts(old)
     assert status(harness).state is TargetState.OK
     assert "first_since" not in str(encode_ledger(harness.ledger()))
@@ -93,17 +93,17 @@ def test_an_unused_key_is_disabled_once_the_writes_stop():
 def test_then_disable_waits_one_full_grace_after_the_last_restart_and_no_second_deadline():
     harness, old = rotated_harness(DeadlineAction.DISABLE)
     keep_rewriting(harness, DEADLINE + STEP)
-    harness.live(POLICY.grace - MINUTE)
+    harness.run_for(POLICY.grace - MINUTE)
     harness.account.use(old)
     harness.run()
     assert harness.account.accepts(old)
-    harness.live(2 * MINUTE)
+    harness.run_for(2 * MINUTE)
     assert not harness.account.accepts(old)
 
 
 def test_a_disabled_key_is_deleted_although_the_writes_continue():
     harness, old = rotated_harness()
-    harness.live(POLICY.grace + POLICY.drain.quiet_for + 10 * MINUTE)
+    harness.run_for(POLICY.grace + POLICY.drain.quiet_for + 10 * MINUTE)
     assert harness.account.keys[old].disabled
     keep_rewriting(harness, POLICY.quarantine + STEP)
     assert old in harness.account.keys  # the quarantine was extended

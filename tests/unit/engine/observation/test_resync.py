@@ -85,7 +85,7 @@ def test_a_finding_that_cannot_be_audited_stops_the_reconcile() -> None:
     harness = EngineHarness()
     harness.run()
     harness.vault.put(PATH, {FIELD: "theirs", "OTHER": "stays"})
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     harness.run(full=True)
     harness.context.fleet.findings.record("app", frozenset())  # as in a new process
     before = harness.account.minted
@@ -144,7 +144,7 @@ def test_a_rotation_requested_in_a_resync_happens_even_after_a_ledger_conflict(
         before_each(service, name, is_write)
 
     harness.faults.before_each = before
-    harness.run(demand=OperatorRequest(), full=True)
+    harness.run(request=OperatorRequest(), full=True)
     assert not left
     assert harness.served_hash() != first
 
@@ -165,7 +165,7 @@ def test_a_finding_about_a_key_is_audited_only_once() -> None:
     harness.run()
     harness.vault.put("secret/moved", {"OTHER": "stays"})
     harness.targets = (target(path="secret/moved"),)
-    harness.began.clear()
+    harness.has_served.clear()
     for _ in range(3):
         harness.run(full=True)
     (event,) = harness.trail.events("target.attention")
@@ -178,7 +178,7 @@ def test_two_blocked_old_keys_are_audited_once_each() -> None:
     for nonce in ("0" * 16, "1" * 16):
         harness.account.make(NewKeySpec(str(KeyMarker("test", INSTALLATION, "app", nonce))))
     harness.run(full=True)
-    harness.live(timedelta(hours=9))
+    harness.run_for(timedelta(hours=9))
     reasons = [event.reason for event in harness.trail.events("target.attention")]
     assert reasons == [Reason.BLOCKED, Reason.BLOCKED]
 
@@ -210,7 +210,7 @@ def test_a_served_key_counts_as_invalid_if_deleted_expired_or_disabled_by_others
     harness.checker.other_field_value = None
     harness.run(full=True)
     served = {name: harness.served_hash(f"secret/{name}") or "" for name in names[1:]}
-    harness.excused.update(served.values())
+    harness.exempt_keys.update(served.values())
     now = harness.context.ledgers.read("targets/alive").vault_time
     del harness.account.keys[served["gone"]]
     harness.account.change(served["disabled"], disabled=True)
@@ -266,7 +266,7 @@ APART = KeySettings(limit=50.0, limit_reset="daily", workspace_id=WORKSPACE)
 
 
 def _two_workspace_harness(*, known: bool) -> EngineHarness:
-    """A target in the default workspace, and one whose workspace OpenRouter may not know (yet)."""
+    """Return a harness with a second target, in a workspace that exists only if `known`."""
     harness = EngineHarness()
     harness.account.workspaces = {WORKSPACE} if known else set()
     harness.vault.put("secret/two", {"OTHER": "stays"})
@@ -287,7 +287,7 @@ def test_an_unknown_workspace_does_not_block_the_other_targets(
 ) -> None:
     harness = _two_workspace_harness(known=False)
     dead = harness.served_hash() or ""
-    harness.excused.add(dead)
+    harness.exempt_keys.add(dead)
     del harness.account.keys[dead]
     stray = harness.account.make(
         NewKeySpec(str(KeyMarker("test", INSTALLATION, "app", "0" * 16)))
@@ -296,7 +296,7 @@ def test_an_unknown_workspace_does_not_block_the_other_targets(
     report = resync(harness.context, harness.targets)
     assert report.listing_error is None
     assert harness.account.accepts(harness.served_hash() or ""), "the dead key was noticed"
-    harness.live(timedelta(hours=6))
+    harness.run_for(timedelta(hours=6))
     assert stray not in harness.account.keys, "the orphan was removed"
     app, two = (_report_for(report, name) for name in ("app", "two"))
     assert app.plan is not None
@@ -365,7 +365,7 @@ def test_an_orphaned_key_is_removed_once_its_workspace_can_be_listed_again() -> 
     assert two.failure.reason is Reason.MINT_REFUSED
     harness.account.workspaces = {WORKSPACE}
     harness.clock.advance(timedelta(minutes=10))
-    harness.live(timedelta(hours=6))
+    harness.run_for(timedelta(hours=6))
     assert key.hash not in harness.account.keys
     assert harness.account.accepts(harness.served_hash("secret/two") or "")
 
@@ -390,7 +390,7 @@ def test_a_forbidden_workspace_does_not_fail_the_listing_of_the_others() -> None
 
 
 def _harness_with_removed_target() -> tuple[EngineHarness, str]:
-    """A target alone in its workspace was rotated, then taken out; its old key is enabled still."""
+    """Return a harness with a removed target, alone in its workspace, whose old key is enabled."""
     harness = _two_workspace_harness(known=True)
     harness.run(full=True)
     old = harness.served_hash("secret/two") or ""
@@ -406,7 +406,7 @@ def _harness_with_removed_target() -> tuple[EngineHarness, str]:
 def test_a_removed_target_that_was_alone_in_its_workspace_still_retires_its_old_key() -> None:
     harness, old = _harness_with_removed_target()
     served = harness.served_hash("secret/two") or ""
-    harness.live(timedelta(hours=30))
+    harness.run_for(timedelta(hours=30))
     assert old not in harness.account.keys
     assert harness.account.accepts(served), "what a target let go serves is left alone"
 
@@ -461,9 +461,8 @@ def test_a_removed_targets_claim_is_recovered_with_a_listing_newer_than_its_ledg
     harness.faults.choose = lambda *_: None
     harness.targets = harness.targets[:1]
     *_, key_hash = harness.account.keys
-    harness.excused.add(
-        key_hash
-    )  # the judge calls what was never served foreign once its target is gone
+    # After its target is removed, the checker treats a never-served key as foreign.
+    harness.exempt_keys.add(key_hash)
     harness.clock.advance(timedelta(minutes=10))
     before = harness.faults.calls.count("openrouter.list")
     resync(harness.context, harness.targets)

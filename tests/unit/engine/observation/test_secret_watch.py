@@ -13,15 +13,15 @@ from tests.unit.engine.invariants import FIELD
 
 
 class Watcher:
-    """A process that looks at targets whose secret holds something else."""
+    """A process that polls the targets' secrets for changed values."""
 
     def __init__(self, harness: EngineHarness) -> None:
         self.harness = harness
         self.watch = SecretChangeDetector()
         harness.run(full=True)
 
-    def news(self, path: str = PATH) -> tuple[str, ...]:
-        """Return the targets with news."""
+    def changed_targets(self, path: str = PATH) -> tuple[str, ...]:
+        """Poll once, and return the targets that changed."""
         reports = [self.harness.reports.get(target.name) for target in self.harness.targets]
         snapshots = [report.snapshot for report in reports if report and report.snapshot]
         return self.watch.find_changed_targets(self.harness.context, path, snapshots)
@@ -35,7 +35,7 @@ class Watcher:
 def test_an_unchanged_secret_costs_one_call_and_its_value_is_not_read() -> None:
     watcher = Watcher(EngineHarness())
     requested, read = watcher.calls()
-    assert watcher.news() == ()
+    assert watcher.changed_targets() == ()
     assert watcher.calls() == (requested + 1, read)
 
 
@@ -44,28 +44,28 @@ def test_an_out_of_band_change_is_reported_until_the_target_is_reconciled(how: s
     harness = EngineHarness()
     watcher = Watcher(harness)
     pasted = harness.account.make(NewKeySpec("made by hand")).secret.reveal()
-    harness.began.clear()
+    harness.has_served.clear()
     if how == "deleted":
         harness.vault.delete(PATH)
         harness.checker.other_field_value = None
     else:
         harness.vault.put(PATH, {"OTHER": "stays"} | ({FIELD: pasted} if how == "pasted" else {}))
-    assert watcher.news() == ("app",)
-    assert watcher.news() == ("app",), "the look that was under way may have missed it"
+    assert watcher.changed_targets() == ("app",)
+    assert watcher.changed_targets() == ("app",), "the look that was under way may have missed it"
     harness.run()
-    assert watcher.news() == ()
+    assert watcher.changed_targets() == ()
 
 
 def test_a_change_of_other_fields_is_read_once_and_not_reported() -> None:
-    """If three hundred targets share a secret, looking at all of them would take 1,500 calls."""
+    """If 300 targets share a secret, reconciling all of them would take 1,500 calls."""
     harness = EngineHarness()
     watcher = Watcher(harness)
     harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), "OTHER": "changed"})
     harness.checker.other_field_value = "changed"
     requested, read = watcher.calls()
-    assert watcher.news() == ()
+    assert watcher.changed_targets() == ()
     assert watcher.calls() == (requested + 1, read + 1)
-    assert watcher.news() == ()
+    assert watcher.changed_targets() == ()
     assert watcher.calls() == (requested + 2, read + 1)
 
 
@@ -76,5 +76,5 @@ def test_a_secret_whose_poll_fails_moves_to_the_end_of_the_polling_order() -> No
     assert watcher.watch.order_for_polling(paths)[-1] in paths
     harness.faults.choose = lambda *_: Kind.ERROR
     with pytest.raises(TransientError):
-        watcher.news()
+        watcher.changed_targets()
     assert watcher.watch.order_for_polling(paths) == ["secret/other", PATH]

@@ -20,16 +20,16 @@ from tests.unit.engine.invariants import FIELD
 
 SEARCH = "secret/search"
 LONG = timedelta(hours=30)
-"""Until an unused old key is disabled and deleted."""
+"""Long enough for an unused old key to be disabled and deleted."""
 
 
-def shared(*names: str) -> tuple[EngineHarness, str]:
-    """Two secrets that hold one key, which a person made, and a configuration with some of them."""
+def harness_with_shared_key(*names: str) -> tuple[EngineHarness, str]:
+    """Return a harness with one console key in two secrets, and the named targets configured."""
     harness = EngineHarness(targets=tuple(_both()[name] for name in names or ("app", "search")))
     created = harness.account.make(NewKeySpec("one for all"))
     for path in (PATH, SEARCH):
         harness.vault.put(path, {"OTHER": "stays", FIELD: created.secret.reveal()})
-    harness.excused.add(created.key.hash)
+    harness.exempt_keys.add(created.key.hash)
     harness.run(full=True)
     harness.account.use(created.key.hash)
     return harness, created.key.hash
@@ -40,83 +40,83 @@ def _both() -> dict[str, Target]:
 
 
 def configure(harness: EngineHarness, *names: str) -> None:
-    """Write another configuration, and start the process anew: it remembers nothing."""
+    """Configure only the named targets, and restart the process with empty caches."""
     harness.targets = tuple(_both()[name] for name in names)
     harness.process.boot()
 
 
 def rotate(harness: EngineHarness, name: str = "app") -> None:
-    """Rotate a target by hand: a command is a process of its own."""
+    """Rotate a target manually, in a separate process as a command does."""
     wanted = next(target for target in harness.targets if target.name == name)
-    outcome = rotate_key(operation(harness.another().context, wanted), OperatorRequest())
+    outcome = rotate_key(operation(harness.start_process().context, wanted), OperatorRequest())
     assert outcome.verdict is ResultCode.ROTATED, outcome
 
 
-def sentences(report: ReconcileReport) -> str:
+def finding_messages(report: ReconcileReport) -> str:
     assert report.plan is not None
     return " ".join(finding.sentence for finding in report.plan.findings)
 
 
 def test_a_key_stays_enabled_while_a_removed_target_serves_it() -> None:
-    harness, key = shared()
+    harness, key = harness_with_shared_key()
     rotate(harness)
     configure(harness, "app")
-    harness.live(LONG)
+    harness.run_for(LONG)
     assert harness.account.accepts(key)
-    assert SEARCH in sentences(harness.run())
+    assert SEARCH in finding_messages(harness.run())
     harness.vault.put(SEARCH, {"OTHER": "stays"})
-    harness.live(LONG)
+    harness.run_for(LONG)
     assert key not in harness.account.keys, "nobody holds it any more"
 
 
 def test_a_key_stays_enabled_while_a_target_in_another_configuration_serves_it() -> None:
-    harness, key = shared("search")
+    harness, key = harness_with_shared_key("search")
     configure(harness, "app")  # no process ever knows both
     harness.run(full=True)
     rotate(harness)
-    harness.live(LONG)
+    harness.run_for(LONG)
     assert harness.account.accepts(key)
-    assert SEARCH in sentences(harness.run())
+    assert SEARCH in finding_messages(harness.run())
 
 
 def test_a_manually_disabled_key_is_not_deleted_while_another_configuration_serves_it() -> None:
-    harness, key = shared("search")
+    harness, key = harness_with_shared_key("search")
     configure(harness, "app")
     harness.run(full=True)
     rotate(harness)
     harness.account.change(key, disabled=True)
-    harness.live(LONG)
+    harness.run_for(LONG)
     assert key in harness.account.keys, "whoever disabled it can still enable it"
 
 
 def test_an_old_key_stays_enabled_if_it_is_restored_into_an_unconfigured_field() -> None:
-    harness, key = shared("search")
+    harness, key = harness_with_shared_key("search")
     value = harness.vault.current(SEARCH)
     rotate(harness, "search")
     configure(harness, "app")
     harness.vault.put(SEARCH, value or {})
     harness.run(full=True)
     rotate(harness)
-    harness.live(LONG)
+    harness.run_for(LONG)
     assert harness.account.accepts(key)
-    assert SEARCH in sentences(harness.run())
+    assert SEARCH in finding_messages(harness.run())
 
 
 def test_an_application_outside_of_the_configuration_has_a_grace_period_too() -> None:
-    harness, key = shared()
+    harness, key = harness_with_shared_key()
     rotate(harness)
     configure(harness, "app")
-    harness.live(LONG)
+    harness.run_for(LONG)
     harness.vault.put(SEARCH, {"OTHER": "stays", FIELD: "another key"})
     harness.vault.put(SEARCH, {"OTHER": "changes", FIELD: "another key"})
-    harness.live(harness.targets[0].policy.grace / 2)
+    harness.run_for(harness.targets[0].policy.grace / 2)
     assert harness.account.accepts(key), "it may still use what it read before"
-    harness.live(LONG)
+    harness.run_for(LONG)
     assert key not in harness.account.keys
 
 
-class Closed(FakeSecrets):
-    """Secrets of which one may not be read."""
+class DeniedSecrets(FakeSecrets):
+    """A secret store that denies reads of search's secret."""
 
     def read(self, path: str, version: int | None = None) -> SecretVersion:
         if path == SEARCH:
@@ -125,32 +125,32 @@ class Closed(FakeSecrets):
         return super().read(path, version)
 
 
-def close(harness: EngineHarness) -> None:
-    secrets = Closed(harness.vault, harness.faults)
+def deny_search_secret(harness: EngineHarness) -> None:
+    secrets = DeniedSecrets(harness.vault, harness.faults)
     harness.process.context = replace(harness.context, secrets=secrets)
 
 
 def test_a_forbidden_field_protects_its_last_key_and_the_finding_names_the_capability() -> None:
-    harness, key = shared()
+    harness, key = harness_with_shared_key()
     rotate(harness)
     configure(harness, "app")
-    close(harness)
-    harness.live(LONG)
+    deny_search_secret(harness)
+    harness.run_for(LONG)
     assert harness.account.accepts(key)
-    assert "needs read on secret/data/search" in sentences(harness.run())
+    assert "needs read on secret/data/search" in finding_messages(harness.run())
 
 
 def test_a_deleted_field_no_longer_protects_its_key() -> None:
-    harness, key = shared()
+    harness, key = harness_with_shared_key()
     rotate(harness)
     configure(harness, "app")
     harness.vault.delete(SEARCH)
-    harness.live(LONG)
+    harness.run_for(LONG)
     assert key not in harness.account.keys
 
 
 def test_a_leaked_key_is_disabled_even_if_an_unconfigured_field_holds_it() -> None:
-    harness, key = shared()
+    harness, key = harness_with_shared_key()
     configure(harness, "app")
     outcome = rotate_key(
         operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True)
@@ -162,27 +162,27 @@ def test_a_leaked_key_is_disabled_even_if_an_unconfigured_field_holds_it() -> No
 
 
 def test_no_rotation_waits_for_a_field_outside_of_the_configuration() -> None:
-    harness, key = shared()
+    harness, key = harness_with_shared_key()
     configure(harness, "app")
-    harness.live(timedelta(hours=13))
+    harness.run_for(timedelta(hours=13))
     assert harness.served_hash() != key
     assert harness.account.accepts(key)
 
 
 def test_ending_a_target_leaves_a_key_enabled_while_an_unconfigured_field_holds_it() -> None:
-    harness, key = shared()
+    harness, key = harness_with_shared_key()
     configure(harness, "app")
     harness.targets = (replace(harness.targets[0], access=AccessState.ENDED),)
     report = harness.run(full=True)
     assert harness.account.accepts(key)
-    assert SEARCH in sentences(report)
+    assert SEARCH in finding_messages(report)
     harness.vault.put(SEARCH, {"OTHER": "stays"})
     harness.run(full=True)
     assert not harness.account.accepts(key)
 
 
 def test_no_suspension_waits_for_a_field_outside_of_the_configuration() -> None:
-    harness, key = shared()
+    harness, key = harness_with_shared_key()
     configure(harness, "app")
     harness.targets = (replace(harness.targets[0], access=AccessState.SUSPENDED),)
     harness.run(full=True)
@@ -190,11 +190,11 @@ def test_no_suspension_waits_for_a_field_outside_of_the_configuration() -> None:
 
 
 def test_a_key_is_kept_if_it_is_restored_into_another_target_just_before_its_disable() -> None:
-    harness, key = shared()
+    harness, key = harness_with_shared_key()
     value = harness.vault.current(SEARCH)
     rotate(harness, "search")
     rotate(harness)
-    harness.excused.add(harness.served_hash(SEARCH) or "")
+    harness.exempt_keys.add(harness.served_hash(SEARCH) or "")
     triggered: list[bool] = []
 
     def put_back(service: str, name: str, is_write: bool) -> None:
@@ -204,32 +204,32 @@ def test_a_key_is_kept_if_it_is_restored_into_another_target_just_before_its_dis
             harness.vault.put(SEARCH, value or {})
 
     harness.faults.choose = put_back
-    harness.live(timedelta(hours=3))
+    harness.run_for(timedelta(hours=3))
     assert triggered
     assert harness.account.accepts(key)
 
 
 def test_after_the_deadline_the_finding_advises_rotating_the_other_target() -> None:
-    harness, key = shared()
+    harness, key = harness_with_shared_key()
     rotate(harness)
     for _ in range(8):
-        harness.live(timedelta(hours=1))
+        harness.run_for(timedelta(hours=1))
         harness.account.use(key)
     report = harness.run()
-    assert "`rotator rotate search`" in sentences(report)
-    assert "retire" not in sentences(report)
+    assert "`rotator rotate search`" in finding_messages(report)
+    assert "retire" not in finding_messages(report)
     assert harness.account.accepts(key)
 
 
 def test_a_key_that_was_shared_before_the_upgrade_is_found_by_the_other_ledger() -> None:
-    harness, key = shared()
+    harness, key = harness_with_shared_key()
     rotate(harness)
     document = harness.vault.current("state/targets/app") or {}
     for entry in document["retiring"]:
         del entry["elsewhere"]  # no earlier release wrote it
     harness.vault.put("state/targets/app", document)
     configure(harness, "app")
-    harness.live(LONG)
+    harness.run_for(LONG)
     assert harness.account.accepts(key)
 
 
@@ -244,12 +244,12 @@ def test_an_old_key_stays_while_an_application_uses_it_whose_ledger_is_damaged()
     harness.vault.put(SEARCH, value)
     harness.vault.put("state/targets/search", {"what": "?"})
     rotate(harness)
-    harness.live(timedelta(hours=6))
+    harness.run_for(timedelta(hours=6))
     assert harness.account.accepts(key)
     harness.vault.put(SEARCH, harness.vault.current(PATH) or {})
     for _ in range(20):
         harness.account.use(key)
-        harness.live(timedelta(minutes=9))
+        harness.run_for(timedelta(minutes=9))
     assert harness.account.accepts(key), "its application has not read the new one yet"
-    harness.live(LONG)
+    harness.run_for(LONG)
     assert key not in harness.account.keys

@@ -21,12 +21,12 @@ from tests.unit.engine.invariants import FIELD
 
 OTHER = "secret/two"
 
-AWAY = TransientError("vault", f"read {OTHER}", "no answer in time")
+UNAVAILABLE = TransientError("vault", f"read {OTHER}", "no answer in time")
 DENIED = RejectedError("vault", f"read {OTHER}", "permission denied", status=403)
 
 
-class Blind(FakeSecrets):
-    """Secrets of which one path's metadata, or its value, cannot be read."""
+class UnreadableSecrets(FakeSecrets):
+    """A secret store in which the metadata or the value of one path cannot be read."""
 
     def __init__(
         self, vault: FakeVault, faults: Faults, error: ServiceError, what: str = "metadata"
@@ -54,8 +54,8 @@ def _value(harness: EngineHarness, key_hash: str) -> str:
     raise AssertionError(key_hash)
 
 
-def _old_key_about_to_go(after: timedelta = timedelta(hours=3)) -> tuple[EngineHarness, str]:
-    """Two targets; the first one's old key could be disabled by whoever starts next."""
+def _harness_with_drained_key(after: timedelta = timedelta(hours=3)) -> tuple[EngineHarness, str]:
+    """Return a harness with two targets. The next process may disable the first one's old key."""
     harness = EngineHarness(targets=(target(), target("two", path=OTHER)))
     harness.vault.put(OTHER, {"OTHER": "stays"})
     harness.run(full=True)
@@ -75,10 +75,10 @@ def _paste_key(harness: EngineHarness, key_hash: str) -> None:
 def _boot(
     harness: EngineHarness, *, blind: ServiceError | None = None, what: str = "metadata"
 ) -> None:
-    """Start the process anew; it knows nothing, and may not be able to read the second secret."""
+    """Restart the process. If `blind` is given, reads of the second secret raise that error."""
     harness.process.boot()
     if blind is not None:
-        secrets = Blind(harness.vault, harness.faults, blind, what)
+        secrets = UnreadableSecrets(harness.vault, harness.faults, blind, what)
         harness.process.context = replace(harness.context, secrets=secrets)
 
 
@@ -102,9 +102,9 @@ def _findings(report: ReconcileReport) -> set[Reason]:
 def test_an_old_key_is_kept_until_every_other_target_has_been_read(
     what: str,
 ) -> None:
-    harness, old = _old_key_about_to_go()
+    harness, old = _harness_with_drained_key()
     _paste_key(harness, old)
-    _boot(harness, blind=AWAY, what=what)
+    _boot(harness, blind=UNAVAILABLE, what=what)
     report = harness.run(full=True)
     assert not _disabled(harness, old)
     assert report.failure is None, "it waits, and nothing of it has failed"
@@ -118,7 +118,7 @@ def test_an_old_key_is_kept_until_every_other_target_has_been_read(
 
 
 def test_a_key_pasted_into_another_secret_during_downtime_is_found_before_any_removal() -> None:
-    harness, old = _old_key_about_to_go()
+    harness, old = _harness_with_drained_key()
     _paste_key(harness, old)
     _boot(harness)
     report = harness.run(full=True)
@@ -127,7 +127,7 @@ def test_a_key_pasted_into_another_secret_during_downtime_is_found_before_any_re
 
 
 def test_a_forbidden_secret_protects_only_the_key_that_its_ledger_names() -> None:
-    harness, old = _old_key_about_to_go()
+    harness, old = _harness_with_drained_key()
     _boot(harness, blind=DENIED)
     harness.run(full=True)
     assert _disabled(harness, old)
@@ -137,10 +137,10 @@ def test_a_forbidden_secret_protects_only_the_key_that_its_ledger_names() -> Non
 
 
 def test_a_key_of_an_unreadable_secret_is_kept_where_its_ledger_names_it() -> None:
-    harness, old = _old_key_about_to_go()
+    harness, old = _harness_with_drained_key()
     _paste_key(harness, old)
     harness.process.boot()
-    harness.run(full=True)  # now both ledgers say so
+    harness.run(full=True)  # now both ledgers record it
     _boot(harness, blind=DENIED)
     report = harness.run(full=True)
     assert Reason.STILL_SERVED in _findings(report)
@@ -148,7 +148,7 @@ def test_a_key_of_an_unreadable_secret_is_kept_where_its_ledger_names_it() -> No
 
 
 def test_the_served_key_of_a_target_with_a_newer_ledger_is_read_from_its_secret() -> None:
-    harness, old = _old_key_about_to_go()
+    harness, old = _harness_with_drained_key()
     _paste_key(harness, old)
     ledger = next(path for path in harness.vault.paths if path.endswith("targets/two"))
     harness.vault.put(ledger, {"schema": 9_999})
@@ -161,12 +161,12 @@ def test_the_served_key_of_a_target_with_a_newer_ledger_is_read_from_its_secret(
 def test_an_unavailable_target_that_was_observed_within_the_resync_interval_blocks_nothing() -> (
     None
 ):
-    harness, old = _old_key_about_to_go(after=timedelta(minutes=30))
+    harness, old = _harness_with_drained_key(after=timedelta(minutes=30))
     _boot(harness)
     harness.run(full=True)
     assert not _disabled(harness, old), "its grace is not over"
     harness.process.context = replace(
-        harness.context, secrets=Blind(harness.vault, harness.faults, AWAY)
+        harness.context, secrets=UnreadableSecrets(harness.vault, harness.faults, UNAVAILABLE)
     )
     harness.clock.advance(timedelta(minutes=50))
     harness.run(full=True)
@@ -176,7 +176,7 @@ def test_an_unavailable_target_that_was_observed_within_the_resync_interval_bloc
 def _passes_under_cron(harness: EngineHarness, passes: int, key_hash: str) -> int:
     """Run `run --once` every 15 minutes; return after how many passes the key was disabled."""
     for number in range(passes):
-        _boot(harness, blind=AWAY)
+        _boot(harness, blind=UNAVAILABLE)
         harness.run(full=True)
         if _disabled(harness, key_hash):
             return number
@@ -185,7 +185,7 @@ def _passes_under_cron(harness: EngineHarness, passes: int, key_hash: str) -> in
 
 
 def test_a_damaged_path_delays_removals_for_one_resync_interval_even_under_cron() -> None:
-    harness, old = _old_key_about_to_go()
+    harness, old = _harness_with_drained_key()
     assert _passes_under_cron(harness, 12, old) == 4
     ledger, versions = harness.ledger("two"), len(harness.vault.paths["state/targets/two"])
     assert ledger is not None
@@ -201,21 +201,21 @@ def test_a_damaged_path_delays_removals_for_one_resync_interval_even_under_cron(
 
 
 def test_a_damaged_path_without_a_ledger_also_delays_removals_for_only_one_interval() -> None:
-    harness, old = _old_key_about_to_go()
+    harness, old = _harness_with_drained_key()
     harness.vault.forget("state/targets/two")
     assert _passes_under_cron(harness, 12, old) == 4
 
 
 def test_the_key_that_a_target_with_a_damaged_path_serves_stays() -> None:
-    harness, old = _old_key_about_to_go()
+    harness, old = _harness_with_drained_key()
     _paste_key(harness, old)
     harness.process.boot()
-    harness.run(full=True)  # now its ledger says so
+    harness.run(full=True)  # now its ledger records it
     assert _passes_under_cron(harness, 12, old) == 12
 
 
 def test_a_single_failed_read_does_not_mark_the_target_as_unread() -> None:
-    harness, _ = _old_key_about_to_go()
+    harness, _ = _harness_with_drained_key()
     _boot(harness)
     harness.faults.choose = nth("vault.metadata", 1, Kind.ERROR)
     assert reconcile(harness.context, harness.targets[1]).failure is not None
@@ -224,9 +224,9 @@ def test_a_single_failed_read_does_not_mark_the_target_as_unread() -> None:
 
 
 def test_a_removed_target_whose_secret_cannot_be_read_blocks_no_other() -> None:
-    harness, old = _old_key_about_to_go()
+    harness, old = _harness_with_drained_key()
     harness.targets = harness.targets[:1]
-    _boot(harness, blind=AWAY)
+    _boot(harness, blind=UNAVAILABLE)
     report = harness.run(full=True)
     assert report.failure is None
     assert _disabled(harness, old)
@@ -236,7 +236,7 @@ def test_a_removed_target_whose_secret_cannot_be_read_blocks_no_other() -> None:
 
 
 def test_the_keys_of_a_removed_target_without_a_ledger_are_left_alone() -> None:
-    harness, old = _old_key_about_to_go()
+    harness, old = _harness_with_drained_key()
     theirs = {key.hash: key for key in harness.account.keys.values() if "/two/" in key.name}
     assert len(theirs) == 2
     harness.targets = harness.targets[:1]
@@ -251,7 +251,7 @@ def test_the_keys_of_a_removed_target_without_a_ledger_are_left_alone() -> None:
     "trouble", ["no ledger", "a ledger of a newer version", "a key put by hand"]
 )
 def test_a_command_checks_what_other_targets_serve_just_before_a_removal(trouble: str) -> None:
-    harness, old = _old_key_about_to_go()
+    harness, old = _harness_with_drained_key()
     _paste_key(harness, old)
     if trouble == "no ledger":
         harness.vault.forget("state/targets/two")
@@ -264,7 +264,7 @@ def test_a_command_checks_what_other_targets_serve_just_before_a_removal(trouble
 
 
 def test_a_peer_is_observed_again_only_after_the_resync_interval() -> None:
-    harness, _ = _old_key_about_to_go()
+    harness, _ = _harness_with_drained_key()
     _boot(harness)
     assert observe_stale_peers(harness.context, "app") == ()
     calls = len(harness.faults.calls)
@@ -277,8 +277,8 @@ def test_a_peer_is_observed_again_only_after_the_resync_interval() -> None:
 
 
 def test_a_deleted_or_never_written_secret_does_not_block_removals() -> None:
-    harness, old = _old_key_about_to_go()
-    harness.began.discard("two")  # a person takes it away
+    harness, old = _harness_with_drained_key()
+    harness.has_served.discard("two")  # an operator removes the key
     harness.vault.delete(OTHER)
     harness.targets = (*harness.targets, target("new", path="secret/new"))
     _boot(harness)
@@ -290,9 +290,9 @@ def test_a_deleted_or_never_written_secret_does_not_block_removals() -> None:
 def test_a_removal_blocked_by_a_peer_logs_the_reason_and_is_retried_soon(
     timeout: int, seconds: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    harness, old = _old_key_about_to_go()
+    harness, old = _harness_with_drained_key()
     limits = replace(harness.context.settings, claim_timeout=timedelta(seconds=timeout))
-    _boot(harness, blind=AWAY)
+    _boot(harness, blind=UNAVAILABLE)
     harness.process.context = replace(harness.context, settings=limits)
     with caplog.at_level(logging.INFO):
         report = reconcile(harness.context, harness.targets[0])

@@ -25,5 +25,5 @@ def test_no_key_is_created_in_the_wrong_account_and_the_orphan_is_removed_later(
     assert report.plan.reason is Reason.WRONG_ACCOUNT
     assert not harness.account.keys
     harness.account.keys = ours
-    harness.live(timedelta(hours=9))
-    harness.come_to_rest()
+    harness.run_for(timedelta(hours=9))
+    harness.converge()

@@ -20,7 +20,7 @@ def test_every_method_of_release_4_performs_its_operation() -> None:
     second = command.rotate(OperatorRequest(), reads_newer=False).new
     assert second == harness.served_hash() != first
     assert command.roll_back(prefix=None).new == harness.served_hash() == first
-    harness.excused.update((first, second))  # both are disabled without a grace period
+    harness.exempt_keys.update((first, second))  # both are disabled without a grace period
     assert command.retire(prefix=None).keys == (second,)
     assert command.stop_leak(key=first).keys == (first,)
 

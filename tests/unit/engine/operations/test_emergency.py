@@ -34,14 +34,14 @@ from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
 
 OTHER, THIRD = "secret/other", "secret/third"
-TAKES = {"openrouter": 0.4, "vault": 0.1, "audit": 0.01}
-"""Seconds for each call, on a bad day."""
+CALL_SECONDS = {"openrouter": 0.4, "vault": 0.1, "audit": 0.01}
+"""A pessimistic latency for each call, in seconds."""
 
 STATES: dict[str, Callable[[EngineHarness], object]] = {}
 
 
 def state(arrange: Callable[[EngineHarness], object]) -> Callable[[EngineHarness], object]:
-    """Add a state in which the key may leak."""
+    """Register an initial state in which the key leaks."""
     STATES[arrange.__name__.replace("_", " ")] = arrange
     return arrange
 
@@ -71,7 +71,7 @@ def a_blackout(harness: EngineHarness) -> None:
 @state
 def the_last_attempt_failed(harness: EngineHarness) -> None:
     harness.faults.choose = nth("openrouter.create", 1, Kind.ERROR)
-    harness.run(demand=OperatorRequest())
+    harness.run(request=OperatorRequest())
 
 
 @state
@@ -94,11 +94,11 @@ def another_target_is_missing_in_the_configuration(harness: EngineHarness) -> No
 
 def crash_after(call: str, request: OperatorRequest) -> Callable[[EngineHarness], object]:
     def arrange(harness: EngineHarness) -> None:
-        rival = harness.another()
+        rival = harness.start_process()
         rival.faults.choose = nth(call, 1, Kind.DIE_AFTER)
-        rival.run(demand=request)
+        rival.run(request=request)
         assert rival.faults.hit
-        harness.excused.update(harness.account.keys)
+        harness.exempt_keys.update(harness.account.keys)
         harness.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
 
     return arrange
@@ -109,7 +109,7 @@ for call in ("vault.write_ledger", "openrouter.create", "vault.write"):
 
 
 def make_unresponsive(harness: EngineHarness, silent_path: str) -> None:
-    """Let one target not answer, however long somebody waits for it."""
+    """Make the reads of one secret hang, regardless of how long the caller waits."""
 
     class Silent(FakeSecrets):
         def metadata(self, path: str) -> SecretMetadata:
@@ -120,7 +120,7 @@ def make_unresponsive(harness: EngineHarness, silent_path: str) -> None:
     def in_parallel(
         work: Callable[[Target], None], targets: Iterable[Target], seconds: float | None
     ) -> None:
-        """Threads wait for the answer, and nobody waits longer for them than asked."""
+        """Simulate worker threads that hang, while the caller waits only for its timeout."""
         for configured_target in targets:
             work(configured_target)
         harness.clock.advance(timedelta(seconds=seconds or 60.0))
@@ -151,10 +151,10 @@ def test_a_leaked_key_is_rejected_within_ten_seconds(name: str, way: str) -> Non
     harness.clock.advance(timedelta(hours=1))
     leaked = harness.served_hash() or ""
     STATES[name](harness)
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
 
     def slow(service: str, _name: str, _acts: bool, effect: Callable[[], Any]) -> Any:
-        harness.clock.advance(timedelta(seconds=TAKES[service]))
+        harness.clock.advance(timedelta(seconds=CALL_SECONDS[service]))
         return effect()
 
     harness.faults.intercept = slow
@@ -177,7 +177,7 @@ def test_a_leaked_key_is_rejected_within_ten_seconds(name: str, way: str) -> Non
 
 @pytest.mark.parametrize("way", WAYS)
 def test_an_unresponsive_peer_is_waited_for_only_once_while_the_leaked_key_works(way: str) -> None:
-    """Two targets use the key, and a third does not answer, whichever of them is replaced."""
+    """Two targets serve the leaked key, and the secret of a third hangs during both rotations."""
     harness = EngineHarness(
         targets=(target(), target("other", path=OTHER), target("third", path=THIRD))
     )
@@ -186,7 +186,7 @@ def test_an_unresponsive_peer_is_waited_for_only_once_while_the_leaked_key_works
     harness.run(full=True)
     leaked = harness.served_hash() or ""
     another_target_uses_the_key(harness)
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     make_unresponsive(harness, THIRD)
     waits, wait = [], harness.context.run_in_parallel
 
@@ -205,7 +205,7 @@ def test_an_unresponsive_peer_is_waited_for_only_once_while_the_leaked_key_works
 
 
 def after_a_full_disk(harness: EngineHarness, path: Path) -> WaitBudget:
-    """Give a command the patience of an emergency, and let its first event meet a file that fails."""
+    """Give a command an emergency's wait budget, and make its first audit write fail."""
     wait_budget = WaitBudget(harness.clock.monotonic, EMERGENCY_WAIT_SECONDS)
     trail = EmergencyAuditTrail(
         path,
@@ -221,7 +221,7 @@ def after_a_full_disk(harness: EngineHarness, path: Path) -> WaitBudget:
 
 
 def test_the_target_that_serves_a_key_is_found_even_with_an_exhausted_wait_budget() -> None:
-    """A full disk may have taken all of it, but Vault answers at once."""
+    """A full disk may have used up the budget, but Vault responds immediately."""
     harness = EngineHarness()
     harness.run(full=True)
     context = replace(harness.context, wait_budget=WaitBudget(harness.clock.monotonic, 0.0))
@@ -264,5 +264,5 @@ def test_a_full_disk_and_a_hanging_vault_share_one_wait_budget(
 
     harness.faults.intercept = hangs
     outcome = stop_leak(operation(harness.context, harness.targets[0]), leaked)
-    assert outcome.verdict is ResultCode.FAILED, outcome  # `rotator leaked` disables the key then
+    assert outcome.verdict is ResultCode.FAILED, outcome  # `rotator leaked` then disables the key
     assert 2 < harness.clock.monotonic() - started < EMERGENCY_WAIT_SECONDS + 1

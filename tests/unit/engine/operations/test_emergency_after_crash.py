@@ -31,13 +31,13 @@ def running_harness(*, with_other: bool = False) -> EngineHarness:
 
 def crash(harness: EngineHarness, call: int | str = "vault.write") -> list[str]:
     """Kill another process after one call of a rotation, and return the calls that it made."""
-    rival = harness.another()
+    rival = harness.start_process()
     rival.booted = True
     if isinstance(call, int):
         rival.faults.plan = {call: Kind.DIE_AFTER}
     else:
         rival.faults.choose = nth(call, 1, Kind.DIE_AFTER)
-    rival.run(demand=OperatorRequest())
+    rival.run(request=OperatorRequest())
     harness.clock.advance(timedelta(seconds=2))
     return rival.faults.calls
 
@@ -54,21 +54,21 @@ def paste_new_key(harness: EngineHarness) -> None:
     harness.faults.before_each, harness.faults.after_each = lambda *_: None, lambda: None
     minted = issuer.create(NewKeySpec("console", 50.0, "daily"))
     harness.faults.before_each, harness.faults.after_each = checks
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: minted.secret.reveal()})
     harness.clock.advance(timedelta(seconds=2))
 
 
 def paste_old_key(harness: EngineHarness) -> None:
     first = harness.vault.current(PATH) or {}
-    harness.run(demand=OperatorRequest())
+    harness.run(request=OperatorRequest())
     harness.vault.put(PATH, first)
     harness.clock.advance(timedelta(seconds=2))
 
 
 def assert_stopped(harness: EngineHarness, way: str, leaked: str | None = None) -> None:
     leaked = leaked or harness.served_hash() or ""
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     harness.process.boot()
     # Only the emergency may take over a claim that has not expired.
     harness.checker._may_replace_claim = lambda _path, _old, new: (
@@ -110,7 +110,7 @@ def crash_after_publish_then_paste(harness: EngineHarness) -> None:
 
 def crash_in_the_retry_of_a_failed_rotation(harness: EngineHarness) -> None:
     harness.faults.choose = nth("openrouter.create", 1, Kind.REFUSED)
-    harness.run(demand=OperatorRequest())
+    harness.run(request=OperatorRequest())
     crash(harness)
 
 
@@ -165,7 +165,7 @@ def test_without_a_replacement_the_message_begins_with_the_key_that_was_not_disa
     harness = running_harness()
     arrange(harness)
     leaked = harness.served_hash() or ""
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     harness.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "create" else None
     outcome = rotate_key(
         operation(harness.context, harness.targets[0]), OperatorRequest(compromised=True)

@@ -31,7 +31,7 @@ HOUR = timedelta(hours=1)
 
 
 def serving_harness(*, rotated: bool = False) -> EngineHarness:
-    """A target that serves a key, an hour old; its second one, where it was rotated."""
+    """Return a harness whose target has served a key for an hour: its second if `rotated`."""
     harness = EngineHarness()
     harness.run()
     harness.clock.advance(HOUR)
@@ -42,7 +42,7 @@ def serving_harness(*, rotated: bool = False) -> EngineHarness:
 
 
 def harness_with_pasted_key() -> EngineHarness:
-    """A target that serves a key that a person made and pasted, before anything was managed."""
+    """Return a harness with a console key that was pasted before rotator managed the target."""
     harness = EngineHarness()
     minted = harness.account.make(NewKeySpec("made by hand"))
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: minted.secret.reveal()})
@@ -50,11 +50,11 @@ def harness_with_pasted_key() -> EngineHarness:
 
 
 def harness_with_moved_target() -> EngineHarness:
-    """A target that has left a key behind at its old path, and serves another at its new one."""
+    """Return a harness whose target has moved to a new path, and left a key at the old one."""
     harness = serving_harness()
     harness.targets = (replace(harness.targets[0], secret=SecretRef("secret/new", FIELD)),)
     harness.vault.put("secret/new", {"OTHER": "stays"})
-    harness.began.clear()  # at the new path, nothing was served yet
+    harness.has_served.clear()  # at the new path, nothing was served yet
     harness.process.boot()
     harness.run()
     harness.clock.advance(timedelta(minutes=5))
@@ -62,34 +62,34 @@ def harness_with_moved_target() -> EngineHarness:
 
 
 def harness_after_crash() -> EngineHarness:
-    """A target that serves a key, and whose rotation has just died after the new key was made."""
+    """Return a harness whose process crashed during a rotation, just after the create."""
     harness = serving_harness()
     harness.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
-    harness.run(demand=OperatorRequest())
+    harness.run(request=OperatorRequest())
     harness.faults.choose = lambda *_: None
     harness.clock.advance(timedelta(seconds=5))
     return harness
 
 
 def make_operation(harness: EngineHarness, limit: float = 600.0) -> Operation:
-    """Return a command for the first target."""
+    """Return an operation on the first target."""
     return operation(harness.context, harness.targets[0], limit)
 
 
 def rotate(harness: EngineHarness, *, named: bool = True, compromised: bool = False) -> Outcome:
-    """Give the command to rotate."""
+    """Run the rotate operation."""
     return rotate_key(
         make_operation(harness), OperatorRequest(names_target=named, compromised=compromised)
     )
 
 
 def reject_call(harness: EngineHarness, call: str) -> None:
-    """From now on a call is refused for certain."""
+    """Reject every further call with the given name."""
     harness.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == call else None
 
 
 def start_vault_outage(harness: EngineHarness, span: timedelta = timedelta(days=1)) -> None:
-    """Vault cannot be asked for a while."""
+    """Make all Vault calls fail for the given duration."""
     again = harness.clock.now() + span
     harness.faults.choose = lambda service, *_: (
         Kind.ERROR if service == "vault" and harness.clock.now() < again else None
@@ -127,7 +127,7 @@ def test_a_target_on_hold_is_left_alone_by_a_rotation_of_all(
 def test_a_foreign_value_needs_attention_whether_its_target_was_named_or_not(named: bool) -> None:
     harness = serving_harness()
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: "what nobody knows"})
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     outcome = rotate(harness, named=named)
     assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.FOREIGN_VALUE)
 
@@ -260,31 +260,31 @@ def test_an_emergency_disables_an_old_key_that_was_enabled_manually_in_quarantin
     harness = serving_harness()
     old = harness.served_hash()
     assert old is not None
-    harness.live(timedelta(hours=12))
+    harness.run_for(timedelta(hours=12))
     while not harness.account.keys[old].disabled:
-        harness.live(timedelta(minutes=10))
+        harness.run_for(timedelta(minutes=10))
     harness.account.change(old, disabled=False)
-    harness.excused.add(old)
+    harness.exempt_keys.add(old)
     if noticed:
-        harness.live(timedelta(hours=4))
+        harness.run_for(timedelta(hours=4))
         ledger = harness.ledger()
         entry = ledger.find_retiring_key(old) if ledger is not None else None
         assert entry is not None
         assert entry.enabled_by_hand
-    harness.excused.add(harness.served_hash() or "")  # it goes without its grace
+    harness.exempt_keys.add(harness.served_hash() or "")  # it is removed without a grace period
     assert rotate(harness, compromised=True).verdict is ResultCode.ROTATED
     assert not harness.account.accepts(old)
 
 
-def shared(*, rotated: bool = False) -> tuple[EngineHarness, str]:
-    """Two targets that serve the same key, which has leaked; the first may have a newer one."""
+def harness_with_shared_leak(*, rotated: bool = False) -> tuple[EngineHarness, str]:
+    """Return a harness whose two targets share a leaked key. The first may have rotated since."""
     harness = serving_harness()
     leaked, value = harness.served_hash(), (harness.vault.current(PATH) or {})[FIELD]
     assert leaked is not None
-    harness.excused.add(leaked)
+    harness.exempt_keys.add(leaked)
     if rotated:
         rotate(harness)
-        harness.excused.add(harness.served_hash() or "")
+        harness.exempt_keys.add(harness.served_hash() or "")
     harness.targets = (*harness.targets, target("search", path="secret/search"))
     harness.vault.put("secret/search", {FIELD: value})
     harness.run(full=True)
@@ -293,7 +293,7 @@ def shared(*, rotated: bool = False) -> tuple[EngineHarness, str]:
 
 @pytest.mark.parametrize("rotated", [False, True], ids=["served", "retiring"])
 def test_a_leaked_key_is_replaced_in_every_target_that_serves_it(rotated: bool) -> None:
-    harness, leaked = shared(rotated=rotated)
+    harness, leaked = harness_with_shared_leak(rotated=rotated)
     outcome = rotate(harness, compromised=True)
     assert outcome.verdict is ResultCode.ROTATED, outcome
     assert leaked in outcome.keys
@@ -308,22 +308,22 @@ def test_a_leaked_key_is_replaced_in_every_target_that_serves_it(rotated: bool) 
 def test_only_the_leaked_key_skips_its_grace_period_in_the_other_targets() -> None:
     harness = serving_harness()
     leaked, value = harness.served_hash() or "", (harness.vault.current(PATH) or {})[FIELD]
-    harness.excused.add(leaked)
+    harness.exempt_keys.add(leaked)
     harness.targets = (*harness.targets, target("search", path="secret/search"))
     harness.vault.put("secret/search", {})
     harness.run(full=True)
     own = harness.served_hash("secret/search") or ""
-    harness.vault.put("secret/search", {FIELD: value})  # somebody pastes the leaked key there
+    harness.vault.put("secret/search", {FIELD: value})  # an operator pastes the leaked key
     harness.run(full=True)
     assert rotate(harness, compromised=True).verdict is ResultCode.ROTATED
     assert not harness.account.accepts(leaked)
     assert harness.account.accepts(own), "consumers may use it until its grace is over"
-    harness.live(timedelta(minutes=30))
+    harness.run_for(timedelta(minutes=30))
     assert harness.account.accepts(own)
 
 
 def test_an_emergency_does_not_ask_the_operator_to_replace_a_key_that_it_replaces_itself() -> None:
-    harness, _ = shared()
+    harness, _ = harness_with_shared_leak()
     messages: list[str] = []
     command = Operation.start(
         harness.context,
@@ -337,7 +337,7 @@ def test_an_emergency_does_not_ask_the_operator_to_replace_a_key_that_it_replace
 
 
 def test_the_outcome_names_a_target_in_which_the_leaked_key_could_not_be_replaced() -> None:
-    harness, leaked = shared()
+    harness, leaked = harness_with_shared_leak()
     minted = itertools.count(1)
     harness.faults.choose = lambda _service, name, _acts: (
         Kind.REFUSED if name == "create" and next(minted) > 1 else None
@@ -362,7 +362,7 @@ def test_a_leaked_key_that_cannot_be_disabled_is_reported_as_still_working(kind:
 def test_compromised_keys_are_replaced_though_one_was_left_behind_at_an_old_path() -> None:
     harness = harness_with_moved_target()
     old = harness.served_hash("secret/new")
-    harness.excused.add(old or "")
+    harness.exempt_keys.add(old or "")
     outcome = rotate(harness, compromised=True)
     new = harness.served_hash("secret/new")
     assert (outcome.verdict, outcome.old, outcome.new) == (ResultCode.ROTATED, old, new)
@@ -377,24 +377,24 @@ def test_a_leaked_key_still_served_at_an_old_path_is_reported_as_still_working()
     leaked = harness.served_hash() or ""
     harness.targets = (replace(harness.targets[0], secret=SecretRef("secret/new", FIELD)),)
     harness.vault.put("secret/new", {"OTHER": "stays"})
-    harness.began.clear()
+    harness.has_served.clear()
     outcome = rotate(harness, compromised=True)
     new = harness.served_hash("secret/new")
     assert (outcome.verdict, outcome.old, outcome.new) == (ResultCode.FAILED, leaked, new)
     assert outcome.detail.startswith(f"{leaked[:12]} still works, because secret/app#")
-    harness.excused.add(leaked)
+    harness.exempt_keys.add(leaked)
     harness.vault.delete(PATH)
     assert retire_keys(make_operation(harness), leaked[:12]).verdict is ResultCode.DONE
     assert not harness.account.accepts(leaked)
 
 
 def test_a_key_left_behind_in_a_deleted_secret_does_not_block_an_emergency() -> None:
-    harness = serving_harness(rotated=True)  # the first key has its grace period at the old path
+    harness = serving_harness(rotated=True)  # the first key is in grace at the old path
     harness.targets = (replace(harness.targets[0], secret=SecretRef("secret/new", FIELD)),)
     harness.vault.put("secret/new", {"OTHER": "stays"})
-    harness.began.clear()
+    harness.has_served.clear()
     harness.run(full=True)
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     harness.vault.delete(PATH)
     leaked = harness.served_hash("secret/new") or ""
     assert rotate(harness, compromised=True).verdict is ResultCode.ROTATED
@@ -404,7 +404,7 @@ def test_a_key_left_behind_in_a_deleted_secret_does_not_block_an_emergency() -> 
 def test_retire_ends_an_emergency_although_a_group_cannot_be_read() -> None:
     harness = serving_harness()
     leaked = harness.served_hash() or ""
-    harness.excused.add(leaked)
+    harness.exempt_keys.add(leaked)
     harness.context.fleet.configure(harness.targets, complete=False)
     harness.faults.choose = lambda _, name, __: Kind.ERROR if name == "disable" else None
     assert (
@@ -418,9 +418,9 @@ def test_retire_ends_an_emergency_although_a_group_cannot_be_read() -> None:
 
 def test_the_advice_for_a_leak_under_a_foreign_value_keeps_the_compromised_flag() -> None:
     harness = serving_harness()
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: "REVOKED"})
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     outcome = rotate(harness, compromised=True)
     assert "`rotator rotate app --compromised --overwrite-foreign`" in outcome.detail
 
@@ -428,7 +428,7 @@ def test_the_advice_for_a_leak_under_a_foreign_value_keeps_the_compromised_flag(
 def test_an_emergency_waits_for_a_deferred_disable_even_if_a_key_was_left_behind() -> None:
     harness = harness_with_moved_target()
     old = harness.served_hash("secret/new")
-    harness.excused.add(old or "")
+    harness.exempt_keys.add(old or "")
     minted = harness.account.minted
     paused: list[str] = []
 
@@ -477,7 +477,7 @@ def test_a_rollback_needs_attention_if_the_served_key_changed_in_the_meantime() 
     harness = serving_harness(rotated=True)
     value = harness.vault.paths[PATH][1].data
     assert value is not None
-    harness.vault.put(PATH, value)  # a person was faster, and nobody has noted it yet
+    harness.vault.put(PATH, value)  # an operator restores it first, which no process has recorded
     outcome = roll_back_key(make_operation(harness), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.VALUE_MOVED)
 
@@ -495,7 +495,8 @@ def test_a_rollback_to_a_key_that_does_not_work_fails() -> None:
 
 def test_a_rollback_fails_if_the_secret_was_deleted() -> None:
     harness = serving_harness(rotated=True)
-    harness.checker.began, harness.checker.other_field_value = set(), None  # a person deletes both
+    # An operator deletes both.
+    harness.checker.has_served, harness.checker.other_field_value = set(), None
     harness.vault.delete(PATH)
     outcome = roll_back_key(make_operation(harness), None)
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.NO_LIVE_VERSION)
@@ -561,14 +562,13 @@ def test_an_adoption_fails_on_a_non_retryable_error(
 ) -> None:
     harness = serving_harness()
     harness.vault.put(PATH, {"OTHER": "stays", FIELD: "what nobody knows"})
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     requested: list[str] = []
 
     def choose(called_service: str, _name: str, _acts: bool) -> Kind | None:
         requested.append(called_service)
-        return (
-            kind if called_service == service and len(requested) > 1 else None
-        )  # who asked is written down
+        # The requester is recorded.
+        return kind if called_service == service and len(requested) > 1 else None
 
     harness.faults.choose = choose
     outcome = adopt_key(make_operation(harness))
@@ -607,9 +607,9 @@ def test_a_hold_can_end_by_itself() -> None:
     harness = serving_harness()
     first, ends = harness.served_hash(), harness.clock.now() + timedelta(hours=20)
     place_hold(make_operation(harness), "audit week", ends)
-    harness.live(timedelta(hours=19))
+    harness.run_for(timedelta(hours=19))
     assert harness.served_hash() == first
-    harness.live(timedelta(hours=2))
+    harness.run_for(timedelta(hours=2))
     assert harness.served_hash() != first
 
 
@@ -639,7 +639,7 @@ def test_a_retired_key_is_disabled_once_the_command_returns_and_a_second_one_cha
     harness = serving_harness()
     old = harness.served_hash() or ""
     rotate(harness)
-    harness.excused.add(old)  # it goes without its grace
+    harness.exempt_keys.add(old)  # it is removed without a grace period
     outcome = retire_keys(make_operation(harness), old[:8])
     assert (outcome.verdict, outcome.keys) == (ResultCode.DONE, (old,))
     assert not harness.account.accepts(old)
@@ -649,7 +649,7 @@ def test_a_retired_key_is_disabled_once_the_command_returns_and_a_second_one_cha
 def test_retire_disables_a_manually_enabled_key_that_no_reconcile_has_noticed() -> None:
     harness = serving_harness()
     old = harness.served_hash() or ""
-    harness.excused.add(old)
+    harness.exempt_keys.add(old)
     rotate(harness)
     retire_keys(make_operation(harness), None)
     harness.account.change(old, disabled=False)
@@ -676,7 +676,7 @@ def test_a_key_that_cannot_be_retired_is_reported_as_still_working(
     assert harness.account.accepts(old)
 
 
-# words
+# messages
 
 
 def test_a_hash_prefix_must_match_exactly_one_key() -> None:

@@ -25,7 +25,7 @@ from tests.unit.engine.invariants import FIELD
 
 
 def rotate_once(harness: EngineHarness) -> tuple[str, str]:
-    """Let a target be rotated once; the old key and the new one."""
+    """Rotate the target once, and return the hashes of the old and the new key."""
     harness.run()
     old = harness.served_hash()
     harness.clock.advance(timedelta(hours=12))
@@ -37,41 +37,41 @@ def rotate_once(harness: EngineHarness) -> tuple[str, str]:
 
 
 def quarantined(harness: EngineHarness) -> tuple[str, str]:
-    """The same, and the old key is disabled."""
+    """Like `rotate_once`, but continue until the old key is disabled."""
     old, new = rotate_once(harness)
     while not harness.account.keys[old].disabled:
-        harness.live(timedelta(minutes=10))
+        harness.run_for(timedelta(minutes=10))
     return old, new
 
 
 def roll_back(harness: EngineHarness, key: str) -> ReconcileReport:
-    """The operator's command: one pass, with the demand."""
-    return harness.run(demand=OperatorRequest(rollback=RollbackSelection(key)))
+    """Reconcile once with an operator's rollback request."""
+    return harness.run(request=OperatorRequest(rollback=RollbackSelection(key)))
 
 
 def current_ledger(harness: EngineHarness) -> Ledger:
-    """The ledger as it stands."""
+    """Return the current ledger, which must exist."""
     ledger = harness.ledger()
     assert ledger is not None
     return ledger
 
 
 def served_by(harness: EngineHarness) -> ServedKey:
-    """The served key as the ledger knows it."""
+    """Return the ledger's record of the served key."""
     served = current_ledger(harness).served
     assert served is not None
     return served
 
 
 def entry_of(harness: EngineHarness, key: str) -> RetiringKey:
-    """A retiring key as the ledger knows it."""
+    """Return the ledger's record of a retiring key."""
     entry = current_ledger(harness).find_retiring_key(key)
     assert entry is not None
     return entry
 
 
 def publishes(harness: EngineHarness) -> int:
-    """How often a publish was begun."""
+    """Return the number of publish intents in the audit trail."""
     return sum(
         isinstance(event, SecretPublish) and event.phase is Phase.INTENT
         for _, event in harness.trail.lines
@@ -79,7 +79,7 @@ def publishes(harness: EngineHarness) -> int:
 
 
 def assert_rolled_back(harness: EngineHarness, old: str, new: str) -> None:
-    """The old key is served, its schedule starts afresh, and the newer one has its full grace."""
+    """Assert that `old` is served on a restarted schedule, and `new` has a full grace period."""
     assert harness.served_hash() == old
     assert harness.account.accepts(old)
     assert served_by(harness).hash == old
@@ -99,16 +99,16 @@ def test_a_rollback_in_grace_serves_the_old_key_again_and_the_newer_one_retires(
     assert report.plan is not None
     assert report.plan.reason is Reason.ROLLED_BACK
     assert_rolled_back(harness, old, new)
-    harness.live(timedelta(hours=9))
+    harness.run_for(timedelta(hours=9))
     assert harness.served_hash() == old
     assert new in harness.account.deleted
-    harness.check_at_rest()
+    harness.check_steady_state()
 
 
 def test_a_rollback_while_the_old_key_drains_finds_it_enabled_and_enables_nothing() -> None:
     harness = EngineHarness(cache=timedelta(hours=3))
     old, new = rotate_once(harness)
-    harness.live(timedelta(minutes=90))
+    harness.run_for(timedelta(minutes=90))
     assert entry_of(harness, old).looked_at is not None, "it drains"
     roll_back(harness, old)
     assert_rolled_back(harness, old, new)
@@ -118,7 +118,7 @@ def test_a_rollback_while_the_old_key_drains_finds_it_enabled_and_enables_nothin
 def test_a_rollback_to_a_blocked_key_serves_it() -> None:
     harness = EngineHarness(cache=timedelta(days=30))
     old, new = rotate_once(harness)
-    harness.live(timedelta(hours=7))
+    harness.run_for(timedelta(hours=7))
     assert harness.account.accepts(old)
     roll_back(harness, old)
     assert_rolled_back(harness, old, new)
@@ -137,8 +137,8 @@ def test_a_rollback_in_quarantine_enables_verifies_and_then_publishes_the_old_ke
     ]
     assert steps == [(kind, old, "rolled_back") for kind in (KeyEnable, KeyVerify, SecretPublish)]
     assert served_by(harness).disable_claimed, "a disable that lands late is healed"
-    harness.live(timedelta(hours=9))
-    harness.check_at_rest()
+    harness.run_for(timedelta(hours=9))
+    harness.check_steady_state()
 
 
 def test_repeating_a_rollback_changes_nothing() -> None:
@@ -156,12 +156,12 @@ def test_a_rollback_can_be_rolled_back() -> None:
     harness = EngineHarness()
     old, new = rotate_once(harness)
     roll_back(harness, old)
-    harness.live(timedelta(minutes=10))
+    harness.run_for(timedelta(minutes=10))
     roll_back(harness, new)
     assert_rolled_back(harness, new, old)
-    harness.live(timedelta(hours=9))
+    harness.run_for(timedelta(hours=9))
     assert harness.served_hash() == new
-    harness.check_at_rest()
+    harness.check_steady_state()
 
 
 def test_a_rollback_preserves_the_current_values_of_other_fields() -> None:
@@ -270,9 +270,9 @@ def test_an_old_key_that_does_not_work_is_not_published_and_gets_a_full_grace() 
     assert entry.disabled_at is None
     assert harness.clock.now() - entry.since < CLAIM_TIMEOUT
     harness.account.accepts = accepts  # type: ignore[method-assign]
-    harness.live(timedelta(hours=9))
+    harness.run_for(timedelta(hours=9))
     assert old in harness.account.deleted
-    harness.check_at_rest()
+    harness.check_steady_state()
 
 
 def test_a_rollback_reports_an_outage_and_keeps_the_newer_key_if_no_key_verifies() -> None:
@@ -291,7 +291,7 @@ Write = Callable[[str, SecretFields, int], WrittenVersion]
 
 
 def write_before_publish(harness: EngineHarness, fields: dict[str, str]) -> None:
-    """Right before our first publish, somebody else writes these fields."""
+    """Make another client write these fields just before rotator's first publish."""
     write, triggered = harness.context.secrets.write, list[bool]()
 
     def meddling(path: str, ours: SecretFields, cas: int) -> WrittenVersion:
@@ -317,7 +317,7 @@ def test_a_third_key_briefly_restored_during_a_rollback_gets_a_new_grace_period(
     harness = EngineHarness()
     third, old = rotate_once(harness)
     harness.clock.advance(timedelta(minutes=50))
-    harness.run(demand=OperatorRequest())
+    harness.run(request=OperatorRequest())
     values = [(version.data or {})[FIELD] for version in harness.vault.paths[PATH][1:]]
     write, triggered = harness.context.secrets.write, list[bool]()
 
@@ -348,7 +348,7 @@ def test_a_concurrent_write_to_our_field_is_kept_and_the_old_key_retires_again()
     entry = entry_of(harness, old)
     assert entry.disabled_at is None
     assert harness.clock.now() - entry.since < CLAIM_TIMEOUT
-    harness.live(timedelta(hours=9))
+    harness.run_for(timedelta(hours=9))
     assert old in harness.account.deleted
 
 
@@ -504,14 +504,14 @@ def test_a_crash_after_the_publish_is_recovered_by_promoting_the_old_key() -> No
     roll_back(harness, old)
     harness.faults.choose = lambda *_: None
     assert harness.served_hash() == old
-    harness.live(timedelta(minutes=7))
+    harness.run_for(timedelta(minutes=7))
     assert served_by(harness).hash == old
     assert harness.clock.now() - served_by(harness).due_from < timedelta(minutes=7)
     assert entry_of(harness, new).why is Reason.PUT_ASIDE
     assert current_ledger(harness).put_back is None, "the rollback was our own"
-    harness.live(timedelta(hours=9))
+    harness.run_for(timedelta(hours=9))
     assert harness.served_hash() == old
-    harness.check_at_rest()
+    harness.check_steady_state()
 
 
 @pytest.mark.parametrize("last", ["openrouter.enable", "openrouter.whoami"])
@@ -524,38 +524,38 @@ def test_a_key_that_an_interrupted_rollback_enabled_is_graced_drained_and_delete
     roll_back(harness, old)
     harness.faults.choose = lambda *_: None
     assert harness.account.accepts(old)
-    harness.live(timedelta(minutes=7))
+    harness.run_for(timedelta(minutes=7))
     entry = entry_of(harness, old)
     assert (entry.disabled_at, entry.enabled_by_hand) == (None, False)
     assert harness.clock.now() - entry.since < timedelta(minutes=7)
-    harness.live(timedelta(hours=9))
+    harness.run_for(timedelta(hours=9))
     assert harness.served_hash() == new
     assert old in harness.account.deleted
-    harness.check_at_rest()
+    harness.check_steady_state()
 
 
 def test_an_enable_delayed_by_hours_is_recorded_and_an_operator_can_retire_the_key() -> None:
-    """The process stood still between its last check and the call, until the key was disabled."""
+    """The process stalled between its last check and the call, until the key was disabled."""
     harness = EngineHarness()
     old, new = quarantined(harness)
-    harness.let_another_live_in_pauses()
+    harness.start_rival_during_stalls()
     harness.faults.slow_by = timedelta(minutes=150)
     harness.faults.choose = nth("openrouter.enable", 1, Kind.SLOW)
     roll_back(harness, old)
     assert harness.account.accepts(old)
     harness.faults.choose = lambda *_: None
-    harness.live(timedelta(hours=3))
+    harness.run_for(timedelta(hours=3))
     assert harness.served_hash() == new
     entry = entry_of(harness, old)
     assert entry.enabled_by_hand
-    harness.excused.add(old)
+    harness.exempt_keys.add(old)
     assert retire_keys(operation(harness.context, harness.targets[0]), old).keys == (old,)
-    harness.live(timedelta(hours=3))
-    harness.check_at_rest()
+    harness.run_for(timedelta(hours=3))
+    harness.check_steady_state()
 
 
 def calls(arrange: Callable[[EngineHarness], tuple[str, str]]) -> tuple[str, ...]:
-    """The names of the port calls of an undisturbed rollback."""
+    """Return the names of the port calls of a fault-free rollback."""
     harness = EngineHarness()
     old, _ = arrange(harness)
     calls_before = len(harness.faults.calls)
@@ -584,7 +584,7 @@ def test_a_fault_free_rollback_makes_every_kind_of_call() -> None:
 def test_a_single_fault_at_any_call_of_a_rollback_breaks_no_promise(
     kind: Kind, again: bool, arrange: Callable[[EngineHarness], tuple[str, str]], sample
 ) -> None:
-    """Every call of a rollback, once; the operator asks again, or his process never comes back."""
+    """After the fault, the operator either repeats the request or never returns."""
     broken: list[str] = []
     for number, name in sample(enumerate(calls(arrange), start=1), one_in=6):
         harness = EngineHarness()
@@ -593,12 +593,12 @@ def test_a_single_fault_at_any_call_of_a_rollback_breaks_no_promise(
         try:
             roll_back(harness, old)
             if again:
-                harness.live(timedelta(minutes=20), demand=rollback_request(harness, old))
+                harness.run_for(timedelta(minutes=20), request=rollback_request(harness, old))
                 assert harness.served_hash() == old, "it is rolled back in the end"
-            harness.live(timedelta(hours=6))
+            harness.run_for(timedelta(hours=6))
             assert harness.served_hash() in (old, new)
-            harness.live(timedelta(hours=5))
-            harness.come_to_rest()
+            harness.run_for(timedelta(hours=5))
+            harness.converge()
         except AssertionError as error:
             broken.append(f"call {number} ({name}): {error}")
     assert not broken, "\n".join(broken)
@@ -614,23 +614,23 @@ def test_a_single_fault_at_any_call_of_a_rollback_breaks_no_promise(
 def test_a_rollback_that_is_paused_at_any_call_while_another_process_lives_breaks_no_promise(
     kind: Kind, pause: timedelta, sample
 ) -> None:
-    """It wakes up after the other process took over, fenced, drained and disabled the old key."""
+    """The rollback resumes after the other process has fenced it and disabled the old key."""
     broken: list[str] = []
     for number, name in sample(enumerate(calls(quarantined), start=1), one_in=4):
         harness = EngineHarness()
         old, _ = quarantined(harness)
-        harness.let_another_live_in_pauses()
+        harness.start_rival_during_stalls()
         harness.faults.slow_by = pause
         harness.faults.plan = {len(harness.faults.calls) + number: kind}
         try:
             roll_back(harness, old)
-            harness.live(timedelta(hours=11))
-            harness.come_to_rest()
+            harness.run_for(timedelta(hours=11))
+            harness.converge()
         except AssertionError as error:
             broken.append(f"call {number} ({name}): {error}")
     assert not broken, "\n".join(broken)
 
 
 def rollback_request(harness: EngineHarness, key: str) -> OperatorRequest:
-    """The operator's command, given again."""
+    """Return a new request to roll back to `key`."""
     return OperatorRequest(rollback=RollbackSelection(key))

@@ -31,12 +31,12 @@ REMOVALS = ("openrouter.disable", "openrouter.delete")
 
 
 class Chaos:
-    """One seeded life."""
+    """One seeded run."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
         self.harness = EngineHarness(cache=timedelta(minutes=self.random.choice([0, 5, 30, 45])))
-        self.rival = self.harness.another()
+        self.rival = self.harness.start_process()
         self.processes = (self.harness.process, self.rival)
         self.values: dict[str, str] = {}
         self.own_field: object = None
@@ -50,11 +50,11 @@ class Chaos:
             process.faults.very_late_by = self.random.choice(SPANS)
             process.faults.after_each = self.check
         self.harness.late.after_each = self.check
-        self.harness.faults.sleep = self.pause
+        self.harness.faults.sleep = self.stall
         self.harness.account.on_disable = self.before_disable
 
     def check(self) -> None:
-        """Check the promises, and that a field that people write keeps its value."""
+        """Check the invariants, and that a field that operators write keeps its value."""
         data = self.harness.vault.current(PATH) or {}
         if (value := data.get(FIELD)) is not None:
             self.values[hashlib.sha256(value.encode()).hexdigest()] = value
@@ -63,29 +63,29 @@ class Chaos:
             raise BrokenInvariantError("a field that a person wrote was changed back")
 
     def before_disable(self, key_hash: str) -> None:
-        """What an operator retired may go at once, unless it is served."""
+        """Check a disable, unless an operator retired the key and it is not served."""
         served = self.harness.served_hash() == key_hash
         if key_hash not in self.retired or served:
             self.harness.checker._before_disable(key_hash)
 
-    def pause(self, seconds: float) -> None:
-        """The first process stands still; the other one lives, or nobody does."""
+    def stall(self, seconds: float) -> None:
+        """Stall the first process. The other process may run in the meantime."""
         span = self.random.choice(SPANS)
         if self.random.random() < 0.3:
-            self.hand(paused=True)
+            self.operator_action(paused=True)
         if self.random.random() < 0.15:
             self.harness.clock.advance(span)
         else:
-            self.rival.live(span)
+            self.rival.run_for(span)
         if self.random.random() < 0.3:
-            self.hand(paused=True)
+            self.operator_action(paused=True)
         if self.random.random() < 0.7:
             self.rival.run(full=self.random.random() < 0.3)
 
-    def hand(self, *, paused: bool = False) -> None:
-        """A person does something, but not while a removal or a late effect is under way.
+    def operator_action(self, *, paused: bool = False) -> None:
+        """Perform an operator action, unless a removal or a delayed write is in flight.
 
-        The provider has no conditional request: what lands then cannot be prevented.
+        OpenRouter has no conditional requests, so rotator could not prevent such a race.
         """
         removing = any(
             process.faults.calls[-1:] in ([REMOVALS[0]], [REMOVALS[1]])
@@ -108,14 +108,14 @@ class Chaos:
         elif action == "forget" and not paused:
             self.harness.vault.forget("state/targets/app")
         elif action == "rotate":
-            self.harness.another("asked").run(demand=OperatorRequest())
+            self.harness.start_process("asked").run(request=OperatorRequest())
         elif action == "back" and (key := self.retiring_key()) is not None:
-            cli_process = self.harness.another("asked")
+            cli_process = self.harness.start_process("asked")
             cli_process.faults.plan = {self.random.randint(1, 60): self.random.choice(list(Kind))}
-            cli_process.run(demand=OperatorRequest(rollback=RollbackSelection(key)))
+            cli_process.run(request=OperatorRequest(rollback=RollbackSelection(key)))
 
     def retiring_key(self) -> str | None:
-        """Return an older key to go back to, in whatever stage it is, if there is one."""
+        """Return a random retiring key to roll back to, in any stage, or None."""
         ledger = self.harness.ledger()
         hashes = [entry.hash for entry in ledger.retiring] if ledger is not None else []
         return self.random.choice(hashes) if hashes else None
@@ -133,8 +133,8 @@ class Chaos:
         return self.random.choice(candidates) if candidates else None
 
     def command(self) -> None:
-        """An operator holds, releases or retires."""
-        context, target = self.harness.another("operator").context, self.harness.targets[0]
+        """Run `hold`, `release` or `retire`, chosen at random."""
+        context, target = self.harness.start_process("operator").context, self.harness.targets[0]
         match self.random.choice(["hold", "release", "retire"]):
             case "hold":
                 place_hold(operation(context, target), "chaos")
@@ -143,24 +143,24 @@ class Chaos:
             case _:
                 self.retired |= set(retire_keys(operation(context, target), None).keys)
 
-    def live(self) -> None:
-        """Live with everything that goes wrong, and then without, until all is at rest."""
+    def run(self) -> None:
+        """Run with faults, and then without faults until steady state."""
         ends = self.harness.clock.now() + timedelta(hours=20)
         while self.harness.clock.now() < ends:
             process: Process = self.random.choices(self.processes, [3, 1])[0]
-            process.live(timedelta(minutes=self.random.choice([1, 20, 60, 240])))
+            process.run_for(timedelta(minutes=self.random.choice([1, 20, 60, 240])))
             if self.random.random() < 0.25:
-                self.hand()
+                self.operator_action()
         for replica in self.processes:
             replica.faults.plan = {}
         self.harness.run(full=True)
         release_hold(operation(self.harness.context, self.harness.targets[0]))
-        self.harness.live(timedelta(hours=40))
+        self.harness.run_for(timedelta(hours=40))
         self.retire_what_was_never_used()
-        self.harness.come_to_rest()
+        self.harness.converge()
 
     def retire_what_was_never_used(self) -> None:
-        """No evidence is not quiet: a key that was never used waits for an operator."""
+        """Retire the keys that were never used, which otherwise wait for evidence of draining."""
         ledger = self.harness.ledger()
         for entry in ledger.retiring if ledger is not None else ():
             if entry.hash not in self.harness.checker.last_served:
@@ -174,6 +174,6 @@ class Chaos:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_combination_of_faults_and_operator_actions_violates_an_invariant(seed: int) -> None:
     chaos = Chaos(seed)
-    chaos.live()
+    chaos.run()
     assert chaos.harness.account.minted > 0
     assert chaos.harness.account.accepts(chaos.harness.served_hash() or "")

@@ -36,11 +36,11 @@ def test_a_quarantine_does_not_begin_before_the_disable_where_the_clock_is_behin
 
     harness.account.on_disable = disabled
     while not disabled_at:
-        harness.live(timedelta(minutes=5))
+        harness.run_for(timedelta(minutes=5))
     ledger = harness.ledger()
     assert ledger is not None
     recorded = ledger.retiring[0].disabled_at
     assert recorded is not None
     assert recorded >= disabled_at[0]
-    harness.live(POLICY.quarantine * 2)
+    harness.run_for(POLICY.quarantine * 2)
     assert harness.account.deleted

@@ -17,7 +17,7 @@ CRON = replace(POLICY, every=None, cron="0 * * * *", min_age=HOUR / 2)
 
 
 def count_keys_after(harness: EngineHarness, hours: int) -> int:
-    """Look every minute for some hours, and return how many keys there were."""
+    """Reconcile every minute for `hours`, and return the number of keys that were created."""
     ends = harness.clock.now() + hours * HOUR
     while harness.clock.now() < ends and harness.account.minted < 20:
         harness.run()

@@ -35,8 +35,8 @@ COMPROMISED = OperatorRequest(compromised=True)
 WANTED = InstallationConfig("test", None, "secret/rotator", frozenset())
 
 
-def serving() -> EngineHarness:
-    """A target that serves a key, an hour old."""
+def serving_harness() -> EngineHarness:
+    """Return a harness whose target has served a key for an hour."""
     harness = EngineHarness()
     harness.run()
     harness.clock.advance(timedelta(hours=1))
@@ -49,20 +49,20 @@ def claim_in(harness: EngineHarness) -> Claim | None:
 
 
 def crash_during_rotation(harness: EngineHarness, call: str = "openrouter.create") -> Process:
-    """Another process claims the target for a rotation and dies right after a call."""
-    rival = harness.another()
+    """Start a rotation in another process, which crashes right after the given call."""
+    rival = harness.start_process()
     rival.faults.choose = nth(call, 1, Kind.DIE_AFTER)
-    rival.run(demand=OperatorRequest())
+    rival.run(request=OperatorRequest())
     assert rival.faults.hit
     assert claim_in(harness) is not None
     return rival
 
 
-def leaked(harness: EngineHarness) -> str:
-    """The served key, which may be disabled at once from now on."""
+def expect_leak(harness: EngineHarness) -> str:
+    """Return the served key's hash, and permit disabling that key immediately."""
     served = harness.served_hash()
     assert served is not None
-    harness.excused.add(served)
+    harness.exempt_keys.add(served)
     return served
 
 
@@ -70,7 +70,7 @@ def leaked(harness: EngineHarness) -> str:
 
 
 def test_a_repeated_hold_does_not_extend_the_claim_of_a_crashed_process() -> None:
-    harness = serving()
+    harness = serving_harness()
     crash_during_rotation(harness)
     died = harness.clock.now()
     while claim_in(harness) is not None and harness.clock.now() < died + 2 * CLAIM_TIMEOUT:
@@ -82,7 +82,7 @@ def test_a_repeated_hold_does_not_extend_the_claim_of_a_crashed_process() -> Non
 
 
 def test_only_a_ledger_write_by_the_holder_renews_its_claim() -> None:
-    harness = serving()
+    harness = serving_harness()
     claims: list[Claim | None] = []
     wrote = harness.faults.after_each
 
@@ -91,7 +91,8 @@ def test_only_a_ledger_write_by_the_holder_renews_its_claim() -> None:
         if harness.faults.calls[-1] == "openrouter.whoami" and not claims:
             harness.clock.advance(timedelta(seconds=30))
             place_hold(
-                operation(harness.another().context, harness.targets[0], timeout=1.0), "meanwhile"
+                operation(harness.start_process().context, harness.targets[0], timeout=1.0),
+                "meanwhile",
             )
             claims.append(claim_in(harness))
             harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), "THEIRS": "new"})
@@ -99,7 +100,7 @@ def test_only_a_ledger_write_by_the_holder_renews_its_claim() -> None:
             claims.append(claim_in(harness))  # renewed, since the secret has another version
 
     harness.faults.after_each = meddle
-    harness.run(demand=OperatorRequest())
+    harness.run(request=OperatorRequest())
     by_another, by_holder = claims
     assert by_another is not None
     assert by_another.written_at is not None
@@ -108,8 +109,8 @@ def test_only_a_ledger_write_by_the_holder_renews_its_claim() -> None:
 
 
 def test_a_claim_expires_after_its_holders_timeout_and_not_the_readers() -> None:
-    harness = serving()
-    rival = harness.another()
+    harness = serving_harness()
+    rival = harness.start_process()
     limits = replace(rival.context.settings, claim_timeout=timedelta(minutes=30))
     rival.context = replace(rival.context, settings=limits)
     rival.faults.choose = nth("openrouter.create", 1, Kind.DIE_BEFORE)
@@ -124,7 +125,7 @@ def test_a_claim_expires_after_its_holders_timeout_and_not_the_readers() -> None
 
 
 def reconcile_until_death(rival: Process) -> None:
-    rival.run(demand=OperatorRequest())
+    rival.run(request=OperatorRequest())
     assert rival.faults.hit
 
 
@@ -135,10 +136,10 @@ def reconcile_until_death(rival: Process) -> None:
 def test_a_leaked_key_is_rejected_within_seconds_despite_a_crashed_claim_holder(
     call: str,
 ) -> None:
-    harness = serving()
-    old = leaked(harness)
+    harness = serving_harness()
+    old = expect_leak(harness)
     crash_during_rotation(harness, call)
-    harness.excused.add(harness.served_hash() or "")
+    harness.exempt_keys.add(harness.served_hash() or "")
     harness.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
     started = harness.clock.now()
     outcome = rotate_key(operation(harness.context, harness.targets[0]), COMPROMISED)
@@ -146,8 +147,8 @@ def test_a_leaked_key_is_rejected_within_seconds_despite_a_crashed_claim_holder(
     assert old in outcome.keys
     assert not harness.account.accepts(old)
     assert harness.clock.now() - started < timedelta(seconds=10)
-    harness.live(timedelta(hours=9))
-    harness.come_to_rest()
+    harness.run_for(timedelta(hours=9))
+    harness.converge()
 
 
 @pytest.mark.parametrize("held", [False, True], ids=["", "on hold"])
@@ -165,16 +166,16 @@ def test_a_leaked_key_is_rejected_within_seconds_despite_a_crashed_claim_holder(
 def test_leaked_keys_are_rejected_within_two_minutes_even_if_the_command_was_killed(
     call: str, number: int, held: bool
 ) -> None:
-    harness = serving()
-    older = leaked(harness)
-    harness.run(demand=OperatorRequest())
-    old, rival = leaked(harness), harness.another()
+    harness = serving_harness()
+    older = expect_leak(harness)
+    harness.run(request=OperatorRequest())
+    old, rival = expect_leak(harness), harness.start_process()
     if held:
         place_hold(operation(harness.context, harness.targets[0]), "audit week")
     rival.faults.choose = nth(call, number, Kind.DIE_AFTER)
     with pytest.raises(ProcessDeath):
         rotate_key(operation(rival.context, harness.targets[0]), COMPROMISED)
-    harness.live(timedelta(minutes=2))
+    harness.run_for(timedelta(minutes=2))
     assert harness.served_hash() not in (old, older)
     assert harness.account.accepts(harness.served_hash() or "")
     assert not harness.account.accepts(old)
@@ -182,10 +183,10 @@ def test_leaked_keys_are_rejected_within_two_minutes_even_if_the_command_was_kil
 
 
 def test_an_emergency_creates_only_one_extra_key_if_new_keys_take_a_minute_to_work() -> None:
-    harness = serving()
-    older = leaked(harness)
-    harness.run(demand=OperatorRequest())
-    old, minted_before = leaked(harness), harness.account.minted
+    harness = serving_harness()
+    older = expect_leak(harness)
+    harness.run(request=OperatorRequest())
+    old, minted_before = expect_leak(harness), harness.account.minted
     slow = new_keys_rejected(timedelta(seconds=60))
     harness.faults.intercept = lambda service, name, is_write, effect: slow(
         harness, f"{service}.{name}", is_write, effect
@@ -202,7 +203,7 @@ def test_an_emergency_creates_only_one_extra_key_if_new_keys_take_a_minute_to_wo
 
 
 def run_concurrently(harness: EngineHarness, *commands: Callable[[], Outcome]) -> list[Outcome]:
-    """Give several commands, one second after the other: while one waits, the others go on."""
+    """Run commands concurrently, starting one second apart. While one waits, the others run."""
     here, outcomes, clock = getcurrent(), list[Outcome](), harness.clock
     clock.sleep = here.switch  # type: ignore[method-assign]
     turns = {
@@ -221,10 +222,10 @@ def run_concurrently(harness: EngineHarness, *commands: Callable[[], Outcome]) -
 
 @pytest.mark.parametrize("works_after", [2, 40])
 def test_three_concurrent_reports_of_one_leak_return_the_same_new_key(works_after: int) -> None:
-    harness = serving()
-    old, slow = leaked(harness), new_keys_rejected(timedelta(seconds=works_after))
+    harness = serving_harness()
+    old, slow = expect_leak(harness), new_keys_rejected(timedelta(seconds=works_after))
     harness.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
-    operators = [harness.another(name) for name in ("ann", "bob", "eve")]
+    operators = [harness.start_process(name) for name in ("ann", "bob", "eve")]
     for process in operators:
         process.faults.intercept = lambda service, name, is_write, effect: slow(
             harness, f"{service}.{name}", is_write, effect
@@ -239,22 +240,22 @@ def test_three_concurrent_reports_of_one_leak_return_the_same_new_key(works_afte
 
 
 def test_a_leak_reported_after_the_new_key_was_published_causes_another_rotation() -> None:
-    harness = serving()
-    leaked(harness)
+    harness = serving_harness()
+    expect_leak(harness)
     first = rotate_key(operation(harness.context, harness.targets[0]), COMPROMISED).new
-    harness.excused.add(first or "")
+    harness.exempt_keys.add(first or "")
     assert (
-        rotate_key(operation(harness.another().context, harness.targets[0]), COMPROMISED).old
+        rotate_key(operation(harness.start_process().context, harness.targets[0]), COMPROMISED).old
         == first
     )
     assert harness.served_hash() != first
 
 
 def test_a_rollback_that_hangs_is_waited_for_since_it_could_revive_the_leaked_key() -> None:
-    harness = serving()
-    harness.run(demand=OperatorRequest())
+    harness = serving_harness()
+    harness.run(request=OperatorRequest())
     harness.clock.advance(timedelta(minutes=1))
-    rival = harness.another()
+    rival = harness.start_process()
     rival.faults.choose = nth("vault.write_ledger", 1, Kind.DIE_AFTER)
     ledger = harness.ledger()
     assert ledger is not None
@@ -263,15 +264,15 @@ def test_a_rollback_that_hangs_is_waited_for_since_it_could_revive_the_leaked_ke
     claim = claim_in(harness)
     assert claim is not None
     assert claim.kind is ClaimKind.ROLLBACK
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     started = harness.clock.now()
     outcome = rotate_key(operation(harness.context, harness.targets[0]), COMPROMISED)
     assert outcome.verdict is ResultCode.ROTATED
     assert harness.clock.now() - started > timedelta(minutes=4)
 
 
-class Silent(FakeSecrets):
-    """Secrets of which one path is not answered, after a long time."""
+class UnresponsiveSecrets(FakeSecrets):
+    """A secret store in which the reads of one path time out."""
 
     def metadata(self, path: str) -> SecretMetadata:
         if path == OTHER:
@@ -285,11 +286,11 @@ def test_an_emergency_publishes_first_and_names_the_targets_that_it_could_not_re
     harness = EngineHarness(targets=tuple(names))
     harness.run(full=True)
     harness.clock.advance(timedelta(hours=3))
-    harness.process.boot()  # it knows nothing of the others
+    harness.process.boot()  # it knows nothing about the other targets
     harness.process.context = replace(
-        harness.context, secrets=Silent(harness.vault, harness.faults)
+        harness.context, secrets=UnresponsiveSecrets(harness.vault, harness.faults)
     )
-    old, calls = leaked(harness), len(harness.faults.calls)
+    old, calls = expect_leak(harness), len(harness.faults.calls)
     outcome = rotate_key(operation(harness.context, harness.targets[0]), COMPROMISED)
     assert outcome.verdict is ResultCode.ROTATED
     assert not harness.account.accepts(old)
@@ -307,14 +308,14 @@ def test_a_leaked_key_is_replaced_in_other_targets_though_one_of_them_cannot_be_
     harness.vault.put(OTHER, {"OTHER": "stays"})
     harness.vault.put(third, {"OTHER": "stays"})
     harness.run(full=True)
-    harness.excused.update(harness.account.keys)
-    old, value = leaked(harness), dict(harness.vault.current(PATH) or {})
+    harness.exempt_keys.update(harness.account.keys)
+    old, value = expect_leak(harness), dict(harness.vault.current(PATH) or {})
     harness.vault.put(OTHER, value)
     harness.vault.put(third, value)
     harness.run(full=True)
     harness.process.boot()
     harness.process.context = replace(
-        harness.context, secrets=Silent(harness.vault, harness.faults)
+        harness.context, secrets=UnresponsiveSecrets(harness.vault, harness.faults)
     )
     outcome = rotate_key(operation(harness.context, harness.targets[0], timeout=120.0), COMPROMISED)
     assert outcome.verdict is ResultCode.FAILED
@@ -331,7 +332,7 @@ def test_a_leaked_key_is_replaced_in_other_targets_though_one_of_them_cannot_be_
 
 
 def inject_before(harness: EngineHarness, call: str, meanwhile: Callable[[], object]) -> None:
-    """Let something happen right before the first such call."""
+    """Run `meanwhile` just before the first call with the given name."""
     before, triggered = harness.faults.before_each, list[str]()
 
     def first(service: str, name: str, is_write: bool) -> None:
@@ -344,9 +345,9 @@ def inject_before(harness: EngineHarness, call: str, meanwhile: Callable[[], obj
 
 
 def test_the_loser_of_a_race_for_a_claim_leaves_the_rotation_to_the_winner() -> None:
-    harness = serving()
+    harness = serving_harness()
     harness.clock.advance(timedelta(hours=12))
-    rival = harness.another()
+    rival = harness.start_process()
     inject_before(harness, "vault.write_ledger", rival.run)
     report = harness.run()
     assert report.failure is None
@@ -355,7 +356,7 @@ def test_the_loser_of_a_race_for_a_claim_leaves_the_rotation_to_the_winner() -> 
 
 def test_the_loser_of_a_race_for_the_first_ledger_creates_no_second_key() -> None:
     harness = EngineHarness()
-    rival = harness.another()
+    rival = harness.start_process()
     inject_before(harness, "vault.write_ledger", rival.run)
     report = harness.run()
     assert report.failure is None
@@ -363,10 +364,10 @@ def test_the_loser_of_a_race_for_the_first_ledger_creates_no_second_key() -> Non
 
 
 def test_a_key_restored_just_before_its_disable_is_enabled_again_despite_a_failed_try() -> None:
-    harness = serving()
-    old, value = leaked(harness), dict(harness.vault.current(PATH) or {})
-    harness.run(demand=OperatorRequest())
-    leaked(harness)
+    harness = serving_harness()
+    old, value = expect_leak(harness), dict(harness.vault.current(PATH) or {})
+    harness.run(request=OperatorRequest())
+    expect_leak(harness)
     inject_before(harness, "openrouter.disable", lambda: harness.vault.put(PATH, value))
     harness.faults.choose = nth("openrouter.enable", 1, Kind.ERROR)
     started = harness.clock.now()
@@ -379,7 +380,7 @@ def test_a_key_restored_just_before_its_disable_is_enabled_again_despite_a_faile
 
 def test_the_loser_of_a_race_for_the_installation_uses_the_winners_id() -> None:
     harness = EngineHarness()
-    theirs = replace(harness.another().context, new_id=lambda: "b" * 16)
+    theirs = replace(harness.start_process().context, new_id=lambda: "b" * 16)
     installations: list[Installation] = []
     inject_before(
         harness,
@@ -392,11 +393,13 @@ def test_the_loser_of_a_race_for_the_installation_uses_the_winners_id() -> None:
 
 
 def test_a_leaked_key_is_disabled_even_if_an_ordinary_rotation_wins_the_race() -> None:
-    harness = serving()
-    old = leaked(harness)
-    rival = harness.another()
+    harness = serving_harness()
+    old = expect_leak(harness)
+    rival = harness.start_process()
     inject_before(
-        harness, "vault.write_ledger", lambda: harness.excused.add(served_after_a_rotation(rival))
+        harness,
+        "vault.write_ledger",
+        lambda: harness.exempt_keys.add(served_after_a_rotation(rival)),
     )
     outcome = rotate_key(operation(harness.context, harness.targets[0]), COMPROMISED)
     assert outcome.verdict is ResultCode.ROTATED
@@ -404,17 +407,17 @@ def test_a_leaked_key_is_disabled_even_if_an_ordinary_rotation_wins_the_race() -
 
 
 def served_after_a_rotation(process: Process) -> str:
-    process.run(demand=OperatorRequest())
+    process.run(request=OperatorRequest())
     return process.harness.served_hash() or ""
 
 
 def test_a_leaked_key_is_disabled_even_if_a_delayed_publish_wins_the_race() -> None:
-    harness = serving()
-    old = leaked(harness)
-    rival = harness.another()
+    harness = serving_harness()
+    old = expect_leak(harness)
+    rival = harness.start_process()
     rival.faults.choose = nth("vault.write", 1, Kind.VERY_LATE)
-    rival.run(demand=OperatorRequest())
-    harness.excused.update(harness.account.keys)
+    rival.run(request=OperatorRequest())
+    harness.exempt_keys.update(harness.account.keys)
     harness.checker._may_replace_claim = lambda *_: True  # type: ignore[method-assign]
     landed = harness.clock.now() + timedelta(hours=1)
     inject_before(harness, "vault.write", lambda: harness.late.land(landed))  # after the take-over
@@ -423,7 +426,7 @@ def test_a_leaked_key_is_disabled_even_if_a_delayed_publish_wins_the_race() -> N
     assert not harness.account.accepts(old)
 
 
-# What is known of others.
+# Knowledge of other targets.
 
 
 def test_peer_state_older_than_the_resync_interval_is_read_again_before_a_removal() -> None:
@@ -432,12 +435,11 @@ def test_peer_state_older_than_the_resync_interval_is_read_again_before_a_remova
     harness.run(full=True)
     old = harness.served_hash() or ""
     value = (harness.vault.current(PATH) or {})[FIELD]
-    harness.run(demand=OperatorRequest())
+    harness.run(request=OperatorRequest())
     harness.clock.advance(timedelta(hours=3))
-    harness.excused.update({harness.served_hash(OTHER) or "", old})
-    harness.vault.put(
-        OTHER, {"OTHER": "stays", FIELD: value}
-    )  # a person, an hour after the last look
+    harness.exempt_keys.update({harness.served_hash(OTHER) or "", old})
+    # Pasted an hour after the last reconcile.
+    harness.vault.put(OTHER, {"OTHER": "stays", FIELD: value})
     reconcile(harness.context, harness.targets[0])
     assert harness.account.accepts(old)
 
@@ -447,24 +449,23 @@ def test_a_key_is_kept_if_a_target_that_serves_it_was_left_out_of_the_configurat
     harness.vault.put(OTHER, {"OTHER": "stays"})
     harness.run(full=True)
     shared, value = harness.served_hash() or "", (harness.vault.current(PATH) or {})[FIELD]
-    harness.run(demand=OperatorRequest())
-    harness.excused.add(harness.served_hash(OTHER) or "")
+    harness.run(request=OperatorRequest())
+    harness.exempt_keys.add(harness.served_hash(OTHER) or "")
     harness.vault.put(OTHER, {"OTHER": "stays", FIELD: value})
-    seeing = harness.another().context
+    seeing = harness.start_process().context
     assert (
         retire_keys(operation(seeing, harness.targets[0], timeout=5.0), None).verdict
         is ResultCode.FAILED
     )
-    fleet = Fleet.for_targets(
-        harness.targets[:1], complete=False
-    )  # there is a mistake in the other one
-    blind = replace(harness.another().context, fleet=fleet)
+    # The other target's configuration is invalid.
+    fleet = Fleet.for_targets(harness.targets[:1], complete=False)
+    blind = replace(harness.start_process().context, fleet=fleet)
     assert (
         rotate_key(operation(blind, harness.targets[0]), OperatorRequest()).verdict
         is ResultCode.ROTATED
     )
     assert harness.account.accepts(shared)
-    harness.excused.update(harness.account.keys)
+    harness.exempt_keys.update(harness.account.keys)
     outcome = rotate_key(operation(blind, harness.targets[0]), COMPROMISED)
     assert outcome.verdict is ResultCode.ROTATED
     assert not harness.account.accepts(shared)
@@ -472,7 +473,7 @@ def test_a_key_is_kept_if_a_target_that_serves_it_was_left_out_of_the_configurat
 
 
 def test_a_command_eventually_fails_if_vault_stays_unavailable() -> None:
-    harness = serving()
+    harness = serving_harness()
     harness.faults.choose = lambda service, *_: Kind.ERROR if service == "vault" else None
     with pytest.raises(ServiceError):
         place_hold(operation(harness.context, harness.targets[0], timeout=5.0), "audit week")

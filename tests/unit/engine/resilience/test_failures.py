@@ -17,8 +17,8 @@ from tests.unit.engine.harness import EngineHarness, target
 Make = Callable[[NewKeySpec], MintedKey]
 
 
-def refuse_new_keys(harness: EngineHarness) -> Make:
-    """From now on OpenRouter never lets a new key in; return how keys were made before."""
+def reject_new_keys(harness: EngineHarness) -> Make:
+    """Make OpenRouter reject all new keys. Return the original `make`."""
     make = harness.account.make
 
     def refused(new: NewKeySpec) -> MintedKey:
@@ -30,8 +30,8 @@ def refuse_new_keys(harness: EngineHarness) -> Make:
     return make
 
 
-def give_another_limit(harness: EngineHarness) -> Make:
-    """From now on a new key has a limit that nobody asked for; return how keys were made before."""
+def override_new_key_limit(harness: EngineHarness) -> Make:
+    """Give all new keys a limit other than the requested one. Return the original `make`."""
     make = harness.account.make
     harness.account.make = lambda new: make(replace(new, limit=5000.0))  # type: ignore[method-assign]
     return make
@@ -40,7 +40,7 @@ def give_another_limit(harness: EngineHarness) -> Make:
 def test_new_keys_that_never_work_are_retried_with_backoff_and_cleaned_up() -> None:
     harness = EngineHarness()
     harness.run()
-    make = refuse_new_keys(harness)
+    make = reject_new_keys(harness)
     harness.clock.advance(timedelta(hours=12))
     before = harness.account.minted
     harness.run()
@@ -50,23 +50,23 @@ def test_new_keys_that_never_work_are_retried_with_backoff_and_cleaned_up() -> N
     assert ledger.failure is not None
     assert ledger.failure.reason is Reason.NEW_KEY_REFUSED
     assert not ledger.retiring, "the key that never worked is gone at once"
-    harness.live(timedelta(hours=6))
+    harness.run_for(timedelta(hours=6))
     ledger = harness.ledger()
     assert ledger is not None
     assert ledger.failure is not None
     assert ledger.failure.count == harness.account.minted - before < 20
     harness.account.make = make  # type: ignore[assignment, method-assign]
-    harness.live(timedelta(hours=9))
-    harness.come_to_rest()
+    harness.run_for(timedelta(hours=9))
+    harness.converge()
 
 
 def test_a_request_whose_new_key_never_works_makes_one_key_and_cleans_it_up() -> None:
     harness = EngineHarness()
     harness.run()
-    refuse_new_keys(harness)
+    reject_new_keys(harness)
     harness.clock.advance(timedelta(hours=1))
     before = harness.account.minted
-    report = harness.run(demand=OperatorRequest())
+    report = harness.run(request=OperatorRequest())
     assert harness.account.minted == before + 1
     assert report.failure is not None
     assert report.failure.reason is Reason.NEW_KEY_REFUSED
@@ -105,7 +105,7 @@ def test_a_rejected_ledger_write_is_retried_with_backoff() -> None:
 
 def test_a_rejected_first_key_is_cleaned_up_and_does_not_count_as_an_outage() -> None:
     harness = EngineHarness()
-    refuse_new_keys(harness)
+    reject_new_keys(harness)
     report = harness.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.NEW_KEY_REFUSED
@@ -117,7 +117,7 @@ def test_a_key_with_another_limit_than_was_asked_for_is_never_served() -> None:
     harness = EngineHarness()
     harness.run()
     first = harness.served_hash()
-    make = give_another_limit(harness)
+    make = override_new_key_limit(harness)
     harness.clock.advance(timedelta(hours=12))
     report = harness.run()
     assert report.failure is not None
@@ -126,18 +126,18 @@ def test_a_key_with_another_limit_than_was_asked_for_is_never_served() -> None:
     assert harness.served_hash() == first
     assert set(harness.account.keys) == {first}
     harness.account.make = make  # type: ignore[assignment, method-assign]
-    harness.live(timedelta(hours=9))
-    harness.come_to_rest()
+    harness.run_for(timedelta(hours=9))
+    harness.converge()
 
 
 def test_a_request_whose_new_key_is_abandoned_creates_no_second_key_in_that_reconcile() -> None:
     harness = EngineHarness()
     harness.run()
     first = harness.served_hash()
-    give_another_limit(harness)
+    override_new_key_limit(harness)
     harness.clock.advance(timedelta(hours=1))
     before = harness.account.minted
-    report = harness.run(demand=OperatorRequest(names_target=True))
+    report = harness.run(request=OperatorRequest(names_target=True))
     assert report.failure is not None
     assert report.failure.reason is Reason.NOT_AS_ORDERED
     assert harness.account.minted == before + 1

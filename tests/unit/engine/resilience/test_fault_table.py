@@ -27,7 +27,7 @@ MANY = 10
 
 
 def test_the_fault_free_run_makes_every_kind_of_call() -> None:
-    """So that the table has no empty column."""
+    """Otherwise the table would have an empty column."""
     assert set(baseline_calls()) >= {
         "audit.append",
         "openrouter.create",

@@ -15,13 +15,13 @@ import pytest
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import KeyTag
 from tests.unit.engine.actions.test_attachments import ALL as LISTED
-from tests.unit.engine.actions.test_attachments import HOUR, NOW, attached
+from tests.unit.engine.actions.test_attachments import HOUR, ROTATE_NOW, attachments_of
 from tests.unit.engine.actions.test_guardrail_policies import (
     BUDGET,
     MIRROR,
     MODELS,
     TAGS,
-    with_everything,
+    harness_with_all_attachments,
 )
 from tests.unit.engine.baseline import run_and_check
 from tests.unit.engine.faults import FAULTS, Fault
@@ -30,15 +30,15 @@ from tests.unit.engine.invariants import BrokenInvariantError
 
 ALL = {*LISTED, BUDGET, MODELS, MIRROR}
 
-LIFE = timedelta(hours=8)
-"""Long enough for the rotation, its predecessor deleted, and a delay."""
+DURATION = timedelta(hours=8)
+"""Long enough for the rotation, the old key's deletion and a fault's delay."""
 
 
-def due() -> EngineHarness:
-    """Return a target that knows what its key has, at the moment at which that is due."""
-    harness = with_everything()
-    harness.run(demand=NOW)
-    harness.live(timedelta(hours=11, minutes=50))
+def due_harness() -> EngineHarness:
+    """Return a harness whose ledger records the key's attachments, when the rotation is due."""
+    harness = harness_with_all_attachments()
+    harness.run(request=ROTATE_NOW)
+    harness.run_for(timedelta(hours=11, minutes=50))
     harness.clock.advance(HOUR / 4)
     harness.faults.calls.clear()
     return harness
@@ -46,14 +46,14 @@ def due() -> EngineHarness:
 
 @cache
 def calls() -> tuple[str, ...]:
-    """Return the names of all calls of the undisturbed rotation."""
-    harness = due()
-    harness.run(full=True)  # as `EngineHarness.live` begins, so that the numbers match
+    """Return the names of all calls of the fault-free rotation."""
+    harness = due_harness()
+    harness.run(full=True)  # as `EngineHarness.run_for` does, so that call numbers match
     return tuple(harness.faults.calls)
 
 
-def watch(harness: EngineHarness) -> None:
-    """Let no served key have less than it had, or than the one had whose place it takes."""
+def watch_attachments(harness: EngineHarness) -> None:
+    """Check after each call that the served key has lost no attachment, even across a rotation."""
     check, (key, has), known = (
         harness.faults.after_each,
         (harness.served_hash(), ALL),
@@ -68,32 +68,34 @@ def watch(harness: EngineHarness) -> None:
         if not all(harness.account.lists.values()):
             raise BrokenInvariantError("a list is empty, which means all keys")
         if new not in harness.account.keys:
-            return  # a person wrote something else there
+            return  # an operator wrote another value
         put_there = new in known or parse_marker(harness.account.keys[new].name) is None
         counts = new == key or (harness.account.accepts(key or "") and not put_there)
-        if counts and not attached(harness, new) >= has:
+        if counts and not attachments_of(harness, new) >= has:
             raise BrokenInvariantError("an application reads a key with less protection")
         if counts and new != key and harness.account.keys[new].tags != tags:
             raise BrokenInvariantError("an application reads a key without the old key's tags")
         tags = harness.account.keys[new].tags
-        key, has = new, attached(harness, new)
+        key, has = new, attachments_of(harness, new)
         known.add(new)
 
     harness.faults.after_each = harness.late.after_each = check_after_call
 
 
 def find_violation(fault: Fault, number: int) -> str | None:
-    """Return the promise that is broken if something goes wrong at the call of a number, or None."""
-    harness = due()
-    watch(harness)
+    """Inject the fault at the given call, and return the violated invariant or None."""
+    harness = due_harness()
+    watch_attachments(harness)
     fault.inject(harness, number)
-    error = run_and_check(harness, (LIFE + fault.extra_time,))
-    by_hand = fault.name == "console key pasted"  # such a key is as a person wants it
-    return error or (None if by_hand or attached(harness) == ALL else "it lacks some in the end")
+    error = run_and_check(harness, (DURATION + fault.extra_time,))
+    by_hand = fault.name == "console key pasted"  # an operator chose its attachments
+    return error or (
+        None if by_hand or attachments_of(harness) == ALL else "it lacks some in the end"
+    )
 
 
 def cells(fault: Fault) -> list[int]:
-    """Return the numbers of the calls at which a trouble can make a difference."""
+    """Return the numbers of the calls at which the fault can make a difference."""
     return [number for number, call in enumerate(calls(), start=1) if fault.applies_to(call)]
 
 

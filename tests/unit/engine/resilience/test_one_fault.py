@@ -25,7 +25,7 @@ HALF_A_DAY = timedelta(hours=13)
 
 
 def due_harness() -> EngineHarness:
-    """A target that serves a key, which is due."""
+    """Return a harness whose served key is due for rotation."""
     harness = EngineHarness()
     harness.run()
     harness.clock.advance(HALF_A_DAY)
@@ -33,7 +33,7 @@ def due_harness() -> EngineHarness:
 
 
 def retiring_harness(stage: str) -> EngineHarness:
-    """A target whose old key can be disabled, or deleted, now."""
+    """Return a harness whose old key is now due to be disabled or deleted, depending on `stage`."""
     harness = due_harness()
     harness.run()
     harness.clock.advance(timedelta(hours=1, minutes=1))
@@ -93,8 +93,8 @@ def test_each_fault_in_a_rotation_leaves_the_expected_failure_claim_and_served_k
     assert ledger.failure == report.failure
     assert (ledger.claim.kind if ledger.claim is not None else None) is claim
     assert (harness.served_hash() != before) is serves
-    harness.live(timedelta(hours=1))
-    harness.come_to_rest()
+    harness.run_for(timedelta(hours=1))
+    harness.converge()
     assert harness.served_hash() != before
 
 
@@ -113,8 +113,8 @@ def test_a_failed_verification_is_an_outage_if_no_key_can_be_verified(read: str)
     assert report.failure is not None
     assert report.failure.reason is Reason.OUTAGE
     harness.faults.choose = lambda *_: None
-    harness.live(timedelta(hours=1))
-    harness.come_to_rest()
+    harness.run_for(timedelta(hours=1))
+    harness.converge()
 
 
 def test_a_publish_that_cannot_be_read_back_keeps_its_claim_for_recovery() -> None:
@@ -135,8 +135,8 @@ def test_a_publish_that_cannot_be_read_back_keeps_its_claim_for_recovery() -> No
     assert ledger is not None
     assert ledger.claim is not None
     harness.faults.choose = lambda *_: None
-    harness.live(timedelta(hours=1))
-    harness.come_to_rest()
+    harness.run_for(timedelta(hours=1))
+    harness.converge()
 
 
 def test_an_unavailable_vault_is_retried_no_longer_than_the_claim_lasts() -> None:
@@ -150,8 +150,8 @@ def test_an_unavailable_vault_is_retried_no_longer_than_the_claim_lasts() -> Non
     assert report.failure.reason is Reason.UNAVAILABLE
     assert harness.clock.now() - started < timedelta(minutes=5)
     harness.faults.choose = lambda *_: None
-    harness.live(timedelta(hours=1))
-    harness.come_to_rest()
+    harness.run_for(timedelta(hours=1))
+    harness.converge()
 
 
 @pytest.mark.parametrize("stage", ["disable", "delete"])
@@ -176,8 +176,8 @@ def test_each_fault_in_a_removal_leaves_the_expected_failure_and_claim(
     ledger = harness.ledger()
     assert ledger is not None
     assert (ledger.claim is not None) is claimed
-    harness.live(timedelta(hours=1))
-    harness.come_to_rest()
+    harness.run_for(timedelta(hours=1))
+    harness.converge()
 
 
 @pytest.mark.parametrize("stage", ["disable", "delete"])
@@ -255,7 +255,7 @@ def test_a_key_that_is_gone_when_it_is_to_be_removed_is_no_failure(stage: str) -
     ledger = harness.ledger()
     assert ledger is not None
     (old,) = ledger.retiring
-    harness.excused.add(old.hash)
+    harness.exempt_keys.add(old.hash)
     before_each = harness.faults.before_each
 
     def delete_it(service: str, name: str, is_write: bool) -> None:
@@ -291,7 +291,7 @@ def test_a_lookup_that_became_stale_in_the_write_queue_is_repeated(
     ledger = harness.ledger()
     assert ledger is not None
     (old,) = ledger.retiring
-    harness.excused.add(old.hash)
+    harness.exempt_keys.add(old.hash)
     obtain = harness.context.rate_limiter.acquire
     waited: list[str] = []
 
@@ -331,10 +331,11 @@ def test_a_secret_that_is_deleted_just_before_a_removal_stops_it(stage: str) -> 
         del is_write
         if (service, name) == ("vault", "read") and not triggered:
             triggered.append(name)
-            harness.checker.began, harness.checker.other_field_value = (
+            # An operator deletes both.
+            harness.checker.has_served, harness.checker.other_field_value = (
                 set(),
                 None,
-            )  # a person deletes both
+            )
             harness.vault.delete(PATH)
 
     harness.faults.before_each = delete_it
@@ -381,7 +382,7 @@ def test_an_old_value_pasted_at_the_targets_new_path_prevents_the_disable() -> N
     harness.run()
     harness.vault.put("secret/new", {"OTHER": "stays"})
     harness.targets = (target(path="secret/new"),)
-    harness.began.clear()
+    harness.has_served.clear()
     harness.run(full=True)
     harness.clock.advance(timedelta(hours=1, minutes=1))
     before, before_each = len(harness.faults.calls), harness.faults.before_each

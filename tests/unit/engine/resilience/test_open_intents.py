@@ -16,8 +16,8 @@ from tests.unit.engine.harness import CLAIM_TIMEOUT, EngineHarness
 SOON = timedelta(seconds=1)
 
 
-def left_open(harness: EngineHarness, *names: str) -> None:
-    """A process died before it could tell what came of these steps."""
+def add_open_intents(harness: EngineHarness, *names: str) -> None:
+    """Append intents without outcomes, as a crashed process leaves them."""
     for name in names:
         harness.trail.add(
             KeyDisable(phase=Phase.INTENT, op=f"{name}/disable", target="app", key_hash=name * 64)
@@ -27,7 +27,7 @@ def left_open(harness: EngineHarness, *names: str) -> None:
 def settled_intents(
     harness: EngineHarness,
 ) -> list[tuple[str, str | None, str | None, Result | None]]:
-    """What was closed."""
+    """Return the intents that were closed with a `step.settled` event."""
     events = harness.trail.events(StepSettled.name)
     return [(event.op, event.target, event.key_hash, event.result) for event in events]
 
@@ -35,10 +35,10 @@ def settled_intents(
 def test_open_intents_without_a_claim_are_closed_after_the_claim_timeout() -> None:
     harness = EngineHarness()
     harness.run()
-    left_open(harness, "a", "b", "c")
+    add_open_intents(harness, "a", "b", "c")
     assert close_interrupted_intents(harness.context, harness.targets) == 0
     harness.clock.advance(CLAIM_TIMEOUT + SOON)
-    left_open(harness, "d")
+    add_open_intents(harness, "d")
     assert close_interrupted_intents(harness.context, harness.targets) == 3
     assert settled_intents(harness) == [
         (f"{letter}/disable", "app", letter * 64, Result.INTERRUPTED) for letter in "abc"
@@ -50,10 +50,10 @@ def test_an_intent_under_a_claim_is_left_to_recovery_and_the_others_are_closed()
     harness = EngineHarness()
     harness.run()
     harness.clock.advance(timedelta(hours=1))
-    left_open(harness, "a")
+    add_open_intents(harness, "a")
     harness.faults.choose = lambda _, name, __: Kind.DIE_AFTER if name == "create" else None
-    harness.run(demand=OperatorRequest())
-    left_open(harness, "b")
+    harness.run(request=OperatorRequest())
+    add_open_intents(harness, "b")
     harness.clock.advance(CLAIM_TIMEOUT + SOON)
     assert close_interrupted_intents(harness.context, harness.targets) == 2
     assert [op for op, *_ in settled_intents(harness)] == ["a/disable", "b/disable"]
@@ -66,7 +66,7 @@ def test_an_intent_under_a_claim_is_left_to_recovery_and_the_others_are_closed()
 def test_no_intent_is_closed_if_the_ledger_cannot_be_read() -> None:
     harness = EngineHarness()
     harness.run()
-    left_open(harness, "a")
+    add_open_intents(harness, "a")
     harness.clock.advance(CLAIM_TIMEOUT + SOON)
     harness.faults.choose = lambda _, name, __: Kind.ERROR if name == "read_ledger" else None
     with pytest.raises(TransientError) as raised:

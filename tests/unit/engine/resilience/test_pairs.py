@@ -16,12 +16,12 @@ from tests.unit.engine.pairs import (
 pytestmark = pytest.mark.slow
 
 ONE_IN = 100
-"""Of the pairs that begin with a sampled fault, one in so many is run, chosen by a hash of its name."""
+"""For each sampled first fault, one in this many pairs is run, chosen by a hash of its name."""
 
 
 @pytest.mark.full
 def test_the_pairs_cover_every_kind_of_fault_and_number_over_100000() -> None:
-    """The numbers are told in tests/README.md; where the engine's calls change, so do they."""
+    """tests/README.md states these numbers, which change whenever the engine's calls change."""
     everything = first_faults()
     assert {injection.kind for injection in everything} == set(range(len(KINDS)))
     assert len(everything) > 400

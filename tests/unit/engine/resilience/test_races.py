@@ -23,7 +23,7 @@ LEDGER = "state/targets/app"
 
 
 def due_harness() -> EngineHarness:
-    """A target that serves a key, which is due."""
+    """Return a harness whose served key is due for rotation."""
     harness = EngineHarness()
     harness.run()
     harness.clock.advance(timedelta(hours=13))
@@ -31,7 +31,7 @@ def due_harness() -> EngineHarness:
 
 
 def retiring_harness() -> tuple[EngineHarness, str, str]:
-    """A target whose old key can be disabled now; that key's hash, and its plaintext."""
+    """Return a harness whose old key can be disabled now, and that key's hash and plaintext."""
     harness = EngineHarness()
     harness.run()
     text = str((harness.vault.current(PATH) or {})[FIELD])
@@ -44,7 +44,7 @@ def retiring_harness() -> tuple[EngineHarness, str, str]:
 
 
 def expired_harness() -> EngineHarness:
-    """A target whose claim expired before anything was made."""
+    """Return a harness with a rotation claim that expired before the key was created."""
     harness = due_harness()
     harness.faults.choose = nth("openrouter.create", 1, Kind.DIE_BEFORE)
     harness.run()
@@ -61,9 +61,9 @@ def just_before(
     after: str = "",
     times: int = 1,
 ) -> list[str]:
-    """Let somebody do something just before a call; only once another was made, if one is named.
+    """Run `action` just before `call`, but only after the call `after` if that is given.
 
-    Returns the calls that this came before, so far.
+    Return a list that records the calls at which the action has run.
     """
     earlier, begins = harness.faults.before_each, len(harness.faults.calls)
     triggered: list[str] = []
@@ -84,13 +84,13 @@ def just_before(
 
 
 def write_other_field(harness: EngineHarness) -> None:
-    """Somebody writes a field of the secret that is none of ours."""
+    """Write a field of the secret that rotator does not manage."""
     harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), "THEIRS": "new"})
 
 
 def test_an_old_value_pasted_back_while_its_key_is_being_disabled_works_again_immediately() -> None:
     harness, old, text = retiring_harness()
-    harness.excused.add(old)
+    harness.exempt_keys.add(old)
     triggered = just_before(
         harness,
         "vault.read",
@@ -115,15 +115,15 @@ def test_a_compromised_value_pasted_back_while_its_key_is_being_disabled_stays_d
     text, old = str((harness.vault.current(PATH) or {})[FIELD]), harness.served_hash()
     assert old is not None
     harness.clock.advance(timedelta(minutes=5))
-    harness.excused.add(old)
+    harness.exempt_keys.add(old)
 
     def paste() -> None:
-        harness.excused.add(harness.served_hash() or "")  # it goes without its grace as well
+        harness.exempt_keys.add(harness.served_hash() or "")  # it also gets no grace period
         harness.vault.put(PATH, {**(harness.vault.current(PATH) or {}), FIELD: text})
 
     triggered = just_before(harness, "vault.read", paste, after="openrouter.disable")
     before = len(harness.faults.calls)
-    harness.run(demand=OperatorRequest(compromised=True))
+    harness.run(request=OperatorRequest(compromised=True))
     assert triggered
     assert "openrouter.enable" not in harness.faults.calls[before:]
     assert not harness.account.accepts(old)
@@ -163,10 +163,10 @@ def test_a_fence_is_written_on_top_of_a_concurrent_write_to_the_secret(
     assert triggered
     assert report.failure is None or report.failure.reason is Reason.CLAIM_EXPIRED
     assert (harness.vault.current(PATH) or {})["THEIRS"] == "new"
-    harness.live(timedelta(hours=1))
+    harness.run_for(timedelta(hours=1))
     assert len(harness.vault.paths[PATH]) > before + 1, "the fence came on top of theirs"
     assert (harness.vault.current(PATH) or {})["THEIRS"] == "new"
-    harness.come_to_rest()
+    harness.converge()
 
 
 def test_a_ledger_that_changes_at_every_try_stops_the_step_and_its_claim_is_recovered() -> None:
@@ -184,13 +184,13 @@ def test_a_ledger_that_changes_at_every_try_stops_the_step_and_its_claim_is_reco
     assert len(triggered) == 5
     assert report.failure is None, "somebody else was first each time; nothing failed"
     assert harness.faults.calls[before:].count("openrouter.create") == 1
-    harness.live(timedelta(hours=1))
+    harness.run_for(timedelta(hours=1))
     ledger = harness.ledger()
     assert ledger is not None
     assert ledger.served is not None
     assert ledger.served.hash == harness.served_hash() != first
     assert harness.account.minted == 2
-    harness.come_to_rest()
+    harness.converge()
 
 
 def test_the_new_key_is_abandoned_if_the_secret_changes_at_every_try(
@@ -223,14 +223,14 @@ def test_a_secret_that_is_deleted_just_before_its_value_is_read_gets_a_first_key
     harness.vault.forget(LEDGER)  # so the value must be read
 
     def delete_it() -> None:
-        harness.began.clear()
+        harness.has_served.clear()
         harness.checker.other_field_value = None
         harness.vault.delete(PATH)
 
     triggered = just_before(harness, "vault.read", delete_it)
     harness.run(full=True)
     assert triggered
-    harness.live(timedelta(minutes=10))
+    harness.run_for(timedelta(minutes=10))
     served = harness.served_hash()
     assert served not in (None, first)
     assert harness.account.accepts(served or "")
@@ -244,7 +244,7 @@ def test_a_new_key_deleted_just_after_its_promotion_is_replaced_in_the_same_reco
         served = harness.served_hash()
         assert served is not None
         gone.append(served)
-        harness.excused.add(served)
+        harness.exempt_keys.add(served)
         del harness.account.keys[served]
 
     just_before(harness, "openrouter.get", delete_it, after="vault.write")
@@ -263,17 +263,17 @@ def test_no_rotation_starts_while_the_management_key_is_rejected() -> None:
     assert report.failure.reason is Reason.UNAUTHORISED
     assert report.failure.detail == "the management key is refused"
     assert harness.account.minted == 1
-    harness.live(timedelta(hours=1))
+    harness.run_for(timedelta(hours=1))
     assert harness.account.minted == 2
 
 
 def test_the_quarantine_of_a_key_found_disabled_starts_when_the_response_arrives() -> None:
-    """It may have been disabled while the request was on its way."""
+    """The key may have been disabled while the request was in flight."""
     harness = EngineHarness()
     harness.run(full=True)
     key = harness.served_hash() or ""
-    harness.excused.add(key)
-    harness.run(demand=OperatorRequest())
+    harness.exempt_keys.add(key)
+    harness.run(request=OperatorRequest())
     harness.clock.advance(timedelta(minutes=90))
 
     def meanwhile(_seconds: float) -> None:

@@ -16,7 +16,7 @@ DAYS = frozenset(range(7))
 
 
 def minute(harness: EngineHarness, hours: float) -> int:
-    """Return the minute of the day so many hours from now."""
+    """Return the minute of the day that is `hours` from now."""
     at = harness.clock.now() + hours * HOUR
     return at.hour * 60 + at.minute
 
@@ -32,7 +32,7 @@ def test_no_rotation_begins_in_a_window_that_closed_while_the_process_was_stalle
     harness.run()
     first = harness.served_hash()
     harness.clock.advance(13 * HOUR)
-    if call == "vault.write_ledger":  # a new version is noted first
+    if call == "vault.write_ledger":  # the new version is recorded first
         harness.vault.put(PATH, harness.vault.current(PATH) or {})
     harness.faults.slow_by = stall
     harness.faults.choose = nth(call, 1, Kind.SLOW_AFTER)

@@ -32,28 +32,28 @@ PAUSES = (
 def test_a_process_that_was_paused_at_any_call_breaks_no_promise(
     kind: Kind, pause: timedelta, sample
 ) -> None:
-    """SLOW pauses before the call's effect, SLOW_AFTER between the effect and the answer."""
+    """SLOW stalls before the call's effect, and SLOW_AFTER between the effect and the response."""
     broken: list[str] = []
     for number, name in sample(enumerate(baseline_calls(), start=1), one_in=12):
         harness = EngineHarness()
-        harness.let_another_live_in_pauses()
+        harness.start_rival_during_stalls()
         harness.faults.slow_by = pause
         harness.faults.plan = {number: kind}
         try:
-            harness.live(BASELINE_DURATION)
-            harness.live(SECOND_ROTATION)
-            harness.come_to_rest()
+            harness.run_for(BASELINE_DURATION)
+            harness.run_for(SECOND_ROTATION)
+            harness.converge()
         except AssertionError as error:
             broken.append(f"call {number} ({name}): {error}")
     assert not broken, "\n".join(broken)
 
 
 def test_the_other_process_takes_over_the_claim_of_the_stalled_one() -> None:
-    """So that the table above pauses beside a process that does something."""
+    """Shows that the second process really acts during the stalls of the previous test."""
     harness = EngineHarness()
     harness.run()
     harness.clock.advance(timedelta(hours=12))
-    rival = harness.let_another_live_in_pauses()
+    rival = harness.start_rival_during_stalls()
     harness.faults.choose = nth("vault.write", 1, Kind.SLOW)
     harness.run()
     changes = [event for _, event in harness.trail.lines if isinstance(event, LedgerChange)]
@@ -63,5 +63,5 @@ def test_the_other_process_takes_over_the_claim_of_the_stalled_one() -> None:
     assert ledger is not None
     assert ledger.served is not None
     assert ledger.served.hash == harness.served_hash()
-    harness.live(timedelta(hours=9))
-    harness.come_to_rest()
+    harness.run_for(timedelta(hours=9))
+    harness.converge()
