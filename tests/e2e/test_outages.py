@@ -181,7 +181,7 @@ def _run_through_outage(
 def outage_results(
     tmp_path_factory: pytest.TempPathFactory, sandbox: SandboxProcess, vault_session: VaultServer
 ) -> Iterator[dict[str, Future[OutageResult]]]:
-    """The future result of each outage. They run concurrently, and during the first two tests."""
+    """The future result of each outage. They run concurrently."""
     vault_session.start()
     folder = tmp_path_factory.mktemp("away")
     with ThreadPoolExecutor(len(OUTAGES)) as pool:
@@ -193,7 +193,6 @@ def outage_results(
         }
 
 
-@pytest.mark.usefixtures("outage_results")
 def test_a_manual_rotation_whose_key_cannot_be_verified_creates_one_key_and_deletes_it(
     make_installation: Callable[..., Installation],
 ) -> None:
@@ -218,7 +217,6 @@ def test_a_manual_rotation_whose_key_cannot_be_verified_creates_one_key_and_dele
     assert stored_ledger["retiring"] == []
 
 
-@pytest.mark.usefixtures("outage_results")
 def test_a_forbidden_publish_leaves_the_secret_unchanged_and_no_extra_key(
     make_installation: Callable[..., Installation],
 ) -> None:
