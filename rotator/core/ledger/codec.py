@@ -196,14 +196,12 @@ def _encode_value(value: Any) -> Any:
             _POLICIES_FIELD: _encode_value(tuple(sorted(policies))),
         }
     dataclass_type: Any = type(value)
-    values = (
-        (field, getattr(value, field.attribute)) for field in _get_stored_fields(dataclass_type)
-    )
-    return {
-        field.stored.name: _encode_value(inner)
-        for field, inner in values
-        if not (field.stored.omit_if_default and inner == field.default)
-    }
+    encoded = {}
+    for field in _get_stored_fields(dataclass_type):
+        inner = getattr(value, field.attribute)
+        if not (field.stored.omit_if_default and inner == field.default):
+            encoded[field.stored.name] = _encode_value(inner)
+    return encoded
 
 
 class _StoredField(NamedTuple):
