@@ -129,7 +129,8 @@ def _collect_history(runtime: Runtime, names: Collection[str], since: datetime) 
 
     Empty `names` means all targets. An unknown name raises `InvalidRequestError`. No older entries
     are added if the audit trail reaches back to `since`, or if there are more than `_MAX_LEDGERS`
-    targets. A failure to read ledgers is returned in `vault_error`.
+    targets. A failure to read ledgers is returned in `vault_error`, and a missing or unreadable
+    part of the audit trail in `gap`.
     """
     from rotator.adapters.audit.history import (
         REPORTED_LEDGER_CHANGES,

@@ -279,7 +279,8 @@ def _write_customer_lists(
 ) -> dict[str, RotatorError]:
     """Suspend customers in their own list and in sibling groups' lists. Return errors by id.
 
-    A sibling group's list is changed only for the customers who are active in it.
+    A sibling group's list is changed only for the customers who are active in it. An unknown id is
+    added to the list of the first group, so callers must have checked the ids.
     """
     errors = _write_customer_list(runtime, context, groups[0], customers)
     # A sibling group serves keys in the same Vault field. If the customer stayed active in its

@@ -74,8 +74,8 @@ def reconcile_installation(
 ) -> Installation:
     """Check the stored installation against the configuration, and return what should be stored.
 
-    A configured copy gets an id of its own, and an installation without a name gets the configured
-    one.
+    If the instance names match, `stored` is returned unchanged. Otherwise, a configured copy gets
+    an id of its own, and an installation without a name gets the configured one.
 
     Raises:
         OperatorActionRequiredError: the names differ, and only an operator knows whether the

@@ -66,5 +66,8 @@ class Outcome:
 
     @property
     def is_success(self) -> bool:
-        """Whether nothing is left to do for the target. Skipping a held target is a success."""
+        """Whether the operation succeeded, although old keys may still be retiring.
+
+        Skipping a held target is a success.
+        """
         return self.verdict not in (ResultCode.ATTENTION, ResultCode.FAILED)

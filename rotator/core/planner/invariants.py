@@ -138,7 +138,10 @@ def _find_violation(snapshot: Snapshot, action: Action) -> str | None:
 
 
 def _check_rotation(snapshot: Snapshot, reason: Reason) -> str | None:
-    """Return a violation if a scheduled rotation would replace a just-published key, else None."""
+    """Return a violation if a scheduled rotation would replace a just-published key, else None.
+
+    An adopted key is exempt, because it may be much older than its publication.
+    """
     served = snapshot.ledger.served
     if reason not in SCHEDULED_REASONS or served is None or served.claimed_at is None:
         return None

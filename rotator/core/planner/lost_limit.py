@@ -64,7 +64,10 @@ def _find_previous_key(snapshot: Snapshot, successor: TrackedKey | None) -> Trac
 
 
 def _get_latest_terms(snapshot: Snapshot, key: TrackedKey) -> KeyTerms | None:
-    """Return a key's terms as OpenRouter reports them, or else as the ledger records them."""
+    """Return a key's terms as OpenRouter reports them, or else as the ledger records them.
+
+    None means that the terms are unknown, not that the key is unlimited.
+    """
     lookup = snapshot.find_lookup(key.hash)
     observed = (
         extract_key_terms(lookup.key) if lookup is not None and lookup.key is not None else None

@@ -109,7 +109,7 @@ def compute_scheduled_rotation(
 
 
 def get_min_rotation_age(policy: RotationPolicy) -> timedelta:
-    """Return the lowest age at which the policy's schedule may replace a key."""
+    """Return a lower bound on a key's age at a scheduled rotation. It may be due much later."""
     ages = [policy.min_age, policy.max_age]
     if policy.every is not None:
         ages.append(policy.every - policy.jitter)

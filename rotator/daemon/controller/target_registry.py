@@ -98,7 +98,7 @@ class TargetRegistry:
             )
 
     def targets(self) -> tuple[Target, ...]:
-        """Return all configured targets, including those of customers."""
+        """Return all configured targets, including customers, but not those that were removed."""
         with self._lock:
             return tuple(
                 entry.target for entry in self._entries.values() if entry.target.is_configured

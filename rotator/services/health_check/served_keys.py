@@ -398,7 +398,7 @@ def _probe_served_key(context: Context, row: StatusRow) -> KeySelfInfo | None:
     """Authenticate with the served key. Return the key's details, or None if it is rejected.
 
     If the secret has changed since it was observed, nothing is sent, and a placeholder that counts
-    as accepted is returned.
+    as accepted is returned. Any failure other than a 401 from OpenRouter raises a `ServiceError`.
     """
     assert row.view.served is not None
     secret = row.target.secret
