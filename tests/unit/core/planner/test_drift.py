@@ -154,9 +154,9 @@ def test_a_manually_created_or_copied_key_is_managed_but_not_marked_as_minted_by
     assert not stored_ledger.served.minted_by_us
 
 
-@pytest.mark.parametrize("trouble", [Reason.LEDGER_NEWER, Reason.LEDGER_UNREADABLE])
-def test_an_unusable_ledger_stops_all_actions_on_its_target(trouble: Reason) -> None:
-    bad = ObservedLedger(7, NOW, None, trouble, "line 1")
+@pytest.mark.parametrize("expected_reason", [Reason.LEDGER_NEWER, Reason.LEDGER_UNREADABLE])
+def test_an_unusable_ledger_stops_all_actions_on_its_target(expected_reason: Reason) -> None:
+    bad = ObservedLedger(7, NOW, None, expected_reason, "line 1")
     everything = snapshot(
         observed_ledger=bad,
         secret=observed_secret(4, FOREIGN_DIGEST),
@@ -165,7 +165,7 @@ def test_an_unusable_ledger_stops_all_actions_on_its_target(trouble: Reason) -> 
     )
     result = plan(everything)
     assert (result.action, result.needs) == (None, ())
-    assert result.findings == (Finding(trouble, "line 1"),)
+    assert result.findings == (Finding(expected_reason, "line 1"),)
 
 
 def test_a_restored_older_ledger_is_updated_to_match_the_secret() -> None:
@@ -768,10 +768,10 @@ def test_expiry_is_evaluated_with_the_earlier_clock() -> None:
 
 
 @pytest.mark.parametrize(
-    "trouble", [Reason.DISABLED_BY_HAND, Reason.WRONG_ACCOUNT, Reason.TOO_MANY_DEAD]
+    "expected_reason", [Reason.DISABLED_BY_HAND, Reason.WRONG_ACCOUNT, Reason.TOO_MANY_DEAD]
 )
 def test_while_the_served_key_is_in_doubt_no_old_key_is_disabled_or_deleted(
-    trouble: Reason,
+    expected_reason: Reason,
 ) -> None:
     old = (retiring(B), quarantined(C, disabled_at=NOW - 9 * DAY))
     observed_ledger = ObservedLedger(7, NOW - HOUR, ledger(retiring=old))
@@ -781,11 +781,11 @@ def test_while_the_served_key_is_in_doubt_no_old_key_is_disabled_or_deleted(
         target=target(),
         observed_ledger=observed_ledger,
         lookups=lookups,
-        served_key_accepted=trouble is Reason.WRONG_ACCOUNT,
-        invalid_peer_key_count=3 if trouble is Reason.TOO_MANY_DEAD else 0,
+        served_key_accepted=expected_reason is Reason.WRONG_ACCOUNT,
+        invalid_peer_key_count=3 if expected_reason is Reason.TOO_MANY_DEAD else 0,
     )
     result = plan(observed)
-    assert (result.reason, result.action) == (trouble, None)
+    assert (result.reason, result.action) == (expected_reason, None)
 
 
 def test_while_the_served_key_is_in_doubt_an_operator_may_still_retire_an_old_one() -> None:

@@ -379,14 +379,16 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
 
 
 @pytest.mark.parametrize(
-    ("observed", "change", "promise"), [row[1:] for row in BROKEN], ids=[row[0] for row in BROKEN]
+    ("observed", "change", "expected_violation"),
+    [row[1:] for row in BROKEN],
+    ids=[row[0] for row in BROKEN],
 )
 def test_a_violated_invariant_is_named_in_the_error(
-    observed: Snapshot, change: Action, promise: str
+    observed: Snapshot, change: Action, expected_violation: str
 ) -> None:
     with pytest.raises(InvariantViolationError) as raised:
         assert_invariants(observed, change)
-    assert promise in str(raised.value)
+    assert expected_violation in str(raised.value)
     assert str(raised.value).startswith(f"billing: {change.code}: ")
 
 

@@ -233,7 +233,7 @@ def test_a_rotation_request_for_a_suspended_target_reports_the_suspension() -> N
 
 @pytest.mark.parametrize("access", [AccessState.SUSPENDED, AccessState.ENDED])
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER, Kind.ERROR, Kind.VERY_LATE])
-def test_a_single_trouble_at_any_call_leaves_no_working_key_and_the_way_back(
+def test_a_single_fault_at_any_call_leaves_no_working_key_and_the_way_back(
     access: AccessState, kind: Kind, sample
 ) -> None:
     """Suspends or ends a target and resumes it, with one fault at each call in turn."""

@@ -246,14 +246,14 @@ def test_a_served_key_counts_as_invalid_if_deleted_expired_or_disabled_by_others
     assert alive.snapshot.invalid_peer_key_count == len(dead_targets[1])
 
 
-@pytest.mark.parametrize("trouble", ["forgotten", "unreadable"])
-def test_a_removed_target_with_a_missing_or_unreadable_ledger_blocks_no_other(trouble: str) -> None:
+@pytest.mark.parametrize("problem", ["forgotten", "unreadable"])
+def test_a_removed_target_with_a_missing_or_unreadable_ledger_blocks_no_other(problem: str) -> None:
     harness = EngineHarness(
         tuple(target(name, path=f"secret/{name}") for name in ("app", "one", "two"))
     )
     harness.run(full=True)
     harness.targets = harness.targets[:1]
-    if trouble == "forgotten":
+    if problem == "forgotten":
         harness.vault.forget("state/targets/one")
     else:
         harness.faults.choose = nth("vault.read_ledger", 2, Kind.ERROR)

@@ -248,14 +248,14 @@ def test_the_keys_of_a_removed_target_without_a_ledger_are_left_alone() -> None:
 
 
 @pytest.mark.parametrize(
-    "trouble", ["no ledger", "a ledger of a newer version", "a key put by hand"]
+    "problem", ["no ledger", "a ledger of a newer version", "a key put by hand"]
 )
-def test_a_command_checks_what_other_targets_serve_just_before_a_removal(trouble: str) -> None:
+def test_a_command_checks_what_other_targets_serve_just_before_a_removal(problem: str) -> None:
     harness, old = _harness_with_drained_key()
     _paste_key(harness, old)
-    if trouble == "no ledger":
+    if problem == "no ledger":
         harness.vault.forget("state/targets/two")
-    if trouble == "a ledger of a newer version":
+    if problem == "a ledger of a newer version":
         harness.vault.put("state/targets/two", {"schema": 99})
     _boot(harness)
     report = reconcile(harness.context, harness.targets[0])

@@ -581,7 +581,7 @@ def test_a_fault_free_rollback_makes_every_kind_of_call() -> None:
 @pytest.mark.parametrize("arrange", [rotate_once, quarantined])
 @pytest.mark.parametrize("again", [True, False], ids=["asked again", "given up"])
 @pytest.mark.parametrize("kind", list(Kind))
-def test_a_single_fault_at_any_call_of_a_rollback_breaks_no_promise(
+def test_a_single_fault_at_any_call_of_a_rollback_violates_no_invariant(
     kind: Kind, again: bool, arrange: Callable[[EngineHarness], tuple[str, str]], sample
 ) -> None:
     """After the fault, the operator either repeats the request or never returns."""
@@ -611,7 +611,7 @@ def test_a_single_fault_at_any_call_of_a_rollback_breaks_no_promise(
     ids=str,
 )
 @pytest.mark.parametrize("kind", [Kind.SLOW, Kind.SLOW_AFTER])
-def test_a_rollback_that_is_paused_at_any_call_while_another_process_lives_breaks_no_promise(
+def test_a_rollback_that_is_paused_at_any_call_while_another_process_lives_violates_no_invariant(
     kind: Kind, pause: timedelta, sample
 ) -> None:
     """The rollback resumes after the other process has fenced it and disabled the old key."""

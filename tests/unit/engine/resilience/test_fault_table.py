@@ -44,19 +44,17 @@ def test_the_fault_free_run_makes_every_kind_of_call() -> None:
     }
 
 
-@pytest.mark.parametrize("trouble", FAULTS, ids=lambda fault: fault.name)
-def test_a_single_trouble_at_any_call_breaks_no_promise(trouble: Fault, sample) -> None:
-    calm = baseline_history(BASELINE_DURATION + SECOND_ROTATION + trouble.extra_time)
-    cells = [cell for cell in enumerate(baseline_calls(), start=1) if trouble.applies_to(cell[1])]
+@pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
+def test_a_single_fault_at_any_call_violates_no_invariant(fault: Fault, sample) -> None:
+    calm = baseline_history(BASELINE_DURATION + SECOND_ROTATION + fault.extra_time)
+    cells = [cell for cell in enumerate(baseline_calls(), start=1) if fault.applies_to(cell[1])]
     sampled = sample(cells, one_in=16) if len(cells) > MANY else cells
     broken: list[str] = []
 
     def has_an_effect(number: int, name: str) -> bool:
         harness = EngineHarness()
-        trouble.inject(harness, number)
-        if error := run_and_check(
-            harness, (BASELINE_DURATION, SECOND_ROTATION + trouble.extra_time)
-        ):
+        fault.inject(harness, number)
+        if error := run_and_check(harness, (BASELINE_DURATION, SECOND_ROTATION + fault.extra_time)):
             broken.append(f"call {number} ({name}): {error}")
         return history(harness) != calm
 

@@ -112,11 +112,10 @@ def test_the_table_has_every_call_about_attachments() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("trouble", FAULTS, ids=lambda fault: fault.name)
-def test_no_application_reads_a_key_with_less(trouble: Fault, sample) -> None:
-    tried = sample(cells(trouble), one_in=8)
+@pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
+def test_no_application_reads_a_key_with_less_protection(fault: Fault, sample) -> None:
+    tried = sample(cells(fault), one_in=8)
     failures = {
-        f"call {number} ({calls()[number - 1]})": find_violation(trouble, number)
-        for number in tried
+        f"call {number} ({calls()[number - 1]})": find_violation(fault, number) for number in tried
     }
     assert not {call: error for call, error in failures.items() if error}

@@ -29,7 +29,7 @@ def test_the_pairs_cover_every_kind_of_fault_and_number_over_100000() -> None:
 
 
 @pytest.mark.parametrize("kind", range(len(KINDS)), ids=[kind.name for kind in KINDS])
-def test_two_troubles_in_one_rotation_break_no_promise(kind: int, sample) -> None:
+def test_two_faults_in_one_rotation_violate_no_invariant(kind: int, sample) -> None:
     count = 0
     failures: list[str] = []
     for first in sample((first for first in first_faults() if first.kind == kind), one_in=10):

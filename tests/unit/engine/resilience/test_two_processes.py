@@ -29,7 +29,7 @@ PAUSES = (
 
 @pytest.mark.parametrize("pause", PAUSES, ids=str)
 @pytest.mark.parametrize("kind", [Kind.SLOW, Kind.SLOW_AFTER])
-def test_a_process_that_was_paused_at_any_call_breaks_no_promise(
+def test_a_process_that_was_paused_at_any_call_violates_no_invariant(
     kind: Kind, pause: timedelta, sample
 ) -> None:
     """SLOW stalls before the call's effect, and SLOW_AFTER between the effect and the response."""
