@@ -24,7 +24,8 @@ unexport PYTHONDONTWRITEBYTECODE
 help:  ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-PIP_INSTALL = $(BIN)/python -m pip install --quiet --disable-pip-version-check
+# --no-compile: Python compiles the modules that are imported, which are a fraction of those installed.
+PIP_INSTALL = $(BIN)/python -m pip install --no-compile --quiet --disable-pip-version-check
 
 $(VENV)/.created:
 	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(f"Python 3.11 or newer is needed; $(PYTHON) is {v[0]}.{v[1]}" if v < (3, 11) else 0)'
@@ -35,7 +36,7 @@ $(VENV)/.created:
 venv: $(STAMP)  ## create .venv with rotator and all development tools
 
 $(STAMP): requirements/dev.txt pyproject.toml rotator/__init__.py | $(VENV)/.created
-	@echo "==> installing the development tools into $(VENV) (about 850 MB; a minute the first time)"
+	@echo "==> installing the development tools into $(VENV) (about 800 MB; a minute the first time)"
 	@$(PIP_INSTALL) --require-hashes -r requirements/dev.txt
 	@echo "==> installing rotator itself, editable"
 	@$(PIP_INSTALL) --no-deps --no-build-isolation -e .
@@ -45,10 +46,9 @@ $(STAMP): requirements/dev.txt pyproject.toml rotator/__init__.py | $(VENV)/.cre
 tools: venv  ## install Vault, jq and curl from conda-forge, unless they are on PATH
 	@$(BIN)/python -m tests.support.programs vault jq curl
 
-# --no-compile: Python compiles the few modules that the demo imports, instead of pip compiling all.
 $(VENV)/.demo: requirements/run.txt | $(VENV)/.created
 	@echo "==> installing rotator's run-time dependencies into $(VENV)"
-	@$(PIP_INSTALL) --no-compile --require-hashes -r requirements/run.txt
+	@$(PIP_INSTALL) --require-hashes -r requirements/run.txt
 	@touch $@
 
 demo: $(VENV)/.demo  ## watch a whole rotation on this machine, without accounts
@@ -66,7 +66,7 @@ test-slow: tools  ## run the end-to-end tests and a seeded sample of the exhaust
 test-deployment: tools  ## test the image, Kubernetes, systemd and the status page (needs root on Debian)
 	@$(BIN)/python -m tests.support.programs kubernetes actionlint
 	@tests/deployment/install
-	$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder -m "not full" tests/deployment tests/e2e/browser $(ARGS)
+	$(BIN)/python -m pytest -n 2 --dist loadgroup --no-loadscope-reorder -m "not full" tests/deployment tests/e2e/browser $(ARGS)
 
 test-full: tools  ## run everything but the deployment tests, with whole tables, chaos and all releases
 	ROTATOR_TEST_FULL=1 $(PYTEST) $(ARGS)
@@ -80,7 +80,7 @@ drift:  ## run the contract, sandbox and adapter tests with the newest SDK and d
 	@echo "==> installing the newest versions that pyproject.toml allows into $(DRIFT)"
 	@$(PYTHON) -m venv --clear $(DRIFT)
 	@$(PIP_INSTALL) --upgrade pip
-	@$(PIP_INSTALL) --no-compile -e ".[notify]" --group drift
+	@$(PIP_INSTALL) -e ".[notify]" --group drift
 	@$(BIN)/python -m pip freeze --exclude-editable
 	@echo "==> newer versions that an upper bound excludes"
 	@$(BIN)/python -m pip list --outdated --exclude-editable --exclude setuptools

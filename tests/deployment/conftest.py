@@ -14,6 +14,17 @@ NOT_DONE = "not done"
 """The name of a test property that says what could not be tested. The summary highlights it."""
 
 
+@pytest.hookimpl(tryfirst=True)  # before pytest-xdist reads the groups
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Send the tests of one directory to one worker.
+
+    Each worker creates its own session fixtures. Otherwise two workers would each build the image,
+    install the systemd machine and start Kubernetes.
+    """
+    for item in items:
+        item.add_marker(pytest.mark.xdist_group(item.path.parent.name))
+
+
 @pytest.fixture(scope="session", autouse=True)
 def _root() -> None:
     if os.geteuid() != 0:

@@ -350,7 +350,7 @@ def _record_usage_of_many(
     record_usage(harness.context, ledgers, keys, limit=limit)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_a_report_that_needs_several_parts_is_complete_after_a_failed_write_is_retried() -> None:
     harness = EngineHarness()
     _record_usage_of_many(harness, 1.0, 1.0)

@@ -98,7 +98,7 @@ def test_spending_just_before_a_create_is_deducted_at_the_next_listing() -> None
     assert year.account._keys[second].limit == 0.0
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_limits_are_changed_as_rarely_as_the_performance_page_states() -> None:
     monthly = KeySettings(limit=300.0, limit_reset="monthly")
     targets = tuple(

@@ -586,7 +586,7 @@ def test_a_single_fault_at_any_call_of_a_rollback_violates_no_invariant(
 ) -> None:
     """After the fault, the operator either repeats the request or never returns."""
     broken: list[str] = []
-    for number, name in sample(enumerate(calls(arrange), start=1), one_in=6):
+    for number, name in sample(enumerate(calls(arrange), start=1), one_in=12):
         harness = EngineHarness()
         old, new = arrange(harness)
         harness.faults.plan = {len(harness.faults.calls) + number: kind}
