@@ -89,7 +89,7 @@ def await_propagation(
     with callbacks.defer_interrupts():
         while (remaining := deadline - clock.monotonic()) > 0 and not scope.caller.should_stop():
             clock.sleep(min(remaining, _INTERRUPT_POLL_SECONDS))
-    rechecked = {index: _recheck(context, result) for index, result in pending.items()}
+        rechecked = {index: _recheck(context, result) for index, result in pending.items()}
     return LeakReport(
         results=tuple(rechecked.get(index, result) for index, result in enumerate(results)),
         rechecked=tuple(rechecked.values()),

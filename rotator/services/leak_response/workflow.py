@@ -36,6 +36,8 @@ from rotator.services.leak_response.scope import (
 from rotator.services.leak_response.stop import KeyStopper
 from rotator.services.standalone import StandaloneAccess
 
+_INTERRUPTED = UnresolvedCandidate("", KeyVerdict.NOT_CHECKED, "interrupted")
+
 _MAX_CONSECUTIVE_FAILURES = 3
 """After this many failed lookups, the remaining candidates are skipped to avoid more timeouts."""
 
@@ -108,7 +110,10 @@ class _LeakWorkflow:
 
         Each key is stopped as the iteration reaches it. A key that appears twice gets one result.
         """
-        candidates = self._promote_prefixless_keys()
+        try:
+            candidates = self._promote_prefixless_keys()
+        except KeyboardInterrupt:
+            candidates, self._abort_cause = self._candidates, _INTERRUPTED
         for group, incidental in ((candidates.reported, False), (candidates.incidental, True)):
             for candidate in group:
                 if (result := self._try_handle(candidate, incidental=incidental)) is not None:
@@ -141,9 +146,8 @@ class _LeakWorkflow:
         handled.
         """
         label = candidate.label
-        interrupted = UnresolvedCandidate(label, KeyVerdict.NOT_CHECKED, "interrupted")
         if self._abort_cause is not None or self._scope.caller.should_stop():
-            return replace(self._abort_cause or interrupted, label=label)
+            return replace(self._abort_cause or _INTERRUPTED, label=label)
         try:
             result = self._handle(candidate, incidental=incidental)
         except UnidentifiedKeyError as error:
@@ -151,8 +155,8 @@ class _LeakWorkflow:
         except (CancelledError, KeyboardInterrupt):
             # Interrupts are deferred while a key is stopped, so this candidate is unchanged. The
             # results of the earlier candidates must still be reported.
-            self._abort_cause = interrupted
-            return interrupted
+            self._abort_cause = _INTERRUPTED
+            return replace(_INTERRUPTED, label=label)
         except ServiceError as error:
             failure = _describe_failed_lookup(label, error)
             self._consecutive_failures += 1

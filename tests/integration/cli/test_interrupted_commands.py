@@ -9,6 +9,7 @@ import pytest
 
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.sandbox.faults import Fault, FaultKind
+from rotator.services.leak_response import propagation
 from rotator.services.leak_response.identify import KeyIdentifier
 from rotator.services.leak_response.stop import KeyStopper
 from rotator.wiring import Runtime
@@ -110,3 +111,30 @@ def test_no_question_is_asked_after_ctrl_c(stand, terminal, monkeypatch):
     terminal.append("y")
     result = stand.call("rotate", "billing-api", "--overwrite-foreign")
     assert (result.exit_code, terminal, stand.value()) == (1, ["y"], "some text")
+
+
+def test_leaked_prints_a_document_after_ctrl_c_while_it_separates_keys_from_hashes(
+    leaked, monkeypatch
+):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(KeyIdentifier, "match_digits", interrupt)
+    document = leaked(f"{'ab' * 32}\n{'cd' * 32}", "--yes", code=1)
+    assert other_verdicts(document) == ["not_checked", "not_checked"]
+
+
+@pytest.mark.usefixtures("instant_sleep")
+def test_leaked_reports_a_revoked_key_after_ctrl_c_during_the_last_check(
+    stand, leaked, monkeypatch
+):
+    stand.sandbox.account.propagation_seconds = 30
+    recheck = propagation._recheck
+
+    def interrupt_recheck(context, result):
+        signal.raise_signal(signal.SIGINT)
+        return recheck(context, result)
+
+    monkeypatch.setattr(propagation, "_recheck", interrupt_recheck)
+    document = leaked(stand.make_key("notebook"), "--yes", code=0)
+    assert document["verdict"] == "rejected"
