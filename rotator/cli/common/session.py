@@ -99,6 +99,8 @@ class InterruptFlag:
 def interruptible_prompt() -> Iterator[None]:
     """Let the first signal abort a prompt in the block, even while an `InterruptFlag` is active.
 
+    Use this only in the main thread, because Python runs signal handlers there.
+
     Raises:
         click.Abort: a signal arrived during the prompt, or had already set the active flag.
     """

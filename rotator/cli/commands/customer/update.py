@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -16,7 +15,7 @@ import click
 
 from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.common.outcome_output import outcomes_exit_code
-from rotator.cli.common.session import InterruptFlag, is_confirmed, terminal_caller
+from rotator.cli.common.session import interruptible_caller, is_confirmed
 from rotator.cli.output import echo, print_json, print_terminal_hint, short_hash, warn
 from rotator.config import Config
 from rotator.core.customers.group import Group
@@ -32,8 +31,7 @@ from rotator.core.formatting import (
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
-from rotator.services.connection import Caller
-from rotator.services.customer_changes import ConfirmMassStop, MassStop, require_customer_ref
+from rotator.services.customer_changes import MassStop, require_customer_ref
 from rotator.services.customer_update import (
     CustomerChange,
     CustomerOutcome,
@@ -49,8 +47,8 @@ def run_update(config: Config, request: CustomerUpdateRequest, *, as_json: bool)
     """Update customers, print each outcome as it arrives, and return the exit code."""
     group = request.customers.primary_group
     on_outcome = (lambda _: None) if as_json else partial(_print_update_outcome, config, group)
-    with _terminal_callbacks() as (caller, confirm):
-        result = update_customers(config, request, caller, confirm, on_outcome)
+    with interruptible_caller() as caller:
+        result = update_customers(config, request, caller, _confirm_mass_stop, on_outcome)
     outcomes = [target.outcome for target in result.outcomes]
     if as_json:
         _print_json(
@@ -65,8 +63,8 @@ def run_update(config: Config, request: CustomerUpdateRequest, *, as_json: bool)
 
 def run_suspension(config: Config, request: SuspensionRequest, *, as_json: bool) -> int:
     """Suspend customers, print the outcomes, and return the exit code."""
-    with _terminal_callbacks() as (caller, confirm):
-        outcomes = suspend_customers(config, request, caller, confirm).outcomes
+    with interruptible_caller() as caller:
+        outcomes = suspend_customers(config, request, caller, _confirm_mass_stop).outcomes
     locations = request.customers.key_locations()
     if as_json:
         _print_json(outcomes, locations)
@@ -75,28 +73,6 @@ def run_suspension(config: Config, request: SuspensionRequest, *, as_json: bool)
             _print_outcome(config, outcome, SUSPENDED_SETTINGS, locations[outcome.name])
         _explain_resume(outcomes)
     return outcomes_exit_code(outcomes)
-
-
-@contextmanager
-def _terminal_callbacks() -> Iterator[tuple[Caller, ConfirmMassStop]]:
-    """Yield a service's callbacks, with signal handling.
-
-    Ctrl-C normally stops the service after the current step. During the confirmation prompt the
-    default handlers are restored, so that Ctrl-C aborts the prompt.
-    """
-    interrupt = InterruptFlag()
-    with ExitStack() as signal_handlers:
-
-        def confirm(mass_stop: MassStop) -> bool:
-            """Ask with the default signal handlers in place, and clear an earlier interrupt."""
-            signal_handlers.close()
-            confirmed = _confirm_mass_stop(mass_stop)
-            interrupt.is_set = False  # The response overrides a Ctrl-C from before the prompt.
-            signal_handlers.enter_context(interrupt.catch_signals())
-            return confirmed
-
-        signal_handlers.enter_context(interrupt.catch_signals())
-        yield terminal_caller(interrupt), confirm
 
 
 def _confirm_mass_stop(mass_stop: MassStop) -> bool:
