@@ -1,6 +1,7 @@
 """Reload of the configuration (SIGHUP), which is applied completely or not at all.
 
-Everything here runs in the main thread, except for the step that applies the targets.
+Everything here runs in the main thread, except for the step that applies the targets. A stop signal
+can interrupt the wait for that step. The daemon then shuts down with the new configuration.
 """
 
 from __future__ import annotations
