@@ -13,8 +13,9 @@ import pytest
 
 from tests.chaos.run import IDLE_WITHIN, MAX_EXTENSION, ChaosOptions, run_chaos
 from tests.compatibility.history import Release, side_by_side
+from tests.support.tiers import FULL
 
-SECONDS = 40.0
+SECONDS = 40.0 if FULL else 20.0
 SEED, RELEASES_SEED = 1, 23
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(SECONDS * MAX_EXTENSION + 6 * IDLE_WITHIN)]
@@ -47,7 +48,7 @@ def test_no_call_fails_and_no_key_is_orphaned_when_the_raft_leader_is_killed_rep
 def test_no_call_fails_and_no_key_is_orphaned_when_two_daemons_share_the_embedded_store(
     tmp_path: Path,
 ) -> None:
-    options = ChaosOptions(SECONDS / 2, SEED, embedded=True)
+    options = ChaosOptions(SECONDS, SEED, embedded=True)
     outcome = run_chaos(options, None, tmp_path / "evidence", print)
     print(outcome.table())
     assert outcome.problems == [], f"make chaos MINUTES=1 MODE=embedded SEED={SEED}"
