@@ -149,7 +149,7 @@ def test_a_deleted_installation_is_rebuilt_from_the_keys_only_by_adoption(
 
 
 @pytest.fixture
-def expire_installation_document(stand: Stand, context: Context) -> Context:
+def context_without_installation(stand: Stand, context: Context) -> Context:
     """Set up an installation with a key, whose document `delete_version_after` has deleted."""
     stand.sandbox.vault.delete_version_after["rotator/installation"] = timedelta(minutes=5)
     open_installation(context, TEST)
@@ -160,16 +160,20 @@ def expire_installation_document(stand: Stand, context: Context) -> Context:
     return replace(context, new_id=lambda: OTHER)
 
 
-def test_an_installation_that_vault_auto_deleted_is_rebuilt_from_the_keys(aged: Context) -> None:
-    assert open_installation(aged, TEST) == Installation(ID, "test")
+def test_an_installation_that_vault_auto_deleted_is_rebuilt_from_the_keys(
+    context_without_installation: Context,
+) -> None:
+    assert open_installation(context_without_installation, TEST) == Installation(ID, "test")
 
 
-def test_a_copy_whose_installation_was_auto_deleted_needs_adoption(aged: Context) -> None:
+def test_a_copy_whose_installation_was_auto_deleted_needs_adoption(
+    context_without_installation: Context,
+) -> None:
     of_this = replace(COPY, copy_of="test")
     for wanted in (STAGING, of_this):
         with pytest.raises(RejectedError, match="`rotator adopt --all`"):
-            open_installation(aged, wanted)
-    copy = adopt_all_keys(aged, of_this)
+            open_installation(context_without_installation, wanted)
+    copy = adopt_all_keys(context_without_installation, of_this)
     assert (copy.id, copy.copied_from) == (derive_copy_id(ID, "staging"), ID)
 
 

@@ -201,7 +201,7 @@ def test_a_wall_time_maps_to_the_first_instant_that_reaches_it(
     assert (instant, instant.tzinfo) == (datetime.fromisoformat(expected), UTC)
 
 
-@pytest.mark.usefixtures("_machine_in")
+@pytest.mark.usefixtures("_machine_time_zone")
 @pytest.mark.parametrize("minute", range(120, 180))
 def test_every_minute_of_the_missing_hour_is_the_moment_at_which_the_clock_is_put_forward(
     minute: int,
@@ -253,7 +253,7 @@ def test_a_weekly_window_in_the_missing_hour_opens_a_week_later() -> None:
     assert compute_max_closed_duration(sunday) > timedelta(days=13)
 
 
-@pytest.mark.usefixtures("_machine_in")
+@pytest.mark.usefixtures("_machine_time_zone")
 @pytest.mark.parametrize("zone", [ZoneInfo("Pacific/Honolulu"), ZoneInfo("Pacific/Kiritimati")])
 def test_days_are_those_of_the_policys_zone_whatever_the_machines_own(zone: ZoneInfo) -> None:
     night = policy(NIGHT, zone=zone)

@@ -201,7 +201,7 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
         if over > bound and is_followed(customer):
             wrong.append(f"{year.now} {customer} spends {amount:.2f}, {over:.2f} too much")
 
-    year.on_rejection, year.on_spend, year.on_poll = refused, spends, shop.follow
+    year.on_rejection, year.on_spend, year.on_poll = refused, spends, shop.sync
     started = year.now
     while year.now < started + DAYS * DAY and not wrong:
         shop.day()
@@ -230,7 +230,7 @@ def test_a_thousand_changes_at_one_midnight_take_a_thousand_calls_and_need_no_re
         shop.sync()
 
     write()
-    year.on_poll = shop.follow
+    year.on_poll = shop.sync
     year.run_until(month - 2 * LATE)
     later = (
         {"plan": append_schedule_step("pro", month, "free")},
