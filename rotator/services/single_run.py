@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from rotator.config import Config
 from rotator.core.ledger.model import FailureRecord
@@ -30,6 +30,7 @@ from rotator.errors import (
 )
 from rotator.services.connection import Caller, open_runtime
 from rotator.wiring import Runtime
+from rotator.wiring.runtime import ReadOnlyAuditSink
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +116,10 @@ def _notify_audit_failure(
     try:
         with nullcontext(runtime) if runtime else open_runtime(config, "status", caller) as sender:
             assert sender.notifier is not None
-            notify_audit_unavailable(sender.notifier, sender.context(asks=False), error)
+            context = sender.context(asks=False)
+            if runtime is None:  # log the real cause, because the operator ran no read-only command
+                context = replace(context, audit=ReadOnlyAuditSink(str(error)))
+            notify_audit_unavailable(sender.notifier, context, error)
     except RotatorError as failure:
         caller.warn(f"failed to send a notification about the audit trail: {failure}")
 

@@ -70,9 +70,15 @@ def new_id() -> str:
 class ReadOnlyAuditSink:
     """The audit sink of read-only commands. It rejects every event, so audited writes fail."""
 
+    def __init__(self, cause: str | None = None) -> None:
+        """If the sink stands in for an audit trail that failed to open, `cause` says why."""
+        self._cause = cause
+
     def append(self, event: Event) -> str:
         """Raise `AuditUnavailableError`, because a read-only command must change nothing."""
-        raise AuditUnavailableError(f"a read-only command cannot record {event.name}")
+        raise AuditUnavailableError(
+            self._cause or f"a read-only command cannot record {event.name}"
+        )
 
     def head(self) -> AuditHead:
         """Return a placeholder without a name, and with a digest of zeros."""

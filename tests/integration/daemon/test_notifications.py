@@ -542,6 +542,8 @@ def test_a_single_run_notifies_of_an_unwritable_audit_trail(
         fill_disk()
     else:
         monkeypatch.setattr("rotator.services.single_run.run_once", fill_disk_and_run)
-    assert stand.call("run", "--once", NOTIFY_URL=receiver.url).exit_code == 1
+    result = stand.call("run", "--once", NOTIFY_URL=receiver.url)
+    assert result.exit_code == 1
+    assert "read-only" not in result.stderr
     (notification,) = receiver.messages
     assert "cannot write the audit trail: the disk is full" in notification["message"]
