@@ -21,6 +21,7 @@ from rotator.adapters.audit.format import (
     GENESIS_DIGEST,
     MAX_LINE_BYTES,
     MAX_READ_LINE_BYTES,
+    ChainPosition,
     encode_event,
     hash_line,
     is_possible_fragment,
@@ -48,6 +49,22 @@ _log = logging.getLogger(__name__)
 def file_trail_name(path: Path) -> str:
     """Return ``HOST:PATH``, the name under which ledgers refer to an audit file on this machine."""
     return f"{socket.gethostname()}:{path.absolute()}"
+
+
+_NOT_A_REGULAR_FILE = 'not a regular file (for standard output set path = "-")'
+_NOT_AN_AUDIT_TRAIL = "this is not an audit trail; move the file away"
+
+
+def find_audit_file_problem(path: Path) -> str | None:
+    """Return why `FileAuditTrail` would reject the existing file, or None. Changes nothing."""
+    try:
+        if not path.is_file():
+            return _NOT_A_REGULAR_FILE
+        with path.open("rb") as file:
+            tail = _read_tail(file.fileno(), os.fstat(file.fileno()).st_size)
+    except OSError as error:
+        return error.strerror or type(error).__name__
+    return _NOT_AN_AUDIT_TRAIL if tail is None else None
 
 
 def is_disk_full(file: int | Path) -> bool:
@@ -293,16 +310,9 @@ class FileAuditTrail(_BaseAuditTrail):
                 untouched.
         """
         size = os.fstat(fd).st_size
-        *lines, fragment = os.pread(
-            fd, MAX_READ_LINE_BYTES, max(0, size - MAX_READ_LINE_BYTES)
-        ).split(b"\n")
-        last_position = None
-        while lines and (last_position := parse_position(lines[-1])) is None:
-            fragment = lines.pop() + b"\n" + fragment
-        if len(fragment) > MAX_LINE_BYTES + 1 or (
-            last_position is None and not is_possible_fragment(fragment)
-        ):
-            raise self._record_failure("this is not an audit trail; move the file away")
+        if (tail := _read_tail(fd, size)) is None:
+            raise self._record_failure(_NOT_AN_AUDIT_TRAIL)
+        last_position, fragment = tail
         if fragment:
             os.ftruncate(fd, size - len(fragment))
             _log.warning(
@@ -350,7 +360,7 @@ class FileAuditTrail(_BaseAuditTrail):
             self._close()
             raise self._record_failure(error.strerror or type(error).__name__) from None
         self._close()
-        raise self._record_failure('not a regular file (for standard output set path = "-")')
+        raise self._record_failure(_NOT_A_REGULAR_FILE)
 
     def _chown_to_directory_owner(self, fd: int, directory: os.stat_result) -> None:
         """Transfer a new, root-owned audit file to the owner of its directory.
@@ -441,6 +451,23 @@ class StreamAuditTrail(_BaseAuditTrail):
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
         """Return no intents, because a stream cannot be read back."""
         return ()
+
+
+def _read_tail(fd: int, size: int) -> tuple[ChainPosition | None, bytes] | None:
+    """Return the position of a file's last event, if it has one, and the partial line after it.
+
+    Returns None if the file does not end like an audit trail.
+    """
+    start = max(0, size - MAX_READ_LINE_BYTES)
+    *lines, fragment = os.pread(fd, size - start, start).split(b"\n")
+    last_position = None
+    while lines and (last_position := parse_position(lines[-1])) is None:
+        fragment = lines.pop() + b"\n" + fragment
+    if len(fragment) > MAX_LINE_BYTES + 1 or (
+        last_position is None and not is_possible_fragment(fragment)
+    ):
+        return None
+    return last_position, fragment
 
 
 def _file_state(fd: int) -> tuple[int, int, int]:

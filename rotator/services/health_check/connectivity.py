@@ -12,7 +12,7 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from importlib.util import find_spec
 
-from rotator.adapters.audit.writer import is_disk_full
+from rotator.adapters.audit.writer import find_audit_file_problem, is_disk_full
 from rotator.adapters.embedded.database import Database
 from rotator.adapters.hooks import describe_missing_program
 from rotator.adapters.notify import APPRISE_INSTALL_HINT
@@ -177,9 +177,9 @@ def _check_hooks(runtime: Runtime) -> Iterator[CheckResult]:
 def _check_audit_file(runtime: Runtime) -> CheckResult:
     """Return the result of checking the audit file's writability, owner and free disk space.
 
-    A missing directory or an unwritable file is a failure. A file of root's in another user's
-    directory and a full disk are warnings. A missing file passes if its directory is writable, and
-    an audit trail on standard output always passes.
+    A missing directory, an unwritable file and a file that is no audit trail are failures. A file
+    of root's in another user's directory and a full disk are warnings. A missing file passes if its
+    directory is writable, and an audit trail on standard output always passes.
     """
     path = runtime.config.audit.path
     if path is None:
@@ -202,6 +202,9 @@ def _check_audit_file(runtime: Runtime) -> CheckResult:
         if folder_owner == os.getuid() and existing_path == path:
             hint = f"make this account its owner: {chown_command}"
         return CheckResult("audit trail", False, f"this account cannot write {existing_path}", hint)
+    if existing_path == path and (problem := find_audit_file_problem(path)):
+        hint = "no key is changed until `audit.path` names a file that only rotator writes"
+        return CheckResult("audit trail", False, f"{path}: {problem}", hint)
     # If root runs this check, the file may be writable now, but not for the service account.
     if existing_path.stat().st_uid == 0 != folder_owner:
         detail = f"{path} belongs to root, so the service may not be able to write it"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from pathlib import Path
 
@@ -99,3 +100,28 @@ def test_an_audit_file_owned_by_root_is_reported_and_does_not_block_an_emergency
     assert not works(stand, leaked_key)
     assert works(stand, stand.value())
     assert stand.call("rotate", "billing-api").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("create", "cause"),
+    [
+        (Path.mkdir, "not a regular file"),
+        (os.mkfifo, "not a regular file"),
+        (lambda path: path.write_text("another program's log\n"), "not an audit trail"),
+    ],
+    ids=["directory", "pipe", "another log"],
+)
+def test_check_fails_for_every_audit_path_that_a_run_rejects(stand: Stand, create, cause) -> None:
+    create(stand.audit)
+    assert stand.call("run", "--once").exit_code == 1
+    result = stand.call("check")
+    assert result.exit_code == 1
+    assert cause in result.stdout
+
+
+def test_check_accepts_a_partial_last_line_and_does_not_remove_it(stand: Stand) -> None:
+    stand.call("run", "--once")
+    content = stand.audit.read_bytes()[:-20]
+    stand.audit.write_bytes(content)
+    assert stand.call("check").exit_code == 0
+    assert stand.audit.read_bytes() == content
