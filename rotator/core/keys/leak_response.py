@@ -72,7 +72,7 @@ class ReplaceStrategy:
 
     @property
     def description(self) -> str:
-        return f"First {self.target} and all other targets that use it get a new key, then the leaked key is disabled."
+        return f"A new key will be published for {self.target} and any other target that uses the leaked key, and then the leaked key will be disabled."
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class RetireStrategy:
 
     @property
     def description(self) -> str:
-        return f"It will be disabled. The other keys of {self.target} stay as they are."
+        return f"The key will be disabled. The other keys of {self.target} stay as they are."
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,11 +102,11 @@ class DisableStrategy:
     def description(self) -> str:
         impact = "applications that use it will be rejected"
         if not self.has_configuration:
-            return f"It will be deleted, and {impact} until they get a new key."
+            return f"The key will be deleted, and {impact} until they get a new key."
         if self.targets_at_risk:
             condition = f"if {format_names(self.targets_at_risk)} cannot get a new key immediately"
-            return f"It will be disabled, and deleted {condition}: {impact} until then."
-        return f"It will be disabled, and {impact}."
+            return f"The key will be disabled, and deleted {condition}: {impact} until then."
+        return f"The key will be disabled, and {impact}."
 
 
 @dataclass(frozen=True, slots=True)

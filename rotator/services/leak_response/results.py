@@ -32,6 +32,7 @@ class StopResult:
         replaced: the outcomes of the targets that got a new key.
         targets_without_key: the targets whose applications may have no working key now.
         propagation_seconds: for how long OpenRouter may still accept the stopped key.
+        interrupted: whether the operator interrupted the command at this key's confirmation.
     """
 
     stopped: bool
@@ -40,6 +41,7 @@ class StopResult:
     replaced: tuple[Outcome, ...] = ()
     targets_without_key: tuple[str, ...] = ()
     propagation_seconds: float = 0.0
+    interrupted: bool = False
 
     @property
     def is_rejected(self) -> bool:

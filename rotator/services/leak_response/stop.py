@@ -9,6 +9,7 @@ from rotator.core.formatting import format_money
 from rotator.core.keys.leak_response import (
     MANUAL_DELETE_ADVICE,
     DisableStrategy,
+    LeakAssessment,
     ManualStrategy,
     NoActionStrategy,
     OtherInstallationStrategy,
@@ -43,6 +44,16 @@ _REPLACEMENT_TIMEOUT_SECONDS = 15.0
 
 _DEACTIVATED = frozenset({Reason.SUSPENDED, Reason.ENDED, Reason.OVER_LIMIT})
 """A target that is deactivated for one of these reasons needs no replacement key."""
+
+_STILL_WORKS = "The key still works."
+
+
+def interrupted_result(leak: LeakAssessment) -> StopResult:
+    """Return the result for a key whose confirmation the operator has interrupted."""
+    detail = "Interrupted at the confirmation. To finish, run the command again."
+    if leak.works:
+        detail = f"{detail} {_STILL_WORKS}"
+    return StopResult(stopped=not leak.works, detail=detail, interrupted=True)
 
 
 class KeyStopper:
@@ -81,9 +92,11 @@ class KeyStopper:
             case ReplaceStrategy() | RetireStrategy() | DisableStrategy():
                 harmless = isinstance(strategy, RetireStrategy) and not leak.works
                 confirmed = harmless or self._confirm(ConfirmStop(strategy))
-                if_declined = f"Nothing was changed. With --yes: {strategy.description}"
+                effect = strategy.description[0].lower() + strategy.description[1:]
+                if_declined = f"Nothing was changed. If you confirm or add --yes, {effect}"
         if not confirmed:
-            return StopResult(not leak.works, if_declined, needs_attention=True)
+            detail = f"{if_declined} {_STILL_WORKS}" if leak.works else if_declined
+            return StopResult(not leak.works, detail, needs_attention=True)
         # Defer interrupts, so that Ctrl-C cannot end the process between two of the writes.
         with self._callbacks.defer_interrupts():
             try:

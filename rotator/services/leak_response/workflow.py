@@ -13,7 +13,11 @@ from rotator.errors import ServiceError, UnauthorizedError
 from rotator.services.connection import Caller
 from rotator.services.errors import CancelledError
 from rotator.services.leak_response.candidates import HexDigits, LeakCandidate, LeakCandidates
-from rotator.services.leak_response.identify import KeyIdentifier, UnidentifiedKeyError
+from rotator.services.leak_response.identify import (
+    IdentifiedKey,
+    KeyIdentifier,
+    UnidentifiedKeyError,
+)
 from rotator.services.leak_response.interaction import (
     ConfirmHashLeaked,
     LeakCallbacks,
@@ -33,7 +37,7 @@ from rotator.services.leak_response.scope import (
     open_configured_scope,
     open_standalone_scope,
 )
-from rotator.services.leak_response.stop import KeyStopper
+from rotator.services.leak_response.stop import KeyStopper, interrupted_result
 from rotator.services.standalone import StandaloneAccess
 
 _INTERRUPTED = UnresolvedCandidate("", KeyVerdict.NOT_CHECKED, "interrupted")
@@ -64,7 +68,7 @@ def respond_to_leak(
     Args:
         candidates: the request, as `find_candidates` returns it.
         confirm: returns False to leave the current key unchanged. If it raises `CancelledError`,
-            the current candidate and all later ones are reported as not checked.
+            the current key is reported as interrupted, and all later candidates as not checked.
 
     Raises:
         ConfigurationError, ServiceError, OperatorActionRequiredError: the connection could not be
@@ -152,7 +156,7 @@ class _LeakWorkflow:
             result = self._handle(candidate, incidental=incidental)
         except UnidentifiedKeyError as error:
             return UnresolvedCandidate(label, KeyVerdict.UNIDENTIFIED, str(error))
-        except (CancelledError, KeyboardInterrupt):
+        except KeyboardInterrupt:
             # Interrupts are deferred while a key is stopped, so this candidate is unchanged. The
             # results of the earlier candidates must still be reported.
             self._abort_cause = _INTERRUPTED
@@ -188,16 +192,24 @@ class _LeakWorkflow:
         if key.candidate.secret is not None:
             label = key.candidate.label
         self._callbacks.on_identified(label, key.candidate.hash, key.leak)
-        if incidental and not key.leak.works:
-            stop = StopResult(stopped=True)
-        elif incidental and not self._confirm(ConfirmHashLeaked()):
-            stop = StopResult(stopped=False, detail=_HASH_ONLY_DETAIL, needs_attention=True)
-        else:
-            stop = KeyStopper(self._scope, key, self._confirm, self._callbacks).stop()
+        try:
+            stop = self._confirm_and_stop(key, incidental=incidental)
+        except CancelledError:
+            # This key has been checked, so its result must say whether it still works.
+            self._abort_cause = _INTERRUPTED
+            stop = interrupted_result(key.leak)
         self._handled_hashes.add(key.candidate.hash)
         if stop.replaced:  # Vault has responded, so the next key may wait for it again
             self._scope.context.wait_budget.refill()
         return KeyResult(label, key.candidate, key.leak, stop, incidental)
+
+    def _confirm_and_stop(self, key: IdentifiedKey, *, incidental: bool) -> StopResult:
+        """Stop an identified key if the operator confirms. `incidental` is as for `_handle`."""
+        if incidental and not key.leak.works:
+            return StopResult(stopped=True)
+        if incidental and not self._confirm(ConfirmHashLeaked()):
+            return StopResult(stopped=False, detail=_HASH_ONLY_DETAIL, needs_attention=True)
+        return KeyStopper(self._scope, key, self._confirm, self._callbacks).stop()
 
 
 def _describe_failed_lookup(label: str, error: ServiceError) -> UnresolvedCandidate:

@@ -79,6 +79,32 @@ def test_leaked_reports_earlier_keys_after_ctrl_c_during_a_lookup(stand, leaked,
     assert other_verdicts(document) == ["not_checked", "not_checked"]
 
 
+@pytest.mark.parametrize(
+    ("response", "code", "later_verdicts"), [(signal.SIGINT, 1, ["not_checked"]), ("n", 3, [])]
+)
+def test_an_unconfirmed_key_is_reported_as_still_working(
+    stand, leaked, terminal, response, code, later_verdicts
+):
+    stand.call("run", "--once")
+    terminal += [response, "n"]
+    document = leaked(f"{stand.value()}\n{stand.make_key('notebook')}", code=code)
+    key = document["keys"][0]
+    assert (key["key"], key["target"]) == (stand.served(), "billing-api")
+    assert (key["verdict"], key["worked"], key["refused"]) == ("not_stopped", True, False)
+    assert key["detail"].endswith("The key still works.")
+    assert other_verdicts(document) == later_verdicts
+    assert stand.sandbox.account.works(stand.served())
+
+
+def test_ctrl_c_at_the_confirmation_for_a_deleted_key_exits_with_1(stand, leaked, terminal):
+    stand.call("run", "--once")
+    stand.sandbox.account.delete_key(f"Bearer {stand.sandbox.management_key}", stand.served())
+    terminal.append(signal.SIGINT)
+    document = leaked(stand.value(), code=1)
+    assert (document["verdict"], document["replaced"]) == ("rejected", [])
+    assert "still works" not in document["detail"]
+
+
 def test_ctrl_c_declines_the_forced_stop_of_a_leaked_key(stand, leaked, terminal, monkeypatch):
     stand.call("run", "--once")
     failure = Outcome("billing-api", ResultCode.FAILED, detail="Vault is sealed.")

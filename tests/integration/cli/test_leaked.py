@@ -234,7 +234,10 @@ def test_an_unknown_key_is_disabled(stand: Stand) -> None:
     leaked_key = stand.make_key("notebook")
     refused = leaked(stand, leaked_key)
     assert refused.returncode == 3
-    assert "Nothing was changed. With --yes: " in refused.stderr
+    assert (
+        "Nothing was changed. If you confirm or add --yes, the key will be disabled"
+        in refused.stderr
+    )
     assert works(stand, leaked_key)
     result = leaked(stand, leaked_key, "--yes")
     assert result.returncode == 0, result.stderr
@@ -450,7 +453,7 @@ def test_without_a_configuration_a_management_key_is_enough(tmp_path: Path) -> N
             create_key(str(KeyMarker("prod", "f" * 16, "chat", "1" * 16))),
         )
         sandbox.account.spend(hashed(leaked_key), 13.5)
-        assert "With --yes: It will be deleted, and applications" in " ".join(
+        assert "add --yes, the key will be deleted, and applications" in " ".join(
             run_leaked(leaked_key).split()
         )
         assert sandbox.account.works(hashed(leaked_key))

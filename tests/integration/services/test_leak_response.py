@@ -73,7 +73,10 @@ def test_a_cancelled_confirmation_leaves_all_later_keys_unchecked(stand):
 
     before, operator = stand.state(), CancellingOperator(stand)
     results = operator.report(" ".join(map(stand.value, NAMES)))
-    assert [result.verdict for result in results] == [KeyVerdict.NOT_CHECKED] * 2
+    assert [result.verdict for result in results] == [
+        KeyVerdict.NOT_STOPPED,
+        KeyVerdict.NOT_CHECKED,
+    ]
     assert len(operator.asked) == 1
     assert stand.state() == before
 

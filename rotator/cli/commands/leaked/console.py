@@ -72,8 +72,8 @@ class LeakConsole:
                 case ConfirmOtherInstallation(target):
                     return _ask_for_target_name(target)
         except click.Abort:
+            click.echo(err=True)  # end the line of the prompt
             if isinstance(confirmation, ConfirmForcedStop):
-                click.echo(err=True)
                 return False
             raise CancelledError from None
 

@@ -26,7 +26,8 @@ def choose_exit_code(result: CandidateResult) -> int:
     """Return the exit code for one candidate.
 
     * 0: the key is stopped and nothing remains to be done, or the candidate matches no key.
-    * 1: the key was not stopped, or the candidate could not be checked.
+    * 1: the key was not stopped, its confirmation was interrupted, or the candidate could not be
+      checked.
     * 2: the candidate could not be identified.
     * 3, instead of 0 or 1: the operator must act, OpenRouter may still accept the stopped key, the
       stop may have left a target without a key, or rotator's own credential failed the lookup.
@@ -36,7 +37,7 @@ def choose_exit_code(result: CandidateResult) -> int:
         causes_outage = stop.stopped and stop.targets_without_key
         if stop.needs_attention or stop.propagation_seconds or causes_outage:
             return exit_codes.ATTENTION
-        return exit_codes.DONE if stop.stopped else exit_codes.FAILURE
+        return exit_codes.DONE if stop.stopped and not stop.interrupted else exit_codes.FAILURE
     if result.verdict is KeyVerdict.NO_MATCH:
         return exit_codes.DONE
     if result.verdict is KeyVerdict.UNIDENTIFIED:
