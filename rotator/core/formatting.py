@@ -96,9 +96,13 @@ def format_configured_limit(settings: KeySettings) -> str:
 
 
 def format_names(names: Collection[str], max_names: int = 3) -> str:
-    """List the first names and count the rest, such as ``a, b, c and 4 more``."""
-    more = f" and {len(names) - max_names} more" if len(names) > max_names else ""
-    return f"{', '.join(list(names)[:max_names])}{more}"
+    """List the first names and count the rest, such as ``a, b, c and 4 more``.
+
+    A single name beyond `max_names` is listed too, because "and 1 more" would save no space.
+    """
+    if len(names) <= max_names + 1:
+        return ", ".join(names)
+    return f"{', '.join(list(names)[:max_names])} and {len(names) - max_names} more"
 
 
 def find_closest_match(word: str, known: Iterable[str], cutoff: float = 0.6) -> str | None:

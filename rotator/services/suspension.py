@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import partial
 
 from rotator.config import Config
 from rotator.core.customers.group import Group, sibling_target_names
-from rotator.core.customers.scheduled_settings import state_until_scheduled_end
+from rotator.core.customers.scheduled_settings import state_until_scheduled_end, upcoming_changes
 from rotator.core.customers.settings import Customer
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
@@ -72,9 +72,20 @@ class SuspensionResult:
     Attributes:
         outcomes: one for each customer in each of the selected groups. `ATTENTION` can mean that
             the keys are disabled, but that the suspension could not be recorded completely.
+        cancelled_reactivations: when each customer would have been reactivated, by customer id.
+            Only customers whose scheduled reactivation was removed from a customer list appear.
     """
 
     outcomes: tuple[Outcome, ...]
+    cancelled_reactivations: Mapping[str, tuple[datetime, ...]]
+
+
+@dataclass(slots=True)
+class _ListUpdate:
+    """The result of writing a suspension to customer lists. Both fields are keyed by customer id."""
+
+    errors: dict[str, RotatorError]
+    cancelled_reactivations: dict[str, tuple[datetime, ...]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,11 +143,11 @@ def _attempt_suspension(
                 settings = dict.fromkeys(customers.ids, SUSPENDED_SETTINGS)
                 check_mass_stop(context, group, runtime.customers.roster(group), settings, {})
         subjects = _resolve_subjects(runtime, context, customers, targets)
-        outcomes = _suspend(
+        result = _suspend(
             runtime, context, request, subjects, caller, lists_are_known=lists_are_known
         )
         warn_about_propagation(context, caller)
-    return SuspensionResult(outcomes)
+    return result
 
 
 def _load_targets(runtime: Runtime, caller: Caller) -> tuple[Context, tuple[Target, ...], bool]:
@@ -188,7 +199,7 @@ def _suspend(
     caller: Caller,
     *,
     lists_are_known: bool,
-) -> tuple[Outcome, ...]:
+) -> SuspensionResult:
     """Make the writes of a suspension, in an order that is safe to interrupt after any of them.
 
     Disables the keys, updates the customer lists, clears the ledgers' manual suspension unless the
@@ -247,7 +258,8 @@ def _suspend(
     if not lists_are_known:
         with suppress(RotatorError):  # If Vault has recovered, learn each customer's list.
             runtime.customers.sync(context)
-    errors = _write_customer_lists(runtime, context, groups, suspended)
+    update = _write_customer_lists(runtime, context, groups, suspended)
+    errors = update.errors
 
     # 3. Remove the operator's override from the ledger, so that the sign-up service can reactivate
     # the customer. This must follow step 2: while the list says "active", only the override keeps
@@ -269,20 +281,19 @@ def _suspend(
     audited = {**SUSPENDED_SETTINGS, **({"lock": "yes"} if request.lock else {})}
     for customer in suspended:
         audit_customer_change(context, groups, customer, audited, request.reason, caller)
-    return tuple(
-        _final_outcome(outcome, errors.get(subject.customer)) for subject, outcome in results
-    )
+    final = (_final_outcome(outcome, errors.get(subject.customer)) for subject, outcome in results)
+    return SuspensionResult(tuple(final), update.cancelled_reactivations)
 
 
 def _write_customer_lists(
     runtime: Runtime, context: Context, groups: tuple[Group, ...], customers: Collection[str]
-) -> dict[str, RotatorError]:
-    """Suspend customers in their own list and in sibling groups' lists. Return errors by id.
+) -> _ListUpdate:
+    """Suspend customers in their own list and in sibling groups' lists.
 
     A sibling group's list is changed only for the customers who are active in it. An unknown id is
     added to the list of the first group, so callers must have checked the ids.
     """
-    errors = _write_customer_list(runtime, context, groups[0], customers)
+    update = _write_customer_list(runtime, context, groups[0], customers)
     # A sibling group serves keys in the same Vault field. If the customer stayed active in its
     # list, that group would take over the field and issue a new key.
     for sibling in runtime.config.groups:
@@ -293,25 +304,41 @@ def _write_customer_lists(
                 for customer, settings in roster.customers.items()
                 if settings.access is AccessState.ACTIVE and customer in customers
             }
-            errors |= _write_customer_list(runtime, context, sibling, active)
-    return errors
+            sibling_update = _write_customer_list(runtime, context, sibling, active)
+            update.errors |= sibling_update.errors
+            update.cancelled_reactivations |= sibling_update.cancelled_reactivations
+    return update
 
 
 def _write_customer_list(
     runtime: Runtime, context: Context, group: Group, customers: Collection[str]
-) -> dict[str, RotatorError]:
-    """Write the suspended state to one group's customer list. Return errors by customer id.
+) -> _ListUpdate:
+    """Write the suspended state to one group's customer list.
 
     ``max_ended`` is bypassed. If the whole write fails, every customer gets that error.
     """
     known, now = runtime.customers.roster(group).customers, context.clock.now()
     settings = {customer: _suspended_state(known.get(customer), now) for customer in customers}
     try:
-        return dict(
-            runtime.customers.write_settings(context, group, settings, bypass_stop_limit=True)
-        )
+        errors = runtime.customers.write_settings(context, group, settings, bypass_stop_limit=True)
     except ServiceError as error:
-        return dict.fromkeys(customers, error)
+        return _ListUpdate(dict.fromkeys(customers, error))
+    cancelled = {
+        customer: times
+        for customer in customers
+        if customer not in errors and (times := _scheduled_reactivations(known.get(customer), now))
+    }
+    return _ListUpdate(dict(errors), cancelled)
+
+
+def _scheduled_reactivations(current: Customer | None, now: datetime) -> tuple[datetime, ...]:
+    """Return the future times at which the customer's schedule sets the state to active."""
+    schedules = current.schedules if current is not None else {}
+    return tuple(
+        starts_at
+        for starts_at, name, value in upcoming_changes(schedules, now)
+        if name == "state" and value == AccessState.ACTIVE
+    )
 
 
 def _suspended_state(current: Customer | None, now: datetime) -> Mapping[str, str]:

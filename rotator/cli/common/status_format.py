@@ -110,13 +110,13 @@ def visible_rows(rows: list[StatusRow], *, show_all: bool) -> list[StatusRow]:
 def print_state_counts(rows: list[StatusRow], shown_rows: list[StatusRow]) -> None:
     """Print how many targets are in each state, and how many rows the table omitted.
 
-    Customers are counted separately, as on the status page. Their count is labeled as a count of
-    rows, because most customers have a row only with ``--all``.
+    Customers are counted separately, as on the status page. Their line refers to the table and
+    has no total, because most customers have a row only with ``--all``.
     """
     echo()
     if not rows:
         echo("no targets")
-    for noun, is_customer in (("target", False), ("customer row", True)):
+    for is_customer in (False, True):
         counts = Counter(row.state for row in rows if row.target.is_customer == is_customer)
         if not counts:
             continue
@@ -124,7 +124,8 @@ def print_state_counts(rows: list[StatusRow], shown_rows: list[StatusRow]) -> No
         shown_count = sum(row.target.is_customer == is_customer for row in shown_rows)
         hidden_count = counts.total() - shown_count
         hidden_note = f" ({hidden_count} not shown, see --all)" if hidden_count else ""
-        echo(f"{pluralize(counts.total(), noun)}: {summary}{hidden_note}")
+        label = "customers in the table" if is_customer else pluralize(counts.total(), "target")
+        echo(f"{label}: {summary}{hidden_note}")
 
 
 def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None:

@@ -512,7 +512,11 @@ def _check_write_quota(runtime: Runtime) -> CheckResult:
         hint = suggest_fix(error, _state_setting(runtime))
         return CheckResult(name, True, f"not checked: {error.summary}", hint, warning=True)
     # The stored count is a lower bound, because short commands do not record small counts.
-    detail = f"at least {used:,} of {quota:,} that OpenRouter allows today"
+    detail = (
+        f"at least {used:,} of {quota:,} that OpenRouter allows today"
+        if used
+        else f"none recorded today; OpenRouter allows {quota:,} per day"
+    )
     if used < QUOTA_WARNING_FRACTION * quota:
         return CheckResult(name, True, detail)
     hint = (

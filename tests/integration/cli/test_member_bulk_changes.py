@@ -179,7 +179,7 @@ def test_stopping_more_than_max_ended_customers_requires_confirmation(
     refused = stand.call("member", *words, *names[:4])
     assert refused.exit_code == 2
     output = " ".join(refused.output.split())
-    assert "nothing was changed. This cuts off 4 of 5 customers: c0, c1, c2 and 1 more." in output
+    assert "nothing was changed. This cuts off 4 of 5 customers: c0, c1, c2, c3." in output
     assert "add --yes" in output
     assert written(stand) == before
     assert stand.call("member", *words, *names[:4], "--yes").exit_code == 0
@@ -191,7 +191,7 @@ def test_on_a_terminal_a_mass_stop_prompts_for_confirmation(stand: Stand) -> Non
     names = add_customers(stand, 4)
     code, _, shown = on_a_terminal(stand, "n\n", "member", "suspend", *names)
     assert code == 1
-    assert "This cuts off 4 of 4 customers: c0, c1, c2 and 1 more. Continue? [y/N]" in shown
+    assert "This cuts off 4 of 4 customers: c0, c1, c2, c3. Continue? [y/N]" in shown
     assert disabled_customers(stand) == set()
     code, out, _ = on_a_terminal(stand, "y\n", "member", "suspend", *names, "--json")
     assert code == 0

@@ -59,6 +59,13 @@ def test_changing_a_suspended_customers_plan_reports_both_state_and_plan(stand: 
     )
 
 
+def test_scheduling_the_end_of_a_suspended_customer_confirms_the_schedule(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP)
+    patch(stand, acme={"state": "suspended"})
+    result = stand.call("customer", "end", "acme", "--from", "2099-03-01")
+    assert "are disabled; state suspended until 2099-03-01 then ended" in result.stdout
+
+
 def test_a_temporary_limit_increase_reports_the_limit_that_follows_it(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("member", "add", "acme", "--plan", "pro")
@@ -121,9 +128,7 @@ def test_a_downgrade_that_stops_more_than_max_ended_customers_requires_confirmat
         stand.sandbox.account.spend(key["hash"], 9.0)
     refused = stand.call("member", "set", *names[:4], "--plan", "free")
     assert refused.exit_code == 2
-    assert "This cuts off 4 of 6 customers: c0, c1, c2 and 1 more" in " ".join(
-        refused.output.split()
-    )
+    assert "This cuts off 4 of 6 customers: c0, c1, c2, c3" in " ".join(refused.output.split())
     assert set(limits(stand).values()) == {50}
     cheaper = PLANS.replace("limit = 50.0", "limit = 8.0")
     stand.write([], policy=CALM, more=GROUP + cheaper)
@@ -347,7 +352,10 @@ def test_a_suspension_cancels_a_scheduled_reactivation_but_keeps_the_later_end(
     patch(
         stand, acme={"state": "suspended until 2099-01-07 then active until 2099-03-01 then ended"}
     )
-    assert stand.call("customer", "suspend", "acme").exit_code == 0
+    result = stand.call("customer", "suspend", "acme")
+    assert result.exit_code == 0
+    assert "acme: cancelled the reactivation scheduled for 2099-01-07 00:00 UTC" in result.stdout
     assert in_the_list(stand)["state"] == "suspended until 2099-03-01 then ended"
+    assert "cancelled" not in stand.call("customer", "suspend", "acme").output
     assert stand.call("customer", "resume", "acme").exit_code == 0
     assert in_the_list(stand)["state"] == "active until 2099-03-01 then ended"

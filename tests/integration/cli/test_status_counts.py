@@ -11,7 +11,7 @@ def test_customers_are_not_counted_as_targets(stand: Stand) -> None:
     patch(stand, acme={}, beta={})
     lines = stand.call("status", "--all").stdout.splitlines()
     assert "1 target: 1 new" in lines
-    assert "2 customer rows: 2 new" in lines
+    assert "customers in the table: 2 new" in lines
 
 
 def test_a_group_with_several_customer_lists_is_counted_once(stand: Stand) -> None:

@@ -19,7 +19,7 @@ from rotator.cli.common.session import interruptible_caller, is_confirmed
 from rotator.cli.output import echo, print_json, print_terminal_hint, short_hash, warn
 from rotator.config import Config
 from rotator.core.customers.group import Group
-from rotator.core.customers.scheduled_settings import format_upcoming_changes
+from rotator.core.customers.scheduled_settings import format_upcoming_changes, is_schedule
 from rotator.core.customers.settings import DEFAULT, Customer
 from rotator.core.formatting import (
     format_configured_limit,
@@ -38,7 +38,12 @@ from rotator.services.customer_update import (
     CustomerUpdateRequest,
     update_customers,
 )
-from rotator.services.suspension import SUSPENDED_SETTINGS, SuspensionRequest, suspend_customers
+from rotator.services.suspension import (
+    SUSPENDED_SETTINGS,
+    SuspensionRequest,
+    SuspensionResult,
+    suspend_customers,
+)
 
 _MAX_EXPLANATIONS = 5
 
@@ -64,15 +69,26 @@ def run_update(config: Config, request: CustomerUpdateRequest, *, as_json: bool)
 def run_suspension(config: Config, request: SuspensionRequest, *, as_json: bool) -> int:
     """Suspend customers, print the outcomes, and return the exit code."""
     with interruptible_caller() as caller:
-        outcomes = suspend_customers(config, request, caller, _confirm_mass_stop).outcomes
-    locations = request.customers.key_locations()
+        result = suspend_customers(config, request, caller, _confirm_mass_stop)
+    outcomes, locations = result.outcomes, request.customers.key_locations()
     if as_json:
+        for line in _describe_cancellations(result):
+            warn(line)
         _print_json(outcomes, locations)
     else:
         for outcome in outcomes:
             _print_outcome(config, outcome, SUSPENDED_SETTINGS, locations[outcome.name])
+        for line in _describe_cancellations(result):
+            echo(line)
         _explain_resume(outcomes)
     return outcomes_exit_code(outcomes)
+
+
+def _describe_cancellations(result: SuspensionResult) -> Iterator[str]:
+    """Yield a line for each scheduled reactivation that the suspension has cancelled."""
+    for customer, times in result.cancelled_reactivations.items():
+        for time in times:
+            yield f"{customer}: cancelled the reactivation scheduled for {time:%Y-%m-%d %H:%M} UTC"
 
 
 def _confirm_mass_stop(mass_stop: MassStop) -> bool:
@@ -127,9 +143,9 @@ def _print_outcome(
 ) -> None:
     """Print one line: a customer's changed settings and served key, or why the change failed.
 
-    For a suspended or ended customer, the line instead says that all its keys are disabled. Unless
-    the state itself was set, it adds the changes that apply once the customer is active. A failure
-    goes to standard error.
+    For a suspended or ended customer, the line instead says that all its keys are disabled. It adds
+    the state's new schedule or, unless the state itself was set, the changes that apply once the
+    customer is active. A failure goes to standard error.
     """
     if outcome.verdict is not ResultCode.DONE:
         warn(f"{outcome.name}: {outcome.detail}")
@@ -137,9 +153,12 @@ def _print_outcome(
     changed = ", ".join(_format_setting(name, value) for name, value in settings.items())
     parts = [part for part in (changed, *upcoming) if part]
     if outcome.reason in (Reason.SUSPENDED, Reason.ENDED):
-        pending = (
-            f"; once it is active: {'; '.join(parts)}" if parts and "state" not in settings else ""
-        )
+        if is_schedule("state", settings.get("state")):
+            pending = f"; {changed}"
+        elif parts and "state" not in settings:
+            pending = f"; once it is active: {'; '.join(parts)}"
+        else:
+            pending = ""
         echo(f"{outcome.name} is {outcome.reason}: all its keys are disabled{pending}")
         return
     if outcome.new is not None:
