@@ -67,6 +67,7 @@ def no_container_left() -> Iterator[None]:
     containers.run_program(containers.podman("rm", "--force", "--time=0", "--ignore", "rotator"))
 
 
+@pytest.mark.full
 def test_following_the_guide_leads_to_a_daemon_that_rotates(
     shell: GuideShell, own_vault: VaultServer, no_container_left: None
 ) -> None:

@@ -14,6 +14,7 @@ from tests.repo.test_sign_up import GROUP, PLANS, shop
 from tests.support.stand import CALM, Stand, eventually
 
 
+@pytest.mark.full
 def test_a_customer_signs_up_sends_a_prompt_upgrades_and_cancels(
     browser: Browser, stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
