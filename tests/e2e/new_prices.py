@@ -394,7 +394,8 @@ class PlanLimitScenario:
         if disabled:
             self.problems.append(f"{len(disabled)} keys are disabled: {disabled[:5]}")
         logs = self.daemon.err + self.release_2_daemon.err
-        warned = set(re.findall(r"target customers/(\S+) has spent 100 %", logs))
+        # Either daemon may warn, and release 2 writes a space before the percent sign.
+        warned = set(re.findall(r"target customers/(\S+) has spent 100 ?%", logs))
         blocked = {name for name, key in keys.items() if key["limit_remaining"] <= 0}
         if silent := blocked - {self.suspended} - warned:
             self.problems.append(f"{len(silent)} are blocked without a warning: {min(silent)}")
