@@ -15,6 +15,14 @@ from rotator.services.leak_response.stop import KeyStopper
 from rotator.wiring import Runtime
 
 
+@pytest.fixture(autouse=True)
+def _ctrl_c_is_not_ignored():
+    """Handle SIGINT as in a terminal. A shell's background job, such as a CI run, ignores it."""
+    inherited = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, inherited)
+
+
 @pytest.fixture
 def terminal(monkeypatch):
     """Return a list of responses to prompts. A signal in it is raised, and then "y" is typed."""
