@@ -63,7 +63,7 @@ def find_audit_file_problem(path: Path) -> str | None:
         with path.open("rb") as file:
             tail = _read_tail(file.fileno(), os.fstat(file.fileno()).st_size)
     except OSError as error:
-        return error.strerror or type(error).__name__
+        return _describe_os_error(error)
     return _NOT_AN_AUDIT_TRAIL if tail is None else None
 
 
@@ -198,7 +198,7 @@ class FileAuditTrail(_BaseAuditTrail):
             with file:
                 return _scan_unsettled_intents(file, size)
         except OSError as error:
-            raise self._record_failure(error.strerror or type(error).__name__) from None
+            raise self._record_failure(_describe_os_error(error)) from None
 
     def close(self) -> None:
         """Close the file, unless another thread keeps the lock. A later append reopens it."""
@@ -239,7 +239,7 @@ class FileAuditTrail(_BaseAuditTrail):
                 os.ftruncate(fd, size)
                 os.fsync(fd)
             for future, _ in written:
-                future.set_exception(self._record_failure(error.strerror or type(error).__name__))
+                future.set_exception(self._record_failure(_describe_os_error(error)))
             return
         # Advance the chain and release the callers only after the sync, so that no change is made
         # on the basis of an intent that a power failure could lose.
@@ -270,7 +270,7 @@ class FileAuditTrail(_BaseAuditTrail):
                     yield fd
                     return
             except OSError as error:
-                raise self._record_failure(error.strerror or type(error).__name__) from None
+                raise self._record_failure(_describe_os_error(error)) from None
             finally:
                 with suppress(OSError):
                     fcntl.flock(fd, fcntl.LOCK_UN)
@@ -358,7 +358,7 @@ class FileAuditTrail(_BaseAuditTrail):
                 return fd
         except OSError as error:
             self._close()
-            raise self._record_failure(error.strerror or type(error).__name__) from None
+            raise self._record_failure(_describe_os_error(error)) from None
         self._close()
         raise self._record_failure(_NOT_A_REGULAR_FILE)
 
@@ -451,6 +451,11 @@ class StreamAuditTrail(_BaseAuditTrail):
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
         """Return no intents, because a stream cannot be read back."""
         return ()
+
+
+def _describe_os_error(error: OSError) -> str:
+    """Return the cause of an error without the file name, which the caller's message has."""
+    return error.strerror or type(error).__name__
 
 
 def _read_tail(fd: int, size: int) -> tuple[ChainPosition | None, bytes] | None:
