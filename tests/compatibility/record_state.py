@@ -2,20 +2,24 @@
 
 A real daemon and real commands bring one target into each stage of its lifecycle, and customers
 get each kind of setting. The resulting documents, the audit trail and the example configuration
-are written to ``fixtures/release-RELEASE/``. All keys come from the sandbox.
+are written to ``fixtures/release-RELEASE/``, together with a small embedded store. All keys come
+from the sandbox.
 """
 
 from __future__ import annotations
 
 import json
 import shutil
+import sqlite3
 import sys
+from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from rotator.sandbox.server import Sandbox
 from tests.compatibility.stages import Program, UpgradeScenario
-from tests.compatibility.stored_state import fixtures_of
+from tests.compatibility.stored_state import GROUP, fixtures_of
+from tests.support.embedded import EmbeddedStand
 from tests.support.paths import ROOT
 from tests.support.stand import ShiftedClock, Stand, eventually
 
@@ -26,6 +30,11 @@ CUSTOMER_COMMANDS = (
     "member add raised --limit 20",
     "member set raised --limit 100 --until 2099-01-01",
 )
+
+
+def hide_temporary_path(text: str, stand: Stand) -> str:
+    """Replace the stand's directory, which ledgers record in the audit trail's name."""
+    return text.replace(str(stand.folder), "/var/log/rotator")
 
 
 def bring_to_stages(stand: Stand) -> None:
@@ -51,9 +60,33 @@ def save(stand: Stand, folder: Path) -> None:
             name = path.removeprefix(STATE).replace("targets/customers/", "targets/customer-")
             file = folder / "state" / f"{name}.json"
             file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_text(json.dumps(vault.read(path)["data"], indent=2) + "\n", encoding="utf-8")
+            text = json.dumps(vault.read(path)["data"], indent=2) + "\n"
+            file.write_text(hide_temporary_path(text, stand), encoding="utf-8")
     shutil.copy(stand.audit, folder / "audit.jsonl")
     shutil.copy(ROOT / "config.example.toml", folder)
+
+
+def record_embedded_store(stand: EmbeddedStand, folder: Path) -> None:
+    """Use an embedded store, and write its files and an SQL dump of its database to `folder`."""
+    stand.write(("imported", "created"), more=GROUP)
+    stand.put(stand.make_key(), "imported")
+    program = Program(stand)
+    for command in (
+        "run --once",
+        "rotate imported",
+        "rotate created --compromised",
+        "member add acme --limit 20",
+    ):
+        program.do(command)
+    shutil.copytree(stand.store / "secret", folder / "secret", dirs_exist_ok=True)
+    with closing(sqlite3.connect(stand.store / "rotator.db")) as database:
+        # A dump omits the header fields, which identify the file and its schema.
+        pragmas = [
+            f"PRAGMA {name} = {database.execute(f'PRAGMA {name}').fetchone()[0]};"
+            for name in ("application_id", "user_version", "journal_mode")
+        ]
+        dump = "\n".join([*pragmas, *database.iterdump(), ""])
+    (folder / "rotator.sql").write_text(hide_temporary_path(dump, stand), encoding="utf-8")
 
 
 def main(release: str) -> None:
@@ -66,6 +99,12 @@ def main(release: str) -> None:
             save(stand, fixtures_of(release))
         finally:
             stand.close()
+    with TemporaryDirectory() as folder, Sandbox(now=times) as sandbox:
+        embedded = EmbeddedStand(Path(folder), sandbox, times)
+        try:
+            record_embedded_store(embedded, fixtures_of(release) / "embedded")
+        finally:
+            embedded.close()
 
 
 if __name__ == "__main__":

@@ -1,10 +1,13 @@
-"""The databases of earlier schema versions can still be read and written."""
+"""The embedded stores of earlier releases can still be read and written."""
 
 from __future__ import annotations
 
+import shutil
 import sqlite3
 from contextlib import closing
 from datetime import UTC, datetime
+
+import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.embedded.database import Database
@@ -12,7 +15,11 @@ from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
 from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
 from rotator.engine.installation import read_installation
 from rotator.secret import SecretFields
-from tests.compatibility.stored_state import FIXTURES
+from tests.compatibility.history import PREVIOUS
+from tests.compatibility.stages import Program
+from tests.compatibility.stored_state import FIXTURES, GROUP
+
+STORES = sorted(folder.parent.name for folder in FIXTURES.glob("release-*/embedded"))
 
 
 def test_schema_1_is_opened_and_its_interrupted_write_is_completed(tmp_path):
@@ -31,3 +38,40 @@ def test_schema_1_is_opened_and_its_interrupted_write_is_completed(tmp_path):
         assert file.read_text() == "KEY=second"
         assert secrets.write("secret/billing", SecretFields({"KEY": "third"}), 2).version == 3
         assert file.read_text() == "KEY=third"
+
+
+@pytest.mark.parametrize("release", STORES)
+def test_the_store_of_each_release_opens_whole_and_can_be_rotated(embedded, release):
+    recorded = FIXTURES / release / "embedded"
+    embedded.store.mkdir(0o700)
+    shutil.copytree(recorded / "secret", embedded.store / "secret")
+    with closing(sqlite3.connect(embedded.store / "rotator.db")) as connection:
+        connection.executescript((recorded / "rotator.sql").read_text())
+    embedded.write(("imported", "created"), more=GROUP)
+
+    # The recorded keys belong to another sandbox, so the targets need attention.
+    targets = {
+        target["name"]: target for target in embedded.document("status", "--all", code=3)["targets"]
+    }
+    assert targets.keys() == {"imported", "created", "customers/acme"}
+    for name in ("imported", "created"):
+        assert targets[name]["served"]["hash"] == embedded.served(name)
+        assert len(targets[name]["retiring"]) == 1
+    assert embedded.document("member", "list")["members"][0]["limit"] == 20
+    # The recorded workspace does not exist here either. "created" is the file's last table.
+    with embedded.path.open("a") as config:
+        config.write(f'key.workspace_id = "{embedded.sandbox.account.default_workspace}"\n')
+    result = embedded.call("rotate", "created")
+    assert result.exit_code == 0, result.output
+    assert embedded.works(embedded.value("created"))
+
+
+@pytest.mark.slow
+def test_the_previous_release_and_this_version_take_turns_on_one_store(embedded, released):
+    embedded.write()
+    keys = []
+    for program in (Program(embedded, released(PREVIOUS)), Program(embedded)) * 2:
+        program.do("rotate billing-api")
+        keys.append(embedded.value())
+    assert len(set(keys)) == len(keys)
+    assert all(map(embedded.works, keys))
