@@ -64,7 +64,7 @@ test-slow: tools  ## run the end-to-end tests and a seeded sample of the exhaust
 	$(PYTEST) -m "slow and not full" $(ARGS)
 
 test-deployment: tools  ## test the image, Kubernetes, systemd and the status page (needs root on Debian)
-	@$(BIN)/python -m tests.support.programs kubernetes actionlint
+	@$(BIN)/python -m tests.support.programs kubernetes actionlint newest-python
 	@tests/deployment/install
 	$(BIN)/python -m pytest -n 2 --dist loadgroup --no-loadscope-reorder -m "not full" tests/deployment tests/e2e/browser $(ARGS)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import os
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -119,7 +118,9 @@ def _rewrite_assignment(line: Binding, value: Any) -> str | None:
 
 def _count_common_prefix(first: str, second: str) -> int:
     """Return the number of leading characters that the two strings share."""
-    return len(os.path.commonprefix([first, second]))  # noqa: RUF071 - these are not paths
+    pairs = enumerate(zip(first, second, strict=False))
+    differences = (index for index, (left, right) in pairs if left != right)
+    return next(differences, min(len(first), len(second)))
 
 
 def _quote(value: str) -> str:

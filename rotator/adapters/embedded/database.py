@@ -248,7 +248,7 @@ class Database:
             raise translate_os_error(operation, self.path, error) from None
         self._opened_file = self._opened_file or self._identify_file(operation)
         connection = sqlite3.connect(
-            location, timeout, isolation_level=None, check_same_thread=False
+            location, timeout=timeout, isolation_level=None, check_same_thread=False
         )
         try:
             # Overwrite deleted rows, because old versions contain old keys.
