@@ -120,7 +120,7 @@ def propose_targets(
     for location in ours:
         notes, key = warnings[location], keys[location.key_hash]
         if use_counts[key.hash] > 1:
-            advice = f"`rotator rotate {names[location]}` gives it a separate key"
+            advice = f"`rotator rotate {names[location]}` gives it {_describe_separate_key(key)}"
             notes = (*notes, f"its key is shared with other targets: {advice}")
         if _is_unlimited(key):
             notes = (*notes, "its key has no spending limit; set one with `key`")
@@ -136,7 +136,7 @@ def propose_targets(
         tuple(targets),
         (
             *_describe_key_counts(in_account, keys),
-            *_describe_shared_keys(ours, names),
+            *_describe_shared_keys(ours, names, keys),
             *_describe_keys_not_found(locations, keys, now),
             *_describe_keys_of_other_owners(others, customers, markers),
             *_describe_unmanageable_fields(locations, keys),
@@ -262,17 +262,29 @@ def _describe_key_counts(
 
 
 def _describe_shared_keys(
-    locations: Collection[KeyLocation], names: Mapping[KeyLocation, str]
+    locations: Collection[KeyLocation],
+    names: Mapping[KeyLocation, str],
+    keys: Mapping[str, IssuedKey],
 ) -> Iterable[str]:
     """Yield a sentence for each of the first three keys that targets share, and count the rest."""
     targets_by_key: dict[str, list[str]] = {}
     for location in locations:
         targets_by_key.setdefault(location.key_hash, []).append(names[location])
-    shared = [targets for targets in targets_by_key.values() if len(targets) > 1]
-    for targets in shared[:3]:
-        yield f"{format_names(targets)} have the same key: `rotator rotate {targets[-1]}` gives {targets[-1]} a separate key."
+    shared = [(key_hash, targets) for key_hash, targets in targets_by_key.items() if targets[1:]]
+    for key_hash, targets in shared[:3]:
+        yield (
+            f"{format_names(targets)} have the same key: `rotator rotate {targets[-1]}` gives "
+            f"{targets[-1]} {_describe_separate_key(keys[key_hash])}."
+        )
     if shared[3:]:
         yield f"{len(shared) - 3:,} more keys are shared between targets; see the notes in the configuration."
+
+
+def _describe_separate_key(key: IssuedKey) -> str:
+    """Return what a target gets if it stops sharing a key. Each new key inherits the limit."""
+    if key.limit is None:
+        return "a separate key"
+    return "a separate key with its own spending limit, so together they can spend more"
 
 
 def _describe_keys_not_found(

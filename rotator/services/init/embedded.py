@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from itertools import count
@@ -11,7 +11,7 @@ from pathlib import Path
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
-from rotator.config import parse
+from rotator.config import load, parse
 from rotator.config.generator import DEFAULT_FIELD, InitialConfig, render_config
 from rotator.config.schema import StoreConfig
 from rotator.core.keys.discovery import (
@@ -27,6 +27,7 @@ from rotator.engine.context import ledger_document_name
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret, recover_groups
 from rotator.engine.observation.observe import parse_ledger_record
+from rotator.errors import ConfigurationError
 from rotator.ports import LedgerStore
 from rotator.secret import Secret, SecretFields
 from rotator.services.clock import current_time
@@ -35,11 +36,14 @@ from rotator.services.init.access import OpenRouterAccess
 from rotator.services.init.callbacks import InitConsole
 from rotator.services.init.env_files import (
     KeyAssignment,
+    SkippedKey,
+    drop_second_names,
     find_assignments,
     group_by_readers,
     suggest_name,
 )
 from rotator.services.init.files import choose_audit_path, write_config_file
+from rotator.services.init.obstacles import find_obstacle
 from rotator.services.init.vault_environment import read_text_or_empty
 from rotator.wait_budget import WaitBudget
 from rotator.wiring.source_files import digest_assigned_keys
@@ -47,6 +51,14 @@ from rotator.wiring.state_path import choose_new_instance, resolve_instance_name
 from rotator.wiring.stores import open_embedded_stores
 
 _FIRST_TARGET_PATH = "secret/app"
+
+
+class OnlySkippedKeysError(InvalidRequestError):
+    """No key can be imported, but ``rotator add`` can manage the keys in `files`."""
+
+    def __init__(self, files: Iterable[Path]) -> None:
+        super().__init__("found no key to import, so nothing was written")
+        self.files = tuple(files)
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,11 +93,17 @@ class Switchover:
 
 @dataclass(frozen=True, slots=True)
 class ImportResult:
-    """The targets and groups of the new configuration, and what applications must change."""
+    """The targets and groups of the new configuration, and what applications must change.
+
+    Attributes:
+        obstacles: why a file must keep its keys, by file. Such a file has no switchover, and needs
+            ``rotator add`` instead.
+    """
 
     targets: tuple[ProposedTarget, ...]
     switchovers: tuple[Switchover, ...]
     copied_key_count: int
+    obstacles: Mapping[Path, str]
 
 
 @dataclass(slots=True)
@@ -97,6 +115,7 @@ class _ImportPlan:
         locations: the fields that have a key or will get one.
         new_secrets: the secrets to write, by path.
         destinations: each assignment, with the field that replaces it.
+        skipped: the keys that could be managed, but not imported.
     """
 
     installation: Installation | None
@@ -104,6 +123,7 @@ class _ImportPlan:
     groups: tuple[ProposedTarget, ...] = ()
     new_secrets: dict[str, SecretFields] = field(default_factory=dict)
     destinations: list[tuple[KeyAssignment, SecretRef]] = field(default_factory=list)
+    skipped: list[SkippedKey] = field(default_factory=list)
 
 
 def validate_store_path(store: Path) -> None:
@@ -119,6 +139,28 @@ def validate_store_path(store: Path) -> None:
             f"you have no permission to write to {existing}: choose another directory for the "
             "store, such as ~/.local/share/rotator"
         )
+
+
+def find_configured_store(file: Path) -> Path | None:
+    """Return the directory of a configuration's embedded store.
+
+    The result is None if the configuration uses Vault, or is missing or unusable.
+    """
+    try:
+        table = load(file, forgiving=True).store
+    except ConfigurationError:
+        return None
+    return table.path if table is not None else None
+
+
+def is_same_store(configured: Path | None, store: Path) -> bool:
+    """Return whether two paths lead to the same directory, which may not exist yet."""
+    if configured is None:
+        return False
+    try:
+        return configured.samefile(store)
+    except OSError:
+        return os.path.realpath(configured) == os.path.realpath(store)
 
 
 def import_env_files(
@@ -171,7 +213,9 @@ def import_env_files(
     _write_secrets(request.store, plan.new_secrets, console.warn)
     write_config_file(request.file, text)
     copied = {source.key_hash for source, ref in plan.destinations if ref.path in plan.new_secrets}
-    return ImportResult(targets, switchovers, len(copied))
+    obstacles = _find_obstacles(request.texts, switchovers, plan.skipped)
+    possible = tuple(switchover for switchover in switchovers if switchover.source not in obstacles)
+    return ImportResult(targets, possible, len(copied), obstacles)
 
 
 @contextmanager
@@ -215,8 +259,8 @@ def _plan_import(
     if plan.installation is not None:
         console.report(
             f"{request.store} contains an existing installation, which the new configuration "
-            "continues. If the previous configuration had policies, hooks or `imported_from` "
-            "settings, add them again."
+            "continues. If the previous configuration had policies, hooks, `files` or "
+            "`imported_from` settings, add them again."
         )
         # If the groups cannot be read, `status` later reports the customers that have no group.
         with suppress(ValueError):
@@ -226,15 +270,22 @@ def _plan_import(
         (location.key_hash, location.field): location.secret for location in locations
     }
     installation_id = plan.installation.id if plan.installation is not None else None
+    found = list(
+        find_assignments(request.texts, keys, installation_id, access.openrouter, console.warn)
+    )
+    plan.skipped = [key for key in found if isinstance(key, SkippedKey)]
+    assignments = [key for key in found if isinstance(key, KeyAssignment)]
     new = []
-    for assignment in find_assignments(
-        request.texts, keys, installation_id, access.openrouter, console.warn
-    ):
-        if path := known.get((assignment.key_hash, assignment.variable)):
+    for assignment in drop_second_names(assignments, known, console.warn):
+        if isinstance(assignment, SkippedKey):
+            plan.skipped.append(assignment)
+        elif path := known.get((assignment.key_hash, assignment.variable)):
             plan.destinations.append((assignment, SecretRef(path, assignment.variable)))
         else:
             new.append(assignment)
     if request.texts and not new and not plan.destinations:
+        if plan.skipped:
+            raise OnlySkippedKeysError(dict.fromkeys(key.file for key in plan.skipped))
         raise InvalidRequestError(
             "found no key to import, so nothing was written. To let rotator create a first key, "
             "run the command without a FILE"
@@ -324,6 +375,18 @@ def _list_switchovers(plan: _ImportPlan, secrets: EmbeddedSecretStore) -> Iterat
     for (source, file), names in variables.items():
         if source.resolve() != file.resolve():
             yield Switchover(source, tuple(names), file)
+
+
+def _find_obstacles(
+    texts: Mapping[Path, Secret], switchovers: Iterable[Switchover], skipped: Iterable[SkippedKey]
+) -> dict[Path, str]:
+    """Return why files must keep their keys: a switchover would miss a key, or break a reader."""
+    obstacles = {key.file: "it has a key that was skipped" for key in skipped}
+    for switchover in switchovers:
+        source = switchover.source
+        if source and (obstacle := find_obstacle(source, texts[source], switchover.variables)):
+            obstacles[source] = obstacle
+    return obstacles
 
 
 def _write_secrets(

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from rotator.config.generator import DEFAULT_FIELD
 from rotator.core.keys.discovery import slugify
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
@@ -18,6 +20,9 @@ from rotator.services.errors import InvalidRequestError
 from rotator.services.standalone import StandaloneAccess
 from rotator.wiring.source_files import parse_variables, read_source_file
 
+_NOT_IN_ACCOUNT = "its key is not in the account or the workspaces of the management key"
+_COMMENT_START = re.compile(r"(?:^|\s)#")
+
 
 @dataclass(frozen=True, slots=True)
 class KeyAssignment:
@@ -27,6 +32,13 @@ class KeyAssignment:
     variable: str
     value: Secret
     key_hash: str
+
+
+@dataclass(frozen=True, slots=True)
+class SkippedKey:
+    """A key that is not imported, but that ``rotator add`` can manage in its file."""
+
+    file: Path
 
 
 def read_env_files(files: Iterable[Path]) -> dict[Path, Secret]:
@@ -53,50 +65,109 @@ def find_assignments(
     installation_id: str | None,
     openrouter: StandaloneAccess,
     warn: Callable[[str], None],
-) -> Iterator[KeyAssignment]:
-    """Yield the keys that can be imported, and warn about everything else that looks like a key.
+) -> Iterator[KeyAssignment | SkippedKey]:
+    """Yield the keys that this installation can manage, and warn about each key that is skipped.
 
-    A key that is not in `keys`, the account's keys by hash, is sent to OpenRouter to find out what
-    it is. A key that another installation manages is skipped. A file without any key gets a warning
-    too.
+    If a variable's value is a key that is not in `keys`, the account's keys by hash, the key is
+    sent to OpenRouter to find out what it is. A key that another installation manages is skipped. A
+    file without any key gets a warning too.
 
     Args:
         installation_id: the id of the installation in an existing store, or None.
     """
+
+    def check_owners(hashes: Iterable[str]) -> str | None:
+        """Return why none of the keys can be managed, or None if one of them can."""
+        problems = [
+            _check_owner(keys[key_hash], installation_id) if key_hash in keys else _NOT_IN_ACCOUNT
+            for key_hash in hashes
+        ]
+        return problems[0] if all(problems) else None
+
     for file, text in texts.items():
         seen: set[str] = set()
-        for variable, value in parse_variables(text).items():
-            if not (extracted := value.extract_keys()):
+        variables = parse_variables(text)
+        for variable, value in variables.items():
+            if not (hashes := [key.sha256() for key in value.extract_keys()]):
                 continue
-            seen.update(key.sha256() for key in extracted)
-            key = extracted[0]
-            if problem := _check_assignment(variable, value) or (
-                _check_owner(keys[key.sha256()], installation_id)
-                if key.sha256() in keys
-                else _describe_unlisted_key(key, openrouter)
-            ):
-                warn(f"{variable} in {file} is skipped: {problem}")
-            else:
-                yield KeyAssignment(file, variable, value, key.sha256())
-        for number, line in enumerate(text.reveal().splitlines(), 1):
-            code = Secret(line.partition("#")[0])
-            if unassigned := {key.sha256() for key in code.extract_keys()} - seen:
-                seen |= unassigned
-                warn(
-                    f"the key on line {number} of {file} is skipped: the line is not of the form "
-                    "NAME=value, or a later line overrides it"
+            seen.update(hashes)
+            owner_problem, problem = check_owners(hashes), _check_assignment(variable, value)
+            if not problem and hashes[0] not in keys:
+                owner_problem = _describe_unlisted_key(value.extract_key(), openrouter)
+            if owner_problem or problem:
+                warn(f"{variable} in {file} is skipped: {owner_problem or problem}")
+            if not owner_problem:
+                yield (
+                    SkippedKey(file) if problem else KeyAssignment(file, variable, value, hashes[0])
                 )
+        for number, line in enumerate(text.reveal().splitlines(), 1):
+            code = Secret(strip_comment(line))
+            if not (unassigned := {key.sha256() for key in code.extract_keys()} - seen):
+                continue
+            seen |= unassigned
+            if _is_overridden(code, variables):
+                problem = "a later line overrides it"
+            elif not (problem := check_owners(sorted(unassigned))):
+                problem = "the line is not of the form NAME=value"
+                yield SkippedKey(file)
+            warn(f"the key on line {number} of {file} is skipped: {problem}")
         if not seen:
             warn(f"{file} assigns no OpenRouter key")
+
+
+def strip_comment(line: str) -> str:
+    """Return a line without its comment. A ``#`` inside a word, as in a URL, starts none."""
+    return _COMMENT_START.split(line, maxsplit=1)[0]
+
+
+def _is_overridden(line: Secret, variables: Container[str]) -> bool:
+    """Return whether a line assigns a key to one of `variables`, which has another value."""
+    return any(
+        name in variables and value.extract_keys() for name, value in parse_variables(line).items()
+    )
+
+
+def drop_second_names(
+    assignments: Sequence[KeyAssignment],
+    stored: Container[tuple[str, str]],
+    warn: Callable[[str], None],
+) -> Iterator[KeyAssignment | SkippedKey]:
+    """Yield the assignments, but skip all names except one if a file has a key under several.
+
+    Each name would become a target, and after a rotation the application would have two keys, each
+    with the full spending limit. The name that most files use is kept, so that they share a target.
+
+    Args:
+        stored: the hash and the variable of each key that the store has. These are never skipped.
+    """
+    uses = Counter((assignment.key_hash, assignment.variable) for assignment in assignments)
+
+    def rank(assignment: KeyAssignment) -> tuple[bool, int, bool]:
+        name = (assignment.key_hash, assignment.variable)
+        return name in stored, uses[name], assignment.variable == DEFAULT_FIELD
+
+    preferred: dict[tuple[Path, str], KeyAssignment] = {}
+    for assignment in sorted(assignments, key=rank, reverse=True):
+        preferred.setdefault((assignment.file, assignment.key_hash), assignment)
+    for assignment in assignments:
+        first = preferred[assignment.file, assignment.key_hash]
+        if assignment is first or (assignment.key_hash, assignment.variable) in stored:
+            yield assignment
+        else:
+            warn(
+                f"{assignment.variable} in {assignment.file} is skipped: it has the same key as "
+                f"{first.variable}"
+            )
+            yield SkippedKey(assignment.file)
 
 
 def _check_assignment(variable: str, value: Secret) -> str | None:
     """Return why an assignment cannot be copied, or None."""
     if len(value.extract_keys()) > 1:
-        return "it contains several keys; give each key a variable of its own"
+        return "it contains several keys"
     # Any other text could be another secret, such as the password in a URL.
     if Secret(value.reveal().removeprefix("Bearer ")).sha256() != value.extract_key().sha256():
-        return "it contains other text besides the key; give the key a variable of its own"
+        return "it contains other text besides the key"
     if not re.fullmatch(ENV_NAME_PATTERN, variable):
         return "a variable's name may contain only letters, digits and underscores"
     return None
@@ -125,7 +196,7 @@ def _describe_unlisted_key(key: Secret, openrouter: StandaloneAccess) -> str:
                 "it is a management key, which rotator cannot rotate. Anyone who can read the "
                 "file can create and delete keys with it"
             )
-    return "its key is not in the account or the workspaces of the management key"
+    return _NOT_IN_ACCOUNT
 
 
 def group_by_readers(assignments: Iterable[KeyAssignment]) -> list[list[KeyAssignment]]:

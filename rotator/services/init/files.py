@@ -25,13 +25,22 @@ class ConfigWriteError(Exception):
         self.text = text
 
 
-def validate_config_path(file: Path) -> None:
-    """Raise `InvalidRequestError` if the file exists or cannot be created."""
+def validate_config_path(file: Path, add_commands: str | None = None) -> None:
+    """Raise `InvalidRequestError` if the file exists or cannot be created.
+
+    Args:
+        add_commands: the commands that extend the configuration in the file, or None if it has to
+            be edited manually.
+    """
     if os.path.lexists(file):
-        raise InvalidRequestError(
-            f"{file} already exists, and was not changed: choose another file with --config. To "
-            "add keys to this configuration, copy their [[target]] tables from that other file"
+        advice = (
+            f"to add keys to this configuration, run {add_commands}. For another store, choose "
+            "another file with --config"
+            if add_commands
+            else "choose another file with --config. To add keys to this configuration, copy "
+            "their [[target]] tables from that other file"
         )
+        raise InvalidRequestError(f"{file} already exists, and was not changed: {advice}")
     if not os.access(file.parent, os.W_OK | os.X_OK):
         reason = (
             "you have no permission to write there"

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+import os
+import shlex
 import stat
 from datetime import timedelta
 from pathlib import Path
@@ -11,6 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from rotator.cli.app import cli
+from rotator.cli.config_lookup import locate_user_config
 from rotator.config import load
 from rotator.env_file import parse_env_file
 from tests.integration.daemon.test_notifications import Receiver
@@ -81,6 +84,7 @@ def test_only_the_key_is_copied_and_then_rotated(user):
     output = user.init(".env")
     assert f"Remove {FIELD} from {user.env}" in output
     assert f"EnvironmentFile={store}/secret/billing.env" in output
+    assert f'process.loadEnvFile("{store}/secret/billing.env")' in output
     assert user.stored() == {"billing": {FIELD: user.key}}
     assert stat.S_IMODE(store.stat().st_mode) == 0o700
     assert user.hash[:12] in user.run("rotate", "billing")
@@ -139,6 +143,107 @@ def test_keys_that_cannot_be_managed_are_named_and_not_copied(user):
     assert not user.config.exists()
 
 
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("auth.json", '{"color":"#fff","key":"KEY"}'),
+        ("config.yaml", "openrouter:\n  api_key: KEY\n"),
+        ("compose.yaml", "services:\n  a:\n    environment:\n      - A=KEY\n"),
+        ("it's my $key", "KEY\n"),
+        ("list.env", 'LIST="other;KEY"\n'),
+        ("two.env", f"LIST=sk-or-v1-{'0' * 64},KEY\n"),
+    ],
+)
+def test_key_that_cannot_be_imported_gets_the_command_that_manages_it(user, name, text):
+    file = user.write(name, text.replace("KEY", user.key))
+    output = user.init(file, code=2)
+    url = user.stand.sandbox.openrouter_url
+    assert f"run `rotator add {shlex.quote(str(file))} --base-url {url}`" in output
+    assert "first key" not in output
+    assert not user.stand.store.exists()
+
+
+def test_add_is_not_advised_for_a_key_that_it_would_not_manage(user):
+    foreign = user.write("auth.json", f'{{"key": "sk-or-v1-{"0" * 64}"}}')
+    overridden = user.write("old.env", f"A={user.key}\nA=none\n")
+    output = user.init(foreign, overridden, code=2)
+    assert f"{foreign} is skipped: its key is not in the account" in output
+    assert f"{overridden} is skipped: a later line overrides it" in output
+    assert "rotator add" not in output
+
+
+@pytest.mark.parametrize(
+    ("name", "more", "compose", "reason"),
+    [
+        (".env", "B=${%s}", "", "its variable B refers to"),
+        (".env", 'B="Bearer $%s"', "", "its variable B refers to"),
+        (".env", "", "environment: [A=${%s}]", "docker-compose.yml refers to"),
+        (".env", "", "environment:\n  - %s", "docker-compose.yml refers to"),
+        (".env", "OPENAI_API_TOKEN=KEY", "", "it has a key that was skipped"),
+        ("secrets.toml", "", "", "it is not a .env file"),
+        (".env", "B=${%s_2}", "env_file: .env  # sets %s", None),
+    ],
+)
+def test_removing_the_key_is_not_advised_if_that_breaks_the_application(
+    user, name, more, compose, reason
+):
+    more = more.replace("KEY", user.key).replace("%s", FIELD)
+    file = user.write(f"billing/{name}", f'{more}\n{FIELD}="{user.key}"\n')
+    user.write("billing/docker-compose.yml", compose.replace("%s", FIELD))
+    output = user.init(name)
+    assert list(user.stored().values()) == [{FIELD: user.key}]
+    assert len(load(user.config).targets) == 1
+    if reason is None:
+        assert f"Remove {FIELD}" in output
+        assert f"where it is: rotator add {file} Next" in output
+    else:
+        assert f"Remove {FIELD}" not in output
+        assert f"{file}, because {reason}" in output
+        assert f"Next, run: rotator add {file} rotator rotate" in output
+
+
+def test_files_share_one_target_although_one_has_the_key_under_two_names(user):
+    user.env.write_text(f"{FIELD}={user.key}\nB={user.key}\n")
+    worker = user.write("worker/.env", f"B={user.key}\n")
+    user.init(".env", worker)
+    assert user.stored() == {"billing": {"B": user.key}}
+
+
+def test_splitting_a_shared_key_is_said_to_raise_the_limit(user):
+    bearer = f"Bearer {user.stand.sandbox.management_key}"
+    user.account.update_key(bearer, user.hash, {"limit": 5})
+    assert "together they can spend more" in user.init(".env", user.write("b.env", f"B={user.key}"))
+
+
+def test_second_configuration_for_the_same_store_is_refused(user, monkeypatch):
+    user.init(".env")
+    before = user.stored()
+    assert f"run `rotator add {user.env}`" in user.init(".env", code=2)
+    search = user.write("my search/.env", f"{FIELD}={user.stand.make_key()}\n")
+    monkeypatch.chdir(search.parent)
+    (search.parent / "link").symlink_to(user.stand.store)
+    assert f"run `rotator add '{search}'`" in user.init(".env", store="link", code=2)
+    # With the variable, `add` would not find the default configuration by itself.
+    output = user.init(".env", code=2, ROTATOR_CONFIG="new.toml")
+    assert f"run `rotator --config {user.config} add '{search}'`" in output
+    locate_user_config(os.environ).unlink()
+    arguments = ("--config", "new.toml", "init", "--store", "../store", ".env")
+    url = ("--base-url", user.stand.sandbox.openrouter_url)
+    assert "already configures" in user.run(
+        *arguments, *url, code=2, ROTATOR_CONFIG=str(user.config)
+    )
+    assert user.stored() == before
+    assert list(search.parent.glob("*.toml")) == []
+
+
+def test_second_configuration_for_another_store_is_written(user, monkeypatch):
+    user.init(".env")
+    search = user.write("search/.env", f"{FIELD}={user.stand.make_key()}\n")
+    monkeypatch.chdir(search.parent)
+    output = user.init(".env", store="../other")
+    assert f"rotator --config {search.with_name('config.toml')} add {search}" in output
+
+
 def test_disabled_key_is_imported_with_advice(user):
     bearer = f"Bearer {user.stand.sandbox.management_key}"
     user.account.update_key(bearer, user.hash, {"disabled": True})
@@ -167,7 +272,7 @@ def test_usage_errors_write_nothing(user, store, files, message):
 
 
 def test_without_a_file_rotator_creates_the_first_key(user):
-    assert ".env was not imported" in user.init()
+    assert f"If it has a key, run `rotator add {user.env}`" in user.init()
     user.run("run", "--once")
     assert user.stored()["app"][FIELD].startswith("sk-or-")
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from click.core import ParameterSource
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession, report_error
+from rotator.cli.commands.init.add_command import quote_add_commands
 from rotator.cli.commands.init.console import TerminalConsole
 from rotator.cli.commands.init.prompts import TerminalPrompts
 from rotator.cli.commands.init.summary import (
@@ -22,11 +24,12 @@ from rotator.cli.commands.init.summary import (
 )
 from rotator.cli.common.session import pass_session
 from rotator.cli.common.standalone import (
+    DEFAULT_BASE_URL,
     MANAGEMENT_KEY_ENV_VAR,
     base_url_option,
     exit_on_service_error,
 )
-from rotator.cli.config_lookup import UserConfigError, set_user_config
+from rotator.cli.config_lookup import UserConfigError, find_default_config, set_user_config
 from rotator.cli.output import echo, warn
 from rotator.core.formatting import format_names
 from rotator.errors import ServiceError
@@ -36,7 +39,14 @@ from rotator.services.init.access import (
     resolve_access,
     resolve_openrouter_access,
 )
-from rotator.services.init.embedded import ImportRequest, import_env_files, validate_store_path
+from rotator.services.init.embedded import (
+    ImportRequest,
+    OnlySkippedKeysError,
+    find_configured_store,
+    import_env_files,
+    is_same_store,
+    validate_store_path,
+)
 from rotator.services.init.env_files import read_env_files
 from rotator.services.init.files import ConfigWriteError, validate_config_path
 from rotator.services.init.search import SearchIncompleteError
@@ -77,7 +87,8 @@ def init(
 
     Without Vault: with --store, each PATH is a .env file. The command copies the keys, and nothing
     else, to files in DIR, and prints how your applications load those files. It never edits your
-    own files. Without a PATH, it configures one target whose first key rotator will create.
+    own files. Without a PATH, it configures one target whose first key rotator will create. To
+    keep a key in an application's own file, or to add an application later, use `rotator add`.
 
     With Vault: the command searches below each PATH, such as secret/apps, or by default in every KV
     engine that your token can list. It connects with the same variables as the `vault` or `bao`
@@ -95,15 +106,22 @@ def init(
     file = (
         Path("config.toml") if source is ParameterSource.DEFAULT else session.config_path
     ).absolute()
-    validate_config_path(file)  # before any prompt, and before a search that may take minutes
-    prompts = TerminalPrompts() if not yes and sys.stdin.isatty() else None
+    # Fail before any prompt, and before a search that may take minutes.
+    validate_config_path(file, _suggest_extending(file, paths))
+    run = _InitRun(
+        file,
+        base_url,
+        prompts=TerminalPrompts() if not yes and sys.stdin.isatty() else None,
+        is_exported=source is ParameterSource.ENVIRONMENT,
+        is_named=source is ParameterSource.COMMANDLINE,
+    )
     # Paths that are not files are paths in Vault, so the operator has chosen already.
     may_offer_store = store is None and start is None and all(map(os.path.isfile, paths))
     if may_offer_store and not has_vault_address(os.environ):
-        if prompts is not None:
-            store = prompts.offer_embedded_store()
+        if run.prompts is not None:
+            store = run.prompts.offer_embedded_store()
             if store is not None and not paths:
-                paths = prompts.ask_env_files()
+                paths = run.prompts.ask_env_files()
         elif paths:
             raise click.UsageError(
                 f"to import keys from {format_names(paths)}, add --store DIR, such as "
@@ -113,7 +131,6 @@ def init(
     if store is not None and start is not None:
         raise click.UsageError("--from resumes a search of Vault, and cannot be used with --store")
     session.set_up_standalone_logs()
-    run = _InitRun(file, base_url, prompts, is_exported=source is ParameterSource.ENVIRONMENT)
     try:
         if store is not None:
             return _init_embedded_store(run, store, paths)
@@ -127,12 +144,50 @@ def init(
 
 @dataclass(frozen=True, slots=True)
 class _InitRun:
-    """The options that apply to both stores. `is_exported`: ``ROTATOR_CONFIG`` names the file."""
+    """The options that apply to both stores.
+
+    Attributes:
+        is_exported: whether ``ROTATOR_CONFIG`` names the file.
+        is_named: whether ``--config`` names the file.
+    """
 
     file: Path
     base_url: str
     prompts: TerminalPrompts | None
     is_exported: bool
+    is_named: bool
+
+    @property
+    def connection_options(self) -> tuple[str, ...]:
+        """The options with which another command reaches OpenRouter as this command does."""
+        return ("--base-url", self.base_url) if self.base_url != DEFAULT_BASE_URL else ()
+
+
+def _suggest_extending(config: Path, paths: Sequence[str]) -> str | None:
+    """Return the commands that add files to a configuration, or None if they cannot extend it."""
+    if find_configured_store(config) is None:
+        return None
+    return quote_add_commands([*map(_to_absolute_path, paths)], _name_unless_found(config))
+
+
+def _name_unless_found(config: Path) -> Path | None:
+    """Return the value for ``--config``, or None if commands use this configuration anyway."""
+    found = os.environ.get("ROTATOR_CONFIG") or find_default_config(os.environ)
+    return None if os.path.realpath(found) == os.path.realpath(config) else config
+
+
+def _refuse_second_configuration(store: Path, files: Sequence[Path]) -> None:
+    """Raise a usage error if ``ROTATOR_CONFIG`` or the default configuration names the store.
+
+    A schedule runs only one configuration, so the targets of a second one would not be rotated.
+    """
+    default = find_default_config(os.environ)
+    for config in (Path(os.environ.get("ROTATOR_CONFIG", default)).absolute(), default):
+        if is_same_store(find_configured_store(config), store):
+            raise click.UsageError(
+                f"{config} already configures the store {store}, so nothing was written. To add "
+                f"keys to that configuration, run {quote_add_commands(files, _name_unless_found(config))}"
+            )
 
 
 def _init_embedded_store(run: _InitRun, directory: str, files: tuple[str, ...]) -> int:
@@ -145,17 +200,26 @@ def _init_embedded_store(run: _InitRun, directory: str, files: tuple[str, ...]) 
         raise click.UsageError("--store is empty: check for an unset variable in your script")
     store = _to_absolute_path(directory)
     validate_store_path(store)
-    request = ImportRequest(run.file, store, read_env_files(map(_to_absolute_path, files)))
+    sources = [*map(_to_absolute_path, files)]
+    _refuse_second_configuration(store, sources)
+    request = ImportRequest(run.file, store, read_env_files(sources))
     access = resolve_openrouter_access(
         os.environ, base_url=run.base_url, key_variable=MANAGEMENT_KEY_ENV_VAR, prompts=run.prompts
     )
     with exit_on_service_error():
         keys = fetch_account_keys(access, warn)
-    result = import_env_files(request, access, keys, TerminalConsole(run.file, run.base_url))
+    console = TerminalConsole(run.file, run.connection_options)
+    try:
+        result = import_env_files(request, access, keys, console)
+    except OnlySkippedKeysError as error:
+        config = run.file if run.is_named else None
+        commands = quote_add_commands(error.files, config, run.connection_options)
+        raise click.UsageError(
+            f"{error}. To let rotator update the keys where they are, run {commands}"
+        ) from None
     print_import_summary(request, result)
-    print_import_next_steps(
-        run.file, result, config_is_found=run.is_exported or _set_default(run.file)
-    )
+    is_found = run.is_exported or _set_default(run.file)
+    print_import_next_steps(request, result, config_is_found=is_found)
     return exit_codes.DONE
 
 
@@ -175,7 +239,7 @@ def _init_vault(run: _InitRun, request: InitRequest) -> int:
     )
     with exit_on_service_error():
         keys = fetch_account_keys(access, warn)
-    console = TerminalConsole(run.file, run.base_url)
+    console = TerminalConsole(run.file, run.connection_options)
     try:
         result = create_configuration(request, access, keys, console, run.prompts)
     except SearchIncompleteError as error:

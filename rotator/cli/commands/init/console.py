@@ -13,7 +13,6 @@ from typing import TypeVar
 import click
 
 from rotator.cli.common.session import InterruptFlag
-from rotator.cli.common.standalone import DEFAULT_BASE_URL
 from rotator.cli.output import echo, warn
 from rotator.core.formatting import pluralize
 
@@ -30,7 +29,7 @@ class TerminalConsole:
     """
 
     file: Path
-    base_url: str
+    connection_options: Sequence[str]
 
     def report(self, message: str) -> None:
         echo(message)
@@ -55,7 +54,7 @@ class TerminalConsole:
         self, paths: Sequence[str], remaining: Sequence[str], error: str | None
     ) -> str:
         """Return why the search stopped, and the command that searches the remaining secrets."""
-        options = ("--base-url", self.base_url) if self.base_url != DEFAULT_BASE_URL else ()
+        options = self.connection_options
         other_file = str(self.file.with_name("rest.toml"))
         command = shlex.join(
             ("rotator", "--config", other_file, "init", "--from", remaining[0], *options, *paths)

@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
+from rotator.cli.commands.init.add_command import format_add_command
 from rotator.cli.output import echo, warn
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.keys.discovery import ProposedTarget
@@ -93,8 +94,6 @@ def print_next_steps(
 
 def print_import_summary(request: ImportRequest, result: ImportResult) -> None:
     """Print what ``init --store`` has copied and written."""
-    if not request.texts and Path(".env").is_file():
-        echo("The file .env was not imported, because it was not named on the command line.")
     echo()
     if result.copied_key_count:
         copied = pluralize(result.copied_key_count, "key")
@@ -102,15 +101,41 @@ def print_import_summary(request: ImportRequest, result: ImportResult) -> None:
     _print_contents(request.file, result.targets, "Nothing was changed at OpenRouter.")
 
 
-def print_import_next_steps(file: Path, result: ImportResult, *, config_is_found: bool) -> None:
-    """Print how to switch each application to the store, and the commands to run afterwards."""
+def print_import_next_steps(
+    request: ImportRequest, result: ImportResult, *, config_is_found: bool
+) -> None:
+    """Print how each application gets its new keys, and the commands to run afterwards."""
+    config = None if config_is_found else request.file
     for switchover in result.switchovers:
         _print_switchover(switchover)
+    # An application can depend on its own file in ways that `init` cannot see.
+    if sources := dict.fromkeys(
+        filter(None, (switchover.source for switchover in result.switchovers))
+    ):
+        echo()
+        echo("Or edit nothing, and let rotator update the key where it is:")
+        echo()
+        for source in sources:
+            echo(f"  {format_add_command(source, config)}", wrap=False)
+    if not request.texts and Path(".env").is_file():
+        echo()
+        echo(
+            "The file .env was not imported, because it was not named on the command line. If it "
+            f"has a key, run `{format_add_command(Path('.env').absolute(), config)}`."
+        )
+    for source, obstacle in result.obstacles.items():
+        echo()
+        echo(
+            f"Do not remove keys from {source}, because {obstacle}. `rotator add` lets rotator "
+            "update that file instead."
+        )
     echo()
     echo("Next, run:")
     echo()
     if not config_is_found:
-        echo(f"  export ROTATOR_CONFIG={shlex.quote(str(file))}", wrap=False)
+        echo(f"  export ROTATOR_CONFIG={shlex.quote(str(request.file))}", wrap=False)
+    for source in result.obstacles:
+        echo(f"  {format_add_command(source)}", wrap=False)
     imported = next((target.name for target in result.targets if target.imported_from), None)
     if imported is None:
         echo(
@@ -141,6 +166,7 @@ def _print_switchover(switchover: Switchover) -> None:
     echo(f"  systemd   EnvironmentFile={path.replace('%', '%%')}", wrap=False)
     echo(f"  Compose   env_file: [{quoted.replace('$', '$$')}]", wrap=False)
     echo(f"  Python    load_dotenv({quoted}, override=True)", wrap=False)
+    echo(f"  Node      process.loadEnvFile({quoted})", wrap=False)
     echo(f"  shell     set -a; . {shlex.quote(path)}; set +a", wrap=False)
 
 
