@@ -54,7 +54,8 @@ DynamicUser=yes
 
 FAKE_PROGRAMS = {
     "gh": 'echo "$* with $GH_TOKEN: $(cat)" > /var/lib/rotator/gh-call',
-    "docker": """echo "$* with $(cat $(grep env_file compose.yaml | cut -d: -f2))" > /run/docker-call""",
+    "docker": """[ "$2" != ps ] || exec echo billing
+echo "$* with $(cat $(grep env_file compose.yaml | cut -d: -f2))" > /run/docker-call""",
 }
 
 
@@ -210,7 +211,7 @@ def test_from_an_env_file_to_the_service_and_rotations_without_a_rejected_call(
     follow(DELIVERY, "Recreate Docker Compose containers", "Copy the key to a CI or hosting secret")
     calls = {
         "/var/lib/rotator/gh-call": "secret set OPENROUTER_API_KEY --repo example/billing with T: ",
-        "/run/docker-call": "compose up -d with OPENROUTER_API_KEY=",
+        "/run/docker-call": "compose up -d --no-deps billing with OPENROUTER_API_KEY=",
     }
     expected = "".join(f"{call}{served_key()}\n" for call in calls.values())
     with suppress(AssertionError):  # The assertion below shows what is missing.

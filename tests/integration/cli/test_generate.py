@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import stat
+import subprocess
 import tomllib
 from pathlib import Path
 
@@ -229,6 +231,23 @@ def test_the_delivery_page_shows_the_examples_as_they_are_shipped() -> None:
     examples = [path for path in (ROOT / "examples/delivery").rglob("*") if path.is_file()]
     assert examples
     assert [path for path in examples if path.read_text(encoding="utf-8") not in page] == []
+
+
+@pytest.mark.parametrize(
+    ("listing", "code", "output"),
+    [("echo a; echo b", 0, "compose up -d --no-deps a b\n"), ("echo", 0, ""), ("exit 1", 1, "")],
+)
+def test_the_compose_example_recreates_only_running_services(tmp_path, listing, code, output):
+    docker = tmp_path / "docker"
+    docker.write_text(f'#!/bin/sh\nif [ "$2" = ps ]; then {listing}; else echo "$*"; fi\n')
+    docker.chmod(0o755)
+    unit = (ROOT / "examples/delivery/compose/billing-restart.service").read_text()
+    command = unit.partition("ExecStart=")[2].replace("\\\n", " ").replace("$$", "$")
+    environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    result = subprocess.run(
+        shlex.split(command), env=environment, capture_output=True, text=True, check=False
+    )
+    assert (result.returncode, result.stdout) == (code, output)
 
 
 def test_the_example_hook_passes_the_key_to_gh_on_standard_input(embedded, tmp_path: Path) -> None:
