@@ -46,6 +46,21 @@ def find_invalid_line(text: str) -> int | None:
     return None
 
 
+def find_systemd_difference(text: str, name: str) -> str | None:
+    """Return how systemd misreads a variable that dotenv libraries read correctly, or None."""
+    if "export" not in text and "#" not in text:  # saves parsing thousands of customers' files
+        return None
+    lines = [line for line in _parse_lines(text) if line.key == name and line.value is not None]
+    if not lines:
+        return None
+    statement = lines[-1].original.string.strip()
+    if re.match(r"export\s", statement):
+        return "ignores a line that starts with `export`"
+    if statement.count("#") > (lines[-1].value or "").count("#"):
+        return "reads a comment after a value as part of the value"
+    return None
+
+
 def can_represent(name: str, value: Any) -> bool:
     """Return whether a field can be written so that every reader gets the same name and value."""
     return (

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.env_file import find_invalid_line, parse_env_file, update_env_file
+from rotator.env_file import (
+    find_invalid_line,
+    find_systemd_difference,
+    parse_env_file,
+    update_env_file,
+)
 
 OLD, NEW = f"sk-or-v1-{'0123' * 16}", f"sk-or-v1-{'cdef' * 16}"
 
@@ -54,3 +59,22 @@ def test_a_value_cannot_add_an_assignment():
 
 def test_a_missing_quote_is_found():
     assert find_invalid_line(f'A=1\n\n\nKEY="{OLD}\nB=2\n') == 4
+
+
+@pytest.mark.parametrize(
+    ("text", "difference"),
+    [
+        ("# a\n\n  export KEY=x\n", "`export`"),
+        ("KEY=x  # a\r\n", "comment"),
+        ('KEY="x"# a', "comment"),
+        ("# a\nKEY=x\n# b\nexport A=1 # c\n", None),
+        ("KEY='x # a'\n", None),
+        ("KEY=x#a\n", None),
+        ("export KEY=old\nKEY=x\n", None),
+        ("KEY=x\nexport KEY\n", None),
+        ("# KEY=x\n", None),
+    ],
+)
+def test_a_line_that_systemd_misreads_is_recognized(text, difference):
+    found = find_systemd_difference(text, "KEY")
+    assert found is None if difference is None else difference in found

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from rotator.adapters.audit.writer import is_disk_full
 from rotator.adapters.embedded import permissions
 from rotator.adapters.embedded.database import Database
-from rotator.core.formatting import pluralize
+from rotator.core.formatting import format_names, pluralize
+from rotator.core.target import Target
+from rotator.env_file import find_systemd_difference
 from rotator.errors import ServiceError
 from rotator.services.health_check.result import CheckResult
 from rotator.services.health_check.served_keys import suggest_fix
 from rotator.wiring import Runtime
+from rotator.wiring.source_files import read_source_file
 
 _MAX_REPORTED_FILES = 10
 """One `chmod -R` can expose the files of thousands of customers."""
@@ -83,6 +87,27 @@ def check_secret_files(runtime: Runtime, database: Database) -> Iterator[CheckRe
     if files and not problems:
         detail = f"{pluralize(len(files), 'file')} in {database.directory.path}, up to date"
         yield CheckResult("store files", True, detail)
+    yield from _check_key_lines(runtime, targets)
+
+
+def _check_key_lines(runtime: Runtime, targets: Iterable[Target]) -> Iterator[CheckResult]:
+    """Name the keys whose line systemd would misread.
+
+    This is advice and not a warning: the same lines are correct for a shell, Compose and dotenv
+    libraries, so they must not fail ``check --strict``.
+    """
+    places: dict[str, list[str]] = {}
+    for target in targets:
+        if (file := runtime.config.locate_file(target.secret.path)) is None:
+            continue
+        with suppress(OSError):  # missing before the first key, and otherwise reported above
+            text = read_source_file(file).reveal()
+            if difference := find_systemd_difference(text, target.secret.field):
+                places.setdefault(difference, []).append(f"{target.secret.field} in {file}")
+    for difference, names in places.items():
+        detail = f"systemd cannot load {format_names(names)}, because it {difference}"
+        hint = "if a service uses `EnvironmentFile=`, leave only NAME=value on the key's line"
+        yield CheckResult("key lines", True, detail, hint)
 
 
 def _shorten(problems: Sequence[CheckResult]) -> Iterator[CheckResult]:

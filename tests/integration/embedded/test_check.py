@@ -82,3 +82,12 @@ def test_an_unusable_file_fails_the_check(served):
         "store files",
         f"{served.file()} is not UTF-8 text",
     )
+
+
+def test_a_line_that_systemd_ignores_is_named_but_is_no_warning(served):
+    (file,) = served.store.rglob("*.env")
+    assert "key lines" not in served.call("check").output
+    file.write_text(f"export {file.read_text()}")
+    result = served.call("check", "--strict")
+    assert result.exit_code == 0, result.output
+    assert f"systemd cannot load OPENROUTER_API_KEY in {file}, because it ignores" in result.output
