@@ -88,7 +88,7 @@ def init(
     Without Vault: with --store, each PATH is a .env file. The command copies the keys, and nothing
     else, to files in DIR, and prints how your applications load those files. It never edits your
     own files. Without a PATH, it configures one target whose first key rotator will create. To
-    keep a key in an application's own file, or to add an application later, use `rotator add`.
+    keep a key in an application's own file, or to add an application later, use the `add` command.
 
     With Vault: the command searches below each PATH, such as secret/apps, or by default in every KV
     engine that your token can list. It connects with the same variables as the `vault` or `bao`
