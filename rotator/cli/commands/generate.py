@@ -88,7 +88,8 @@ def wrapper(
 ) -> None:
     """Generate a `rotator` wrapper script for root to run.
 
-    The script runs commands with the user and the credentials of the systemd service.
+    The script runs commands with the user, the credentials and the restrictions of the systemd
+    service.
 
     \b
     Examples:

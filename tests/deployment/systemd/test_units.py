@@ -66,7 +66,7 @@ def test_every_service_is_hardened_in_the_same_way() -> None:
 def test_manual_commands_get_the_service_s_user_directory_and_core_dump_settings() -> None:
     """systemd resets directory modes at each start, and a command holds the service's secrets."""
     lines = shared_settings(SERVICES[0]).splitlines()
-    given = re.findall(r"--property=(\S+)", (UNITS / "rotator-admin").read_text(encoding="utf-8"))
+    given = re.findall(r" --property=(\S+)", (UNITS / "rotator-admin").read_text(encoding="utf-8"))
     assert set(given) <= set(lines)
     wanted = ("DynamicUser=", "LoadCredentialEncrypted=", "LogsDirectory", "UMask=", "LimitCORE=")
     for line in lines:

@@ -10,6 +10,7 @@ import subprocess
 import tomllib
 from pathlib import Path
 
+import click
 import pytest
 from click.testing import CliRunner, Result
 
@@ -262,3 +263,23 @@ def test_the_example_hook_passes_the_key_to_gh_on_standard_input(embedded, tmp_p
     assert result.exit_code == 0, result.output
     expected = f"secret set OPENROUTER_API_KEY --repo a/b with T: {embedded.value()}\n"
     assert call.read_text() == expected
+
+
+def test_the_wrapper_knows_each_flag_of_the_commands_that_take_a_file() -> None:
+    """The wrapper takes any other option for one with a value, and would miss a file after it."""
+    wrapper = (ROOT / "deploy/systemd/rotator-admin").read_text(encoding="utf-8")
+    context = click.Context(cli)
+    commands = [
+        cli.get_command(context, "customer").commands["import"],
+        cli.get_command(context, "audit").commands["verify"],
+        *cli.get_command(context, "store").commands.values(),
+    ]
+    flags = {
+        name
+        for command in commands
+        for option in command.params
+        if getattr(option, "is_flag", False)
+        for name in option.opts
+    }
+    assert "--dry-run" in flags
+    assert flags - set(re.findall(r" (-[\w-]+)(?= \||\) ;;)", wrapper)) == set()
