@@ -19,6 +19,7 @@ from rotator.adapters.embedded.errors import (
     translate_sqlite_error,
 )
 from rotator.adapters.embedded.files import StoreDirectory
+from rotator.adapters.embedded.lock import LOCK_NAME, SharedLock
 from rotator.adapters.embedded.move_marker import reject_if_moved
 from rotator.errors import STORE, RejectedError
 from rotator.wait_budget import WaitBudget
@@ -31,7 +32,8 @@ DATABASE_FILES = (DATABASE_NAME, f"{DATABASE_NAME}-wal", f"{DATABASE_NAME}-shm")
 SCHEMA_VERSION = 1
 """Stored as SQLite's ``user_version``. A database with a higher one is left untouched."""
 
-_APPLICATION_ID = int.from_bytes(b"rota")
+APPLICATION_ID = int.from_bytes(b"rota")
+"""Stored as SQLite's ``application_id``, which tells the database from other programs'."""
 
 _WAL_ATTEMPTS = 10
 
@@ -57,7 +59,7 @@ _SCHEMA = (
         replaces BLOB              -- what it contained before, until it has been replaced
     )
     """,
-    f"PRAGMA application_id = {_APPLICATION_ID}",
+    f"PRAGMA application_id = {APPLICATION_ID}",
     f"PRAGMA user_version = {SCHEMA_VERSION}",
 )
 
@@ -119,6 +121,8 @@ class Database:
         # Closing any descriptor of a file releases all of this process's locks on that file. So no
         # thread may open the database while another thread is still creating it.
         self._creation_lock = threading.Lock()
+        # Held from the first connection until `close`, also while the database is damaged.
+        self._store_lock = SharedLock(self.directory)
 
     def reading(self, operation: str) -> AbstractContextManager[sqlite3.Connection]:
         """Return a transaction that sees one consistent state. `operation` names it in errors."""
@@ -145,10 +149,19 @@ class Database:
             pass
 
     def close(self) -> None:
-        """Close the idle connections and empty the log. The next transaction opens them again."""
-        for shared in (self._reader, self._writer):
-            if shared.lock.acquire(blocking=False):
+        """Close the idle connections and empty the log. The next transaction opens them again.
+
+        If both connections were idle, this also releases the store's lock.
+        """
+        both = [self._reader, self._writer]
+        idle = [shared for shared in both if shared.lock.acquire(blocking=False)]
+        try:
+            for shared in idle:
                 shared.close()
+            if len(idle) == len(both):
+                self._store_lock.release()
+        finally:
+            for shared in idle:
                 shared.lock.release()
 
     @contextmanager
@@ -243,7 +256,7 @@ class Database:
             reject_if_moved(self.directory)
         try:
             with self._creation_lock:
-                location = self._prepare_file(operation)
+                location = self._prepare_file(operation, timeout)
         except OSError as error:
             raise translate_os_error(operation, self.path, error) from None
         self._opened_file = self._opened_file or self._identify_file(operation)
@@ -266,13 +279,19 @@ class Database:
             raise
         return connection
 
-    def _prepare_file(self, operation: str) -> Path | str:
-        """Return the path to open, after creating the database file if that is allowed.
+    def _prepare_file(self, operation: str, timeout: float) -> Path | str:
+        """Take the store's lock, create the database file if that is allowed, and return its path.
 
         If the file is missing and may not be created, the result is ``:memory:``, an empty store. A
         deleted database, a world-writable directory or an irregular file raises `ServiceError`.
         """
-        if self._may_create and self._opened_file is None:
+        may_create = self._may_create and self._opened_file is None
+        if may_create:
+            with suppress(OSError):  # If the directory is unusable, the database's error says so.
+                self.directory.create_file_if_missing(LOCK_NAME)
+        # Before the database is created, because it is briefly missing during a restore.
+        self._store_lock.acquire(operation, timeout)
+        if may_create:
             self.directory.create_file_if_missing(DATABASE_NAME)
         try:
             file_mode = self.path.lstat().st_mode
@@ -304,7 +323,7 @@ class Database:
         application, tables = connection.execute(
             "SELECT application_id, (SELECT count(*) FROM sqlite_master) FROM pragma_application_id"
         ).fetchone()
-        if tables and application != _APPLICATION_ID:
+        if tables and application != APPLICATION_ID:
             detail = (
                 f"{self.path} is not a rotator database\nchoose another directory for the store"
             )

@@ -5,6 +5,8 @@ from __future__ import annotations
 import errno
 import shutil
 import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from rotator.errors import STORE, OutcomeUnknownError, RejectedError, ServiceError, TransientError
@@ -27,7 +29,8 @@ def deleted_error(operation: str, database: Path) -> TransientError:
         STORE,
         operation,
         f"{database} was deleted or moved while rotator was running\n"
-        "put it back or restore it from a backup: see `rotator docs backup`",
+        "put it back, or stop rotator and run `rotator store restore FILE`: "
+        "see `rotator docs backup`",
     )
 
 
@@ -81,9 +84,9 @@ def damaged_error(operation: str, database: Path, cause: str) -> TransientError:
     return TransientError(
         STORE,
         operation,
-        f"{database} is damaged ({cause})\n{_KEYS_KEEP_WORKING}. Stop rotator, and move "
-        f"{database}* to another directory. Then restore a backup, or run `rotator adopt --all` "
-        "to start again from the files: see `rotator docs backup`",
+        f"{database} is damaged ({cause})\n{_KEYS_KEEP_WORKING}. Stop rotator, and run "
+        f"`rotator store restore FILE`. Without a backup, move {database}* to another directory, "
+        "and run `rotator adopt --all` to start again from the files: see `rotator docs backup`",
     )
 
 
@@ -111,6 +114,15 @@ def translate_os_error(operation: str, path: Path, error: OSError) -> ServiceErr
     else:
         detail = f"cannot use {path}: {error.strerror or type(error).__name__}"
     return RejectedError(STORE, operation, detail)
+
+
+@contextmanager
+def translating_os_errors(operation: str, path: Path) -> Iterator[None]:
+    """Raise an `OSError` in the block as a `ServiceError` that names `path`."""
+    try:
+        yield
+    except OSError as error:
+        raise translate_os_error(operation, path, error) from None
 
 
 def _is_disk_full(directory: Path) -> bool:

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from rotator.adapters.embedded.database import Database
-from rotator.adapters.embedded.errors import translate_os_error
+from rotator.adapters.embedded.errors import translating_os_errors
 from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
 from rotator.adapters.embedded.move_marker import MoveMarker, read_move_marker, write_move_marker
 from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
@@ -67,7 +67,7 @@ class MovingStore:
     def list_shared_files(self) -> tuple[Path, ...]:
         """Return the secrets' files that users other than their owner may read."""
         paths = (self.database.directory.path / name for name in self.list_files())
-        with _translating_os_errors(self.database.directory.path):
+        with translating_os_errors(_OPERATION, self.database.directory.path):
             return tuple(
                 path for path in paths if path.lstat().st_mode & (stat.S_IRGRP | stat.S_IROTH)
             )
@@ -106,7 +106,7 @@ class MovingStore:
         ):
             for name, content in files.items():
                 if _read_file(destination, name) is None:
-                    with _translating_os_errors(directory / name):
+                    with translating_os_errors(_OPERATION, directory / name):
                         destination.directory.install(name, content)
             if next(_iter_rows(connection), None) is None:
                 for table, row in _iter_rows(source):
@@ -157,15 +157,6 @@ def _digest_rows(database: Database) -> bytes | None:
 
 def _read_file(database: Database, name: str) -> bytes | None:
     """Return the content of a file in the database's directory, or None if it does not exist."""
-    with _translating_os_errors(database.directory.path / name):
+    with translating_os_errors(_OPERATION, database.directory.path / name):
         file = database.directory.read(name)
     return None if file is None else file.data
-
-
-@contextmanager
-def _translating_os_errors(path: Path) -> Iterator[None]:
-    """Raise an `OSError` in the block as a `ServiceError` that names `path`."""
-    try:
-        yield
-    except OSError as error:
-        raise translate_os_error(_OPERATION, path, error) from None
