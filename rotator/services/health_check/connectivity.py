@@ -33,6 +33,7 @@ from rotator.engine.storage.write_quota import QUOTA_WARNING_FRACTION, read_toda
 from rotator.errors import ConfigurationError, RejectedError, ServiceError, UnauthorizedError
 from rotator.services.health_check.embedded_store import (
     check_database,
+    check_file_system,
     check_secret_files,
     check_store_permissions,
 )
@@ -111,7 +112,7 @@ def _check_vault(runtime: Runtime) -> tuple[list[CheckResult], bool]:
 def _check_embedded_store(database: Database) -> tuple[list[CheckResult], bool]:
     """Return the results of the embedded store's checks, and whether later checks can use it."""
     result = check_database(database)
-    return [result, *check_store_permissions(database)], result.ok
+    return [result, *check_file_system(database), *check_store_permissions(database)], result.ok
 
 
 def _check_secret_references(runtime: Runtime) -> Iterator[CheckResult]:

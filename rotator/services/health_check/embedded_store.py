@@ -10,6 +10,7 @@ from pathlib import Path
 from rotator.adapters.audit.writer import is_disk_full
 from rotator.adapters.embedded import permissions
 from rotator.adapters.embedded.database import Database
+from rotator.adapters.embedded.file_system import find_network_file_system
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.target import Target
 from rotator.env_file import find_systemd_difference
@@ -43,6 +44,15 @@ def check_database(database: Database) -> CheckResult:
         hint = "create the store's directory for the account that runs rotator, or correct `store.path`"
         return CheckResult("store", False, detail, hint)
     return CheckResult("store", True, f"{database.path} does not exist yet; rotator will create it")
+
+
+def check_file_system(database: Database) -> Iterator[CheckResult]:
+    """Warn if the store is on a network file system, as many home directories are."""
+    directory = database.directory.path
+    if kind := find_network_file_system(directory):
+        detail = f"{directory} is on a network file system ({kind}), which can damage the database"
+        hint = "move the store to a local disk with `rotator store move DIR`"
+        yield CheckResult("store", True, detail, hint, warning=True)
 
 
 def check_store_permissions(database: Database) -> Iterator[CheckResult]:

@@ -10,6 +10,7 @@ from itertools import count
 from pathlib import Path
 
 from rotator.adapters.clock import SystemClock
+from rotator.adapters.embedded.gitignore import hide_from_git
 from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
 from rotator.config import load, parse
 from rotator.config.generator import DEFAULT_FIELD, InitialConfig, render_config
@@ -44,7 +45,6 @@ from rotator.services.init.env_files import (
 )
 from rotator.services.init.files import choose_audit_path, write_config_file
 from rotator.services.init.obstacles import find_obstacle
-from rotator.services.init.vault_environment import read_text_or_empty
 from rotator.wait_budget import WaitBudget
 from rotator.wiring.source_files import digest_assigned_keys
 from rotator.wiring.state_path import choose_new_instance, resolve_instance_name
@@ -397,30 +397,9 @@ def _write_secrets(
     Also makes Git ignore the store, or warns if its keys could be committed. Writing a secret that
     already exists fails.
     """
-    is_empty = not any(directory.glob("*"))
     with _open_store(directory, read_only=False) as (secrets, _):
         secrets.list_paths()  # creates the directory, which the audit trail needs too
-        _hide_from_git(directory, warn, is_dedicated=is_empty)
+        if warning := hide_from_git(directory, ()):
+            warn(warning)
         for path, fields in new_secrets.items():
             secrets.write(path, fields, cas=0)
-
-
-def _hide_from_git(directory: Path, warn: Callable[[str], None], *, is_dedicated: bool) -> None:
-    """Make Git ignore the store, or warn if that would also hide the user's own files.
-
-    A ``.gitignore`` is created only if `is_dedicated`, which means that the directory was empty,
-    and an existing one is never changed. The warning is given only inside a Git repository, if that
-    file does not ignore everything.
-    """
-    file = directory / ".gitignore"
-    if is_dedicated:
-        with suppress(OSError), file.open("x", encoding="utf-8") as stream:
-            stream.write("*\n")
-    is_in_repository = any(
-        os.path.lexists(folder / ".git") for folder in (directory, *directory.parents)
-    )
-    if is_in_repository and "*" not in read_text_or_empty(file).splitlines():
-        warn(
-            f"{directory} is in a Git repository, so its keys could be committed: add "
-            f"`rotator.db*` and `secret/` to {file}"
-        )

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from rotator.adapters.embedded.database import DATABASE_NAME
 from rotator.adapters.embedded.errors import translate_os_error
+from rotator.adapters.embedded.gitignore import hide_from_git
 from rotator.adapters.embedded.move_marker import MARKER_NAME
 from rotator.adapters.embedded.transfer import MovingStore
 from rotator.config import Config
@@ -54,9 +55,11 @@ class _DirectoryDestination:
         return ()
 
     def copy(self, source: MovingStore) -> tuple[str, ...]:
-        """Copy the whole store into the directory. There are never any warnings to return."""
+        """Copy the whole store into the directory. Returns a warning if Git could commit it."""
         source.copy_to(self._directory)
-        return ()
+        own_names = {name.partition("/")[0] for name in source.list_files()}
+        warning = hide_from_git(self._directory, own_names)
+        return () if warning is None else (warning,)
 
     def has_store(self) -> bool:
         """Return whether the directory has a database file that is not empty. It is not opened."""

@@ -8,6 +8,7 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.adapters.embedded import file_system
 from rotator.services.health_check import embedded_store
 
 
@@ -91,3 +92,19 @@ def test_a_line_that_systemd_ignores_is_named_but_is_no_warning(served):
     result = served.call("check", "--strict")
     assert result.exit_code == 0, result.output
     assert f"systemd cannot load OPENROUTER_API_KEY in {file}, because it ignores" in result.output
+
+
+@pytest.mark.parametrize(("kind", "inner", "warns"), [("nfs4", "", True), ("nfs4", "ext4", False)])
+def test_a_store_on_a_network_file_system_is_reported(served, monkeypatch, kind, inner, warns):
+    home = served.folder / "home dir"
+    home.mkdir()
+    served.store.symlink_to(served.store.rename(home / "store"))
+    mount_point = str(home).replace(" ", r"\040")
+    table = served.folder / "mounts"
+    table.write_text(
+        f"/dev/sda1 / ext4 rw 0 0\nserver:/home {mount_point} {kind} rw 0 0\n"
+        + (f"/dev/sdb1 {mount_point}/store {inner} rw 0 0\n" if inner else "")
+    )
+    monkeypatch.setattr(file_system, "MOUNT_TABLE", table)
+    details = [problem["detail"] for problem in find_problems(served, 0)]
+    assert ["network file system (nfs4)" in detail for detail in details] == [True] * warns

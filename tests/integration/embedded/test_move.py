@@ -187,7 +187,7 @@ def test_a_claim_that_is_acquired_during_the_confirmation_stops_the_move(embedde
     assert not (embedded.store / "moved.json").exists()
 
 
-@pytest.mark.parametrize("step", [2, 3], ids=["secret's file", "final marker"])
+@pytest.mark.parametrize("step", [2, 4], ids=["secret's file", "final marker"])
 def test_an_interrupted_move_to_a_directory_can_be_repeated(embedded, monkeypatch, step):
     run(embedded, "rotate", "billing-api")
     new = embedded.folder / "new"
@@ -376,3 +376,16 @@ def test_a_read_only_command_records_a_manual_edit_and_leaves_the_file_alone(emb
         assert list(store.list_files().values()) == [edited]
     assert embedded.file().read_bytes() == edited
     assert not new.exists()
+
+
+@pytest.mark.parametrize("has_other_files", [False, True])
+def test_git_ignores_the_new_store_unless_that_hides_other_files(embedded, has_other_files):
+    run(embedded, "rotate", "billing-api")
+    (embedded.folder / ".git").mkdir()
+    new = embedded.folder / "new"
+    if has_other_files:
+        new.mkdir(0o700)
+        (new / "app.py").touch()
+    output = run(embedded, "store", "move", new, "--yes")
+    assert ("keys could be committed" in output) is has_other_files
+    assert [file.read_text() for file in new.glob(".gitignore")] == ["*\n"] * (not has_other_files)
