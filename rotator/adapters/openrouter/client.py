@@ -12,6 +12,8 @@ import ssl
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from http.cookiejar import CookieJar, DefaultCookiePolicy
 from typing import Any
 
@@ -53,7 +55,7 @@ _NOT_SENT_ERRORS = (
 
 
 class OpenRouterClient:
-    """Sends each request once, without following redirects. Threads share its connection pool."""
+    """Sends each request once, without following redirects. Threads share its connections."""
 
     def __init__(
         self,
@@ -61,7 +63,7 @@ class OpenRouterClient:
         transport_config: TransportConfig,
         transport: httpx.BaseTransport | None,
     ) -> None:
-        """Create the pool, and silence httpx's debug logs. `transport` replaces it in tests."""
+        """Create the transport, and silence httpx's debug logs. `transport` replaces it in tests."""
         _silence_library_logs()
         self._base_url, self._endpoint_description = (
             base_url.rstrip("/"),
@@ -161,7 +163,12 @@ def _parse_json_integer(digits: str) -> int | float:
 
 
 class _DeadlineTransport(httpx.BaseTransport):
-    """Sends requests through `_DeadlineBackend`, which httpx's own transport cannot use."""
+    """Sends requests through `_DeadlineBackend`, which httpx's own transport cannot use.
+
+    Each request borrows a pool for itself, because threads cannot safely share httpcore's. A pool
+    closes a connection that it has seen idle and then finds readable. Between those two checks,
+    another thread can send a request, whose response is then lost with "bad file descriptor".
+    """
 
     def __init__(self, transport_config: TransportConfig) -> None:
         proxy = None
@@ -176,42 +183,67 @@ class _DeadlineTransport(httpx.BaseTransport):
             proxy = httpcore.Proxy(
                 url, headers=[*transport_config.proxy_headers.items()], ssl_context=tls
             )
-        self._pool = httpcore.ConnectionPool(
+        self._create_pool = partial(
+            httpcore.ConnectionPool,
             ssl_context=transport_config.tls_context,
             proxy=proxy,
             max_connections=None,
             keepalive_expiry=KEEPALIVE_SECONDS,
             network_backend=_DeadlineBackend(),
         )
+        self._lock = threading.Lock()
+        self._pools: list[httpcore.ConnectionPool] = []
+        self._idle_pools: list[httpcore.ConnectionPool] = []
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
-        """Send a request through the pool, and return the response with its body still unread."""
-        response = self._pool.handle_request(
-            httpcore.Request(
-                request.method,
-                _to_httpcore_url(request.url),
-                headers=request.headers.raw,
-                content=request.read(),
-                extensions=request.extensions,
+        """Send a request through a pool, and return the response with its body still unread."""
+        with ExitStack() as cleanup:
+            pool = cleanup.enter_context(self._borrow_pool())
+            response = pool.handle_request(
+                httpcore.Request(
+                    request.method,
+                    _to_httpcore_url(request.url),
+                    headers=request.headers.raw,
+                    content=request.read(),
+                    extensions=request.extensions,
+                )
             )
-        )
-        return httpx.Response(
-            response.status, headers=response.headers, stream=_ResponseBodyStream(response)
-        )
+            cleanup.callback(response.close)
+            body = _ResponseBodyStream(response, cleanup.pop_all())
+        return httpx.Response(response.status, headers=response.headers, stream=body)
 
     def close(self) -> None:
-        self._pool.close()
+        with self._lock:
+            for pool in self._pools:
+                pool.close()
+
+    @contextmanager
+    def _borrow_pool(self) -> Iterator[httpcore.ConnectionPool]:
+        """Yield the pool that was used last, whose connection is the most likely to be open."""
+        with self._lock:
+            if not self._idle_pools:
+                self._pools.append(self._create_pool())
+                self._idle_pools.append(self._pools[-1])
+            pool = self._idle_pools.pop()
+        try:
+            yield pool
+        finally:
+            with self._lock:
+                self._idle_pools.append(pool)
 
 
 class _ResponseBodyStream(httpx.SyncByteStream):
-    def __init__(self, response: httpcore.Response) -> None:
+    """A response's body. `cleanup` closes the response, and returns its pool."""
+
+    def __init__(self, response: httpcore.Response, cleanup: ExitStack) -> None:
         self._response = response
+        self._cleanup = cleanup
 
     def __iter__(self) -> Iterator[bytes]:
         return self._response.iter_stream()
 
     def close(self) -> None:
-        self._response.close()
+        self._cleanup.close()
 
 
 def _to_httpcore_url(url: httpx.URL) -> httpcore.URL:
