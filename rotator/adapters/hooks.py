@@ -6,11 +6,13 @@ import hashlib
 import hmac
 import json
 import os
+import re
 import select
 import signal
 import subprocess
-from collections.abc import Callable, Mapping
-from contextlib import closing
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
@@ -20,12 +22,12 @@ from string import punctuation
 from urllib.parse import quote, urlsplit
 
 from rotator import __version__
-from rotator.core.target import NOTIFY_HOOK, HookEvent
+from rotator.core.target import NOTIFY_HOOK, HookEvent, HookInfo
 from rotator.errors import ConfigurationError, TransientError
 from rotator.network.connector import TCP_NODELAY, connect
 from rotator.network.deadline import DeadlineResponse
 from rotator.network.failures import describe_network_error
-from rotator.network.sanitize import sanitize_message
+from rotator.network.sanitize import MAX_MESSAGE_CHARS, sanitize_message
 from rotator.network.tls import create_tls_context
 from rotator.network.urls import parse_host_and_port
 from rotator.ports import Clock
@@ -34,8 +36,12 @@ from rotator.secret import Secret
 SIGNATURE_HEADER = "X-Rotator-Signature"
 """The webhook header that contains ``sha256=`` and the hex HMAC of the body."""
 
-_MAX_STDERR_BYTES = 64 * 1024
-"""How much of the end of a command's standard error is kept. Its last line explains a failure."""
+_MAX_OUTPUT_BYTES = 64 * 1024
+"""How much of the end of a command's output is kept. Its last lines explain a failure."""
+
+_MAX_REPORTED_LINES = 3
+
+_TERMINAL_ESCAPE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
 _NOTIFICATION_TEMPLATES = {
     HookEvent.PUBLISHED: "{target} has a new key\nThe key is in {secret}. Restart applications that read their key only at "
@@ -43,21 +49,75 @@ _NOTIFICATION_TEMPLATES = {
     HookEvent.BEFORE_DISABLE: "the old key of {target} is about to be disabled\nRestart any application that may still use it.",
 }
 
-_INHERITED_ENV_VARS = ("PATH", "HOME", "LANG", "DBUS_SESSION_BUS_ADDRESS", "XDG_RUNTIME_DIR")
+INHERITED_ENV_VARS = ("PATH", "HOME", "LANG", "DBUS_SESSION_BUS_ADDRESS", "XDG_RUNTIME_DIR")
 """The environment variables that a command inherits. Any other variable may contain a secret."""
 
 
-def describe_missing_program(program: str) -> str:
+def describe_missing_program(
+    program: str, directory: Path | None = None, path: str | None = None
+) -> str:
     """Return why a program cannot be run, or "" if it is found and executable.
 
-    A common cause is the short PATH of systemd services and cron jobs.
+    A common cause is the short PATH of systemd services and cron jobs. `directory` and `path` are
+    the hook's settings.
     """
-    if which(program) is not None:
+    if directory is not None and "/" in program:
+        program = str(directory / program)
+    if which(program, path=path) is not None:
         return ""
     if "/" in program:
         not_executable = "not executable by this user: run `chmod +x` on it"
         return not_executable if os.access(program, os.F_OK) else "there is no such program"
     return "not in the PATH of this process: use its full path"
+
+
+@contextmanager
+def _open_output_pipe() -> Iterator[tuple[int, int]]:
+    """Yield the read and write ends of a pipe that stays readable after rotator has closed it.
+
+    An application that a hook starts in the background inherits the pipe, and would be killed by
+    its first write once the pipe has no reader. A shell therefore keeps the read end. When rotator
+    is done or dies, the shell's input ends, and it discards all output until the last writer exits.
+    """
+    with ExitStack() as stack:
+        read_end, write_end = os.pipe()
+        stack.callback(os.close, read_end)
+        stack.callback(os.close, write_end)
+        with suppress(FileNotFoundError):  # a minimal container image may have no shell
+            reader = subprocess.Popen(
+                ["/bin/sh", "-c", "read -r line; exec cat <&1 >/dev/null"],
+                stdin=subprocess.PIPE,
+                stdout=read_end,
+                stderr=subprocess.DEVNULL,
+                cwd="/",
+                env={"PATH": os.environ.get("PATH", os.defpath)},
+                start_new_session=True,  # so that Ctrl-C in rotator's terminal does not end it
+            )
+            # `communicate` closes the shell's input, and later collects its exit status.
+            stack.callback(threading.Thread(target=reader.communicate, daemon=True).start)
+        yield read_end, write_end
+
+
+def _find_program_name(command: tuple[str, ...]) -> str:
+    """Return the program to name in an error. For ``sh -c``, that is the script's first word.
+
+    Arguments and variable assignments are left out, because they may contain credentials.
+    """
+    is_script = command[:-1] == ("sh", "-c")
+    first_word = re.match(r"\s*([\w./-]+)(?:\s|$)", command[-1]) if is_script else None
+    return first_word[1] if first_word else command[0]
+
+
+def _summarize_output(output: bytes, key: Secret | None) -> str:
+    """Return as many of a command's last lines as fit into one message, without credentials."""
+    text = _TERMINAL_ESCAPE.sub("", output.decode(errors="replace"))
+    # The key's random part is masked too, in case the command prints it without the prefix.
+    secrets = () if key is None else (key.reveal(), key.reveal().rpartition("-")[2])
+    last_lines = [line for line in text.splitlines() if line.strip()][-_MAX_REPORTED_LINES:]
+    lines = list(filter(None, (sanitize_message(line, *secrets) for line in last_lines)))
+    while len(lines) > 1 and len(" | ".join(lines)) > MAX_MESSAGE_CHARS:
+        del lines[0]
+    return " | ".join(lines)
 
 
 class _HookConnection(HTTPConnection):
@@ -85,6 +145,9 @@ class Hook:
         secret: returns the key that signs a webhook; None for an unsigned webhook.
         clock: measures the timeout.
         notify: sends a notification, given its title and text.
+        directory: a command's working directory, or None for rotator's.
+        path: a command's PATH, or None for rotator's.
+        push: whether a command receives the key on standard input.
     """
 
     on: HookEvent
@@ -94,13 +157,16 @@ class Hook:
     secret: Callable[[], Secret] | None = None
     clock: Clock = field(kw_only=True)
     notify: Callable[[str, str], object] | None = None
+    directory: Path | None = None
+    path: str | None = None
+    push: bool = False
 
     def applies_to(self, target: str) -> bool:
         """Return whether the target's name matches one of the hook's glob patterns."""
         return any(fnmatchcase(target, pattern) for pattern in self.targets)
 
-    def run(self, facts: Mapping[str, str]) -> None:
-        """Run the hook, passing it `facts` about the event.
+    def run(self, facts: Mapping[str, str], key: Secret | None = None) -> None:
+        """Run the hook, passing it `facts` about the event. Only a push hook is given `key`.
 
         Raises:
             TransientError: the hook failed or timed out.
@@ -113,67 +179,75 @@ class Hook:
         elif isinstance(self.call, str):
             self._call_webhook(self.call, facts)
         else:
-            self._run_command(self.call, facts)
+            self._run_command(self.call, facts, key if self.push else None)
 
-    def _run_command(self, command: tuple[str, ...], facts: Mapping[str, str]) -> None:
+    def _run_command(
+        self, command: tuple[str, ...], facts: Mapping[str, str], key: Secret | None
+    ) -> None:
         """Run a command with a minimal environment, plus a ``ROTATOR_*`` variable per fact.
 
         Raises `TransientError` if the command cannot start, times out or exits with an error.
         """
-        inherited = {name: os.environ[name] for name in _INHERITED_ENV_VARS if name in os.environ}
-        environment = inherited | {
-            f"ROTATOR_{name.upper()}": value for name, value in facts.items()
-        }
-        name = command[0]
+        environment = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
+        environment |= {f"ROTATOR_{name.upper()}": value for name, value in facts.items()}
+        if self.path is not None:
+            environment["PATH"] = self.path
+        name = _find_program_name(command)
         try:
-            with subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.PIPE,
-                env=environment,
-                start_new_session=True,  # so that a timeout can kill its children too
-            ) as process:
-                stderr = self._wait_and_read_stderr(process)
-        except subprocess.TimeoutExpired:
-            raise TransientError("hook", name, f"timed out after {self.timeout:.0f} s") from None
+            with (
+                _open_output_pipe() as (read_end, write_end),
+                subprocess.Popen(
+                    command,
+                    stdin=subprocess.DEVNULL if key is None else subprocess.PIPE,
+                    stdout=write_end,
+                    stderr=write_end,
+                    bufsize=0,
+                    cwd=self.directory,
+                    env=environment,
+                    start_new_session=True,  # so that a timeout can kill its children too
+                ) as process,
+            ):
+                if key is not None and process.stdin is not None:
+                    with suppress(BrokenPipeError), process.stdin:  # the exit code says why
+                        process.stdin.write(key.reveal().encode())
+                output, exit_code = self._wait_and_read_output(process, read_end)
         except OSError as error:
-            detail = describe_missing_program(name) or error.strerror or type(error).__name__
+            detail = self._describe_start_failure(command[0], error)
             raise TransientError("hook", name, detail) from None
-        if process.returncode != 0:
-            lines = stderr.decode(errors="replace").strip().splitlines() or [""]
-            detail = f"exit code {process.returncode}: {sanitize_message(lines[-1])}".rstrip(": ")
+        if exit_code != 0:
+            timed_out = f"timed out after {self.timeout:.0f} s"
+            cause = timed_out if exit_code is None else f"exit code {exit_code}"
+            detail = f"{cause}: {_summarize_output(output, key)}".rstrip(": ")
             raise TransientError("hook", name, detail)
 
-    def _wait_and_read_stderr(self, process: subprocess.Popen[bytes]) -> bytes:
-        """Wait for a command to exit, and return the end of its standard error.
+    def _describe_start_failure(self, program: str, error: OSError) -> str:
+        """Return why a command could not be started."""
+        cause = error.strerror or type(error).__name__
+        if self.directory is not None and str(error.filename) == str(self.directory):
+            return f"cannot run in {self.directory} ({cause}): correct the hook's `directory`"
+        return describe_missing_program(program, self.directory, self.path) or cause
 
-        On timeout, the command and its children are killed. This does not wait for the pipe to
-        close, because a service that the command started may keep the pipe open.
+    def _wait_and_read_output(
+        self, process: subprocess.Popen[bytes], pipe: int
+    ) -> tuple[bytes, int | None]:
+        """Wait for a command to exit, and return the end of its output and its exit code.
 
-        Raises:
-            subprocess.TimeoutExpired: the command did not exit in time.
+        On timeout, the command and its children are killed, and the exit code is None. This does
+        not wait for the pipe to close, because a service that the command started may keep it open.
         """
-        assert process.stderr is not None
-        pipe, stderr = process.stderr.fileno(), b""
+        output = b""
         deadline = self.clock.monotonic() + self.timeout
         poller = select.poll()
         poller.register(pipe)
         try:
-            while (remaining := deadline - self.clock.monotonic()) > 0:
+            while self.clock.monotonic() < deadline:
                 # Check for the exit before polling the pipe, so that the last output is not lost.
                 has_exited = process.poll() is not None
-                if not poller.poll(0 if has_exited else 50):
-                    if has_exited:
-                        break
-                elif chunk := os.read(pipe, _MAX_STDERR_BYTES):
-                    stderr = (stderr + chunk)[-_MAX_STDERR_BYTES:]
-                else:
-                    process.wait(remaining)
+                if poller.poll(0 if has_exited else 10):
+                    output = (output + os.read(pipe, _MAX_OUTPUT_BYTES))[-_MAX_OUTPUT_BYTES:]
+                if has_exited:
                     break
-            if process.poll() is None:
-                raise subprocess.TimeoutExpired(process.args, self.timeout)
-            return stderr
+            return output, process.poll()
         finally:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
@@ -231,20 +305,24 @@ class ConfiguredHooks:
         locate_file: Callable[[str], Path | None] = lambda _: None,
     ) -> None:
         """Use hooks. `locate_file` returns the file of a secret, if the store has files."""
-        self._hooks = hooks
+        self._hooks = {_identify(position, hook): hook for position, hook in enumerate(hooks)}
         self._locate_file = locate_file
 
-    def events(self, target: str) -> frozenset[HookEvent]:
-        """Return the events for which a target has hooks."""
-        return frozenset(hook.on for hook in self._hooks if hook.applies_to(target))
+    def find(self, target: str) -> tuple[HookInfo, ...]:
+        """Return a target's hooks, in the order of the configuration."""
+        return tuple(info for info, hook in self._hooks.items() if hook.applies_to(target))
 
-    def run(self, event: HookEvent, target: str, facts: Mapping[str, str]) -> None:
-        """Run a target's hooks for an event in order. The first failure raises `TransientError`.
+    def run(self, hook: HookInfo, facts: Mapping[str, str], key: Secret | None = None) -> None:
+        """Run one hook. A failure raises `TransientError`.
 
         If the secret in `facts` has a file, its path is added as the fact ``file``.
         """
         if "secret" in facts and (file := self._locate_file(facts["secret"])) is not None:
             facts = {**facts, "file": str(file)}
-        for hook in self._hooks:
-            if hook.on is event and hook.applies_to(target):
-                hook.run(facts)
+        self._hooks[hook].run(facts, key)
+
+
+def _identify(position: int, hook: Hook) -> HookInfo:
+    """Return a hook's description. Its id is a digest, because a webhook URL may be a credential."""
+    settings = json.dumps([position, hook.call, str(hook.directory), hook.push])
+    return HookInfo(hashlib.sha256(settings.encode()).hexdigest()[:16], hook.on, hook.push)

@@ -74,6 +74,7 @@ COMMAND_SECTIONS = {
         "leaked": ("leaked.command", "Identify leaked keys, replace them and revoke them."),
         "rotate": ("rotate", "Replace a target's key now, regardless of the schedule."),
         "rollback": ("rollback", "Undo a rotation: go back to the previous key."),
+        "deliver": ("deliver", "Write a target's key to its files and run its hooks again."),
         "retire": ("retire", "Revoke a target's old keys now, even if they are in use."),
         "adopt": ("adopt", "Start managing an existing key without replacing it."),
         "hold": ("hold", "Pause the rotation of a target. Its keys keep working."),

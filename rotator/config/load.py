@@ -20,7 +20,7 @@ from rotator.config.errors import (
     unknown_key_problem,
     validate_table,
 )
-from rotator.config.files import describe_read_error, read_regular_file
+from rotator.config.files import describe_read_error
 from rotator.config.schema import (
     AuditConfig,
     ConfigTable,
@@ -48,6 +48,7 @@ from rotator.core.customers.group import Group, groups_sharing_field
 from rotator.core.target import FILE_SUFFIX, RotationPolicy, Target
 from rotator.errors import ConfigurationError
 from rotator.redaction import redact_bytes
+from rotator.regular_files import read_regular_file
 
 MAX_CONFIG_BYTES = 4 * 1024 * 1024
 """The maximum size of the file, which is enough for about 20,000 targets."""

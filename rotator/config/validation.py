@@ -38,7 +38,7 @@ from rotator.core.scheduling.schedule import (
     sample_cron_times,
 )
 from rotator.core.scheduling.windows import find_next_opening, is_window_open, iter_window_intervals
-from rotator.core.target import NOTIFY_HOOK, RotationPolicy, SecretRef
+from rotator.core.target import NOTIFY_HOOK, HookEvent, RotationPolicy, SecretRef
 
 VAULT_DEFAULT_MAX_VERSIONS = 10
 """The number of versions of a secret that Vault keeps by default."""
@@ -345,8 +345,25 @@ def _validate_customer_plans(
 def validate_hooks(
     hooks: Mapping[int, HookTable], *, has_destinations: bool
 ) -> Iterator[ConfigProblem]:
-    """Yield errors for a signing secret without a URL, and a notify hook without destinations."""
+    """Yield an error for each setting of a hook that does not suit the hook's `call`."""
     for index, table in hooks.items():
+        for setting in ("directory", "path", "push"):
+            if getattr(table, setting) and not isinstance(table.call, tuple):
+                yield ConfigProblem(
+                    ("hook", index, setting),
+                    "is only used for a command, but `call` is not a command: remove it",
+                )
+        if table.push and HookEvent(table.on) is not HookEvent.PUBLISHED:
+            yield ConfigProblem(
+                ("hook", index, "push"), 'delivers a new key, so it needs `on = "published"`'
+            )
+        # A pattern would send the keys of targets that are added later to the same place.
+        if table.push and (len(table.targets) != 1 or set(table.targets[0]) & set("*?[/")):
+            yield ConfigProblem(
+                ("hook", index, "push"),
+                "gives the key to the command, so `targets` must name exactly one [[target]], "
+                'without a pattern, as in `targets = ["billing"]`',
+            )
         if (
             isinstance(table.call, tuple) or table.call == NOTIFY_HOOK
         ) and table.secret is not None:

@@ -14,6 +14,7 @@ from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import BackgroundJob
 from rotator.engine.context import Context
 from rotator.engine.customers import store
+from rotator.engine.observation.known_files import have_files_changed
 from rotator.engine.observation.secret_watch import SecretChangeDetector
 from rotator.engine.storage import usage_reports
 from rotator.engine.storage.documents import refresh_expiring_documents
@@ -44,7 +45,7 @@ def refresh_shared_documents(context: Context, groups: Iterable[Group]) -> None:
 
 
 class SecretWatchJob(BackgroundJob):
-    """The job that queues a target when its secret or its ledger was changed from outside.
+    """The job that queues a target when its secret, its ledger or a known file has changed.
 
     A timer starts it every `daemon.watch`. Only the job's thread uses the change detector, so the
     detector needs no lock.
@@ -55,6 +56,16 @@ class SecretWatchJob(BackgroundJob):
         self._state = state
         self._reconciler = reconciler
         self._watch = SecretChangeDetector()
+
+    def _queue_changed_files(self, context: Context) -> None:
+        """Queue the targets whose known files have other keys than at their last reconcile."""
+        registry = self._state.registry
+        names = [
+            target.name for target in registry.targets() if target.files or target.imported_from
+        ]
+        for snapshot in registry.snapshots(names):
+            if have_files_changed(context, snapshot):
+                self._reconciler.enqueue(snapshot.target.name)
 
     def _queue_changed_ledgers(self, context: Context) -> None:
         """Queue the targets whose ledgers a command has changed, for example by placing a hold.
@@ -77,7 +88,8 @@ class SecretWatchJob(BackgroundJob):
         """Poll secrets for at most one `daemon.watch` interval, and queue the changed targets.
 
         The secret that was polled longest ago comes first, so the next run continues where this one
-        stopped. Each run also refreshes the shared documents, and checks for changed ledgers.
+        stopped. Each run also refreshes the shared documents, and checks for changed ledgers
+        and files.
 
         Nothing is done during a Vault outage or a shutdown. A secret that cannot be read, or whose
         targets have no snapshot yet, is skipped.
@@ -86,6 +98,7 @@ class SecretWatchJob(BackgroundJob):
         if context is None or not state.may_act():
             return
         refresh_shared_documents(context, state.config.groups)
+        self._queue_changed_files(context)
         self._queue_changed_ledgers(context)
         names_by_path: dict[str, list[str]] = defaultdict(list)
         for target in state.registry.targets():

@@ -12,6 +12,7 @@ from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.engine.context import Context
+from rotator.engine.operations.deliver import finish_emergency
 from rotator.engine.operations.key_prefix import UnknownKeyError
 from rotator.engine.operations.operation import Operation
 from rotator.engine.storage.ledger_changes import record_ledger_changes
@@ -24,6 +25,12 @@ from rotator.services.selection import (
     validate_target_names,
 )
 from rotator.wiring import Runtime
+
+_EMERGENCY_DELIVERY_TIMEOUT_SECONDS = 15.0
+"""How long a delivery after an emergency waits for other processes. Hooks have their own timeout."""
+
+_MAX_DELIVERIES = 16
+"""How many targets are delivered concurrently after an emergency. Their applications are failing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +69,8 @@ def run_operations(
         command: the command's name, for the audit trail.
         names: the targets' names, or None for all targets. Iterated before and after `prepare`.
         timeout: how long to try each target, or None for the default.
-        emergency: as for `open_runtime`.
+        emergency: as for `open_runtime`. New keys are then delivered after all operations, so
+            `on_outcome` does not see their delivery.
         notify_daemons: whether to record the change for running daemons. An operation that changes
             only ledgers needs this, because a daemon watches only the secrets and the key listing.
         prepare: called once after connecting, before the customers' targets are loaded.
@@ -85,6 +93,9 @@ def run_operations(
         results = operate_on_targets(
             config, context, caller, targets, operate, timeout=timeout, on_outcome=on_outcome
         )
+        if emergency:
+            outcomes = deliver_after_emergency(context, caller, results.outcomes)
+            results = replace(results, outcomes=outcomes)
         if notify_daemons:
             _notify_daemons(context, caller, results.outcomes)
         return results
@@ -133,6 +144,44 @@ def operate_on_targets(
     outcomes = [_add_propagation_delay(context, outcome) for outcome in outcomes]
     warn_about_propagation(context, caller)
     return OperationResults(tuple(outcomes), context.rate_limiter.blocked_reason() is not None)
+
+
+def deliver_after_emergency(
+    context: Context, caller: Caller, outcomes: Sequence[Outcome]
+) -> tuple[Outcome, ...]:
+    """Deliver the new keys of an emergency, and return the outcomes with their deliveries.
+
+    This is a separate phase, so that no hook delays the disabling of a leaked key. The targets in
+    each outcome's `elsewhere` are included.
+    """
+    published = {
+        other.name: other
+        for outcome in outcomes
+        for other in (*outcome.elsewhere, outcome)
+        if other.new is not None
+    }
+
+    def deliver(target: Target) -> Outcome:
+        operation = Operation.start(
+            context,
+            target,
+            operator=current_operator(),
+            timeout=_EMERGENCY_DELIVERY_TIMEOUT_SECONDS,
+            on_progress=caller.warn,
+        )
+        return finish_emergency(operation, published[target.name])
+
+    targets = context.fleet.index.find_targets(published)
+    delivered = {
+        outcome.name: outcome for outcome in map_in_threads(_MAX_DELIVERIES, deliver, targets)
+    }
+
+    def add_delivery(outcome: Outcome) -> Outcome:
+        if published.get(outcome.name) is outcome:
+            outcome = delivered.get(outcome.name, outcome)
+        return replace(outcome, elsewhere=tuple(map(add_delivery, outcome.elsewhere)))
+
+    return tuple(map(add_delivery, outcomes))
 
 
 def operation_timeout(config: Config, requested: timedelta | None) -> float:

@@ -13,9 +13,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
+from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from rotator import __version__
+from rotator.adapters.application_files import LocalApplicationFiles
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.hooks import ConfiguredHooks, Hook
 from rotator.adapters.notify import Notifier
@@ -46,7 +48,6 @@ from rotator.wiring.credentials import (
     resolve_proxy_url,
     validate_credential_sources,
 )
-from rotator.wiring.source_files import read_key_digests
 from rotator.wiring.stores import open_embedded_stores, open_vault_stores
 
 if TYPE_CHECKING:
@@ -155,6 +156,9 @@ class Runtime:
     """The context with which `process.start` was audited. Empty before that and after
     `audit_stop`.
     """
+    files: LocalApplicationFiles = field(
+        default_factory=lambda: LocalApplicationFiles(_replace_atomically)
+    )
 
     def context(self, *, asks: bool = True) -> Context:
         """Read the installation record from the store, and return the engine's context for it.
@@ -266,7 +270,8 @@ class Runtime:
             is_stopping=self.stopping,
             hooks=self.hooks,
             run_in_parallel=partial(_run_in_parallel, self.config.daemon.workers),
-            read_key_digests=read_key_digests,
+            files=self.files,
+            is_config_complete=not self.config.ignored,
             locate_file=self.config.locate_file,
             fleet=self.fleet,
             wait_budget=self.wait_budget,
@@ -450,6 +455,13 @@ def create_runtime(
     )
 
 
+def _replace_atomically(path: Path, content: bytes) -> None:
+    """Replace a file as the embedded store replaces its own, which keeps the file's readers."""
+    from rotator.adapters.embedded.files import StoreDirectory
+
+    StoreDirectory(path.parent).install(path.name, content)
+
+
 def _build_hooks(
     config: Config, resolver: SecretResolver, notifier: Notifier | None
 ) -> ConfiguredHooks:
@@ -466,6 +478,9 @@ def _build_hooks(
                 else None,
                 clock=SystemClock(),
                 notify=notifier.send if notifier is not None else None,
+                directory=table.directory,
+                path=table.path,
+                push=table.push,
             )
             for table in config.hooks
         ),

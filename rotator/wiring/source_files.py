@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from rotator.config.files import read_regular_file
 from rotator.core.encodings import decode_text
 from rotator.env_file import parse_env_file
+from rotator.regular_files import read_regular_file
 from rotator.secret import Secret
 
 _MAX_FILE_BYTES = 1024 * 1024
@@ -26,17 +26,3 @@ def digest_assigned_keys(text: Secret) -> frozenset[str]:
     """Return the SHA-256 of each key in the values of a file's variables."""
     values = parse_variables(text).values()
     return frozenset(key.sha256() for value in values for key in value.extract_keys())
-
-
-def read_key_digests(path: str) -> frozenset[str] | None:
-    """Return the SHA-256 of each key that a file assigns, or None if the file is unreadable.
-
-    A missing file is normal after a switch, and assigns no key. An unreadable file may still assign
-    one: for example, a hardened daemon cannot read home directories.
-    """
-    try:
-        return digest_assigned_keys(read_source_file(Path(path)))
-    except (FileNotFoundError, NotADirectoryError):
-        return frozenset()
-    except OSError:
-        return None

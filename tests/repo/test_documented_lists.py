@@ -14,14 +14,14 @@ import pytest
 from docs.tables import DOCS, find_outdated_files, parse_field_entries
 from rotator.adapters import hooks
 from rotator.adapters.audit.verify import AuditFindingKind
-from rotator.adapters.hooks import _INHERITED_ENV_VARS
+from rotator.adapters.hooks import INHERITED_ENV_VARS
 from rotator.config.load import TABLE_MODELS
 from rotator.config.schema import OpenRouterConfig, SecretSource
 from rotator.core.reasons import ATTENTION_STATES, FAILURE_STATES, TargetState
 from rotator.core.rules.drain import RetirementStage
 from rotator.daemon.reload import _NON_RELOADABLE_TABLES
 from rotator.daemon.supervisor import RELOAD_SIGNAL, ROTATE_SIGNAL, STOP_SIGNALS
-from rotator.engine.actions.hooks import run_hooks
+from rotator.engine.actions.hooks import run_hook
 from rotator.engine.rate_limiter import _SIGN_UP_QUOTA_FRACTION
 from tests.compatibility import api_snapshot
 from tests.support.modules import product_files
@@ -84,9 +84,9 @@ def test_the_variables_of_a_hook_are_listed() -> None:
     documented = first_column(
         part("docs/configuration.md", "gets these environment variables:\n\n")
     )
-    facts = re.findall(r'^ {8}"(\w+)":', inspect.getsource(run_hooks), re.MULTILINE)
+    facts = re.findall(r'^ {8}"(\w+)":', inspect.getsource(run_hook), re.MULTILINE)
     facts += re.findall(r'\*\*facts, "(\w+)":', inspect.getsource(hooks))  # added by the adapter
-    assert documented == {f"ROTATOR_{name.upper()}" for name in facts} | set(_INHERITED_ENV_VARS)
+    assert documented == {f"ROTATOR_{name.upper()}" for name in facts} | set(INHERITED_ENV_VARS)
 
 
 def test_every_reference_to_a_secret_is_listed() -> None:

@@ -84,6 +84,7 @@ _COMMAND_DESCRIPTIONS = {
     "release": "released it",
     "retire": "retired old keys",
     "adopt": "asked to adopt its key",
+    "deliver": "asked to deliver its key again",
     "member": "changed its settings",
 }
 
@@ -94,6 +95,7 @@ _FAILURE_DESCRIPTIONS = {
     "limit": "the limit could not be changed",
     "withdraw": "the key could not be removed from the secret",
     AcquireClaim.audit_name: "a change could not begin",
+    "file": "a file could not be updated",
     "published": "a hook failed",
     "before_disable": "a hook failed",
 }

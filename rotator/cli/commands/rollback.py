@@ -52,7 +52,8 @@ def rollback(
     Exit codes:
       0  the old key is in the secret again
       1  the rollback failed or timed out
-      3  you need to fix a problem first; the message says which
+      3  you need to fix a problem first, or the key did not reach the
+         target's files or push hook; the message says which
     """
     config = session.load_config()
     name = resolve_name(config, name)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -18,6 +19,7 @@ from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.common.options import json_option, timeout_option
 from rotator.cli.common.outcome_output import (
     format_replacement,
+    print_deliveries,
     print_next_steps,
     results_exit_code,
     served_key_json_fields,
@@ -115,7 +117,8 @@ def rotate(
     Exit codes:
       0  the new key is in the secret, or --all skipped a target on hold
       1  the rotation failed or timed out
-      3  you need to fix a problem first; the message says which
+      3  you need to fix a problem first, or the new key did not reach the
+         target's files or push hook; the message says which
     """
     if bool(names) == everything:
         both = "name targets or use --all, not both"
@@ -136,7 +139,8 @@ def rotate(
     if everything:
         _ask_to_rotate_all(config, compromised=compromised, yes=yes)
     confirm = partial(_confirm_text_overwrite, config, yes=yes)
-    on_outcome = (lambda _: None) if as_json else partial(_print_outcome, config)
+    printed_details: dict[str, str] = {}
+    on_outcome = (lambda _: None) if as_json else partial(_print_outcome, config, printed_details)
     try:
         with interruptible_caller() as caller:
             result = rotate_targets(config, request, caller, confirm, on_outcome)
@@ -154,6 +158,7 @@ def rotate(
     if as_json:
         print_json({"targets": [_outcome_json(outcome) for outcome in result.outcomes]})
     else:
+        _print_deliveries(result.outcomes, printed_details)
         print_next_steps(result.outcomes)
     return _exit_code(result)
 
@@ -206,8 +211,12 @@ def _confirm_newer_ledgers(targets: Iterable[str]) -> bool:
         return False
 
 
-def _print_outcome(config: Config, outcome: Outcome) -> None:
-    """Print the result of one rotation, and of the rotations that it caused in other targets."""
+def _print_outcome(config: Config, printed_details: dict[str, str], outcome: Outcome) -> None:
+    """Print the result of one rotation, and of the rotations that it caused in other targets.
+
+    The outcome's detail is added to `printed_details`, under the target's name.
+    """
+    printed_details[outcome.name] = outcome.detail
     for other in outcome.elsewhere:
         if other.verdict is ResultCode.ROTATED:
             echo(
@@ -224,6 +233,21 @@ def _print_outcome(config: Config, outcome: Outcome) -> None:
             echo(f"  the new key is in {file}", wrap=False)
     if outcome.detail:
         warn(f"{outcome.name}: {outcome.detail}")
+
+
+def _print_deliveries(outcomes: Iterable[Outcome], printed_details: Mapping[str, str]) -> None:
+    """Print all deliveries. In an emergency, they add to the details that were printed before."""
+    print_deliveries(
+        (
+            replace(
+                other, detail=other.detail.removeprefix(printed_details.get(other.name, "")).strip()
+            )
+            for outcome in outcomes
+            for other in (outcome, *outcome.elsewhere)
+            if other.delivery is not None
+        ),
+        with_details=True,
+    )
 
 
 def _outcome_json(outcome: Outcome) -> dict[str, Any]:

@@ -8,8 +8,9 @@ from typing import Any
 from rotator.cli import exit_codes
 from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.output import echo, print_json, print_terminal_hint, short_hash, warn
-from rotator.core.formatting import format_utc_day
+from rotator.core.formatting import format_names, format_utc_day
 from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.target import parse_customer_ref
 from rotator.services.operation_runner import OperationResults
 
 
@@ -30,8 +31,37 @@ def print_single_outcome(
     else:
         for line in success_lines:
             echo(line)
+        print_deliveries([outcome], with_details=outcome.new is not None)
         print_next_steps([outcome])
     return results_exit_code(results)
+
+
+def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False) -> None:
+    """Print where each served key was delivered, what still has an old key, and what to restart.
+
+    Args:
+        with_details: whether to print each outcome's detail too, which has the cause of a failure.
+    """
+    without_hooks: list[str] = []
+    for outcome in outcomes:
+        delivery = outcome.delivery
+        if delivery is not None:
+            for path in delivery.files:
+                echo(f"{outcome.name}: {path} has the served key", wrap=False)
+            if delivery.was_pushed:
+                echo(f"{outcome.name}: the push hook received the served key")
+            for warning in delivery.warnings:
+                warn(f"{outcome.name}: {warning}")
+            is_new_key = outcome.verdict not in (ResultCode.ADOPTED, ResultCode.UNCHANGED)
+            if is_new_key and not delivery.has_hooks and not parse_customer_ref(outcome.name):
+                without_hooks.append(outcome.name)
+        if with_details and outcome.detail:
+            warn(f"{outcome.name}: {outcome.detail}")
+    if without_hooks:
+        echo(
+            f"No hook runs for {format_names(without_hooks)}: restart each application that reads "
+            "its key only at startup."
+        )
 
 
 def print_next_steps(outcomes: Iterable[Outcome]) -> None:
@@ -90,11 +120,17 @@ def outcomes_exit_code(
 ) -> int:
     """Return `DONE` if all outcomes succeeded, `FAILURE` if any failed, and otherwise `ATTENTION`.
 
+    A key that is served but did not reach its files or its push hook needs attention.
+
     Args:
         management_key_rejected: OpenRouter rejects the management key, so failures count as
             needing attention.
     """
-    problems = {outcome.verdict for outcome in outcomes if not outcome.is_success}
+    problems = {
+        ResultCode.ATTENTION if outcome.is_success else outcome.verdict
+        for outcome in outcomes
+        if not outcome.is_success or outcome.has_failed_delivery
+    }
     if not problems:
         return exit_codes.DONE
     has_failed = ResultCode.FAILED in problems and not management_key_rejected

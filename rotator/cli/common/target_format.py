@@ -27,7 +27,7 @@ from rotator.core.keys.attachments import Attachment
 from rotator.core.ledger.history import HistoryEntry
 from rotator.core.ledger.model import Claim, FailureRecord, ServedKey
 from rotator.core.model.actions import Plan
-from rotator.core.planner.status import RetiringKeyStatus, TargetStatus
+from rotator.core.planner.status import RetiringKeyStatus, ServedKeyUse, TargetStatus
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.target import NO_EXPIRY, KeySettings
 
@@ -76,11 +76,15 @@ def _customer_lines(customer: Customer, now: datetime) -> Iterator[tuple[str, st
 def _detail_lines(status: TargetStatus, now: datetime) -> Iterator[tuple[str, str]]:
     """Yield (label, text) for a target's secret, keys, schedule, hold, claim and problems."""
     yield "secret", str(status.target.secret)
+    for path in status.target.files:
+        yield "updates", path
     if status.served is None:
         yield "serves", "no known key"
     else:
         age = format_age((now - status.served.effective_minted_at).total_seconds())
         yield "serves", f"{status.served.hash}, {age} old, version {status.served.secret_version}"
+        if status.served_use is not None:
+            yield "used", _format_served_use(status.served_use, now)
         if status.served.expires_at is not None:
             yield "expires", _format_time(status, status.served.expires_at, now)
         for attachment in status.served.attached:
@@ -116,6 +120,14 @@ def _detail_lines(status: TargetStatus, now: datetime) -> Iterator[tuple[str, st
         yield "failing", format_failure(status.failure, status.consumer_impact, now)
     for finding in status.displayed_findings:
         yield "note", finding.sentence
+
+
+def _format_served_use(use: ServedKeyUse, now: datetime) -> str:
+    """Return when the served key was last used, and whether that shows an application's switch."""
+    last_use = format_time_ago(use.last_used_at, now) if use.last_used_at is not None else ""
+    if use.has_switched:
+        return f"{last_use or 'yes'}: an application uses the served key"
+    return f"{last_use}, possibly only by rotator's own test" if last_use else "no use is recorded"
 
 
 def _limit_lines(status: TargetStatus, served: ServedKey) -> Iterator[tuple[str, str]]:
@@ -159,7 +171,7 @@ def _format_retiring_key(status: TargetStatus, retiring: RetiringKeyStatus, now:
     until = ""
     if progress.until is not None and progress.until > now:
         until = f", until {_format_time(status, progress.until, now)}"
-    last_use = ""
+    last_use = " No use is recorded."
     if key.last_used_at is not None:
         last_use = f" Last used {format_time_ago(key.last_used_at, now)}"
         in_use_note = ": an application still uses it, and must reload its key"
@@ -198,6 +210,9 @@ def target_to_json(status: TargetStatus) -> dict[str, Any]:
 
     Fields of status:
         state: the [target's state](reasons.md#target-states), such as `ok` or `blocked`
+        served_use: the served key's last use, or null if OpenRouter was not asked. `has_switched`
+            is true if a key that rotator created has spent something, which proves that an
+            application uses it
         retiring: the old keys. `stage` is one of {RetirementStage}. `until` is when the stage ends,
             or null if the key needs attention. `since` is when the key's grace period began. If
             `last_used_at` is later, an application has used the key after it was replaced
@@ -217,6 +232,7 @@ def target_to_json(status: TargetStatus) -> dict[str, Any]:
         "secret": str(status.target.secret),
         "state": str(status.state),
         "served": attributes_to_json(status.served, *served_fields),
+        "served_use": attributes_to_json(status.served_use, "last_used_at", "has_switched"),
         **attributes_to_json(status, "next_due", "due_why"),
         "retiring": [_retiring_key_to_json(retiring) for retiring in status.retiring],
         "hold": attributes_to_json(status.hold, "reason", "why", "by", "at", "until"),
@@ -261,7 +277,7 @@ def plan_to_json(
             suspended, has ended or has reached its limit. `Withdraw` removes an ended customer's
             key from the secret. `Fence` rewrites the secret with the same value, so that a delayed
             write fails or Vault does not delete the version. `Settle` recovers an interrupted
-            change. `Announce` runs the hooks
+            change. `Announce` updates the target's `files` and runs its hooks
         needs: the data that rotator must still fetch before it can choose an action, such as a
             key's record at OpenRouter. The `plan` command does not fetch this data
         next_has: what the next key is attached to when it is created: the `guardrail`, guardrail

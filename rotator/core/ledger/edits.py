@@ -759,7 +759,14 @@ class RecordKeyDeleted:
         entry = replace(
             entry, limit_kept=False, elsewhere=(), spending=spent, **_CLEARED_GRACE_FIELDS
         )
-        return replace(ledger, deleted=(*others, entry)[-MAX_DELETED_KEYS:])
+        return replace(ledger, deleted=_trim_deleted_keys((*others, entry)))
+
+
+def _trim_deleted_keys(keys: tuple[RetiringKey, ...]) -> tuple[RetiringKey, ...]:
+    """Return the latest `MAX_DELETED_KEYS` keys that rotator created, and as many imported keys."""
+    created = [key for key in keys if key.minted_by_us][-MAX_DELETED_KEYS:]
+    imported = [key for key in keys if not key.minted_by_us][-MAX_DELETED_KEYS:]
+    return tuple(key for key in keys if key in created or key in imported)
 
 
 @dataclass(frozen=True, slots=True)
@@ -882,18 +889,56 @@ class SetDeactivation:
 
 
 @dataclass(frozen=True, slots=True)
-class RecordHooksRun:
-    """Record that the `published` hooks ran for a served key, and clear any hook failure."""
+class RecordDelivery:
+    """Record that a served key was delivered, and clear the failure of an earlier attempt.
+
+    Attributes:
+        key: the key's hash.
+        at: when the application got the key, if it could not have read it from the secret before.
+            The grace period of the key that it replaces then counts from this time.
+    """
 
     audit_name: ClassVar[str] = "announced"
 
     key: str
+    at: datetime | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
         """Return the ledger with the key recorded as announced, and a hook's failure cleared."""
-        failure = ledger.failure
-        hook_failed = failure is not None and failure.reason is Reason.HOOK_FAILED
-        return replace(ledger, announced=self.key, failure=None if hook_failed else failure)
+        if self.at is not None:
+            # After a rotation whose delivery never succeeded, the application had an earlier key.
+            delivered_before = ledger.find_retiring_key(ledger.announced or "")
+            for entry in (delivered_before, ledger.find_last_retired_key()):
+                if entry is not None and _is_awaiting_disable(entry) and entry.since < self.at:
+                    ledger = ledger.with_retiring_key(
+                        replace(entry, since=self.at, quiet_since=None, first_since=None)
+                    )
+        return replace(_clear_hook_failure(ledger), announced=self.key)
+
+
+@dataclass(frozen=True, slots=True)
+class RepeatDelivery:
+    """Make the served key's delivery pending again.
+
+    Attributes:
+        ends_backoff: whether to forget that the last attempt failed, so that the next starts now.
+    """
+
+    audit_name: ClassVar[str] = "deliver_again"
+
+    ends_backoff: bool = False
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        """Return the ledger with a pending delivery."""
+        if self.ends_backoff:
+            ledger = _clear_hook_failure(ledger)
+        return ledger if ledger.is_delivery_pending else replace(ledger, announced="")
+
+
+def _clear_hook_failure(ledger: Ledger) -> Ledger:
+    """Return the ledger without its failure, if that is the failure of a hook or a file update."""
+    hook_failed = ledger.failure is not None and ledger.failure.reason is Reason.HOOK_FAILED
+    return replace(ledger, failure=None) if hook_failed else ledger
 
 
 @dataclass(frozen=True, slots=True)

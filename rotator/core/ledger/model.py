@@ -27,7 +27,11 @@ MAX_ABANDONED_NONCES = 20
 """Maximum length of `Ledger.abandoned`. The oldest nonces are dropped first."""
 
 MAX_DELETED_KEYS = 5
-"""Maximum length of `Ledger.deleted`. The oldest entries are dropped first."""
+"""How many of its own keys, and how many imported keys, `Ledger.deleted` keeps.
+
+The two are counted separately, so that rotations never displace an imported key. Deployments can
+keep writing that key back for as long as they exist.
+"""
 
 MAX_AUDIT_HEADS = 4
 """Maximum number of audit trails whose latest line a ledger records."""
@@ -344,6 +348,10 @@ class RetiringKey(TrackedKey):
         """Return the drain deadline. Restarting the grace period does not postpone it."""
         return (self.first_since or self.since) + policy.grace + policy.deadline
 
+    def get_serving_order(self) -> tuple[datetime, datetime]:
+        """Return a sort key that is greater for a key that was served more recently."""
+        return self.since, self.minted_at or self.since
+
     @property
     def is_handed_over_to_peers(self) -> bool:
         """Whether other targets kept serving the key, so its later spending counts for them."""
@@ -532,8 +540,8 @@ class Ledger:
         abandoned: the nonces of recent attempts to create a key that were given up. A key with such
             a nonce was never served. A leading "?" marks an attempt with an unknown outcome: it may
             have created a key, and that key may have been served.
-        deleted: the most recently deleted old keys. If one is written back into the secret, it is
-            recognized as an invalid served key instead of a foreign value.
+        deleted: the most recently deleted old keys. If one is written back into the secret or into
+            a file, it is recognized as an invalid key of this target instead of a foreign value.
         deleted_spending: the combined spending of the target's deleted keys.
         whole_life: whether the spending history is complete, as a lifetime limit requires. That is
             so if rotator created the target's first key and recorded the spending of every deleted
@@ -545,9 +553,9 @@ class Ledger:
             hold.
         warned: the latest warning that the target is approaching its limit, or None.
         failure: the latest failure, or None after a success.
-        announced: the hash of the last served key for which the `published` hooks need not run
-            again. They are due while it differs from the served key's hash. It is "" before the
-            first key, and None in a ledger from before hooks existed.
+        announced: the hash of the last served key that was delivered: written to the target's
+            `files`, and announced by its `published` hooks. It is "" before the first key and while
+            a delivery is repeated, and None in a ledger from before hooks existed.
         vacant: the version of the secret in which an active target's field was seen to be empty, or
             None.
         uncounted: the combined spending of deleted keys that were exempt from the target's limit
@@ -591,6 +599,11 @@ class Ledger:
     byok_warned: Annotated[LimitWarning | None, Stored("byok_warned", omit_if_default=True)] = None
     lost_limit: Annotated[LostLimit | None, Stored("lost_limit", omit_if_default=True)] = None
 
+    @property
+    def is_delivery_pending(self) -> bool:
+        """Whether the served key has yet to be written to `files` and announced by the hooks."""
+        return self.served is not None and self.announced not in (None, self.served.hash)
+
     def find_deleted_key_spending(self, key_hash: str) -> SpendingReading | None:
         """Return the spending that was recorded when a key was deleted, or None."""
         return next((key.spending for key in self.deleted if key.hash == key_hash), None)
@@ -618,9 +631,7 @@ class Ledger:
     def find_last_retired_key(self) -> RetiringKey | None:
         """Return the retiring key that was served most recently, or None."""
         once_served = (key for key in self.retiring if not key.never_served)
-        return max(
-            once_served, key=lambda key: (key.since, key.minted_at or key.since), default=None
-        )
+        return max(once_served, key=RetiringKey.get_serving_order, default=None)
 
     def list_tracked_keys(self) -> tuple[ServedKey | RetiringKey, ...]:
         """Return the served key, if any, followed by the retiring keys."""

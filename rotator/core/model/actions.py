@@ -19,6 +19,7 @@ from typing import ClassVar, get_args
 from rotator.core.keys.model import KeyLimit, NewKeySpec
 from rotator.core.ledger.edits import LedgerEdit, MarkCompromised
 from rotator.core.ledger.model import Claim
+from rotator.core.model.application_files import DeliveryProgress
 from rotator.core.reasons import ATTENTION_STATES, Reason, TargetState
 from rotator.core.target import SecretRef
 
@@ -188,14 +189,37 @@ class WithdrawField:
 
 
 @dataclass(frozen=True, slots=True)
-class RunHooks:
-    """Run the `published` hooks for the served key. Hooks may run twice, so this needs no claim."""
+class KeyReplacement:
+    """One old key to replace in one file. `key` is its hash, and `digest` its SHA-256."""
+
+    path: str
+    key: str
+    digest: str
+
+
+@dataclass(frozen=True, slots=True)
+class DeliverKey:
+    """Write the served key to the target's `files`, and then run its `published` hooks.
+
+    A file changes only where it has the old key, and hooks may run twice, so this needs no claim.
+
+    Attributes:
+        key: the served key's hash.
+        progress: the steps that are done, and must not be repeated.
+        replacements: the files to change.
+        up_to_date: the paths of the remaining files that have the served key.
+        problems: a sentence for each remaining file that cannot get the key.
+    """
 
     code: ClassVar[str] = "Announce"
-    pending_text: ClassVar[str] = "run the hooks"
+    pending_text: ClassVar[str] = "deliver the key"
     done_text: ClassVar[str] = ""
 
     key: str
+    progress: DeliveryProgress = DeliveryProgress()  # noqa: RUF009 - it is immutable
+    replacements: tuple[KeyReplacement, ...] = ()
+    up_to_date: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,7 +270,7 @@ Action = (
     | WithdrawField
     | FenceSecret
     | RecoverClaim
-    | RunHooks
+    | DeliverKey
 )
 """Any action that a plan can contain. `summarize_actions` lists actions in this order."""
 

@@ -13,7 +13,8 @@ class ResultCode(StrEnum):
     """How a command ended for one target: the ``result`` of its ``--json``."""
 
     DONE = "done"
-    """the keys in `disabled` are disabled, or the customer is in the requested state"""
+    """the keys in `disabled` are disabled, the key is delivered, or the customer is in the
+    requested state"""
     ROTATED = "rotated"
     """`new` is served. `old` is null for a first key"""
     ROLLED_BACK = "rolled_back"
@@ -30,6 +31,27 @@ class ResultCode(StrEnum):
     """
     FAILED = "failed"
     """the operation was rejected, or did not finish in time"""
+
+
+@dataclass(frozen=True, slots=True)
+class DeliveryReport:
+    """How far the served key has reached a target's application.
+
+    Attributes:
+        files: the paths in the target's `files` that have the served key.
+        was_pushed: whether a push hook has received the key.
+        has_hooks: whether the target has `published` hooks. Without them, a restart is left to the
+            operator.
+        has_failed: whether the target has `files` or a push hook, and the key was not delivered.
+            The outcome's detail has the cause.
+        warnings: sentences about known files that have an old key, or that git could commit.
+    """
+
+    files: tuple[str, ...] = ()
+    was_pushed: bool = False
+    has_hooks: bool = False
+    has_failed: bool = False
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +72,7 @@ class Outcome:
         until: after a replacement, the earliest time at which the previous key is disabled. For a
             disabled key, the time at which it is deleted.
         propagation_seconds: for how long OpenRouter may still accept the keys in `keys`.
+        delivery: the delivery of the key `new`, or None if it was not examined.
     """
 
     name: str
@@ -63,6 +86,13 @@ class Outcome:
     elsewhere: tuple[Outcome, ...] = ()
     until: datetime | None = None
     propagation_seconds: int = 0
+    delivery: DeliveryReport | None = None
+
+    @property
+    def has_failed_delivery(self) -> bool:
+        """Whether the new key of this or an affected target has not reached its application."""
+        has_failed = self.delivery is not None and self.delivery.has_failed
+        return has_failed or any(other.has_failed_delivery for other in self.elsewhere)
 
     @property
     def is_success(self) -> bool:

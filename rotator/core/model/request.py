@@ -46,7 +46,7 @@ class RollbackSelection:
 
 @dataclass(frozen=True, slots=True)
 class OperatorRequest:
-    """An operator's request for one target: a rotation by default, or a rollback or an adoption.
+    """An operator's request for one target: a rotation, unless it asks for something else.
 
     Attributes:
         names_target: whether the operator named the target, as opposed to using `--all`. A target
@@ -59,6 +59,7 @@ class OperatorRequest:
         baseline: the target's state when the request began, or None until the ledger is read.
         rollback: the key to roll back to, if the request is a rollback.
         adopt: whether the request is to adopt the key that is in the field.
+        deliver: whether the request is only to finish the served key's delivery.
     """
 
     names_target: bool = True
@@ -69,6 +70,7 @@ class OperatorRequest:
     baseline: RequestBaseline | None = None
     rollback: RollbackSelection | None = None
     adopt: bool = False
+    deliver: bool = False
 
     def with_baseline(
         self, ledger: Ledger | None, version: int = 0, created_time: datetime | None = None

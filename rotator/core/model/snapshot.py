@@ -30,9 +30,10 @@ from rotator.core.ledger.model import (
     ServedKey,
     SpendingReading,
 )
+from rotator.core.model.application_files import DeliveryRecord, ObservedFile
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
-from rotator.core.target import AccessState, HookEvent, SecretRef, Target
+from rotator.core.target import AccessState, HookEvent, HookInfo, SecretRef, Target
 
 VAULT_CLOCK_RESOLUTION = timedelta(seconds=1)
 """The resolution of Vault's ``Date`` header, by which Vault's clock can appear to be behind.
@@ -219,11 +220,13 @@ class PeerEntry:
         target: the other target.
         key: the key's record in that target's ledger.
         policy: the retirement policy that applies to the key in that target.
+        is_delivery_pending: whether that target's served key has yet to be delivered.
     """
 
     target: Target
     key: ServedKey | RetiringKey
     policy: RetirementPolicy
+    is_delivery_pending: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -264,11 +267,10 @@ class Snapshot:
             that have been deleted since.
         known_refs: by hash, all other fields that are known to hold or to have held the key.
         unmanaged_refs: by hash, the fields that hold the key now and are not in the configuration.
-        source_files: by the SHA-256 of a key, the files in `imported_from` that assign it. They are
-            read only while the target has retiring keys.
-        unreadable_source_files: the files in `imported_from` that could not be read, other than
-            missing ones.
-        secret_file: the embedded store's file for the secret of a target with `imported_from`.
+        files: the target's `files`, followed by those in its `imported_from`.
+        peer_files: the known files of the peers that retire one of the same keys.
+        delivery_record: the stored document about the target's delivery, if it was needed.
+        secret_file: the embedded store's file for the secret of a target with known files.
         peer_entries: by hash, the key's records in other targets' ledgers.
         sibling_ledgers: the ledgers of the same customer in other groups that use the same field.
         canary_keys: hashes of some keys that other targets serve. If a lookup finds one of them,
@@ -284,7 +286,7 @@ class Snapshot:
         attachments: by hash, the guardrails, policies and allowlists of the target's keys, as they
             were last read.
         request: the operator's request, or None for a routine reconcile.
-        hook_events: the events for which the target has hooks.
+        hooks: the target's hooks, in the order in which they run.
         may_read_values: False for read-only commands such as `status` and `plan`, which read only
             the metadata of secrets.
     """
@@ -305,8 +307,9 @@ class Snapshot:
     last_spending: Mapping[str, SpendingReading] = field(default_factory=lambda: EMPTY_MAPPING)
     known_refs: Mapping[str, frozenset[SecretRef]] = field(default_factory=dict)
     unmanaged_refs: Mapping[str, tuple[UnmanagedRef, ...]] = field(default_factory=dict)
-    source_files: Mapping[str, tuple[str, ...]] = field(default_factory=lambda: EMPTY_MAPPING)
-    unreadable_source_files: tuple[str, ...] = ()
+    files: tuple[ObservedFile, ...] = ()
+    peer_files: tuple[ObservedFile, ...] = ()
+    delivery_record: DeliveryRecord = DeliveryRecord()  # noqa: RUF009 - it is immutable
     secret_file: str | None = None
     peer_entries: Mapping[str, tuple[PeerEntry, ...]] = field(default_factory=dict)
     sibling_ledgers: tuple[Ledger, ...] = ()
@@ -317,7 +320,7 @@ class Snapshot:
     shared_backoff_until: datetime | None = None
     attachments: Mapping[str, frozenset[Attachment]] = field(default_factory=dict)
     request: OperatorRequest | None = None
-    hook_events: frozenset[HookEvent] = frozenset()
+    hooks: tuple[HookInfo, ...] = ()
     may_read_values: bool = True
 
     @property
@@ -341,6 +344,20 @@ class Snapshot:
         """The hold that is in effect, or None if there is none or it has expired."""
         hold = self.observed_ledger.ledger.hold if self.observed_ledger.ledger else None
         return None if hold is None or hold.is_expired(self.earliest_now) else hold
+
+    def select_hooks(self, event: HookEvent) -> tuple[HookInfo, ...]:
+        """Return the target's hooks for one event."""
+        return tuple(hook for hook in self.hooks if hook.on is event)
+
+    @property
+    def delivers_key(self) -> bool:
+        """Whether rotator itself gives the key to the application, in `files` or by a push hook."""
+        return bool(self.target.files) or any(hook.is_push for hook in self.hooks)
+
+    @property
+    def has_delivery_steps(self) -> bool:
+        """Whether a newly served key is followed by file updates or by hooks."""
+        return bool(self.target.files or self.select_hooks(HookEvent.PUBLISHED))
 
     def serves_removed_key(self) -> bool:
         """Return whether the served key is one that rotator had begun to disable or delete."""

@@ -22,9 +22,11 @@ planner has already checked. The invariants are:
   - the clocks agree;
   - for a routine removal, the target has no untracked keys;
   - for a routine disable, the grace period is over and the secret was not recreated. The key is
-    drained and its spending equals the last reading, unless the policy disables it at the deadline;
+    drained and its spending equals the last reading, unless the policy disables it at the deadline.
+    No known file has the key;
   - for a delete, the quarantine is over and a lookup shows that the key is disabled.
 
+* Only the served key is delivered, and only if it has not leaked.
 * A limit is set only on the target's own keys, and never above the configured limit.
 
 The order of steps within an action (verify, then publish, then record) is not checked here. Each
@@ -43,13 +45,13 @@ from rotator.core.model.actions import (
     Action,
     DeactivateKey,
     DeleteOldKey,
+    DeliverKey,
     DisableOldKey,
     EnableServedKey,
     FenceSecret,
     RecoverClaim,
     RollBackKey,
     RotateKey,
-    RunHooks,
     SetKeyLimit,
     UpdateLedger,
     WithdrawField,
@@ -100,10 +102,12 @@ def _find_violation(snapshot: Snapshot, action: Action) -> str | None:
             return None if is_served else "only a served key is enabled"
         case SetKeyLimit():
             return _check_limit_change(snapshot, action)
-        case RunHooks(key):
+        case DeliverKey(key):
             served = snapshot.ledger.served
-            is_served = served is not None and served.hash == key
-            return None if is_served else "hooks run only for the served key"
+            if served is None or served.hash != key:
+                return "only the served key is delivered"
+            is_leaked = served.compromised or _is_compromised_in_peer_ledger(snapshot, key)
+            return "a key that leaked is not delivered" if is_leaked else None
         case RecoverClaim():
             return _check_claim_recovery(snapshot, action)
         case RotateKey(claim):
@@ -318,6 +322,10 @@ def _check_removal_timing(
         return None
     if now < entry.since + policy.grace:
         return "its grace period is not over"
+    if snapshot.is_key_valid(entry.hash) and any(
+        entry.value_sha256 in file.digests for file in (*snapshot.files, *snapshot.peer_files)
+    ):
+        return "a known file has the key"
     if entry.secret_recreated:
         return "its secret was recreated, and no operator has retired it"
     if compute_stage_with_peers(snapshot, entry, key).stage is not RetirementStage.DISABLE:

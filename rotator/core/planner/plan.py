@@ -22,8 +22,8 @@ before one is removed.
 9. Record warnings about the spending limit and about BYOK spending.
 10. Deactivate or resume the target (`deactivation`). A deactivated target stops here.
 11. Correct the limits of the target's keys.
-12. Run the hooks for a newly published key (`hooks`).
-13. Handle an operator's rollback (`rollback`) or adoption. Such a request stops here.
+12. Deliver a newly served key: update the files and run the hooks (`delivery`).
+13. Handle an operator's rollback (`rollback`), adoption or delivery. Such a request stops here.
 14. Rotate if the served key is invalid, compromised or due (`rotation`).
 15. Look up, disable or delete a retiring key (`retirement`).
 16. Clear a recorded failure that has nothing left to retry.
@@ -76,6 +76,7 @@ from rotator.core.model.untracked_keys import (
 )
 from rotator.core.planner.claims import build_claim
 from rotator.core.planner.deactivation import plan_deactivation
+from rotator.core.planner.delivery import compute_delivery_retry_time, plan_delivery
 from rotator.core.planner.drift import (
     diagnose_served_key,
     plan_first_ledger,
@@ -83,7 +84,6 @@ from rotator.core.planner.drift import (
     plan_reenable_served_key,
     plan_secret_drift,
 )
-from rotator.core.planner.hooks import plan_publish_hooks
 from rotator.core.planner.invariants import assert_invariants
 from rotator.core.planner.key_records import build_retiring_key
 from rotator.core.planner.kv_refresh import add_kv_refresh
@@ -208,7 +208,7 @@ def _choose_plan(snapshot: Snapshot) -> Plan:
             return (
                 _plan_clear_failure(snapshot, step_plan) if step is plan_deactivation else step_plan
             )
-    if step_plan := plan_limits(snapshot) or plan_publish_hooks(snapshot):
+    if step_plan := plan_limits(snapshot) or plan_delivery(snapshot):
         return replace(
             step_plan,
             findings=_merge_findings(step_plan.findings, _collect_standing_findings(snapshot)),
@@ -217,7 +217,11 @@ def _choose_plan(snapshot: Snapshot) -> Plan:
         return plan_rollback(snapshot, snapshot.request.rollback)
     if snapshot.request is not None and snapshot.request.adopt:
         return _plan_requested_adoption(snapshot)
+    if snapshot.request is not None and snapshot.request.deliver:
+        return Plan(Reason.NOT_DUE)
     plan = _plan_rotation_or_retirement(snapshot)
+    if (retry_at := compute_delivery_retry_time(snapshot)) is not None:
+        plan = replace(plan, wake_at=min(retry_at, plan.wake_at or retry_at))
     return plan if plan.action or plan.needs else _plan_missing_attachments(snapshot, plan)
 
 

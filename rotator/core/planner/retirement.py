@@ -38,14 +38,15 @@ from rotator.core.rules.conditions import (
     compute_blocker_expiry,
 )
 from rotator.core.rules.desired_state import compute_desired_state
-from rotator.core.rules.drain import DesiredState, KeyState, get_retirement_policy
+from rotator.core.rules.drain import DesiredState, KeyState, get_retirement_policy, is_drained
+from rotator.core.rules.not_switched import find_routine_disable_blocker
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
-from rotator.core.rules.source_files import check_key_in_source_file
 from rotator.core.rules.spending_readings import (
     apply_reading,
     compute_baseline_reading_time,
     has_spending_grown,
 )
+from rotator.core.rules.switching import LIKELY_CAUSES, is_awaiting_switch
 from rotator.core.scheduling.windows import find_next_opening
 
 
@@ -93,6 +94,8 @@ def _plan_retiring_key(
     # A lookup counts as a drain check only if one is due, not if another step happened to need it.
     if lookup and desired.state is KeyState.UNCHANGED and desired.is_due(now):
         drain_reading = lookup.key
+        if needs := _request_served_key_lookup(snapshot, entry, drain_reading):
+            return Plan(desired.why, needs=needs)
         desired = compute_desired_state(snapshot, entry, drain_reading)
     if desired.is_due(now):
         if blocker := _find_retirement_blocker(snapshot, entry, desired, served_key_blocker):
@@ -131,6 +134,20 @@ def _plan_retiring_key(
         until = min(until, deadline)  # the deadline can fall within a restarted grace period
     wake_at = _to_local_wake_time(snapshot, until) if until is not None else None
     return Plan(desired.why, findings=findings, wake_at=wake_at)
+
+
+def _request_served_key_lookup(
+    snapshot: Snapshot, entry: RetiringKey, reading: IssuedKey | None
+) -> tuple[NeedKeyLookup, ...]:
+    """Return a need for the served key's current use, if an idle old key waits for only that."""
+    served = snapshot.ledger.served
+    if served is None or reading is None or served.hash in snapshot.lookups:
+        return ()
+    policy = get_retirement_policy(snapshot)
+    if not is_drained(entry, reading, policy, snapshot.earliest_now):
+        return ()
+    updated = apply_reading(entry, reading, policy, snapshot.earliest_now)
+    return (NeedKeyLookup(served.hash),) if is_awaiting_switch(snapshot, updated, policy) else ()
 
 
 def _should_take_readings(
@@ -214,7 +231,7 @@ def _find_retirement_blocker(
     readable peers and agreeing clocks. A routine step also waits for holds and backoff.
 
     A never-served key ignores backoff. Any other routine step also waits for `served_key_blocker`
-    and for untracked keys, and a drained key waits while a file in `imported_from` contains it.
+    and for untracked keys, and a routine disable waits for a pending delivery and for known copies.
     """
     if desired.state is not KeyState.UNCHANGED and (
         used_elsewhere := check_key_used_elsewhere(snapshot, entry)
@@ -239,8 +256,10 @@ def _find_retirement_blocker(
         return check_target_held(snapshot)
     if entry.removal is RemovalMode.AT_ONCE and desired.state is KeyState.DISABLED:
         return None
-    if desired.why is Reason.DRAINED and (in_file := check_key_in_source_file(snapshot, entry)):
-        return in_file  # an idle application would start with a disabled key
+    if desired.state is KeyState.DISABLED and (
+        not_switched := find_routine_disable_blocker(snapshot, entry)
+    ):
+        return not_switched
     if served_key_blocker is None:  # untracked keys mean that a copy of the store may serve the key
         served_key_blocker = next(iter(check_untracked_keys(snapshot)), None)
     return served_key_blocker or check_target_held(snapshot) or check_backoff(snapshot)
@@ -352,6 +371,12 @@ def check_retiring_key(
             f"{last_use}Make the application read its key again, and rotator will disable the old "
             f"key. If you do not recognize that use, {retire} to disable the key now."
         )
+        if not snapshot.target.is_customer:
+            advice = (
+                f"{last_use}{LIKELY_CAUSES} rotator disables the old key once it is idle and the "
+                "new key has spent something. If you do not recognize that use, or the application "
+                f"has switched but uses only free models, {retire} to disable the key now."
+            )
     if reason is Reason.LEFT_BEHIND:
         is_configured = snapshot.target.is_configured  # commands only accept configured targets
         advice = (

@@ -145,7 +145,7 @@ def _find_requested_reason(snapshot: Snapshot) -> Reason | None:
     may not overwrite.
     """
     request, ledger = snapshot.request, snapshot.ledger
-    if request is None or request.adopt:
+    if request is None or request.adopt or request.deliver:
         return None
     if ledger.foreign is not None and not request.overwrite_foreign:
         return None

@@ -27,12 +27,10 @@ from rotator.core.rules.drain import (
     compute_stage_with_peers,
     get_retirement_policy,
 )
-from rotator.core.rules.source_files import (
-    check_imported_key_in_use,
-    check_key_in_source_file,
-    check_source_file_unreadable,
-)
+from rotator.core.rules.known_files import check_files
+from rotator.core.rules.not_switched import check_not_switched
 from rotator.core.rules.spending_readings import apply_reading
+from rotator.core.rules.switching import find_served_key, has_new_key_spent
 from rotator.core.spending.byok import check_byok_over_limit
 from rotator.core.spending.limits import build_configured_budget, build_served_key_budget
 from rotator.core.spending.thresholds import check_limit_exhausted
@@ -61,6 +59,19 @@ class RetiringKeyStatus:
 
 
 @dataclass(frozen=True, slots=True)
+class ServedKeyUse:
+    """What OpenRouter reports about the use of the served key.
+
+    Attributes:
+        last_used_at: the key's last use, or None. rotator's own test of the key may count as a use.
+        has_switched: whether the key's spending proves that an application has switched to it.
+    """
+
+    last_used_at: datetime | None
+    has_switched: bool
+
+
+@dataclass(frozen=True, slots=True)
 class TargetStatus:
     """The status of one target at one time.
 
@@ -71,6 +82,7 @@ class TargetStatus:
         next_due: when the next rotation is due, or None if none is scheduled.
         due_why: the reason for that rotation, or None.
         max_age_at: when the served key reaches the policy's `max_age`, or None.
+        served_use: the use of the served key, or None if OpenRouter was not asked.
         retiring: the status of each old key.
         hold: the hold in effect, or None.
         claim: the claim of an action that is in progress or was interrupted, or None.
@@ -97,6 +109,7 @@ class TargetStatus:
     failure: FailureRecord | None = None
     findings: tuple[Finding, ...] = ()
     observed_at: datetime | None = None
+    served_use: ServedKeyUse | None = None
 
     @property
     def served(self) -> ServedKey | None:
@@ -214,6 +227,7 @@ def build_target_status(
         for finding in plan.findings
         if finding.reason is not Reason.BLOCKED or finding.key not in blocked_keys
     )
+    served_key = find_served_key(snapshot)
     status = TargetStatus(
         target=replace(snapshot.target, access=snapshot.access),
         state=state,
@@ -232,6 +246,9 @@ def build_target_status(
         failure=failure,
         findings=tuple(dict.fromkeys((*planned, *observed))),
         observed_at=snapshot.now,
+        served_use=ServedKeyUse(served_key.last_used_at, has_new_key_spent(snapshot))
+        if served_key is not None
+        else None,
     )
     return status.with_current_time(snapshot.now)
 
@@ -254,12 +271,10 @@ def _collect_observed_findings(
     yield from check_overdue(snapshot)
     for key_status in retiring:
         yield from check_retiring_key(snapshot, key_status.key, key_status.progress.why)
-        if not_switched := (
-            check_key_in_source_file(snapshot, key_status.key)
-            or check_imported_key_in_use(snapshot, key_status.key)
-            or check_source_file_unreadable(snapshot, key_status.key)
-        ):
+        is_blocked = key_status.progress.why is Reason.BLOCKED
+        if not_switched := check_not_switched(snapshot, key_status.key, is_blocked=is_blocked):
             yield not_switched
+    yield from check_files(snapshot)
 
 
 def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:

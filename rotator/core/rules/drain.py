@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.ledger.model import RemovalMode, RetirementPolicy, RetiringKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
@@ -24,6 +24,7 @@ from rotator.core.rules.spending_readings import (
     get_idle_duration_after_late_use,
     get_spending_unchanged_time,
 )
+from rotator.core.rules.switching import is_awaiting_switch, was_used_late
 from rotator.core.target import DeadlineAction, DrainEvidence
 
 
@@ -312,6 +313,8 @@ def compute_stage_with_peers(
     Another target may have stopped serving the key or disabled it more recently, or may have a
     longer grace period or quarantine. A peer's record counts only if it agrees on whether the key
     is disabled, and it never delays an immediate disable.
+
+    An idle key keeps draining while it awaits the application's switch (`switching`).
     """
     now = snapshot.earliest_now
     stages = [compute_stage(entry, get_retirement_policy(snapshot), now, lookup)]
@@ -332,7 +335,33 @@ def compute_stage_with_peers(
                 disabled_at=peer_key.disabled_at,
             )
             stages.append(compute_stage(with_peer_times, peer.policy, now, lookup))
-    return max(stages, key=_wait_order)
+    return _wait_for_switch(snapshot, entry, max(stages, key=_wait_order), lookup)
+
+
+def _wait_for_switch(
+    snapshot: Snapshot, entry: RetiringKey, progress: RetirementProgress, lookup: IssuedKey | None
+) -> RetirementProgress:
+    """Return a key's stage, corrected for a key that must stay enabled until a newer key is used.
+
+    Such a key is blocked at the deadline only if it was used late, because an application that has
+    merely been idle needs no attention.
+    """
+    now = snapshot.earliest_now
+    policy = get_retirement_policy(snapshot)
+    if progress.why not in (Reason.DRAINED, Reason.BLOCKED):
+        return progress
+    if lookup is not None:
+        if find_invalid_reason(lookup, now) is not None:
+            return progress
+        entry = apply_reading(entry, lookup, policy, now)
+    if not is_awaiting_switch(snapshot, entry, policy):
+        return progress
+    until = progress.until if lookup is None else now + policy.quiet_for
+    if now >= entry.get_drain_deadline(policy) and was_used_late(snapshot, entry, policy):
+        return RetirementProgress(
+            KeyState.UNCHANGED, until, Reason.BLOCKED, RetirementStage.BLOCKED
+        )
+    return RetirementProgress(KeyState.UNCHANGED, until, Reason.STILL_USED, RetirementStage.DRAIN)
 
 
 def _wait_order(progress: RetirementProgress) -> tuple[bool, bool, float]:

@@ -51,7 +51,6 @@ from rotator.core.model.snapshot import (
 from rotator.core.reasons import Reason
 from rotator.core.rules.spending_readings import apply_first_reading
 from rotator.core.spending.limits import record_handover_spending
-from rotator.core.target import HookEvent
 from rotator.engine.context import Context, ledger_document_name
 from rotator.engine.observation.observe import Observation, parse_ledger_record, sync_with_fleet
 from rotator.engine.rate_limiter import WritePriority
@@ -464,15 +463,18 @@ class ActionAttempt:
             sync_with_fleet(context, next_snapshot), context.clock.monotonic(), secret_value
         )
 
+    def read_current_ledger(self) -> ObservedLedger:
+        """Read the target's ledger again and return it. `observed_ledger` is not changed."""
+        record = self.context.ledgers.read(ledger_document_name(self.snapshot.target.name))
+        return parse_ledger_record(record, lenient=self.context.allow_newer_ledgers)
+
     def _reload_after_conflict(self) -> None:
         """Re-read the ledger into `observed_ledger` after a check-and-set conflict.
 
         Raises:
             ActionFailedError: the ledger does not have our claim.
         """
-        name = self.snapshot.target.name
-        record = self.context.ledgers.read(ledger_document_name(name))
-        current = parse_ledger_record(record, lenient=self.context.allow_newer_ledgers)
+        current = self.read_current_ledger()
         stored_claim = current.ledger.claim if current.ledger is not None else None
         our_claim = self.claim
         # A takeover keeps `op` and changes only `holder`, so both must be compared.
@@ -489,8 +491,8 @@ class ActionAttempt:
         """Write the edited ledger by audited check-and-set, and remember the new version.
 
         `edit` only names the change in the audit trail. The write also stores the audit trail's
-        head and a configured target's retirement policy. Without `published` hooks, it marks the
-        served key as announced.
+        head and a configured target's retirement policy. For a configured target without `files` and
+        `published` hooks, it marks the served key as announced.
         """
         context, target, base_version = (
             self.context,
@@ -511,7 +513,9 @@ class ActionAttempt:
             ledger = replace(
                 ledger, policy=intern_value(RetirementPolicy.from_policy(target.policy))
             )
-        if HookEvent.PUBLISHED not in self.snapshot.hook_events and ledger.served is not None:
+        # Only a configuration that has the target, and all hooks, shows that nothing is to be done.
+        knows_steps = target.is_configured and context.is_config_complete
+        if knows_steps and not self.snapshot.has_delivery_steps and ledger.served is not None:
             # Mark the key as announced, or adding a hook later would fire it for every existing
             # key.
             ledger = replace(ledger, announced=ledger.served.hash)

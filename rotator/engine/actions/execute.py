@@ -15,6 +15,7 @@ from rotator.core.model.actions import (
     Action,
     DeactivateKey,
     DeleteOldKey,
+    DeliverKey,
     DisableOldKey,
     EnableServedKey,
     FenceSecret,
@@ -22,7 +23,6 @@ from rotator.core.model.actions import (
     RecoverClaim,
     RollBackKey,
     RotateKey,
-    RunHooks,
     SetKeyLimit,
     UpdateLedger,
     WithdrawField,
@@ -34,7 +34,7 @@ from rotator.core.target import Target
 from rotator.engine.actions.attach import repair_attachments
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
 from rotator.engine.actions.deactivate import deactivate_key, withdraw_field
-from rotator.engine.actions.hooks import run_publish_hooks
+from rotator.engine.actions.deliver import deliver_served_key
 from rotator.engine.actions.limits import (
     report_byok_warning,
     report_limit_warning,
@@ -81,7 +81,8 @@ def execute_plan(context: Context, observation: Observation, plan: Plan) -> Acti
 def _dispatch_action(attempt: ActionAttempt, action: Action) -> None:
     """Call the function that implements an action.
 
-    While writes to OpenRouter are blocked, only ledger updates, hooks, recoveries and fences start.
+    While writes to OpenRouter are blocked, only ledger updates, deliveries, recoveries and fences
+    start.
 
     Raises:
         ShutdownRequestedError: the process is stopping, so the action was not started.
@@ -91,7 +92,7 @@ def _dispatch_action(attempt: ActionAttempt, action: Action) -> None:
         raise ShutdownRequestedError("asked to stop")
     blocked_reason = attempt.context.rate_limiter.blocked_reason()
     if blocked_reason is not None and not isinstance(
-        action, UpdateLedger | RunHooks | RecoverClaim | FenceSecret
+        action, UpdateLedger | DeliverKey | RecoverClaim | FenceSecret
     ):
         raise ActionFailedError(Reason.UNAUTHORISED, blocked_reason)
     match action:
@@ -121,8 +122,8 @@ def _dispatch_action(attempt: ActionAttempt, action: Action) -> None:
             enable_served_key(attempt, action)
         case SetKeyLimit():
             set_key_limit(attempt, action)
-        case RunHooks():
-            run_publish_hooks(attempt, action)
+        case DeliverKey():
+            deliver_served_key(attempt, action)
         case DeactivateKey():
             deactivate_key(attempt, action)
         case WithdrawField():

@@ -1,63 +1,55 @@
-"""Runs the configured hooks. A hook gets paths and hashes, but never a key's plaintext."""
+"""Runs the configured hooks. A hook gets paths and hashes; only a push hook gets the key itself."""
 
 from __future__ import annotations
 
-from rotator.core.ledger import edits
-from rotator.core.model.actions import RunHooks
 from rotator.core.reasons import Reason
-from rotator.core.target import HookEvent, SecretRef
+from rotator.core.target import HookEvent, HookInfo, SecretRef
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
 from rotator.engine.storage.audit import run_audited
 from rotator.errors import ServiceError
 from rotator.events import HookRun
+from rotator.secret import Secret
 
 
-def run_publish_hooks(attempt: ActionAttempt, action: RunHooks) -> None:
-    """Run the `published` hooks for the served key, and record in the ledger that they ran.
-
-    Hooks run at least once: if the process dies before the ledger is written, they run again.
+def run_before_disable_hooks(attempt: ActionAttempt, key_hash: str, secret: SecretRef) -> None:
+    """Run the target's `before_disable` hooks for an old key that was served at `secret`.
 
     Raises:
-        ActionFailedError: a hook failed. All of the hooks run again on the retry.
+        ActionFailedError: a hook failed. The remaining hooks were not run.
     """
-    served = attempt.snapshot.ledger.served
-    # The planner runs these hooks only for a served key.
-    assert served is not None
-    version = served.secret_version
-    run_hooks(
-        attempt, HookEvent.PUBLISHED, action.key, attempt.snapshot.target.secret, version=version
-    )
-    attempt.edit_ledger(edits.RecordHooksRun(action.key))
+    for hook in attempt.snapshot.select_hooks(HookEvent.BEFORE_DISABLE):
+        run_hook(attempt, hook, key_hash, secret)
 
 
-def run_hooks(
+def run_hook(
     attempt: ActionAttempt,
-    event: HookEvent,
+    hook: HookInfo,
     key_hash: str,
     secret: SecretRef,
     *,
     version: int | None = None,
+    key: Secret | None = None,
 ) -> None:
-    """Run the target's hooks for an event, if it has any, and audit the run.
+    """Run one of the target's hooks, and audit the run.
 
-    `version` is the secret version that contains the key, or None to pass no version to the hooks.
+    Args:
+        version: the secret version that contains the key, or None to pass no version to the hook.
+        key: the plaintext, for a push hook.
 
     Raises:
-        ActionFailedError: a hook failed.
+        ActionFailedError: the hook failed.
     """
-    context, target = attempt.context, attempt.snapshot.target
-    if event not in attempt.snapshot.hook_events:
-        return
+    context = attempt.context
     variables = {
-        "event": str(event),
-        "target": target.name,
+        "event": str(hook.on),
+        "target": attempt.snapshot.target.name,
         "secret": secret.path,
         "field": secret.field,
         "key": key_hash,
         "version": str(version or ""),
     }
-    intent = attempt.build_intent(HookRun, str(event), key_hash=key_hash, on=str(event))
+    intent = attempt.build_intent(HookRun, str(hook.on), key_hash=key_hash, on=str(hook.on))
     try:
-        run_audited(context, intent, lambda: context.hooks.run(event, target.name, variables))
+        run_audited(context, intent, lambda: context.hooks.run(hook, variables, key))
     except ServiceError as error:
         raise ActionFailedError(Reason.HOOK_FAILED, str(error)) from None

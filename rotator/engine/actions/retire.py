@@ -27,7 +27,8 @@ from rotator.core.planner.retirement import build_unreadable_peers_finding
 from rotator.core.reasons import Reason
 from rotator.core.rules.desired_state import can_reenable_key, compute_desired_state, is_compromised
 from rotator.core.rules.drain import KeyState, get_retirement_policy
-from rotator.core.target import HookEvent, SecretRef
+from rotator.core.rules.not_switched import find_routine_disable_blocker
+from rotator.core.target import SecretRef
 from rotator.engine.actions.attach import detach_from_allowlists, detach_from_guardrail
 from rotator.engine.actions.attempt import (
     MAX_OBSERVATION_AGE_SECONDS,
@@ -35,8 +36,9 @@ from rotator.engine.actions.attempt import (
     ActionFailedError,
     acquire_write_permit,
 )
-from rotator.engine.actions.hooks import run_hooks
+from rotator.engine.actions.hooks import run_before_disable_hooks
 from rotator.engine.context import log
+from rotator.engine.observation.known_files import inspect_known_files
 from rotator.engine.observation.observe import (
     extract_key,
     field_contains_key,
@@ -76,6 +78,7 @@ def disable_old_key(attempt: ActionAttempt, action: DisableOldKey) -> None:
             request is unknown.
     """
     entry = _claim_for_removal(attempt, action)
+    _require_no_known_copy(attempt, entry)
     read_at = _require_not_served(attempt, action, entry)
     intent = attempt.build_intent(KeyDisable, "disable", key_hash=entry.hash)
     result = attempt.change_key(
@@ -199,7 +202,7 @@ def _claim_for_removal(attempt: ActionAttempt, action: DisableOldKey | DeleteOld
     emergency = entry.compromised and isinstance(action, DisableOldKey)
     _require_peers_known(attempt, entry, emergency=emergency)
     if isinstance(action, DisableOldKey) and entry.removal is not RemovalMode.AT_ONCE:
-        run_hooks(attempt, HookEvent.BEFORE_DISABLE, entry.hash, action.secret)
+        run_before_disable_hooks(attempt, entry.hash, action.secret)
     acquire_write_permit(attempt)
     # After the hooks and the rate limiter, because both can take long.
     _recheck_key_if_stale(attempt, action, entry)
@@ -209,6 +212,25 @@ def _claim_for_removal(attempt: ActionAttempt, action: DisableOldKey | DeleteOld
         abort_on_conflicting_claim(attempt, ClaimKind.ROLLBACK)
     key = attempt.snapshot.lookups[entry.hash].key
     return replace(entry, last_used_at=key.last_used_at) if key is not None else entry
+
+
+def _require_no_known_copy(attempt: ActionAttempt, entry: RetiringKey) -> None:
+    """Read the known files again before a routine disable, including those of newly found peers.
+
+    Raises:
+        ActionFailedError: an application would start with the key. The target is planned again.
+    """
+    if entry.removal is not RemovalMode.AFTER_GRACE:
+        return
+    release = edits.ReleaseClaim()
+    try:
+        snapshot = inspect_known_files(
+            attempt.context, attempt.snapshot_with_current_peers(entry.hash)
+        )
+    except ServiceError as error:
+        raise ActionFailedError(Reason(error.reason), str(error), closing_edit=release) from None
+    if find_routine_disable_blocker(snapshot, entry) is not None:
+        raise ActionFailedError(Reason.READ_STALE, closing_edit=release, is_expected=True)
 
 
 def _get_final_spending(

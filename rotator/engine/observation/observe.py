@@ -47,6 +47,7 @@ from rotator.engine.observation.key_listing import (
     iter_target_key_hashes,
     list_account_keys,
 )
+from rotator.engine.observation.known_files import observe_known_files
 from rotator.engine.storage.usage_reports import load_usage
 from rotator.errors import STORE, RejectedError, ServiceError, TransientError
 from rotator.ports import LedgerRecord, SecretVersion
@@ -96,7 +97,8 @@ def observe(
     """Return an observation of a target's ledger and secret metadata, and update the fleet's index.
 
     This takes two requests to Vault, plus one for each ledger of the same customer in another
-    group, and for each unconfigured field that may contain an outgoing key.
+    group, and for each unconfigured field that may contain an outgoing key. A target with known
+    files or a push hook takes one more, for its delivery record.
 
     An unusable ledger is not raised, but is reported in `observed_ledger.error`. If the secret's
     metadata cannot be read, the ledger is still indexed before the error is raised. A problem with
@@ -135,26 +137,22 @@ def observe(
         outgoing_keys = _select_outgoing_keys(target, observed_ledger.ledger)
     unmanaged_refs = {key.hash: find_unmanaged_refs(context, target, key) for key in outgoing_keys}
     vault_now, deletion_time = max(record.vault_time, metadata.vault_time), metadata.deletion_time
-    source_files, unreadable_source_files = _read_source_files(
-        context, target.imported_from if outgoing_keys else ()
-    )
-    secret_file = context.locate_file(target.secret.path) if target.imported_from else None
+    has_known_files = target.files or target.imported_from
+    secret_file = context.locate_file(target.secret.path) if has_known_files else None
     snapshot = replace(
         build_ledger_only_snapshot(context, target, observed_ledger, vault_now),
         secret=ObservedSecret(
             metadata.version, metadata.created_time, metadata.live, deletion_time=deletion_time
         ),
         request=request,
-        hook_events=intern_value(context.hooks.events(target.name)),
         may_read_values=may_read_values,
         unmanaged_refs={key_hash: refs for key_hash, refs in unmanaged_refs.items() if refs}
         or EMPTY_MAPPING,
-        source_files=source_files,
-        unreadable_source_files=unreadable_source_files,
         secret_file=None if secret_file is None else str(secret_file),
         sibling_ledgers=_read_sibling_ledgers(context, target),
     )
-    return Observation(sync_with_fleet(context, snapshot), started_at)
+    snapshot = observe_known_files(context, sync_with_fleet(context, snapshot))
+    return Observation(snapshot, started_at)
 
 
 def _select_outgoing_keys(target: Target, ledger: Ledger) -> tuple[TrackedKey, ...]:
@@ -167,21 +165,6 @@ def _select_outgoing_keys(target: Target, ledger: Ledger) -> tuple[TrackedKey, .
     if deactivation_reason is Reason.SUSPENDED or target.access is AccessState.SUSPENDED:
         return tuple(entry for entry in ledger.retiring if entry.disabled_at is not None)
     return ledger.retiring if deactivation_reason is None else ledger.list_tracked_keys()
-
-
-def _read_source_files(
-    context: Context, paths: tuple[str, ...]
-) -> tuple[Mapping[str, tuple[str, ...]], tuple[str, ...]]:
-    """Return the files that assign each key, by its SHA-256, and the files that are unreadable."""
-    files: dict[str, tuple[str, ...]] = {}
-    unreadable = []
-    for path in paths:
-        digests = context.read_key_digests(path)
-        if digests is None:
-            unreadable.append(path)
-        for digest in digests or ():
-            files[digest] = (*files.get(digest, ()), path)
-    return files or EMPTY_MAPPING, tuple(unreadable)
 
 
 def _read_sibling_ledgers(context: Context, target: Target) -> tuple[Ledger, ...]:
@@ -452,6 +435,7 @@ def build_ledger_only_snapshot(
         observed_ledger=observed_ledger,
         secret=ObservedSecret(0, None, live=False),
         last_spending=_get_last_spending(context, observed_ledger.ledger),
+        hooks=intern_value(context.hooks.find(target.name)),
     )
 
 

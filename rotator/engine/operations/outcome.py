@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from rotator.core.ledger.model import Ledger, RemovalMode
 from rotator.core.model.actions import Finding
-from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
+from rotator.core.planner.delivery_report import build_delivery_report, describe_delivery_failure
 from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
+from rotator.engine.observation.known_files import inspect_known_files
 from rotator.engine.observation.observe import extract_key
 from rotator.engine.operations.operation import Operation
 from rotator.engine.reconcile import ReconcileReport
@@ -32,7 +36,7 @@ def confirm_published(
 
     The secret is read again only if the report does not contain its value.
 
-    On success, the outcome's detail has the warnings about hooks, attachments and inherited
+    On success, the outcome's detail has the warnings about the delivery, attachments and inherited
     settings. The last of these are removed from the fleet, so that they are reported once.
 
     Its `until` is the end of the old key's grace period, if it has one. A failed read is returned
@@ -62,9 +66,7 @@ def confirm_published(
     if digest != served.value_sha256:
         detail = f"done, but version {version} of the secret already holds another value"
         return unconfirmed(Reason.FIELD_CHANGED, detail)
-    failure, detail = ledger.failure, ""
-    if failure is not None and failure.reason is Reason.HOOK_FAILED:
-        detail = failure.reason.describe(failure.detail)
+    delivery, detail = _report_delivery(operation, report)
     if served.unguarded:
         detail = f"{detail} {Reason.UNGUARDED.meaning}".strip()
     detail = " ".join((detail, *context.fleet.inheritance.pop_warnings(target.name))).strip()
@@ -72,8 +74,31 @@ def confirm_published(
     has_grace = previous is not None and previous.removal is RemovalMode.AFTER_GRACE
     until = previous.since + target.policy.grace if previous and has_grace else None
     return Outcome(
-        target.name, result_code, old_hash, served.hash, version, detail=detail, until=until
+        target.name,
+        result_code,
+        old_hash,
+        served.hash,
+        version,
+        detail=detail,
+        until=until,
+        delivery=delivery,
     )
+
+
+def _report_delivery(
+    operation: Operation, report: ReconcileReport | None
+) -> tuple[DeliveryReport | None, str]:
+    """Return how far the served key was delivered, and the cause of a failure or "".
+
+    There is no report in an emergency, because its delivery comes later.
+    """
+    if report is None or report.snapshot is None or (report.request and report.request.compromised):
+        return None, ""
+    snapshot = inspect_known_files(operation.context, report.snapshot)
+    delivery = build_delivery_report(snapshot)
+    exposures = filter(None, map(operation.context.files.describe_exposure, delivery.files))
+    delivery = replace(delivery, warnings=(*delivery.warnings, *exposures))
+    return delivery, describe_delivery_failure(snapshot)
 
 
 def failure_outcome(

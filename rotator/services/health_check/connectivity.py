@@ -31,6 +31,7 @@ from rotator.engine.spend_monitor import read_credit
 from rotator.engine.storage.liveness import read_last_run
 from rotator.engine.storage.write_quota import QUOTA_WARNING_FRACTION, read_todays_write_count
 from rotator.errors import ConfigurationError, RejectedError, ServiceError, UnauthorizedError
+from rotator.services.health_check.application_files import check_application_files
 from rotator.services.health_check.embedded_store import (
     check_database,
     check_file_system,
@@ -73,6 +74,7 @@ def run_online_checks(
         *_check_secret_references(runtime),
         *_check_notifications(runtime),
         *_check_hooks(runtime),
+        *check_application_files(runtime.files, runtime.config.targets),
         _check_audit_file(runtime),
     ]
     database = runtime.database
@@ -168,11 +170,16 @@ def _check_hooks(runtime: Runtime) -> Iterator[CheckResult]:
     If any hook is configured, a final passing result says that the check does not run hooks.
     """
     for hook in runtime.config.hooks:
-        if isinstance(hook.call, tuple) and (problem := describe_missing_program(hook.call[0])):
-            hint = "otherwise no old key is disabled after a rotation"
+        if not isinstance(hook.call, tuple):
+            continue
+        hint = "otherwise no old key is disabled after a rotation"
+        if hook.directory is not None and not os.path.isdir(hook.directory):  # noqa: PTH112 - never raises
+            detail = f"its `directory` {hook.directory} does not exist"
+            yield CheckResult("hook", True, detail, hint, warning=True)
+        elif problem := describe_missing_program(hook.call[0], hook.directory, hook.path):
             yield CheckResult("hook", True, f"{hook.call[0]}: {problem}", hint, warning=True)
     if runtime.config.hooks:
-        yield CheckResult("hooks", True, "not run by this check; `rotator rotate NAME` runs them")
+        yield CheckResult("hooks", True, "not run by this check; `rotator deliver NAME` runs them")
 
 
 def _check_audit_file(runtime: Runtime) -> CheckResult:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
@@ -13,6 +13,7 @@ from rotator.core.keys.leak_response import (
     ReplaceStrategy,
     RetireStrategy,
 )
+from rotator.core.model.outcome import Outcome
 from rotator.services.leak_response.results import CandidateResult
 
 
@@ -61,12 +62,14 @@ class LeakCallbacks:
         on_identified: takes a key's label, its hash and what is known about it, before any
             confirmation for that key.
         on_result: takes each result immediately, before the wait for propagation.
-        defer_interrupts: entered while a key is being stopped, and during the wait. Inside the
-            block, a signal should only make `Caller.should_stop` true, so that the current step
-            completes.
+        defer_interrupts: entered while a key is being stopped, during the deliveries and during
+            the wait. Inside the block, a signal should only make `Caller.should_stop` true, so that
+            the current step completes.
+        on_delivered: takes the affected targets' outcomes, once their keys have been delivered.
     """
 
     on_connected: Callable[[Config], None] = lambda _: None
     on_identified: Callable[[str, str, LeakAssessment], None] = lambda *_: None
     on_result: Callable[[CandidateResult], None] = lambda _: None
     defer_interrupts: Callable[[], AbstractContextManager[object]] = nullcontext
+    on_delivered: Callable[[Sequence[Outcome]], None] = lambda _: None

@@ -33,6 +33,8 @@ class StopResult:
         targets_without_key: the targets whose applications may have no working key now.
         propagation_seconds: for how long OpenRouter may still accept the stopped key.
         interrupted: whether the operator interrupted the command at this key's confirmation.
+        unreplaced: the outcome of a target for which the key was only an old key. Its files may
+            still have that key.
     """
 
     stopped: bool
@@ -42,6 +44,12 @@ class StopResult:
     targets_without_key: tuple[str, ...] = ()
     propagation_seconds: float = 0.0
     interrupted: bool = False
+    unreplaced: tuple[Outcome, ...] = ()
+
+    @property
+    def affected(self) -> tuple[Outcome, ...]:
+        """The outcomes of all targets whose applications may have the key."""
+        return (*self.replaced, *self.unreplaced)
 
     @property
     def is_rejected(self) -> bool:

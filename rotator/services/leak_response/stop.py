@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from rotator.core.formatting import format_money
+from rotator.core.formatting import format_money, format_names
 from rotator.core.keys.leak_response import (
     MANUAL_DELETE_ADVICE,
     DisableStrategy,
@@ -90,6 +90,7 @@ class KeyStopper:
                 confirmed = self._confirm(ConfirmOtherInstallation(strategy.target))
                 if_declined = f"Nothing was changed. {strategy.description}"
             case ReplaceStrategy() | RetireStrategy() | DisableStrategy():
+                self._warn_about_files()
                 harmless = isinstance(strategy, RetireStrategy) and not leak.works
                 confirmed = harmless or self._confirm(ConfirmStop(strategy))
                 effect = strategy.description[0].lower() + strategy.description[1:]
@@ -105,6 +106,16 @@ class KeyStopper:
                 return StopResult(
                     stopped=False, detail=f"It may still work: {error}. {MANUAL_DELETE_ADVICE}"
                 )
+
+    def _warn_about_files(self) -> None:
+        """Warn that a file from which the key may have leaked is about to get its replacement."""
+        target = self._context.fleet.index.find_target(self._key.leak.owner.target or "")
+        if target is not None and target.files:
+            self._scope.caller.warn(
+                f"rotator writes the keys of {target.name} to {format_names(target.files)}. If the "
+                "key leaked from there, the new key will leak too: close that leak, then run "
+                f"`rotator rotate {target.name} --compromised`."
+            )
 
     def _execute(
         self,
@@ -267,4 +278,5 @@ def _summarize_rotation(
         needs_attention=left_behind,
         replaced=tuple(target for target in serving if target.version is not None),
         targets_without_key=tuple(target.name for target in failed),
+        unreplaced=(outcome,) if isinstance(strategy, RetireStrategy) else (),
     )

@@ -13,6 +13,7 @@ from rotator.errors import ServiceError, UnauthorizedError
 from rotator.services.connection import Caller
 from rotator.services.errors import CancelledError
 from rotator.services.leak_response.candidates import HexDigits, LeakCandidate, LeakCandidates
+from rotator.services.leak_response.delivery import deliver_new_keys
 from rotator.services.leak_response.identify import (
     IdentifiedKey,
     KeyIdentifier,
@@ -60,7 +61,7 @@ def respond_to_leak(
     confirm: Callable[[LeakConfirmation], bool],
     callbacks: LeakCallbacks | None = None,
 ) -> LeakReport:
-    """Identify and stop each leaked key, then wait until OpenRouter rejects all of them.
+    """Stop each leaked key, deliver the new keys, and wait until OpenRouter rejects the old ones.
 
     A key that cannot be identified or stopped is a result in the report, not an exception. The wait
     is limited, so a key may be reported as still propagating.
@@ -87,6 +88,10 @@ def respond_to_leak(
         for result in _LeakWorkflow(scope, candidates, confirm, callbacks).run():
             callbacks.on_result(result)
             results.append(result)
+        # Before the wait for the propagation, because the applications are failing.
+        with callbacks.defer_interrupts():
+            results, deliveries = deliver_new_keys(scope, results)
+        callbacks.on_delivered(deliveries)
         return await_propagation(scope, results, callbacks)
 
 

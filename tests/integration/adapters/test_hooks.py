@@ -52,7 +52,7 @@ def test_a_command_receives_the_event_fields_but_not_rotators_environment(
             "code 1: no such unit",
         ),
         ((sys.executable, "-c", "import sys; sys.exit('sk-or-v1-' + 'a' * 64)"), 30, "code 1: "),
-        ((sys.executable, "-c", "input()\nwhile True: pass"), 30, "exit code 1: EOF"),
+        ((sys.executable, "-c", "input()\nwhile True: pass"), 30, "EOFError"),
         ((sys.executable, "-c", "while True: pass"), 0.5, "timed out after"),
         (("/no/such/program",), 30, "there is no such program"),
         ((__file__,), 30, "chmod +x"),
@@ -207,4 +207,4 @@ def test_a_background_process_that_a_command_starts_does_not_block_the_hook() ->
 def test_patterns_choose_the_targets() -> None:
     hooks = ConfiguredHooks((hook("true", targets=("billing", "customers/*")),))
     for name, chosen in (("billing", True), ("customers/acme", True), ("search", False)):
-        assert bool(hooks.events(name)) == chosen
+        assert bool(hooks.find(name)) == chosen

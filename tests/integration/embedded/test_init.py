@@ -19,7 +19,7 @@ from rotator.env_file import parse_env_file
 from tests.integration.daemon.test_notifications import Receiver
 from tests.support.stand import FIELD, preserve_logging
 
-NOT_SWITCHED = "An application may still read the old key from its original file."
+NOT_SWITCHED = "An application may not have switched to the new key."
 
 
 class User:

@@ -124,6 +124,7 @@ def leaked(
         on_connected=print_installation,
         on_identified=console.print_owner,
         on_result=console.print_result,
+        on_delivered=console.print_deliveries,
         defer_interrupts=interrupt.catch_signals,
     )
     with nullcontext() if isinstance(access, Config) else exit_on_service_error():

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 import click
 
 from rotator.cli.commands.leaked.input_reader import discard_late_input
 from rotator.cli.commands.leaked.report import print_stop_result
+from rotator.cli.common.outcome_output import print_deliveries
 from rotator.cli.common.session import interruptible_prompt
 from rotator.cli.output import echo, escape_controls, short_hash, warn, wrap_prompt
 from rotator.core.keys.leak_response import LeakAssessment, describe_leak
+from rotator.core.model.outcome import Outcome
 from rotator.services.errors import CancelledError
 from rotator.services.leak_response.interaction import (
     ConfirmForcedStop,
@@ -130,6 +133,11 @@ class LeakConsole:
             isinstance(previous, UnresolvedCandidate) and previous.detail == result.detail
         ):
             warn(f"{result.label} was not checked: {result.detail}")
+
+    def print_deliveries(self, outcomes: Sequence[Outcome]) -> None:
+        """Print where the new keys were delivered. With --json, the document has the problems."""
+        if not self.as_json:
+            print_deliveries(outcomes, with_details=True)
 
 
 def _ask_for_target_name(target: str) -> bool:

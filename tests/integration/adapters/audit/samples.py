@@ -16,6 +16,7 @@ from rotator.adapters.audit.verify import VerificationReport, verify_audit_trail
 from rotator.events import (
     AccountCredit,
     Event,
+    FileUpdate,
     HookRun,
     KeyAttach,
     KeyCreate,
@@ -175,6 +176,14 @@ SAMPLES: tuple[Event, ...] = (
     ),
     HookRun(
         phase=Phase.INTENT, op="7c1e/published", key_hash=NEW, on="published", **_COMMON_FIELDS
+    ),
+    FileUpdate(
+        phase=Phase.INTENT,
+        op="7c1e/file",
+        key_hash=NEW,
+        path="/srv/billing/.env",
+        old_key_hash=OLD,
+        **_COMMON_FIELDS,
     ),
     SecretFence(
         phase=Phase.INTENT,

@@ -35,6 +35,7 @@ from rotator.core.model.actions import (
 from rotator.core.model.snapshot import ObservedValue, Snapshot, UnmanagedRef
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import KeyState, RetirementProgress, RetirementStage, compute_stage
+from rotator.core.rules.switching import LIKELY_CAUSES
 from rotator.core.target import (
     AccessState,
     Blackout,
@@ -86,12 +87,12 @@ RETIRE = f"run `rotator retire billing {B[:12]}`"
 
 def still_used_finding(used: datetime | None = None) -> Finding:
     last = f"It was last used on {used:%Y-%m-%d at %H:%M} UTC. " if used is not None else ""
-    advice = "Make the application read its key again, and rotator will disable the old key."
-    return Finding(
-        Reason.BLOCKED,
-        f"{last}{advice} If you do not recognize that use, {RETIRE} to disable the key now.",
-        B,
+    advice = (
+        "rotator disables the old key once it is idle and the new key has spent something. If you "
+        "do not recognize that use, or the application has switched but uses only free models, "
+        f"{RETIRE} to disable the key now."
     )
+    return Finding(Reason.BLOCKED, f"{last}{LIKELY_CAUSES} {advice}", B)
 
 
 def retiring_snapshot(*entries: RetiringKey, **changes: Any) -> Snapshot:
@@ -193,7 +194,7 @@ def test_a_key_used_after_its_grace_period_needs_a_longer_silence(
     accepts = target(policy=policy(evidence=evidence))
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - hours * HOUR, usage=1.0)
     entry = replace(entry, quiet_since=NOW - hours * HOUR)
-    lookups = key_lookups(issued(B, last_used_at=NOW - hours * HOUR))
+    lookups = key_lookups(issued(B, last_used_at=NOW - hours * HOUR), issued(A, last_used_at=NOW))
     result = plan(retiring_snapshot(entry, target=accepts, lookups=lookups))
     assert isinstance(result.action, DisableOldKey) is quiet
 
@@ -359,8 +360,9 @@ def test_a_drain_that_an_earlier_release_began_waits_for_two_equal_readings(stor
     stored_ledger = after(observed, plan(observed))
     (entry,) = stored_ledger.retiring
     assert (entry.disabled_at, stored_ledger.claim, entry.usage) == (None, None, 1.0)
+    lookups = key_lookups(issued(B), issued(A, last_used_at=NOW))  # the application has switched
     for at, quiet in ((NOW + 23 * HOUR, False), (NOW + LONG_QUIET_PERIOD, True)):
-        result = plan(snapshot(stored_ledger, lookups=observed.lookups, vault_now=at), at)
+        result = plan(snapshot(stored_ledger, lookups=lookups, vault_now=at), at)
         assert isinstance(result.action, DisableOldKey) is quiet
 
 

@@ -14,7 +14,7 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.planner.plan import plan_target
 from rotator.core.planner.status import build_target_status
 from rotator.core.reasons import Reason
-from rotator.core.target import HookEvent, KeySettings
+from rotator.core.target import HookEvent, HookInfo, KeySettings
 from rotator.engine.observation.observe import observe
 from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import TransientError
@@ -33,15 +33,14 @@ class RecordingHooks:
     fail: frozenset[HookEvent] = frozenset()
     calls: list[tuple[HookEvent, str]] = field(default_factory=list)
 
-    def events(self, target: str) -> frozenset[HookEvent]:
-        del target
-        return self.on
+    def find(self, target: str) -> tuple[HookInfo, ...]:
+        return tuple(HookInfo(str(event), event) for event in sorted(self.on))
 
-    def run(self, event: HookEvent, target: str, facts: Mapping[str, str]) -> None:
-        assert (target, facts["target"]) == ("app", "app")
-        if event in self.fail:
+    def run(self, hook: HookInfo, facts: Mapping[str, str], key=None) -> None:
+        assert (facts["target"], key) == ("app", None)
+        if hook.on in self.fail:
             raise TransientError("hook", "restart", "exit code 1")
-        self.calls.append((event, facts["key"]))
+        self.calls.append((hook.on, facts["key"]))
 
 
 def harness_with(hooks: RecordingHooks) -> EngineHarness:
@@ -90,7 +89,7 @@ def test_a_manual_rotation_reports_a_failed_hook() -> None:
         operation(harness.context, harness.targets[0]), OperatorRequest(names_target=True)
     )
     assert outcome.verdict is ResultCode.ROTATED
-    assert "A hook failed" in outcome.detail
+    assert "A hook or a file update failed" in outcome.detail
     assert "exit code 1" in outcome.detail
 
 
@@ -101,7 +100,7 @@ def test_the_plan_says_that_a_failed_hook_runs_again() -> None:
     snapshot = observe(harness.context, harness.targets[0], may_read_values=False).snapshot
     plan = plan_target(snapshot)
     row = StatusRow(build_target_status(snapshot, plan), plan)
-    assert describe_next_step(row) == "run the hooks (not_announced)"
+    assert describe_next_step(row) == "deliver the key (not_announced)"
 
 
 def test_a_hook_that_always_fails_does_not_stop_rotations() -> None:

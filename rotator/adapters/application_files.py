@@ -1,0 +1,220 @@
+"""Reads applications' own files, and replaces a key in them without changing any other byte.
+
+Keys are found by value, so no file format is parsed. A new key normally has the length of the old
+one and overwrites it in place. The file then keeps its inode, and with it its owner, mode, ACL,
+links and single-file bind mounts, and its directory need not be writable.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import subprocess
+import threading
+from collections.abc import Callable
+from enum import Enum, auto
+from pathlib import Path
+
+from rotator.core.encodings import decode_text, detect_wide_encoding
+from rotator.core.model.application_files import ObservedFile
+from rotator.errors import RejectedError
+from rotator.regular_files import open_regular_file, read_regular_file
+from rotator.secret import Secret
+
+MAX_FILE_BYTES = 1024 * 1024
+
+_BYTE_PRESERVING = "latin-1"
+"""Maps each byte to one character, so that keys are found in every encoding that extends ASCII."""
+
+_QUOTED_TEXT_OR_COMMENT = re.compile(
+    r"""(?P<quoted>"(?:\\.|[^"\\])*"?|'[^']*'?)|(?<!\S)(?:\#|//).*|^\s*;.*"""
+)
+"""Matches within one line. Quoted text comes first, because a `#` in it starts no comment."""
+
+_GIT_TIMEOUT_SECONDS = 10.0
+
+
+class GitState(Enum):
+    """Whether a key in a file could be committed to a git repository."""
+
+    SAFE = auto()
+    """The file is ignored, or is not in a repository."""
+    TRACKED = auto()
+    NOT_IGNORED = auto()
+    UNKNOWN = auto()
+    """git is missing or failed. As root, it fails in another user's repository."""
+
+
+def read_text(path: str | Path) -> Secret:
+    """Return the content of a file in which keys can be replaced, with one character per byte.
+
+    Raises:
+        OSError: the file is unreadable, too large, binary or in a wide encoding. `strerror` has the
+            cause.
+    """
+    content = read_regular_file(Path(path), MAX_FILE_BYTES)
+    if encoding := detect_wide_encoding(content):
+        name = encoding[: len("utf-16")].upper()
+        raise OSError(errno.EINVAL, f"is encoded as {name}: save it as UTF-8")
+    if b"\0" in content:
+        raise OSError(errno.EINVAL, "is a binary file: name the text file that has the key")
+    return Secret(content.decode(_BYTE_PRESERVING))
+
+
+def find_write_problem(path: str | Path) -> str:
+    """Return why this user cannot overwrite an existing file, or "" if the user can.
+
+    The file is not opened, because opening it for writing would trigger file watchers.
+    """
+    if os.access(path, os.W_OK):
+        return ""
+    try:
+        if os.statvfs(path).f_flag & os.ST_RDONLY:
+            return "is on a file system that is read-only for this process"
+        return f"is not writable for user {os.geteuid()}; it belongs to user {Path(path).stat().st_uid}"
+    except OSError as error:
+        return _describe_error(error)
+
+
+def check_git(path: str | Path) -> GitState:
+    """Return whether git tracks or ignores the file that a path leads to."""
+    file = Path(os.path.realpath(path))
+    if not any(os.path.lexists(folder / ".git") for folder in file.parents):
+        return GitState.SAFE
+    tracked = _run_git(file, "ls-files", "--error-unmatch", "--", f":(literal){file.name}")
+    if tracked != 1:
+        return GitState.TRACKED if tracked == 0 else GitState.UNKNOWN
+    ignored = _run_git(file, "check-ignore", "--quiet", "--", f"./{file.name}")
+    if ignored != 1:
+        return GitState.SAFE if ignored == 0 else GitState.UNKNOWN
+    return GitState.NOT_IGNORED
+
+
+def describe_git_risk(path: str | Path, state: GitState) -> str:
+    """Return a warning, with the next step, that a file's key may be committed; "" if it is safe."""
+    return {
+        GitState.SAFE: "",
+        GitState.TRACKED: (
+            f"git tracks {path}, so the next commit can publish its key: remove the file from the "
+            "index with `git rm --cached`, and add it to .gitignore"
+        ),
+        GitState.NOT_IGNORED: (
+            f"git does not ignore {path}, so its key can be committed: add the file to .gitignore"
+        ),
+        GitState.UNKNOWN: (
+            f"{path} is in a git repository that git cannot inspect as this user: make sure that "
+            "the file is ignored, so that its key is never committed"
+        ),
+    }[state]
+
+
+def _run_git(file: Path, *arguments: str) -> int | None:
+    """Run git in a file's directory, and return its exit code, or None if it could not run."""
+    # Variables such as GIT_DIR would select another repository, and others may contain secrets.
+    inherited = ("PATH", "HOME", "XDG_CONFIG_HOME")
+    try:
+        return subprocess.run(
+            # A repository can configure a file system monitor, which is a program that git runs.
+            ["git", "-c", "core.fsmonitor=false", *arguments],  # noqa: S607 - the user's own git
+            cwd=file.parent,
+            env={name: os.environ[name] for name in inherited if name in os.environ},
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            timeout=_GIT_TIMEOUT_SECONDS,
+            check=False,
+        ).returncode
+    except (OSError, subprocess.TimeoutExpired):
+        return None
+
+
+class LocalApplicationFiles:
+    """Implements `rotator.ports.ApplicationFiles` for the files of this machine."""
+
+    def __init__(self, replace_atomically: Callable[[Path, bytes], None]) -> None:
+        """`replace_atomically` replaces a whole file. It is used if the keys' lengths differ."""
+        self._replace_atomically = replace_atomically
+        # Two targets can share a file, and a replacement would undo the other target's update.
+        self._write_lock = threading.Lock()
+
+    def inspect(self, path: str) -> ObservedFile:
+        """Return the keys in one of a target's `files`, or why they cannot be replaced there."""
+        try:
+            text = read_text(path)
+        except OSError as error:
+            return ObservedFile(path, problem=_describe_error(error))
+        if not text.reveal():
+            # An application that is saving the file may be about to write an old key back.
+            return ObservedFile(path, problem="is empty")
+        return ObservedFile(path, _digest_keys(text))
+
+    def inspect_source(self, path: str) -> ObservedFile:
+        """Return the keys outside the comments of a file in `imported_from`.
+
+        A deleted file is normal after a switch, and has no keys. A missing directory is a problem,
+        because this process may only be unable to see it, for example from a container.
+        """
+        try:
+            text = decode_text(read_regular_file(Path(path), MAX_FILE_BYTES))
+        except OSError as error:
+            is_deleted = isinstance(error, FileNotFoundError) and os.path.isdir(Path(path).parent)  # noqa: PTH112 - never raises
+            problem = "" if is_deleted else _describe_error(error)
+            return ObservedFile(path, problem=problem, is_source=True)
+        lines = (_QUOTED_TEXT_OR_COMMENT.sub(r"\g<quoted>", line) for line in text.splitlines())
+        return ObservedFile(path, _digest_keys(Secret("\n".join(lines))), is_source=True)
+
+    def replace_key(self, path: str, old_digest: str, key: Secret) -> None:
+        """Replace every occurrence of an old key in a file, and verify the result.
+
+        A file without the old key is not opened for writing.
+
+        Raises:
+            RejectedError: the file cannot be updated, or does not contain `key` afterwards.
+        """
+        try:
+            with self._write_lock:
+                for candidate in read_text(path).extract_keys():
+                    if candidate.sha256() == old_digest:
+                        self._overwrite(Path(path), candidate, key)
+                digests = _digest_keys(read_text(path))
+        except OSError as error:
+            raise RejectedError("file", f"update {path}", _describe_error(error)) from None
+        if key.sha256() not in digests:
+            cause = "was changed by another program at the same time"
+            raise RejectedError("file", f"update {path}", cause)
+
+    def _overwrite(self, path: Path, old_key: Secret, new_key: Secret) -> None:
+        """Write a new key over each occurrence of an old key, and flush. Raises `OSError`."""
+        old = old_key.reveal().encode()
+        new = new_key.reveal().encode()
+        pattern = re.compile(re.escape(old) + rb"(?![0-9A-Za-z])")
+        if len(old) != len(new):
+            content = pattern.sub(lambda _: new, read_regular_file(path, MAX_FILE_BYTES))
+            self._replace_atomically(Path(os.path.realpath(path)), content)
+            return
+        with open_regular_file(path, writable=True) as file:
+            # Nothing may delay the writes after this read. If the application saved the file in
+            # between, the offsets would be wrong, and the key would overwrite other text.
+            for match in pattern.finditer(file.read(MAX_FILE_BYTES)):
+                os.pwrite(file.fileno(), new, match.start())
+            os.fsync(file.fileno())
+
+    def describe_exposure(self, path: str) -> str:
+        """Return a warning if git could commit the file, or ""."""
+        return describe_git_risk(path, check_git(path))
+
+
+def _digest_keys(text: Secret) -> frozenset[str]:
+    """Return the SHA-256 of each key in a text."""
+    return frozenset(key.sha256() for key in text.extract_keys())
+
+
+def _describe_error(error: OSError) -> str:
+    """Return a cause as the rest of a sentence whose subject is the file, such as "is empty"."""
+    cause = error.strerror or type(error).__name__
+    if isinstance(error, FileNotFoundError | NotADirectoryError):
+        return "does not exist"
+    if isinstance(error, PermissionError):
+        return f"is not accessible for user {os.geteuid()} ({cause})"
+    return cause if cause.startswith("is ") else f"cannot be used ({cause})"

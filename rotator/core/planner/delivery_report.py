@@ -1,0 +1,66 @@
+"""Describes, for an operator's command, how far the served key has reached the application."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from rotator.core.ledger.model import RetiringKey
+from rotator.core.model.application_files import ObservedFile
+from rotator.core.model.outcome import DeliveryReport
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.reasons import Reason
+from rotator.core.rules.known_files import (
+    format_copy_advice,
+    is_known_invalid,
+    list_keys_in_file,
+    select_delivery_files,
+)
+from rotator.core.target import HookEvent
+
+
+def build_delivery_report(snapshot: Snapshot) -> DeliveryReport:
+    """Return the report for a target that has a served key, from freshly read files."""
+    ledger = snapshot.ledger
+    assert ledger.served is not None
+    return DeliveryReport(
+        files=tuple(
+            file.path
+            for file in select_delivery_files(snapshot)
+            if ledger.served.value_sha256 in file.digests
+        ),
+        was_pushed=not ledger.is_delivery_pending and any(hook.is_push for hook in snapshot.hooks),
+        has_hooks=bool(snapshot.select_hooks(HookEvent.PUBLISHED)),
+        has_failed=snapshot.delivers_key and ledger.is_delivery_pending,
+        warnings=tuple(
+            warning for file in snapshot.files for warning in _describe_old_keys(snapshot, file)
+        ),
+    )
+
+
+def describe_delivery_failure(snapshot: Snapshot) -> str:
+    """Return why the served key was not delivered or a hook failed, with the next step; or ""."""
+    ledger = snapshot.ledger
+    retry = f"To try again now, run `rotator deliver {snapshot.target.name}`."
+    if ledger.failure is not None and ledger.failure.reason is Reason.HOOK_FAILED:
+        cause = ledger.failure.reason.describe(ledger.failure.detail)
+        return f"{cause.rstrip('.')}. {retry}" if ledger.is_delivery_pending else cause
+    if snapshot.delivers_key and ledger.is_delivery_pending:
+        return f"{Reason.NOT_ANNOUNCED.meaning} {retry}"
+    return ""
+
+
+def _describe_old_keys(snapshot: Snapshot, file: ObservedFile) -> Iterator[str]:
+    """Yield a warning for each old key in a known file, or for a source file that is unreadable."""
+    if file.is_source and file.problem:
+        yield f"{file.path} {file.problem}, so rotator cannot tell whether it has an old key."
+    for position, key in enumerate(list_keys_in_file(snapshot.ledger, file)):
+        if not isinstance(key, RetiringKey):
+            continue
+        state = ", which no longer works" if is_known_invalid(snapshot, key) else ""
+        warning = f"{file.path} still has the old key {key.hash[:12]}{state}."
+        # For the key that a delivery replaces, a failure of that delivery has the next step.
+        is_replaceable = position == 0 and not file.is_source
+        if is_replaceable and snapshot.ledger.is_delivery_pending:
+            yield warning
+        else:
+            yield f"{warning} {format_copy_advice(snapshot, file, key)}"

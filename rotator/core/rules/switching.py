@@ -1,0 +1,105 @@
+"""Decides from the use of keys whether an application has switched to a newer key.
+
+The drain check cannot tell an idle application from one that has switched. But if an old key was
+used *late*, when the application should have had its successor, then idleness proves nothing: the
+application still has the old key, and fails at its next request if that key is disabled.
+
+Customers' keys are exempt, because the operator cannot restart a customer's application.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+from rotator.core.keys.model import IssuedKey
+from rotator.core.ledger.model import RemovalMode, RetirementPolicy, RetiringKey
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.reasons import Reason
+from rotator.core.target import DeadlineAction, HookEvent
+
+LATE_USE_REPORTED_FOR = timedelta(days=1)
+"""How long after it a late use is reported. A daily job keeps the finding open."""
+
+LIKELY_CAUSES = (
+    "Likely causes: the application was not restarted, it saved a copy of the key (for example in "
+    "its database), its container kept the old environment or mounts the old file, or someone "
+    "else has the key."
+)
+
+
+def was_used_late(snapshot: Snapshot, entry: RetiringKey, policy: RetirementPolicy) -> bool:
+    """Return whether an old key was used after its application should have switched.
+
+    That is after the grace period. An application that reads an imported key from its own file does
+    not switch by waiting, and one that has `files` and a hook switches at the delivery, so for these
+    it is ``quiet_for`` after the delivery.
+    """
+    target = snapshot.target
+    if target.is_customer or entry.last_used_at is None:
+        return False
+    if snapshot.delivers_key and snapshot.ledger.announced == entry.hash:
+        return False  # the application has not been given a newer key yet
+    is_imported = not entry.minted_by_us and bool(target.imported_from or target.files)
+    is_restarted = bool(target.files and snapshot.select_hooks(HookEvent.PUBLISHED))
+    switch_times = [
+        entry.since + (policy.quiet_for if is_imported or is_restarted else policy.grace)
+    ]
+    # The applications of a target that shared the key may have had it for longer.
+    switch_times += [
+        peer.key.since + peer.policy.grace
+        for peer in snapshot.peer_entries.get(entry.hash, ())
+        if isinstance(peer.key, RetiringKey) and peer.key.since > entry.since
+    ]
+    return entry.last_used_at > max(switch_times)
+
+
+def is_awaiting_switch(snapshot: Snapshot, entry: RetiringKey, policy: RetirementPolicy) -> bool:
+    """Return whether an old key must stay enabled, even if idle, until a newer key has been used.
+
+    This applies after a late use, and to the key that `rotator add --replaces` named, whose holder
+    may not be the place that got the new key. `drain.then = "disable"` ends the former wait at the
+    deadline.
+    """
+    if entry.removal is not RemovalMode.AFTER_GRACE or entry.disabled_at is not None:
+        return False
+    is_overridden = (
+        policy.then is DeadlineAction.DISABLE
+        and snapshot.earliest_now >= entry.get_drain_deadline(policy)
+    )
+    is_named_by_operator = entry.why is Reason.REQUESTED
+    must_wait = is_named_by_operator or (
+        was_used_late(snapshot, entry, policy) and not is_overridden
+    )
+    return must_wait and not _was_newer_key_used(snapshot, entry)
+
+
+def has_new_key_spent(snapshot: Snapshot) -> bool:
+    """Return whether the served key's spending proves that an application has switched to it.
+
+    `last_used_at` alone is no proof, because rotator's own test of a key may move it. Neither is
+    the spending of a key that was in use before it was served, as after a rollback.
+    """
+    served, key = snapshot.served, find_served_key(snapshot)
+    return served is not None and served.claimed_at is not None and bool(key and key.usage)
+
+
+def find_served_key(snapshot: Snapshot) -> IssuedKey | None:
+    """Return the served key as OpenRouter reports it, or None if it was not observed."""
+    lookup = snapshot.find_lookup(snapshot.served.hash) if snapshot.served is not None else None
+    return lookup.key if lookup is not None else None
+
+
+def _was_newer_key_used(snapshot: Snapshot, entry: RetiringKey) -> bool:
+    """Return whether a key that was served after an old key has been used by an application."""
+    if has_new_key_spent(snapshot):
+        return True
+    # Keys that may have spent before they were served also need a use after the old key's last one.
+    uses: list[datetime | None] = [
+        newer.last_used_at
+        for newer in (*snapshot.ledger.retiring, *snapshot.ledger.deleted)
+        if newer.since > entry.since and newer.usage
+    ]
+    if (served := find_served_key(snapshot)) is not None and served.usage:
+        uses.append(served.last_used_at)
+    last_use = max(entry.since, entry.last_used_at or entry.since)
+    return any(used_at is not None and used_at > last_use for used_at in uses)

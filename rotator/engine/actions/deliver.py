@@ -1,0 +1,219 @@
+"""Delivers the served key: writes it to the target's `files`, then runs the `published` hooks.
+
+A delivery holds no claim, because a hook can run for minutes, and a leak response must not wait for
+it. Another process may therefore serve and deliver a newer key in the meantime. A file is safe from
+that race, because a key is replaced by value. A push hook is not, so its delivery is repeated if it
+may have overwritten a newer key.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import ServedKey
+from rotator.core.model.actions import DeliverKey, KeyReplacement
+from rotator.core.model.application_files import DeliveryProgress
+from rotator.core.reasons import Reason
+from rotator.core.rules.known_files import has_invalid_old_key, select_delivery_files
+from rotator.core.target import HookEvent, HookInfo
+from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.actions.hooks import run_hook
+from rotator.engine.context import log
+from rotator.engine.observation.known_files import inspect_known_files
+from rotator.engine.observation.observe import extract_key
+from rotator.engine.storage.audit import run_audited
+from rotator.engine.storage.delivery_records import update_delivery_record
+from rotator.errors import ServiceError
+from rotator.events import FileUpdate
+from rotator.secret import Secret
+
+_MAX_WRITE_ATTEMPTS = 5
+
+_INCOMPLETE_CONFIG = (
+    "Invalid parts of the configuration were skipped, and may include a hook: run `rotator check`."
+)
+
+
+def deliver_served_key(attempt: ActionAttempt, action: DeliverKey) -> None:
+    """Update the files, run the hooks, and record in the ledger that the key was delivered.
+
+    Raises:
+        ActionFailedError: a step failed, or another key is served by now.
+    """
+    served = attempt.snapshot.ledger.served
+    assert served is not None  # the planner delivers only a served key
+    if attempt.snapshot.delivers_key:
+        _Delivery(attempt, action, served).run()
+        return
+    # Applications read the key from the secret, and the hooks only notify them. No progress is
+    # stored, because that would add a document for each of thousands of customers.
+    for hook in attempt.snapshot.select_hooks(HookEvent.PUBLISHED):
+        _run_published_hook(attempt, hook, served)
+    attempt.edit_ledger(edits.RecordDelivery(served.hash))
+
+
+def _run_published_hook(
+    attempt: ActionAttempt, hook: HookInfo, served: ServedKey, key: Secret | None = None
+) -> None:
+    secret = attempt.snapshot.target.secret
+    run_hook(attempt, hook, served.hash, secret, version=served.secret_version, key=key)
+
+
+class _Delivery:
+    """One attempt to deliver a key to a target that has `files` or a push hook."""
+
+    def __init__(self, attempt: ActionAttempt, action: DeliverKey, served: ServedKey) -> None:
+        self._attempt = attempt
+        self._context = attempt.context
+        self._action = action
+        self._served = served
+        self._progress = action.progress
+        self._problems = list(action.problems)
+        self._has_pushed = False
+
+    def run(self) -> None:
+        """Run the remaining steps, and record either the delivery or how far it got."""
+        if self._action.progress.files:
+            # Stored before a file is repaired, so that a crash cannot skip the hooks that follow.
+            self._save_progress(self._progress)
+        if not self._attempt.snapshot.ledger.is_delivery_pending:
+            self._attempt.edit_ledger(edits.RepeatDelivery())
+        try:
+            self._update_files()
+            # A restart is useless while no file has the key, but must not wait for a broken file.
+            if self._progress.files or not self._problems:
+                self._run_hooks()
+        finally:
+            self._require_same_served_key()
+        self._check_files()
+        if not self._context.is_config_complete:
+            self._problems.append(_INCOMPLETE_CONFIG)
+        if self._problems:
+            self._save_progress(self._progress)
+            raise ActionFailedError(Reason.HOOK_FAILED, " ".join(self._problems))
+        self._save_progress(DeliveryProgress())
+        delivered_at = self._attempt.latest_now()
+        self._attempt.edit_ledger(edits.RecordDelivery(self._served.hash, delivered_at))
+
+    def _update_files(self) -> None:
+        """Replace the old key in each file. One file's failure does not stop the others."""
+        updated = list(self._action.up_to_date)
+        if self._action.replacements:
+            key = self._read_served_key()
+            updated += [
+                replacement.path
+                for replacement in self._action.replacements
+                if self._update_file(replacement, key)
+            ]
+        if updated:
+            # All hooks run again, because those that succeeded earlier did not see these files.
+            files = self._progress.files.union(updated)
+            self._progress = replace(self._progress, files=files, hooks=frozenset())
+
+    def _update_file(self, replacement: KeyReplacement, key: Secret) -> bool:
+        """Replace a key in one file, and return whether that succeeded."""
+        files = self._context.files
+        path = replacement.path
+        intent = self._attempt.build_intent(
+            FileUpdate, "file", key_hash=self._served.hash, path=path, old_key_hash=replacement.key
+        )
+        try:
+            run_audited(
+                self._context, intent, lambda: files.replace_key(path, replacement.digest, key)
+            )
+        except ServiceError as error:
+            self._problems.append(
+                f"{path} {error.detail}. Fix the file, or remove it from `files`."
+            )
+            return False
+        if warning := files.describe_exposure(path):
+            log.warning("target %s: %s", self._attempt.snapshot.target.name, warning)
+        return True
+
+    def _run_hooks(self) -> None:
+        """Run the hooks that have not succeeded yet, until one fails."""
+        for hook in self._attempt.snapshot.select_hooks(HookEvent.PUBLISHED):
+            if hook.id in self._progress.hooks:
+                continue
+            key = self._read_served_key() if hook.is_push else None
+            self._has_pushed |= hook.is_push
+            try:
+                _run_published_hook(self._attempt, hook, self._served, key)
+            except ActionFailedError as error:
+                self._problems.append(error.cause.detail)
+                return
+            self._progress = replace(self._progress, hooks=self._progress.hooks | {hook.id})
+
+    def _check_files(self) -> None:
+        """Read the files again, and note a problem for each that has an invalid key once more.
+
+        An old key that still works is left alone, and is reported as a known copy.
+        """
+        observation = self._attempt.observation
+        observation.snapshot = inspect_known_files(self._context, observation.snapshot)
+        for file in select_delivery_files(observation.snapshot):
+            if file.path in self._progress.files and has_invalid_old_key(
+                observation.snapshot, file
+            ):
+                self._problems.append(
+                    f"A key that no longer works is back in {file.path}. Correct the application "
+                    "or the deployment that writes it there."
+                )
+
+    def _read_served_key(self) -> Secret:
+        """Return the served key's plaintext, after checking that it is still served and not leaked.
+
+        Raises:
+            ActionFailedError: the ledger or the secret has changed since the plan was made.
+        """
+        secret = self._attempt.snapshot.target.secret
+        key = extract_key(self._context.secrets.read(secret.path).fields, secret)
+        # The ledger is read last, because an emergency marks a key before it replaces the key.
+        ledger = self._attempt.read_current_ledger().ledger
+        served = ledger.served if ledger is not None else None
+        is_served = served is not None and served.hash == self._served.hash
+        is_leaked = served is not None and served.compromised
+        if key is None or key.sha256() != self._served.value_sha256 or not is_served or is_leaked:
+            raise ActionFailedError(Reason.READ_STALE, is_expected=True)
+        return key
+
+    def _require_same_served_key(self) -> None:
+        """Continue with the current ledger, so that a change during a hook does not repeat it.
+
+        Raises:
+            ActionFailedError: another key is served by now. If this delivery may have pushed its
+                key over the newer one, the newer key's delivery is pending again.
+        """
+        attempt = self._attempt
+        for _ in range(_MAX_WRITE_ATTEMPTS):
+            current = attempt.read_current_ledger()
+            if current.ledger is None:
+                break
+            attempt.observed_ledger = current
+            served = current.ledger.served
+            if served is not None and (served.hash, served.published_at) == (
+                self._served.hash,
+                self._served.published_at,
+            ):
+                return
+            if not self._has_pushed:
+                break
+            self._save_progress(DeliveryProgress(), force=True)
+            try:
+                attempt.edit_ledger(edits.RepeatDelivery())
+            except ActionFailedError:
+                continue
+            break
+        raise ActionFailedError(Reason.CONFLICT, "another key is served", is_expected=True)
+
+    def _save_progress(self, progress: DeliveryProgress, *, force: bool = False) -> None:
+        """Store the progress, unless the snapshot shows that it is stored and `force` is unset."""
+        observation = self._attempt.observation
+        if force or progress != observation.snapshot.delivery_record.progress:
+            record = update_delivery_record(
+                self._context,
+                observation.snapshot.target.name,
+                lambda stored: replace(stored, progress=progress),
+            )
+            observation.snapshot = replace(observation.snapshot, delivery_record=record)

@@ -1,0 +1,105 @@
+"""Reads a target's known files: those in its `files` and in its `imported_from`."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+
+from rotator.core.model.application_files import DeliveryRecord, ObservedFile
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.target import Target
+from rotator.engine.context import Context, log
+from rotator.engine.storage.delivery_records import read_delivery_record, update_delivery_record
+from rotator.errors import AuditUnavailableError, RejectedError, ServiceError
+
+
+def observe_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
+    """Return the snapshot with the target's delivery record, and with its files freshly read.
+
+    A target without known files and without a push hook costs nothing.
+
+    Raises:
+        ServiceError: a record could not be read.
+    """
+    target = snapshot.target
+    ledger = snapshot.observed_ledger.ledger
+    if ledger is None:
+        needs_record = False
+    elif target.is_configured:
+        needs_record = snapshot.delivers_key or bool(target.imported_from)
+    else:
+        needs_record = any(entry.disabled_at is None for entry in ledger.retiring)
+    if needs_record:
+        snapshot = replace(snapshot, delivery_record=_read_record(context, target))
+    return inspect_known_files(context, snapshot)
+
+
+def inspect_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
+    """Return the snapshot with the files of the target and of its peers freshly read.
+
+    Raises:
+        ServiceError: the record of a peer that is not configured could not be read.
+    """
+    ledger = snapshot.observed_ledger.ledger
+    retiring = ledger.retiring if ledger is not None else ()
+    target = snapshot.target
+    files = _inspect(context, target if target.is_configured else snapshot.delivery_record)
+    peers = {
+        peer.target.name: peer.target
+        for entry in retiring
+        if entry.disabled_at is None and not entry.compromised
+        for peer in snapshot.peer_entries.get(entry.hash, ())
+    }
+    peer_files = tuple(
+        file
+        for peer in peers.values()
+        for file in _inspect(context, peer if peer.is_configured else _read_record(context, peer))
+    )
+    if (files, peer_files) == (snapshot.files, snapshot.peer_files):
+        return snapshot
+    return replace(snapshot, files=files, peer_files=peer_files)
+
+
+def have_files_changed(context: Context, snapshot: Snapshot) -> bool:
+    """Return whether the keys in a configured target's known files differ from its snapshot's."""
+    target = snapshot.target
+    return target.is_configured and _inspect(context, target) != snapshot.files
+
+
+def record_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
+    """Store a configured target's known files if they changed, and return the updated snapshot.
+
+    A configuration without known files leaves the record alone, because it may be an operator's
+    partial copy. A failure is only logged, so that it never prevents a rotation.
+    """
+    target = snapshot.target
+    record = snapshot.delivery_record
+    known = (target.files, target.imported_from)
+    if not any(known) or known == (record.files, record.imported_from):
+        return snapshot
+    try:
+        record = update_delivery_record(
+            context,
+            target.name,
+            lambda stored: replace(stored, files=target.files, imported_from=target.imported_from),
+        )
+    except (ServiceError, AuditUnavailableError) as error:
+        log.warning("target %s: failed to record its files, will retry: %s", target.name, error)
+    return replace(snapshot, delivery_record=record)
+
+
+def _inspect(context: Context, settings: Target | DeliveryRecord) -> tuple[ObservedFile, ...]:
+    """Read the files that a target or its record lists. A path in both lists counts as `files`."""
+    sources = (path for path in settings.imported_from if path not in settings.files)
+    return (
+        *map(context.files.inspect, settings.files),
+        *map(context.files.inspect_source, sources),
+    )
+
+
+def _read_record(context: Context, target: Target) -> DeliveryRecord:
+    """Return a target's record. It is empty for a customer, and if a Vault policy forbids it."""
+    if not target.is_customer:
+        with suppress(RejectedError):  # the first release's policy does not cover the document
+            return read_delivery_record(context, target.name)
+    return DeliveryRecord()

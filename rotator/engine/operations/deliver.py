@@ -1,0 +1,144 @@
+"""Delivery of the served key without a rotation (`rotator deliver`), and after an emergency."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+
+from rotator.core.ledger import edits
+from rotator.core.model.actions import DeliverKey, Finding
+from rotator.core.model.application_files import DeliveryProgress
+from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
+from rotator.core.model.request import OperatorRequest
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.delivery import is_deliverable
+from rotator.core.reasons import Reason
+from rotator.core.rules.conditions import check_foreign_value
+from rotator.core.target import HookEvent
+from rotator.engine.actions.attempt import ActionFailedError
+from rotator.engine.observation.observe import look_up_key
+from rotator.engine.operations.ledger_edits import edit_ledger, observe_with_ledger
+from rotator.engine.operations.loop import run_until
+from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.outcome import (
+    NON_RETRYABLE,
+    confirm_published,
+    failure_outcome,
+    finding_outcome,
+)
+from rotator.engine.reconcile import ReconcileReport
+from rotator.engine.storage.delivery_records import update_delivery_record
+from rotator.errors import AuditUnavailableError, ServiceError
+
+_REQUEST = OperatorRequest(deliver=True)
+
+
+def deliver_key(operation: Operation) -> Outcome:
+    """Audit the request, write the served key to the files, run all hooks, and return the outcome.
+
+    Nothing is rotated. A key that is leaked or invalid is not delivered, and the outcome then says
+    how to replace it.
+
+    Raises:
+        ServiceError, AuditUnavailableError: the request could not be recorded.
+    """
+    context = operation.context
+    target = operation.target
+    hooks = context.hooks.find(target.name)
+    if not target.files and not any(hook.on is HookEvent.PUBLISHED for hook in hooks):
+        detail = (
+            "There is nothing to deliver to, because the target has no `files` and no `published` "
+            "hook. To set them up, run `rotator add FILE --restart COMMAND`."
+        )
+        return Outcome(target.name, ResultCode.ATTENTION, detail=detail)
+    operation.audit("deliver")
+    if not target.is_customer:
+        update_delivery_record(
+            context, target.name, lambda stored: replace(stored, progress=DeliveryProgress())
+        )
+    try:
+        edit_ledger(context, target, edits.RepeatDelivery(ends_backoff=True))
+    except ActionFailedError as error:
+        return Outcome(target.name, ResultCode.FAILED, reason=error.reason, detail=str(error))
+    # The planner trusts a key that a rotation verified, but that may have been long ago.
+    observation = observe_with_ledger(context, target)
+    if (served := observation.snapshot.served) is not None:
+        look_up_key(context, observation, served.hash)
+    request = _REQUEST.with_baseline(observation.snapshot.ledger)
+    observation.snapshot = replace(observation.snapshot, request=request)
+    check = partial(_check_delivered, operation)
+    outcome = run_until(operation, request, check, observation=observation)
+    if outcome.is_success and outcome.reason is Reason.HOOK_FAILED:
+        return replace(outcome, verdict=ResultCode.ATTENTION)
+    return outcome
+
+
+def finish_emergency(operation: Operation, outcome: Outcome) -> Outcome:
+    """Deliver the key that an emergency has left pending, and add the result to its outcome.
+
+    Call this once all leaked keys of all targets are disabled. Errors are reported in the outcome.
+    """
+    context = operation.context
+    target = operation.target
+    hooks = [hook for hook in context.hooks.find(target.name) if hook.on is HookEvent.PUBLISHED]
+    if not (hooks or target.files or target.imported_from):
+        return replace(outcome, delivery=DeliveryReport())
+    context.wait_budget.refill()
+    operation = replace(operation, context=replace(context, allow_newer_ledgers=True))
+    try:
+        result = run_until(operation, _REQUEST, partial(_check_delivered, operation))
+    except (ServiceError, AuditUnavailableError) as error:
+        result = Outcome(target.name, ResultCode.FAILED, detail=str(error))
+    delivery = result.delivery
+    detail = result.detail
+    if delivery is None:
+        delivers_key = bool(target.files) or any(hook.is_push for hook in hooks)
+        delivery = DeliveryReport(has_hooks=bool(hooks), has_failed=delivers_key)
+        detail = (
+            f"The new key was not delivered: {detail.rstrip('.')}. To try again, run "
+            f"`rotator deliver {target.name}`."
+        )
+    details = dict.fromkeys(filter(None, (outcome.detail, detail)))
+    return replace(outcome, delivery=delivery, detail=" ".join(details))
+
+
+def _check_delivered(operation: Operation, report: ReconcileReport) -> Outcome | None:
+    """Return the outcome once the key is delivered or cannot be, or None to keep trying.
+
+    If a hook or a file update failed, the outcome is `DONE`, and has the reason `HOOK_FAILED`.
+    """
+    plan = report.plan
+    snapshot = report.snapshot
+    failure = report.failure
+    if plan is None or snapshot is None or plan.action is not None:
+        is_delivery = plan is not None and isinstance(plan.action, DeliverKey)
+        if not (is_delivery and failure and failure.reason is Reason.HOOK_FAILED):
+            is_final = failure is not None and failure.reason in NON_RETRYABLE
+            return failure_outcome(operation, report) if is_final else None
+    assert plan is not None
+    assert snapshot is not None
+    if plan.reason is Reason.CLAIMED or plan.needs:
+        return None
+    if report.ledger is None:
+        return failure_outcome(operation, report)
+    if blocker := _find_blocker(snapshot):
+        return replace(finding_outcome(operation, blocker), verdict=ResultCode.ATTENTION)
+    outcome = confirm_published(operation, report, report.ledger, None, ResultCode.DONE)
+    has_failed = outcome.is_success and report.ledger.is_delivery_pending
+    return replace(outcome, reason=Reason.HOOK_FAILED) if has_failed else outcome
+
+
+def _find_blocker(snapshot: Snapshot) -> Finding | None:
+    """Return a finding if the target has no key that may be delivered."""
+    ledger = snapshot.ledger
+    rotate = f"run `rotator rotate {snapshot.target.name}`"
+    if ledger.paused is not None:
+        return Finding(ledger.paused.why)
+    if ledger.served is None:
+        return check_foreign_value(snapshot) or Finding(
+            Reason.NOTHING_TO_DELIVER, f"To create a key, {rotate}."
+        )
+    if not is_deliverable(snapshot, ledger.served):
+        detail = f"The served key is leaked, disabled, deleted or expired. To replace it, {rotate}."
+        return Finding(Reason.NOTHING_TO_DELIVER, detail, ledger.served.hash)
+    return None

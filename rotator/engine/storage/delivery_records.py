@@ -1,0 +1,76 @@
+"""Reads and writes each target's `DeliveryRecord`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from rotator.core.model.application_files import DeliveryProgress, DeliveryRecord
+from rotator.engine.context import Context
+from rotator.engine.storage.documents import write_document
+from rotator.engine.storage.usage_reports import spend_document_name
+from rotator.errors import STORE, TransientError
+
+_MAX_WRITE_ATTEMPTS = 5
+
+
+def delivery_document_name(target: str) -> str:
+    """Return a record's name. It is beside the spending reports, where Vault policies allow it."""
+    return spend_document_name(f"delivery-{target}")
+
+
+def read_delivery_record(context: Context, target: str) -> DeliveryRecord:
+    """Return a target's record, which is empty if there is none.
+
+    Raises:
+        ServiceError: the read failed.
+    """
+    return _decode(context.ledgers.read(delivery_document_name(target)).document)
+
+
+def update_delivery_record(
+    context: Context, target: str, change: Callable[[DeliveryRecord], DeliveryRecord]
+) -> DeliveryRecord:
+    """Apply a change to a target's current record, write it if it differs, and return it.
+
+    Raises:
+        ServiceError, AuditUnavailableError: the record could not be read or written.
+    """
+    name = delivery_document_name(target)
+    for _ in range(_MAX_WRITE_ATTEMPTS):
+        stored = context.ledgers.read(name)
+        current = _decode(stored.document)
+        changed = change(current)
+        if changed == current or write_document(
+            context, name, _encode(changed), stored.version, "delivery"
+        ):
+            return changed
+    raise TransientError(STORE, f"write {name}", "other processes keep writing it")
+
+
+def _encode(record: DeliveryRecord) -> dict[str, Any]:
+    return {
+        "files": list(record.files),
+        "imported_from": list(record.imported_from),
+        "publication": record.progress.publication,
+        "files_done": sorted(record.progress.files),
+        "hooks_done": sorted(record.progress.hooks),
+    }
+
+
+def _decode(document: Mapping[str, Any] | None) -> DeliveryRecord:
+    """Return the record in a document. Damaged parts are empty, and the next write replaces them."""
+    fields = document or {}
+
+    def strings(name: str) -> tuple[str, ...]:
+        values = fields.get(name)
+        if not isinstance(values, list):
+            return ()
+        return tuple(value for value in values if isinstance(value, str) and "\0" not in value)
+
+    progress = DeliveryProgress(
+        str(fields.get("publication", "")),
+        frozenset(strings("files_done")),
+        frozenset(strings("hooks_done")),
+    )
+    return DeliveryRecord(strings("files"), strings("imported_from"), progress)

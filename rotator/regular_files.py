@@ -1,0 +1,50 @@
+"""Bounded, non-blocking access to user-supplied paths, which may name any kind of file."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import BinaryIO
+
+
+@contextmanager
+def open_regular_file(path: Path, *, writable: bool = False) -> Iterator[BinaryIO]:
+    """Open an existing regular file. It is never created or truncated.
+
+    Other kinds of file are rejected, because a pipe without a writer would block the process and
+    ``/dev/zero`` would exhaust its memory.
+
+    Raises:
+        OSError: the path is not a regular file, or cannot be opened.
+    """
+    # O_NONBLOCK keeps the open of a pipe from blocking. The type is checked on the open
+    # descriptor, so the path cannot be swapped between the check and the read.
+    access = os.O_RDWR if writable else os.O_RDONLY
+    descriptor = os.open(path, access | os.O_CLOEXEC | os.O_NOCTTY | os.O_NONBLOCK)
+    try:
+        mode = os.fstat(descriptor).st_mode
+        if stat.S_ISDIR(mode):
+            raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR))
+        if not stat.S_ISREG(mode):
+            raise OSError(errno.EINVAL, "is a pipe or a device: use a regular file")
+        with open(descriptor, "rb", closefd=False) as file:
+            yield file
+    finally:
+        os.close(descriptor)
+
+
+def read_regular_file(path: Path, max_bytes: int) -> bytes:
+    """Return the content of a regular file of at most `max_bytes` bytes.
+
+    Raises:
+        OSError: the path is not a regular file, or the file is too large or unreadable.
+    """
+    with open_regular_file(path) as file:
+        content = file.read(max_bytes + 1)
+    if len(content) > max_bytes:
+        raise OSError(errno.EFBIG, f"is larger than {max_bytes} bytes")
+    return content
