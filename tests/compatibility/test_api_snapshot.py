@@ -51,7 +51,7 @@ def printed_fields(stand: Stand) -> dict[str, set[str]]:
     record_fields("status")  # the output now includes the last run
     stand.sandbox.account.add_guardrail(*stand.issued())
     record_fields("plan")
-    for command in ("rotate", "rollback", "retire", "adopt"):
+    for command in ("rotate", "rollback", "deliver", "retire", "adopt"):
         record_fields(command, "billing-api")
     record_fields("member", "add", "umbrella", "--limit", "20", "--until", "2099-01-01")
     for command in ("member list", "spend", "keys", "check", "vault-policy", "history"):
