@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import ssl
 from contextlib import suppress
@@ -17,6 +18,8 @@ def create_tls_context(authorities: Path | None) -> ssl.SSLContext:
     The context is built manually because the libraries' helpers would write the session keys of
     every connection to the file named by ``SSLKEYLOGFILE``.
 
+    If the system's trust store is empty, as for python.org's Python on macOS, certifi's is used.
+
     Args:
         authorities: a PEM file or a directory of PEM files; None for the system's trust store.
 
@@ -26,9 +29,13 @@ def create_tls_context(authorities: Path | None) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if authorities is None:
         context.load_default_certs()
+        if _lacks_system_store(context):
+            import certifi  # imported lazily, because few machines need it
+
+            context.load_verify_locations(cafile=certifi.where())
     elif authorities.is_dir():
         context.load_verify_locations(capath=authorities)
-        if not any(_HASHED_CERT_FILENAME.fullmatch(file.name) for file in authorities.iterdir()):
+        if not _has_hashed_names(authorities):
             # OpenSSL finds only hashed names. Like VAULT_CAPATH, accept files with any name.
             for file in filter(Path.is_file, authorities.rglob("*")):
                 with suppress(ssl.SSLError):  # not a certificate
@@ -36,3 +43,29 @@ def create_tls_context(authorities: Path | None) -> ssl.SSLContext:
     else:
         context.load_verify_locations(cafile=authorities)
     return context
+
+
+def describe_authorities_error(error: OSError) -> str:
+    """Return why `create_tls_context` could not load the given certificates."""
+    if isinstance(error, ssl.SSLError):
+        return "is not a usable PEM certificate"
+    return error.strerror or "cannot be read"
+
+
+def _lacks_system_store(context: ssl.SSLContext) -> bool:
+    """Return whether OpenSSL's default locations gave a context no certificate."""
+    paths = ssl.get_default_verify_paths()
+    # An operator who names a trust store must not get more authorities because of a typo.
+    if os.environ.get(paths.openssl_cafile_env) or os.environ.get(paths.openssl_capath_env):
+        return False
+    if context.cert_store_stats()["x509"]:
+        return False
+    # OpenSSL reads a directory on demand, so the count above does not include its certificates.
+    try:
+        return not (paths.capath and _has_hashed_names(Path(paths.capath)))
+    except OSError:  # OpenSSL can open files in a directory that cannot be listed
+        return False
+
+
+def _has_hashed_names(directory: Path) -> bool:
+    return any(_HASHED_CERT_FILENAME.fullmatch(file.name) for file in directory.iterdir())

@@ -11,6 +11,7 @@ import pytest
 
 from rotator.core.keys.model import NewKeySpec
 from rotator.errors import OutcomeUnknownError, TransientError
+from rotator.network.tls import create_tls_context
 from tests.integration.adapters.openrouter.conftest import HASH, PLAINTEXT, IssuerFor, key_json
 from tests.integration.adapters.openrouter.raw_server import RawServer, send_response
 from tests.support.loopback import CERTIFICATE, drip, head
@@ -84,3 +85,27 @@ def test_an_authority_that_this_machine_trusts_is_trusted(
     monkeypatch.setenv("SSL_CERT_FILE", str(CERTIFICATE))  # OpenSSL's default trust store
     tls_server.will(send_response(201, {"key": PLAINTEXT, "data": key_json()}))
     assert issuer_for(tls_server.url).create(NEW).key.hash == HASH
+
+
+@pytest.mark.parametrize(
+    ("system", "uses_certifi"),
+    [("missing", True), ("empty", True), ("file", False), ("directory", False), ("named", False)],
+)
+def test_certifi_is_trusted_only_if_the_system_has_no_trust_store(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, system: str, uses_certifi: bool
+) -> None:
+    def load_default_paths(context: ssl.SSLContext) -> None:
+        if system == "file":
+            context.load_verify_locations(CERTIFICATE)
+
+    for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
+        monkeypatch.delenv(name, raising=False)
+    if system == "named":
+        monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "misspelled.pem"))
+    if system == "directory":
+        (tmp_path / "0123abcd.0").touch()
+    directory = None if system == "missing" else str(tmp_path)
+    paths = ssl.get_default_verify_paths()._replace(capath=directory)
+    monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: paths)
+    monkeypatch.setattr(ssl.SSLContext, "set_default_verify_paths", load_default_paths)
+    assert (create_tls_context(None).cert_store_stats()["x509"] > 1) is uses_certifi
