@@ -27,7 +27,7 @@ instance = {instance}    # part of the name of every key that rotator creates
 
 [openrouter]
 {base_url}management_key = {management_key}
-
+{network}
 {store}
 
 [audit]
@@ -86,6 +86,8 @@ class InitialConfig:
         audit: the path of the audit trail.
         targets: the targets and groups, in the order in which they are written.
         base_url: the URL of the OpenRouter API, or None for the default.
+        proxy: the value for `openrouter.proxy`, or None.
+        ca_cert: the value for `openrouter.ca_cert`, or None.
         notes: remarks for the operator, which are written as comments.
     """
 
@@ -95,6 +97,8 @@ class InitialConfig:
     audit: Path
     targets: tuple[ProposedTarget, ...]
     base_url: str | None = None
+    proxy: str | SecretSource | None = None
+    ca_cert: Path | None = None
     notes: tuple[str, ...] = ()
 
 
@@ -106,6 +110,11 @@ def render_config(config: InitialConfig) -> str:
         if config.base_url is not None
         else "",
         management_key=_render_secret_source(config.management_key),
+        network="".join(
+            f"{key} = {_render_value(value)}\n"
+            for key, value in (("proxy", config.proxy), ("ca_cert", config.ca_cert))
+            if value
+        ),
         store=_render_store(config.store),
         audit=_render_string(config.audit),
     )

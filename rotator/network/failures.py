@@ -10,6 +10,7 @@ import os
 import re
 import socket
 import ssl
+from dataclasses import dataclass
 
 from rotator.network.connector import ResolutionTimeoutError
 
@@ -19,9 +20,58 @@ _UNTRUSTED_CA_CODES = {18, 19, 20, 21}
 _HOSTNAME_MISMATCH_CODES = {62, 64}
 """OpenSSL's verification codes for a certificate issued for another host name or IP address."""
 
+_RENEW_ADVICE = "renew the server's certificate, or check the address"
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkAdvice:
+    """How the operator changes the way to one endpoint. Each attribute is part of a sentence.
+
+    Attributes:
+        trust_ca: how to trust another certificate authority, or "" if there is no setting.
+        use_proxy: how to use the proxy in the environment variable ``{variable}``.
+        log_in: how to give the proxy a user name and a password.
+        check_name: what to do about a certificate that was issued for another name.
+    """
+
+    trust_ca: str = ""
+    use_proxy: str = ""
+    log_in: str = "put the proxy's URL with user name and password into HTTPS_PROXY"
+    check_name: str = _RENEW_ADVICE
+
+
+OPTION_ADVICE = NetworkAdvice(
+    trust_ca="name the CA's certificate with --ca-cert FILE",
+    use_proxy='add --proxy "${variable}"',
+    log_in="add the user name and password to the URL in --proxy",
+)
+"""The advice for a command that runs without a configuration."""
+
+_NO_SETTINGS = NetworkAdvice()
+
+
+def build_setting_advice(table: str) -> NetworkAdvice:
+    """Return the advice for an endpoint whose configuration table has `proxy` and `ca_cert`."""
+    return NetworkAdvice(
+        trust_ca=f"set {table}.ca_cert",
+        use_proxy=f"set {table}.proxy",
+        log_in=(
+            "put the proxy's URL with user name and password into a file, and set "
+            f'{table}.proxy = {{ file = "/PATH" }}'
+        ),
+        check_name=(
+            "check the address, or set vault.tls_server_name to the name in the certificate"
+            if table == "vault"
+            else _RENEW_ADVICE
+        ),
+    )
+
 
 def describe_network_error(
-    error: BaseException, timeout_seconds: float, endpoint: str, config_table: str = ""
+    error: BaseException,
+    timeout_seconds: float,
+    endpoint: str,
+    settings: NetworkAdvice = _NO_SETTINGS,
 ) -> str:
     """Return the cause of a network error and, on a second line, the next step.
 
@@ -31,7 +81,7 @@ def describe_network_error(
         error: the exception that a client library raised.
         timeout_seconds: the timeout of the call.
         endpoint: the host or URL to name in the message.
-        config_table: the configuration table with `proxy` and `ca_cert` for this endpoint, or "".
+        settings: how to change the proxy and the certificate authorities for this endpoint.
     """
     message = f"{endpoint}: the connection closed without a complete HTTP response"
     advice = "check the address and this machine's network"
@@ -39,14 +89,12 @@ def describe_network_error(
     while cause is not None:
         if isinstance(cause, ssl.SSLCertVerificationError):
             message = f"{endpoint}: certificate verification failed: {cause.verify_message}"
-            advice = "renew the server's certificate, or check the address"
+            advice = _RENEW_ADVICE
             if cause.verify_code in _UNTRUSTED_CA_CODES:
                 advice = "add the issuing CA to this machine's trust store (ca-certificates)"
-                advice += f", or set {config_table}.ca_cert" if config_table else ""
-            elif cause.verify_code in _HOSTNAME_MISMATCH_CODES and config_table == "vault":
-                advice = (
-                    "check the address, or set vault.tls_server_name to the name in the certificate"
-                )
+                advice += f", or {settings.trust_ca}" if settings.trust_ca else ""
+            elif cause.verify_code in _HOSTNAME_MISMATCH_CODES:
+                advice = settings.check_name
         elif isinstance(cause, ResolutionTimeoutError):
             message = f"{endpoint}: DNS lookup timed out after {timeout_seconds:.3g} s"
             advice = "check that this machine can reach its DNS servers"
@@ -63,12 +111,7 @@ def describe_network_error(
             message = f"{endpoint}: the proxy returned HTTP {proxy_status}"
             if proxy_status == "407":
                 message += " (proxy credentials are missing or invalid)"
-                advice = "put the proxy's URL with user name and password into "
-                advice += (
-                    f'a file, and set {config_table}.proxy = {{ file = "/PATH" }}'
-                    if config_table
-                    else "HTTPS_PROXY"
-                )
+                advice = settings.log_in
         elif "Timeout" in type(cause).__name__:  # each library has its own
             message = f"{endpoint} did not respond within {timeout_seconds:.3g} s"
         cause = cause.__cause__ or cause.__context__

@@ -9,7 +9,9 @@ from pathlib import Path
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from rotator.errors import ConfigurationError
-from rotator.network.tls import create_tls_context
+from rotator.network.failures import NetworkAdvice, build_setting_advice, describe_network_error
+from rotator.network.proxy_variables import find_proxy_variable
+from rotator.network.tls import create_tls_context, describe_authorities_error
 from rotator.network.urls import format_origin, is_http_url
 
 
@@ -23,8 +25,18 @@ class TransportConfig:
         proxy_url: the proxy's URL as configured, including credentials.
     """
 
-    def __init__(self, service: str, address: str, ca_cert: Path | None, proxy: str | None) -> None:
+    def __init__(
+        self,
+        service: str,
+        address: str,
+        ca_cert: Path | None,
+        proxy: str | None,
+        advice: NetworkAdvice | None = None,
+    ) -> None:
         """Validate the settings, without connecting.
+
+        Args:
+            advice: what errors advise, or None to name the settings in the service's table.
 
         Raises:
             ConfigurationError: the CA certificates cannot be loaded, or the proxy URL is invalid.
@@ -35,6 +47,10 @@ class TransportConfig:
             dict[str, str](),
         )
         self._ca_cert, self.proxy_url = ca_cert, proxy
+        self._address = address
+        self._advice = advice or build_setting_advice(service)
+        # The configuration allows no proxy for Vault without TLS.
+        self._can_add_proxy = proxy is None and (service != "vault" or address.startswith("https"))
         if proxy is not None:
             if not is_http_url(proxy):  # do not quote the URL, which may contain a password
                 problem = "must be http://HOST:PORT or http://USER:PASSWORD@HOST:PORT"
@@ -50,12 +66,21 @@ class TransportConfig:
             # slow to load, so it waits until first use.
             if ca_cert is not None:
                 self.tls_context  # noqa: B018
-        except ssl.SSLError:
-            problem = "is not a usable PEM certificate"
         except OSError as error:
-            problem = error.strerror or "cannot be read"
-        if problem:
+            problem = describe_authorities_error(error)
+        if problem:  # raised here, so that the library's exception is not attached
             raise ConfigurationError((f"{service}.ca_cert: {ca_cert}: {problem}",))
+
+    def describe_error(self, error: BaseException, timeout_seconds: float) -> str:
+        """Return the cause of a network error and, on a second line, the next step.
+
+        A proxy variable that other programs would use is named, but its value is never quoted.
+        """
+        text = describe_network_error(error, timeout_seconds, self.description, self._advice)
+        if self._can_add_proxy and (variable := find_proxy_variable(self._address)):
+            step = self._advice.use_proxy.format(variable=variable)
+            text += f". {variable} is set, but rotator ignores it: to use that proxy, {step}"
+        return text
 
     @cached_property
     def tls_context(self) -> ssl.SSLContext:

@@ -7,7 +7,6 @@ from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass
 
 from rotator.adapters.clock import SystemClock
-from rotator.adapters.openrouter import OpenRouterSettings
 from rotator.adapters.openrouter.keys import is_key_hash
 from rotator.adapters.openrouter.probe import OpenRouterProbe
 from rotator.config import Config
@@ -86,7 +85,7 @@ def run_account_selftest(
         settings, management_key = load_openrouter_access(account)
         writes_per_minute = account.openrouter.writes_per_minute
     else:
-        settings, management_key = OpenRouterSettings(account.base_url), account.management_key
+        settings, management_key = account.settings, account.management_key
         writes_per_minute = MAX_WRITES_PER_MINUTE
     clock, run_id = SystemClock(), new_id()
     with closing(OpenRouterProbe(settings, management_key, request.workspace_id, clock)) as probe:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from datetime import timedelta
+from pathlib import Path
 from typing import Any, NoReturn
 
 from rotator.adapters.audit import StreamAuditTrail
@@ -13,6 +14,7 @@ from rotator.core.model.snapshot import PlannerSettings, ProcessIdentity
 from rotator.engine.context import Context
 from rotator.engine.rate_limiter import RateLimiter
 from rotator.errors import STORE, RejectedError
+from rotator.network.failures import OPTION_ADVICE
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
 from rotator.wiring.runtime import new_id
@@ -21,9 +23,24 @@ _PLACEHOLDER_INSTANCE = "none"
 _WRITES_PER_MINUTE = 60
 
 
-def create_standalone_issuer(key: Secret, base_url: str) -> OpenRouterIssuer:
+def build_standalone_settings(
+    base_url: str, proxy: Secret | None = None, ca_cert: Path | None = None
+) -> OpenRouterSettings:
+    """Return connection settings whose errors name the command's options instead of settings."""
+    return OpenRouterSettings(
+        base_url=base_url,
+        proxy=lambda: proxy.reveal() if proxy is not None else None,
+        ca_cert=ca_cert,
+        advice=OPTION_ADVICE,
+    )
+
+
+def create_standalone_issuer(
+    key: Secret, base_url: str, proxy: Secret | None = None, ca_cert: Path | None = None
+) -> OpenRouterIssuer:
     """Return an OpenRouter client that authenticates with the given management key."""
-    return OpenRouterIssuer(OpenRouterSettings(base_url=base_url), lambda: key, SystemClock())
+    settings = build_standalone_settings(base_url, proxy, ca_cert)
+    return OpenRouterIssuer(settings, lambda: key, SystemClock())
 
 
 class _UnconfiguredStore:

@@ -24,7 +24,6 @@ from httpcore._backends.sync import SyncStream
 from rotator import __version__
 from rotator.adapters.openrouter.errors import NoResponse, OpenRouterResponse, RequestResult
 from rotator.network.connector import TCP_NODELAY, connect
-from rotator.network.failures import describe_network_error
 from rotator.network.transport_config import TransportConfig
 from rotator.secret import Secret
 
@@ -65,10 +64,8 @@ class OpenRouterClient:
     ) -> None:
         """Create the transport, and silence httpx's debug logs. `transport` replaces it in tests."""
         _silence_library_logs()
-        self._base_url, self._endpoint_description = (
-            base_url.rstrip("/"),
-            transport_config.description,
-        )
+        self._base_url = base_url.rstrip("/")
+        self._transport_config = transport_config
         self._client = httpx.Client(
             transport=transport or _DeadlineTransport(transport_config),
             trust_env=False,
@@ -123,12 +120,7 @@ class OpenRouterClient:
                 maybe_sent = not (
                     _current_request.connecting or isinstance(error, _NOT_SENT_ERRORS)
                 )
-                return NoResponse(
-                    describe_network_error(
-                        error, seconds, self._endpoint_description, "openrouter"
-                    ),
-                    maybe_sent,
-                )
+                return NoResponse(self._transport_config.describe_error(error, seconds), maybe_sent)
         value = _parse_json_leniently(content)
         # Without framing, only valid JSON distinguishes a complete body from a truncated one.
         has_framing = (

@@ -53,7 +53,7 @@ class OpenRouterProbe:
                 "read the management key", "it contains invalid characters"
             )
         transport_config = TransportConfig(
-            SERVICE, settings.base_url, settings.ca_cert, settings.proxy()
+            SERVICE, settings.base_url, settings.ca_cert, settings.proxy(), settings.advice
         )
         self._client = OpenRouterClient(settings.base_url, transport_config, None)
         self._timeout = settings.timeout.total_seconds()

@@ -35,7 +35,6 @@ from rotator.adapters.vault.errors import (
 from rotator.errors import ConfigurationError, ServiceError
 from rotator.network.connector import DEPRIORITIZED_ADDRESSES, connect
 from rotator.network.deadline import DeadlineResponse
-from rotator.network.failures import describe_network_error
 from rotator.network.transport_config import TransportConfig
 from rotator.network.urls import parse_host_and_port
 from rotator.ports import Clock
@@ -208,9 +207,7 @@ class VaultConnection:
             with self._wait_budget.charge_wait(only_on_error=True):
                 raw = call(adapter)
         except (OSError, ValueError, HTTPException, HTTPError, VaultError) as error:
-            detail = describe_network_error(
-                error, _current_request.seconds, self._transport_config.description, SERVICE
-            )
+            detail = self._transport_config.describe_error(error, _current_request.seconds)
             # A write that failed before anything was sent certainly had no effect.
             return ambiguous_response_error(
                 operation, detail, changes=changes and _current_request.sent

@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from rotator.cli.app import CliSession
+from rotator.cli.common.network_options import network_options
 from rotator.cli.common.options import csv_option, json_option, parse_duration_option
 from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
 from rotator.cli.common.standalone import (
@@ -40,6 +41,7 @@ from rotator.core.keys.model import IssuedKey
 from rotator.core.keys.owner import KeyOwner, KeyRole
 from rotator.services.keys import KeyListEntry, KeyStateRequest, change_key_state, list_keys
 from rotator.services.operation_runner import format_propagation_warning
+from rotator.services.standalone import NetworkOptions
 
 _DEFAULT_IDLE_THRESHOLD = timedelta(days=90)
 _MAX_ROWS_ON_TERMINAL = 40
@@ -57,6 +59,7 @@ _MAX_ROWS_ON_TERMINAL = 40
 )
 @key_file_option
 @base_url_option(help="The URL of the OpenRouter API, when running without a configuration.")
+@network_options
 @click.option("--all", "everything", is_flag=True, help="Do not shorten a long list on a terminal.")
 @csv_option
 @json_option
@@ -70,6 +73,7 @@ def keys(
     unlimited: bool,
     key_file: Path | None,
     base_url: str,
+    network: NetworkOptions,
     everything: bool,
     as_csv: bool,
     as_json: bool,
@@ -94,9 +98,9 @@ def keys(
     if as_csv and as_json:
         raise click.UsageError("use --csv or --json, not both")
     if key_file is None and should_use_configuration(session):
-        entries = list_keys(session.load_config(lenient=True), terminal_caller())
+        entries = list_keys(network.override(session.load_config(lenient=True)), terminal_caller())
     else:
-        access = read_standalone_access(session, base_url, key_file)
+        access = read_standalone_access(session, base_url, key_file, network)
         with exit_on_service_error():
             entries = list_keys(access, terminal_caller())
     matching = [

@@ -16,6 +16,7 @@ from rotator import __version__
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.json_output import attributes_to_json
+from rotator.cli.common.network_options import network_options
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import InterruptFlag, is_confirmed, pass_session
 from rotator.cli.common.standalone import (
@@ -42,7 +43,7 @@ from rotator.services.selftest import (
     parse_key_hash,
     run_account_selftest,
 )
-from rotator.services.standalone import StandaloneAccess
+from rotator.services.standalone import NetworkOptions, StandaloneAccess
 
 _MODEL_PATTERN = re.compile(r"[\w.~-]{1,100}/[\w.:-]{1,100}", re.ASCII)
 _CHECK_ID_WIDTH = max(map(len, SelftestCheck))
@@ -98,6 +99,7 @@ def _parse_key_hash_option(value: str) -> str:
 )
 @key_file_option
 @base_url_option(help="The URL of the OpenRouter API, when running without a configuration.")
+@network_options
 @json_option
 @pass_session
 def selftest(
@@ -110,6 +112,7 @@ def selftest(
     other_workspace_key: str | None,
     key_file: Path | None,
     base_url: str,
+    network: NetworkOptions,
     as_json: bool,
 ) -> int:
     """Test rotator's assumptions about OpenRouter against your own account.
@@ -144,7 +147,7 @@ def selftest(
         return is_confirmed("Run the self-test?", yes=yes)
 
     result = run_account_selftest(
-        _choose_account(session, key_file, base_url),
+        _choose_account(session, key_file, base_url, network),
         request,
         confirm=confirm,
         observer=_SelftestPrinter(quiet=as_json),
@@ -163,18 +166,18 @@ def selftest(
 
 
 def _choose_account(
-    session: CliSession, key_file: Path | None, base_url: str
+    session: CliSession, key_file: Path | None, base_url: str, network: NetworkOptions
 ) -> Config | StandaloneAccess:
     """Return the configuration, or the account that the options and the environment name."""
     if key_file is not None or not should_use_configuration(session):
-        return read_standalone_access(session, base_url, key_file)
+        return read_standalone_access(session, base_url, key_file, network)
     # Ignoring the option would create keys at a different address than the user asked for.
     if click.get_current_context().get_parameter_source("base_url") is not ParameterSource.DEFAULT:
         raise click.UsageError(
             f"--base-url cannot be combined with the configuration {session.config_path}: "
             "remove the option, or add --key-file to run without the configuration"
         )
-    return session.load_config()
+    return network.override(session.load_config())
 
 
 def _print_preview(preview: SelftestPreview, request: SelftestRequest) -> None:

@@ -19,7 +19,7 @@ from rotator.config.parsers import parse_secure_url
 from rotator.core.keys.model import MANAGEMENT_KEYS_URL
 from rotator.errors import RejectedError, ServiceError, UnauthorizedError
 from rotator.secret import Secret
-from rotator.services.standalone import StandaloneAccess
+from rotator.services.standalone import NetworkOptions, StandaloneAccess
 
 MANAGEMENT_KEY_ENV_VAR = "OPENROUTER_MANAGEMENT_KEY"
 DEFAULT_BASE_URL = "https://openrouter.ai/api/v1"
@@ -73,7 +73,7 @@ def read_management_key(session: CliSession, key_file: Path | None) -> Secret:
 
 
 def read_standalone_access(
-    session: CliSession, base_url: str, key_file: Path | None
+    session: CliSession, base_url: str, key_file: Path | None, network: NetworkOptions
 ) -> StandaloneAccess:
     """Return what a service needs to reach OpenRouter without a configuration.
 
@@ -81,7 +81,7 @@ def read_standalone_access(
     is None.
     """
     return StandaloneAccess(
-        base_url, read_management_key(session, key_file), management_key_source(key_file)
+        base_url, read_management_key(session, key_file), management_key_source(key_file), network
     )
 
 

@@ -17,13 +17,13 @@ from rotator.secret import Secret
 from rotator.services.account_keys import fetch_keys_by_hash
 from rotator.services.errors import InvalidRequestError
 from rotator.services.init.callbacks import InitPrompts
-from rotator.services.init.files import save_management_key
+from rotator.services.init.files import save_management_key, save_private_file
 from rotator.services.init.vault_environment import (
     EnvironmentVariable,
     VaultEnvironment,
     validate_vault_address,
 )
-from rotator.services.standalone import StandaloneAccess
+from rotator.services.standalone import NO_NETWORK_OPTIONS, NetworkOptions, StandaloneAccess
 from rotator.wiring.vault_login import rejected_token_advice
 
 
@@ -58,6 +58,17 @@ class OpenRouterAccess:
         return SecretSource(file=file)
 
 
+def save_proxy(network: NetworkOptions, report: Callable[[str], None]) -> str | SecretSource | None:
+    """Return the value for `openrouter.proxy`, after saving a URL with a password in a file."""
+    if network.proxy is None:
+        return None
+    if not network.has_login:
+        return network.proxy.reveal()
+    file = save_private_file("proxy", network.proxy)
+    report(f"The proxy's URL and password are in {file}, which only you can read.")
+    return SecretSource(file=file)
+
+
 @dataclass(frozen=True, slots=True)
 class InitAccess(OpenRouterAccess):
     """The operator's own access to OpenRouter and Vault.
@@ -83,7 +94,12 @@ def has_vault_address(environ: Mapping[str, str]) -> bool:
 
 
 def resolve_openrouter_access(
-    environ: Mapping[str, str], *, base_url: str, key_variable: str, prompts: InitPrompts | None
+    environ: Mapping[str, str],
+    *,
+    base_url: str,
+    key_variable: str,
+    prompts: InitPrompts | None,
+    network: NetworkOptions = NO_NETWORK_OPTIONS,
 ) -> OpenRouterAccess:
     """Return OpenRouter access, with the management key from the environment or a prompt.
 
@@ -97,7 +113,9 @@ def resolve_openrouter_access(
                 f"set {key_variable} to a management key from {MANAGEMENT_KEYS_URL}"
             )
         key = prompts.ask_management_key()
-    return OpenRouterAccess(_build_standalone_access(base_url, key, key_variable), not given)
+    return OpenRouterAccess(
+        _build_standalone_access(base_url, key, key_variable, network), not given
+    )
 
 
 def resolve_access(
@@ -107,6 +125,7 @@ def resolve_access(
     key_variable: str,
     prompts: InitPrompts | None,
     warn: Callable[[str], None],
+    network: NetworkOptions = NO_NETWORK_OPTIONS,
 ) -> InitAccess:
     """Return the addresses and credentials from the environment, prompting for missing ones.
 
@@ -141,7 +160,7 @@ def resolve_access(
     return InitAccess(
         vault=environment.build_settings(url),
         vault_proxy=environment.build_proxy_setting(url),
-        openrouter=_build_standalone_access(base_url, key, key_variable),
+        openrouter=_build_standalone_access(base_url, key, key_variable, network),
         token=Secret(token.strip()),
         token_source=token_source,
         key_was_prompted=key_variable in missing,
@@ -155,9 +174,11 @@ def _clean_variables(environ: Mapping[str, str]) -> dict[str, str]:
     return {name: strip_quotes(value.strip()) for name, value in environ.items()}
 
 
-def _build_standalone_access(base_url: str, key: str, key_variable: str) -> StandaloneAccess:
+def _build_standalone_access(
+    base_url: str, key: str, key_variable: str, network: NetworkOptions
+) -> StandaloneAccess:
     return StandaloneAccess(
-        base_url, Secret(key.strip()).extract_key(), SecretSource(env=key_variable)
+        base_url, Secret(key.strip()).extract_key(), SecretSource(env=key_variable), network
     )
 
 

@@ -33,7 +33,7 @@ from rotator.ports import LedgerStore
 from rotator.secret import Secret, SecretFields
 from rotator.services.clock import current_time
 from rotator.services.errors import InvalidRequestError
-from rotator.services.init.access import OpenRouterAccess
+from rotator.services.init.access import OpenRouterAccess, save_proxy
 from rotator.services.init.callbacks import InitConsole
 from rotator.services.init.env_files import (
     KeyAssignment,
@@ -207,6 +207,8 @@ def import_env_files(
             audit=choose_audit_path(request.file, request.store),
             targets=targets,
             base_url=access.custom_base_url,
+            proxy=save_proxy(access.openrouter.network, console.report),
+            ca_cert=access.openrouter.network.ca_cert,
         )
     )
     parse(text.encode(), request.file)  # an unusable path must fail before a key is copied

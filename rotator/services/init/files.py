@@ -1,4 +1,4 @@
-"""Writes the configuration and the management key's file. No existing file is overwritten."""
+"""Writes the configuration and the files with its secrets. No existing file is overwritten."""
 
 from __future__ import annotations
 
@@ -51,25 +51,30 @@ def validate_config_path(file: Path, add_commands: str | None = None) -> None:
 
 
 def save_management_key(key: Secret) -> Path:
-    """Write the management key to a file that only its owner can read, and return the file.
+    """Write the management key to a private file, as `save_private_file` does."""
+    return save_private_file("management-key", key)
+
+
+def save_private_file(name: str, secret: Secret) -> Path:
+    """Write a secret to a file that only its owner can read, and return the file.
 
     The file is in the home directory, because `git add` could pick it up next to the configuration.
-    An existing file with the same key is reused. If the file has a different key, a number is
+    An existing file with the same secret is reused. If the file has a different secret, a number is
     appended to the name.
     """
     folder = Path.home().absolute() / ".config" / "rotator"
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for number in count(1):
-        file = folder / ("management-key" if number == 1 else f"management-key-{number}")
+        file = folder / (name if number == 1 else f"{name}-{number}")
         try:
             # `O_EXCL` neither overwrites a file nor follows a symbolic link.
             descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         except FileExistsError:
-            if Secret(read_text_or_empty(file).strip()).sha256() == key.sha256():
+            if Secret(read_text_or_empty(file).strip()).sha256() == secret.sha256():
                 return file
             continue
         with open(descriptor, "w", encoding="utf-8") as stream:  # noqa: PTH123 - a descriptor has no path
-            stream.write(key.reveal() + "\n")
+            stream.write(secret.reveal() + "\n")
         return file
     raise AssertionError
 

@@ -36,7 +36,7 @@ from rotator.engine.observation.discovery import recover_groups
 from rotator.errors import RejectedError
 from rotator.services.clock import current_time
 from rotator.services.errors import InvalidRequestError
-from rotator.services.init.access import InitAccess, open_vault
+from rotator.services.init.access import InitAccess, open_vault, save_proxy
 from rotator.services.init.callbacks import InitConsole, InitPrompts
 from rotator.services.init.files import choose_audit_path, write_config_file
 from rotator.services.init.search import (
@@ -118,7 +118,8 @@ def create_configuration(
     with closing(open_vault(access)) as vault:
         result = _inspect_vault(vault, request, keys, console, prompts)
     key_source = access.save_key(console.report)
-    write_config_file(request.file, _render_config(request.file, access, key_source, result))
+    proxy = save_proxy(access.openrouter.network, console.report)
+    write_config_file(request.file, _render_config(request.file, access, key_source, proxy, result))
     return result
 
 
@@ -264,7 +265,11 @@ def _report_unwritable_secrets(
 
 
 def _render_config(
-    file: Path, access: InitAccess, key_source: SecretSource, result: InitResult
+    file: Path,
+    access: InitAccess,
+    key_source: SecretSource,
+    proxy: str | SecretSource | None,
+    result: InitResult,
 ) -> str:
     """Return the text of the configuration. `file` only determines where the audit trail goes."""
     vault = InitialVault(
@@ -286,6 +291,8 @@ def _render_config(
             audit=choose_audit_path(file, file.parent),
             targets=result.targets,
             base_url=access.custom_base_url,
+            proxy=proxy,
+            ca_cert=access.openrouter.network.ca_cert,
             notes=result.notes,
         )
     )

@@ -22,6 +22,7 @@ from rotator.cli.commands.init.summary import (
     print_next_steps,
     print_summary,
 )
+from rotator.cli.common.network_options import format_network_options, network_options
 from rotator.cli.common.session import pass_session
 from rotator.cli.common.standalone import (
     DEFAULT_BASE_URL,
@@ -51,6 +52,7 @@ from rotator.services.init.env_files import read_env_files
 from rotator.services.init.files import ConfigWriteError, validate_config_path
 from rotator.services.init.search import SearchIncompleteError
 from rotator.services.init.workflow import InitRequest, create_configuration
+from rotator.services.standalone import NetworkOptions
 
 
 @click.command()
@@ -64,6 +66,7 @@ from rotator.services.init.workflow import InitRequest, create_configuration
     "--from", "start", metavar="PATH", help="Resume an interrupted search at this secret."
 )
 @base_url_option(help="The URL of the OpenRouter API.")
+@network_options
 @click.option("--yes", is_flag=True, help="Do not prompt. Use the default answers.")
 @pass_session
 @click.pass_context
@@ -75,6 +78,7 @@ def init(
     store: str | None,
     start: str | None,
     base_url: str,
+    network: NetworkOptions,
     yes: bool,
 ) -> int:
     """Find your OpenRouter keys, and write a configuration file for them.
@@ -83,7 +87,7 @@ def init(
     The command writes config.toml in the current directory, or the file given with --config, and
     makes that file your default configuration if you have none. It changes nothing at OpenRouter.
     It takes the management key from OPENROUTER_MANAGEMENT_KEY, and prompts for anything that is
-    missing.
+    missing. It saves --proxy and --ca-cert in the configuration.
 
     Without Vault: with --store, each PATH is a .env file. The command copies the keys, and nothing
     else, to files in DIR, and prints how your applications load those files. It never edits your
@@ -111,6 +115,7 @@ def init(
     run = _InitRun(
         file,
         base_url,
+        network,
         prompts=TerminalPrompts() if not yes and sys.stdin.isatty() else None,
         is_exported=source is ParameterSource.ENVIRONMENT,
         is_named=source is ParameterSource.COMMANDLINE,
@@ -153,6 +158,7 @@ class _InitRun:
 
     file: Path
     base_url: str
+    network: NetworkOptions
     prompts: TerminalPrompts | None
     is_exported: bool
     is_named: bool
@@ -160,7 +166,8 @@ class _InitRun:
     @property
     def connection_options(self) -> tuple[str, ...]:
         """The options with which another command reaches OpenRouter as this command does."""
-        return ("--base-url", self.base_url) if self.base_url != DEFAULT_BASE_URL else ()
+        url = ("--base-url", self.base_url) if self.base_url != DEFAULT_BASE_URL else ()
+        return (*url, *format_network_options(self.network))
 
 
 def _suggest_extending(config: Path, paths: Sequence[str]) -> str | None:
@@ -204,7 +211,11 @@ def _init_embedded_store(run: _InitRun, directory: str, files: tuple[str, ...]) 
     _refuse_second_configuration(store, sources)
     request = ImportRequest(run.file, store, read_env_files(sources))
     access = resolve_openrouter_access(
-        os.environ, base_url=run.base_url, key_variable=MANAGEMENT_KEY_ENV_VAR, prompts=run.prompts
+        os.environ,
+        base_url=run.base_url,
+        key_variable=MANAGEMENT_KEY_ENV_VAR,
+        prompts=run.prompts,
+        network=run.network,
     )
     with exit_on_service_error():
         keys = fetch_account_keys(access, warn)
@@ -236,6 +247,7 @@ def _init_vault(run: _InitRun, request: InitRequest) -> int:
         key_variable=MANAGEMENT_KEY_ENV_VAR,
         prompts=run.prompts,
         warn=warn,
+        network=run.network,
     )
     with exit_on_service_error():
         keys = fetch_account_keys(access, warn)

@@ -17,6 +17,7 @@ from rotator.cli.commands.leaked.report import (
     print_after_wait,
     print_summary,
 )
+from rotator.cli.common.network_options import network_options
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import (
     InterruptFlag,
@@ -44,7 +45,7 @@ from rotator.services.leak_response.results import (
     UnresolvedCandidate,
 )
 from rotator.services.leak_response.workflow import respond_to_leak
-from rotator.services.standalone import StandaloneAccess
+from rotator.services.standalone import NetworkOptions, StandaloneAccess
 
 _LATE_INPUT_WARNING = "more text arrived after the paste had ended, and was not searched for keys: save the text, and run `rotator leaked < FILE`"
 
@@ -58,6 +59,7 @@ _LATE_INPUT_WARNING = "more text arrived after the paste had ended, and was not 
 )
 @key_file_option
 @base_url_option(help="The URL of the OpenRouter API, when running without a configuration.")
+@network_options
 @json_option
 @pass_session
 @click.pass_context
@@ -69,6 +71,7 @@ def leaked(
     include_hashes: bool,
     key_file: Path | None,
     base_url: str,
+    network: NetworkOptions,
     as_json: bool,
 ) -> int:
     """Identify leaked keys, replace them and revoke them.
@@ -109,7 +112,7 @@ def leaked(
             "saves it in its history. Run `rotator leaked`, and paste the key when asked. For a file, run `rotator leaked < FILE`"
         )
     candidates = find_candidates(read_input())
-    access = _load_access(session, key_file, base_url)
+    access = _load_access(session, key_file, base_url, network)
     single_key = len(candidates.reported) == 1
     only_candidate = single_key and not candidates.incidental
     console = LeakConsole(
@@ -144,7 +147,7 @@ def leaked(
 
 
 def _load_access(
-    session: CliSession, key_file: Path | None, base_url: str
+    session: CliSession, key_file: Path | None, base_url: str, network: NetworkOptions
 ) -> Config | StandaloneAccess:
     """Return the configuration, or only a management key if there is no configuration to use.
 
@@ -152,11 +155,11 @@ def _load_access(
     redirected to standard error, because audit events go to standard output.
     """
     if key_file is not None or not should_use_configuration(session):
-        access = read_standalone_access(session, base_url, key_file)
+        access = read_standalone_access(session, base_url, key_file, network)
         reserve_stdout_for_audit(True)  # without a configuration, audit events go there
         return access
     try:
-        return session.load_config(lenient=True)
+        return network.override(session.load_config(lenient=True))
     except ConfigurationError as error:
         hint = "`rotator leaked --key-file FILE` needs no configuration, only a management key"
         raise ConfigurationError((*error.problems, hint)) from None
