@@ -15,6 +15,7 @@ from rotator.errors import ConfigurationError
 from rotator.services.generate.files import GeneratedFile, read_shipped_file
 from rotator.services.generate.references import find_secret_references, format_setting
 from rotator.services.generate.service_config import LOGS_DIRECTORY, STATE_DIRECTORY
+from rotator.services.root_files import find_modifiable_part
 
 UNITS = ("rotator.service", "rotator-rotate@.service", "rotator-once.service", "rotator-once.timer")
 
@@ -135,28 +136,12 @@ def _find_obstacle(path: Path) -> str | None:
 
 def _warn_if_modifiable(files: list[Path]) -> Iterator[str]:
     """Yield a warning for each path through which an unprivileged user controls the service."""
-    for part in dict.fromkeys(filter(None, map(_find_modifiable_part, files))):
+    for part in dict.fromkeys(filter(None, map(find_modifiable_part, files))):
         yield (
             f"a user other than root can modify {part}, and so obtain the service's management "
             "key: keep the program and the configuration in files and directories that only root "
             "can write to; see `rotator docs install-systemd`"
         )
-
-
-def _find_modifiable_part(path: Path) -> Path | None:
-    """Return the file, or the nearest directory above it, that a user other than root can modify."""
-    resolved = path.resolve()
-    for part in (resolved, *resolved.parents, *path.parents):
-        try:
-            status = part.stat()
-        except OSError:  # `_find_obstacle` reports that.
-            continue
-        writers = stat.S_IWOTH | (stat.S_IWGRP if status.st_gid != 0 else 0)
-        # In a sticky directory, users can replace only their own entries.
-        is_sticky = stat.S_ISDIR(status.st_mode) and status.st_mode & stat.S_ISVTX
-        if status.st_uid != 0 or (status.st_mode & writers and not is_sticky):
-            return part
-    return None
 
 
 def _warn(config: Config) -> Iterator[str]:

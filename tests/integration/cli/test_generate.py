@@ -16,6 +16,7 @@ from click.testing import CliRunner, Result
 
 from rotator.cli.app import cli
 from rotator.services.generate import systemd
+from rotator.services.root_files import find_modifiable_part
 from tests.support.paths import ROOT
 from tests.support.stand import preserve_logging
 
@@ -164,8 +165,8 @@ def test_a_file_that_other_users_can_modify_gets_a_warning(
 def test_a_file_is_modifiable_through_its_directory(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to("/bin/sh")
     tmp_path.chmod(0o777)
-    assert systemd._find_modifiable_part(tmp_path / "link") == tmp_path
-    assert systemd._find_modifiable_part(Path("/bin/sh")) is None
+    assert find_modifiable_part(tmp_path / "link") == tmp_path
+    assert find_modifiable_part(Path("/bin/sh")) is None
 
 
 def test_a_configuration_that_the_service_cannot_read_is_refused(config: Path) -> None:
