@@ -49,6 +49,7 @@ COMMAND_SECTIONS = {
         "docs": ("docs", "Read or search the manual."),
     },
     "Set up and run": {
+        "add": ("add.command", "Rotate an application's key, and deliver each new key."),
         "init": ("init.command", "Find your keys and write a configuration file."),
         "check": ("check", "Check the configuration, connections and permissions."),
         "selftest": ("selftest", "Test rotator's assumptions against your OpenRouter account."),

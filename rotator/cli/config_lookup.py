@@ -75,6 +75,21 @@ def set_user_config(file: Path, environ: Mapping[str, str]) -> Path | None:
     return link
 
 
+def choose_user_config(environ: Mapping[str, str]) -> Path:
+    """Return the per-user path, for a configuration that is created there. Changes nothing.
+
+    Raises:
+        UserConfigError: commands would not find a file at that path.
+    """
+    path = locate_user_config(environ)
+    if path is None:
+        raise UserConfigError("HOME is not set")
+    if os.path.exists(path):  # noqa: PTH110 - never raises
+        return find_user_config(environ) or path
+    _require_private(next(folder for folder in path.parents if os.path.lexists(folder)))
+    return path
+
+
 def locate_user_config(environ: Mapping[str, str]) -> Path | None:
     """Return the per-user path. A relative variable is ignored, as the XDG specification says."""
     folders = (Path(environ.get("XDG_CONFIG_HOME", "")), Path(environ.get("HOME", ""), ".config"))

@@ -186,7 +186,7 @@ def import_env_files(
         ServiceError: the store cannot be read or written.
         ConfigWriteError: the configuration cannot be written.
     """
-    with _open_store(request.store, read_only=True) as (secrets, ledgers):
+    with open_store(request.store, read_only=True) as (secrets, ledgers):
         plan = _plan_import(request, secrets, ledgers, access, keys, console)
         targets = _propose_targets(plan, request.texts, keys, console.report)
         switchovers = tuple(_list_switchovers(plan, secrets))
@@ -212,7 +212,7 @@ def import_env_files(
         )
     )
     parse(text.encode(), request.file)  # an unusable path must fail before a key is copied
-    _write_secrets(request.store, plan.new_secrets, console.warn)
+    write_secrets(request.store, plan.new_secrets, console.warn)
     write_config_file(request.file, text)
     copied = {source.key_hash for source, ref in plan.destinations if ref.path in plan.new_secrets}
     obstacles = _find_obstacles(request.texts, switchovers, plan.skipped)
@@ -221,7 +221,7 @@ def import_env_files(
 
 
 @contextmanager
-def _open_store(
+def open_store(
     directory: Path, *, read_only: bool
 ) -> Iterator[tuple[EmbeddedSecretStore, LedgerStore]]:
     """Open the embedded store without a configuration, and yield its secrets and its ledgers."""
@@ -391,7 +391,7 @@ def _find_obstacles(
     return obstacles
 
 
-def _write_secrets(
+def write_secrets(
     directory: Path, new_secrets: Mapping[str, SecretFields], warn: Callable[[str], None]
 ) -> None:
     """Create the store if it is missing, and write secrets that do not exist yet.
@@ -399,7 +399,7 @@ def _write_secrets(
     Also makes Git ignore the store, or warns if its keys could be committed. Writing a secret that
     already exists fails.
     """
-    with _open_store(directory, read_only=False) as (secrets, _):
+    with open_store(directory, read_only=False) as (secrets, _):
         secrets.list_paths()  # creates the directory, which the audit trail needs too
         if warning := hide_from_git(directory, ()):
             warn(warning)

@@ -229,7 +229,7 @@ def _init_embedded_store(run: _InitRun, directory: str, files: tuple[str, ...]) 
             f"{error}. To let rotator update the keys where they are, run {commands}"
         ) from None
     print_import_summary(request, result)
-    is_found = run.is_exported or _set_default(run.file)
+    is_found = run.is_exported or set_default(run.file)
     print_import_next_steps(request, result, config_is_found=is_found)
     return exit_codes.DONE
 
@@ -264,7 +264,7 @@ def _init_vault(run: _InitRun, request: InitRequest) -> int:
         return exit_codes.FAILURE
     print_summary(run.file, result)
     # A resumed search writes only a part of the configuration, which must not become the default.
-    is_found = run.is_exported or (request.resume_from is None and _set_default(run.file))
+    is_found = run.is_exported or (request.resume_from is None and set_default(run.file))
     print_next_steps(run.file, result, access, config_is_found=is_found)
     if result.resume_hint is not None:
         warn(result.resume_hint)
@@ -280,7 +280,7 @@ def _to_absolute_path(path: str) -> Path:
     return Path(os.path.abspath(os.path.expanduser(path)))  # noqa: PTH100, PTH111 - `Path` keeps ".."
 
 
-def _set_default(file: Path) -> bool:
+def set_default(file: Path) -> bool:
     """Make the file this user's default configuration, and return whether commands will find it.
 
     An existing default is not replaced. Prints the link that was created, or why there is none.

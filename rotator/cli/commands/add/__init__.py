@@ -1,0 +1,1 @@
+"""``rotator add``: the command, its preview and its summary."""

@@ -1,0 +1,261 @@
+"""``rotator add``: rotate an application's key, and deliver each new key to the application."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+
+import click
+from click.core import ParameterSource
+
+from rotator.cli import exit_codes
+from rotator.cli.app import CliSession
+from rotator.cli.commands.add.locations import (
+    locate_config,
+    locate_store,
+    to_absolute_path,
+)
+from rotator.cli.commands.add.preview import print_manual_steps, print_preview
+from rotator.cli.commands.add.summary import print_configured, print_summary
+from rotator.cli.commands.init.command import set_default
+from rotator.cli.commands.init.prompts import TerminalPrompts
+from rotator.cli.common.network_options import network_options
+from rotator.cli.common.outcome_output import results_exit_code
+from rotator.cli.common.session import (
+    InterruptFlag,
+    is_confirmed,
+    pass_session,
+    terminal_caller,
+)
+from rotator.cli.common.standalone import (
+    DEFAULT_BASE_URL,
+    MANAGEMENT_KEY_ENV_VAR,
+    base_url_option,
+    exit_on_service_error,
+)
+from rotator.cli.config_lookup import find_default_config
+from rotator.cli.output import echo, warn
+from rotator.config.parsers import parse_name
+from rotator.redaction import redact_bytes
+from rotator.services.add.model import AddPlan, AddRefusedError, AddRequest
+from rotator.services.add.vault import ManualStepsRequiredError
+from rotator.services.add.workflow import AddFailedError, add_application
+from rotator.services.init.access import OpenRouterAccess, resolve_openrouter_access
+from rotator.services.standalone import NetworkOptions
+
+
+def _parse_command(value: str) -> str:
+    """Return a shell command unchanged, if the configuration can hold it."""
+    if not value.strip():
+        raise click.BadParameter("is empty: check for an unset variable in your script")
+    if any("\ud800" <= character <= "\udfff" for character in value):
+        raise click.BadParameter("is not valid text in this terminal's encoding (see LANG)")
+    if redact_bytes(value.encode()) != value.encode():
+        raise click.BadParameter(
+            "seems to contain a secret, which must not be in the configuration: let the command "
+            "read the secret from a file"
+        )
+    return value
+
+
+def _parse_target_name(value: str) -> str:
+    try:
+        return parse_name(value)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+def _parse_hash_prefix(value: str) -> str:
+    # A short prefix could select the wrong key, which would then be disabled.
+    if not re.fullmatch("[0-9a-fA-F]{12,64}", value):
+        raise click.BadParameter(
+            "must be a key's hash or its first 12 digits, as `rotator keys` shows them, and not "
+            "the key itself"
+        )
+    return value.lower()
+
+
+@click.command()
+@click.argument("files", nargs=-1, metavar="[FILE...]", type=click.Path(readable=False))
+@click.option(
+    "--restart",
+    type=_parse_command,
+    metavar="COMMAND",
+    help="Run this shell command after each new key is written, in the first FILE's directory.",
+)
+@click.option(
+    "--push",
+    type=_parse_command,
+    metavar="COMMAND",
+    help="Give each new key to this shell command on standard input, in the current directory.",
+)
+@click.option(
+    "--replaces",
+    type=_parse_hash_prefix,
+    metavar="HASH",
+    help="With --push: the key that is in use now, as `rotator keys` shows it.",
+)
+@click.option(
+    "--name",
+    type=_parse_target_name,
+    metavar="NAME",
+    help="The target's name. The default comes from the first FILE's path.",
+)
+@base_url_option(default=None, help="The URL of the OpenRouter API, for a new configuration.")
+@network_options
+@click.option("--yes", is_flag=True, help="Do not prompt.")
+@pass_session
+@click.pass_context
+def add(
+    ctx: click.Context,
+    session: CliSession,
+    *,
+    files: tuple[str, ...],
+    restart: str | None,
+    push: str | None,
+    replaces: str | None,
+    name: str | None,
+    base_url: str | None,
+    network: NetworkOptions,
+    yes: bool,
+) -> int:
+    """Rotate an application's key, and deliver each new key to the application.
+
+    Each FILE is a text file of any format that has the application's key, such as .env, JSON or
+    YAML. Each key of your account in those files gets a target. After a rotation, rotator replaces
+    the key in the files, changes no other byte, and runs the --restart command.
+
+    If the key cannot be read back, as in a CI secret, use --name and --push instead of a FILE.
+    rotator then creates a key and pushes it now. With --replaces, that key inherits the limit and
+    the protections of the old key, which stays enabled until the new key has been used.
+
+    The command shows what it will do, and asks once. If you have no configuration, it creates one
+    with an embedded store, and takes the management key from OPENROUTER_MANAGEMENT_KEY or a prompt.
+    Repeating the command changes nothing, and repeating it with another COMMAND replaces the hook.
+
+    \b
+    Examples:
+      rotator add ~/billing/.env --restart 'docker compose up -d'
+      rotator add ~/bot/config.yaml
+      rotator add --name ci --push 'gh secret set OPENROUTER_API_KEY'
+
+    \b
+    Exit codes:
+      0  the application is added
+      1  an operation failed; run the command again
+      2  a file or an option cannot be used, and nothing was changed
+      3  the application is added, but did not get a working key
+    """
+    _validate_options(files, restart, push, replaces, name)
+    source = ctx.find_root().get_parameter_source("path")
+    store = locate_store(os.environ)
+    is_named = source is not ParameterSource.DEFAULT
+    request = AddRequest(
+        config_file=locate_config(session.config_path, store, os.environ, is_named=is_named),
+        store=store,
+        directory=to_absolute_path(".", os.environ),
+        files=tuple(to_absolute_path(file, os.environ) for file in files),
+        restart=restart,
+        push=push,
+        name=name,
+        replaces=replaces,
+        base_url=base_url,
+        network=network,
+    )
+    session.set_up_standalone_logs()
+    console = _TerminalConsole(
+        request, yes=yes, has_config_option=source is ParameterSource.COMMANDLINE
+    )
+    try:
+        with exit_on_service_error():
+            result = add_application(
+                request, os.environ, console, terminal_caller(console.interrupt)
+            )
+    except ManualStepsRequiredError as error:
+        print_manual_steps(error.steps)
+        warn(str(error))
+        return exit_codes.USAGE
+    except AddFailedError as error:
+        warn(str(error))
+        return exit_codes.FAILURE
+    print_summary(result, console.rotator_command)
+    has_problem = any(target.problem for target in result.plan.targets)
+    return exit_codes.most_severe(
+        results_exit_code(result.deliveries),
+        exit_codes.ATTENTION if has_problem else exit_codes.DONE,
+    )
+
+
+def _validate_options(
+    files: tuple[str, ...],
+    restart: str | None,
+    push: str | None,
+    replaces: str | None,
+    name: str | None,
+) -> None:
+    """Raise a usage error unless the options are those for files, or those for ``--push``."""
+    if push is None and replaces is not None:
+        raise click.UsageError("--replaces needs --push, because a FILE already shows its key")
+    if push is None and not files:
+        raise click.UsageError(
+            "name the file that has the application's key, as in `rotator add .env`, or use --name "
+            "and --push for a key that is not in a file"
+        )
+    if push is not None and files:
+        raise click.UsageError(
+            "use either a FILE or --push. To push a file's key too, add the file first, and then "
+            "use --push with the --name of its target"
+        )
+    if push is not None and restart is not None:
+        raise click.UsageError(
+            "--restart is for a FILE. To run a second command, use --push 'FIRST && SECOND'"
+        )
+    if push is not None and name is None:
+        raise click.UsageError("--push needs a name for the target, as in `--name ci`")
+
+
+class _TerminalConsole:
+    """Implements `rotator.services.add.workflow.AddConsole`."""
+
+    def __init__(self, request: AddRequest, *, yes: bool, has_config_option: bool) -> None:
+        self._request = request
+        self._yes = yes
+        self._has_config_option = has_config_option
+        self.interrupt = InterruptFlag()
+
+    @property
+    def rotator_command(self) -> tuple[str, ...]:
+        """The words with which a later command finds this configuration."""
+        file = self._request.config_file
+        found = os.environ.get("ROTATOR_CONFIG") or find_default_config(os.environ)
+        is_found = os.path.realpath(found) == os.path.realpath(file)
+        return ("rotator",) if is_found else ("rotator", "--config", str(file))
+
+    def resolve_access(self) -> OpenRouterAccess:
+        return resolve_openrouter_access(
+            os.environ,
+            base_url=self._request.base_url or DEFAULT_BASE_URL,
+            key_variable=MANAGEMENT_KEY_ENV_VAR,
+            prompts=TerminalPrompts() if not self._yes and sys.stdin.isatty() else None,
+            network=self._request.network,
+        )
+
+    def confirm(self, plan: AddPlan) -> None:
+        print_preview(plan, self._request.config_file)
+        if not plan.has_work:
+            return
+        if not is_confirmed("Continue?", yes=self._yes):
+            if os.isatty(0):
+                raise click.Abort
+            raise AddRefusedError("cannot ask for confirmation without a terminal: add --yes")
+        # From here on, a signal must not stop the command between creating a key and storing it.
+        click.get_current_context().with_resource(self.interrupt.catch_signals())
+
+    def report(self, message: str) -> None:
+        echo(message)
+
+    def report_configured(self, plan: AddPlan) -> None:
+        print_configured(plan, self._request.config_file)
+        if plan.new_store is not None and self._has_config_option:
+            set_default(self._request.config_file)

@@ -1,0 +1,143 @@
+"""Shows what ``add`` found, and what it will do."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from rotator.cli.output import echo, short_hash, warn
+from rotator.core.formatting import (
+    format_limit,
+    format_time_ago,
+    format_time_until,
+    pluralize,
+    quote_untrusted,
+)
+from rotator.core.keys.model import IssuedKey
+from rotator.services.add.model import AddPlan, HookChange, TargetOrigin, TargetPlan
+from rotator.services.clock import current_time
+
+_LABEL_WIDTH = len("  Rotation  ")
+
+_HEADINGS = {
+    TargetOrigin.NEW: "New target {}",
+    TargetOrigin.STORE: "Target {}, which the store already has",
+    TargetOrigin.CONFIGURATION: "Existing target {}",
+}
+
+Row = tuple[str, str]
+
+
+def print_preview(plan: AddPlan, config_file: Path) -> None:
+    """Print the plan for each target, followed by the warnings."""
+    if plan.new_store is not None:
+        echo("New configuration")
+        existing = " (continues the existing store)" if plan.continues_store else ""
+        _print_rows((("File", str(config_file)), ("Store", f"{plan.new_store}{existing}")))
+        echo()
+    for target in plan.targets:
+        echo(_HEADINGS[target.origin].format(target.name))
+        _print_rows(_list_rows(target))
+        echo()
+    for warning in (*plan.warnings, *(target.problem for target in plan.targets)):
+        if warning:
+            warn(warning)
+
+
+def print_manual_steps(steps: Iterable[tuple[str, str]]) -> None:
+    """Print numbered steps, each with its text to copy."""
+    for number, (instruction, text) in enumerate(steps, 1):
+        echo(f"{number}. {instruction}", indent=3)
+        echo()
+        for line in text.split("\n"):
+            echo(f"   {line}".rstrip(), wrap=False)
+        echo()
+
+
+def _print_rows(rows: Iterable[Row]) -> None:
+    for label, text in rows:
+        echo(f"  {label}".ljust(_LABEL_WIDTH) + text, indent=_LABEL_WIDTH)
+
+
+def _list_rows(target: TargetPlan) -> Iterator[Row]:
+    """Yield the label and the text of each line about a target."""
+    yield from _list_key_rows(target)
+    for file in dict.fromkeys(match.file for match in target.matches):
+        yield "File", file
+        for match in (match for match in target.matches if match.file == file):
+            is_old = target.key is None or match.key_hash != target.key.hash
+            for number, line in match.lines:
+                yield "", f"line {number}: {line}{' (an old key)' if is_old else ''}"
+            if hidden := match.count - len(match.lines):
+                yield "", f"and {pluralize(hidden, 'more line')}"
+    for file in target.moved_files:
+        yield "Moves", f"{file} from `imported_from` to `files`"
+    if target.hook is not None:
+        yield from _list_hook_rows(target.hook)
+    elif not target.other_hooks:
+        yield "Restart", "none: restart the application after each rotation, unless it"
+        yield "", "reads the file again by itself, or use --restart COMMAND"
+    for command in target.other_hooks:
+        yield "Also runs" if target.hook is not None else "Runs", command
+    if (due := target.next_rotation) is not None:
+        is_first = target.origin is TargetOrigin.NEW
+        when = f"{due:%Y-%m-%d} ({format_time_until(due, current_time())})"
+        yield "Rotation", f"the {'first' if is_first else 'next'} is due on {when}"
+    yield "Now", _describe_immediate_effect(target)
+
+
+def _list_key_rows(target: TargetPlan) -> Iterator[Row]:
+    key = target.key
+    if not target.creates_key:
+        if key is not None:
+            yield "Key", _describe_key(key)
+        if target.displaced_key is not None:
+            yield "", f"replaces {short_hash(target.displaced_key)}, which becomes an old key"
+    elif key is None:
+        yield "Key", "a new key without a spending limit, unless the target sets one"
+        yield "", "If a key is in use there now, name it with --replaces HASH."
+    else:
+        yield "Key", "a new key, with the old key's limit and protections"
+        yield "Old key", _describe_key(key)
+        yield "", f"{_describe_last_use(key)}; {_describe_retirement(key)}"
+        yield "", "No rollback to it is possible, because rotator cannot read it."
+
+
+def _describe_key(key: IssuedKey) -> str:
+    limit = "no limit" if key.limit is None else format_limit(key.limit, key.limit_reset)
+    return f"{short_hash(key.hash)} {quote_untrusted(key.name)}" + f", {limit}" * key.limits_known
+
+
+def _describe_last_use(key: IssuedKey) -> str:
+    if key.last_used_at is None:
+        return "never used" if key.never_used else "last use unknown"
+    return f"last used {format_time_ago(key.last_used_at, current_time())}"
+
+
+def _describe_retirement(key: IssuedKey) -> str:
+    return "already disabled" if key.disabled else "enabled until the new key has been used"
+
+
+def _list_hook_rows(change: HookChange) -> Iterator[Row]:
+    hook = change.hook
+    yield "Push" if hook.is_push else "Restart", hook.command
+    yield "", f"in {hook.directory}"
+    if change.replaced_command == hook.command:
+        yield "", "updates the directory and the PATH of the existing hook"
+    elif change.replaced_command is not None:
+        yield "", f"instead of: {change.replaced_command}"
+
+
+def _describe_immediate_effect(target: TargetPlan) -> str:
+    """Return whether this command rotates, writes or restarts anything."""
+    if target.creates_key:
+        return "creates the key and pushes it"
+    if not target.delivers:
+        return "no file is changed and nothing is restarted"
+    others = " and runs the other hooks" if target.other_hooks else ""
+    if target.hook is not None and target.hook.hook.is_push:
+        return f"pushes the key{others}"
+    effect = "writes the key to the target's files"
+    if target.hook is not None:
+        return f"{effect} and restarts the application{others}"
+    return f"{effect} and runs its hooks" if others else f"{effect}; nothing is restarted"

@@ -1,0 +1,55 @@
+"""A target's first key, which may replace a key that rotator cannot read (`rotator add --push`)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from rotator.core.keys.model import IssuedKey
+from rotator.core.ledger import edits
+from rotator.core.model.outcome import Outcome
+from rotator.core.model.request import OperatorRequest, RequestBaseline
+from rotator.core.planner.drift import build_empty_ledger
+from rotator.core.planner.key_records import build_retiring_key
+from rotator.core.reasons import Reason
+from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.observation.observe import observe
+from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.rotate import replace_served_key
+from rotator.errors import STORE, RejectedError
+
+
+def record_replaced_key(operation: Operation, key: IssuedKey) -> None:
+    """Record a key as the old key of a target that has no key, so that the first key inherits from it.
+
+    Call this before the configuration names the target. Otherwise a concurrent run could create a
+    first key without the old key's limit and protections.
+
+    Raises:
+        RejectedError: the target has a key, or another process is changing its ledger.
+        ServiceError, AuditUnavailableError: the ledger could not be written.
+    """
+    context, target = operation.context, operation.target
+    observation = observe(context, target)
+    snapshot = observation.snapshot
+    ledger = snapshot.observed_ledger.ledger or build_empty_ledger(snapshot)
+    conflict = RejectedError(
+        STORE,
+        f"record the old key of {target.name}",
+        f"another process has changed the target\nsee `rotator status {target.name}`",
+    )
+    if snapshot.observed_ledger.error or ledger.claim or ledger.list_tracked_keys():
+        raise conflict
+    entry = build_retiring_key(key, target.secret, since=snapshot.latest_now, why=Reason.REQUESTED)
+    # What earlier keys have spent is unknown, so a lifetime limit must not start again.
+    ledger = replace(ledger, whole_life=False, retiring=(replace(entry, minted_by_us=False),))
+    try:
+        attempt = ActionAttempt.start(context, observation, Reason.REQUESTED)
+        attempt.edit_ledger(edits.CreateLedger(ledger))
+    except ActionFailedError:
+        raise conflict from None
+
+
+def create_first_key(operation: Operation) -> Outcome:
+    """Create and deliver a key, unless any process has already created one for the target."""
+    # With an empty baseline, every key that came from a rotation fulfills the request.
+    return replace_served_key(operation, OperatorRequest(baseline=RequestBaseline()))

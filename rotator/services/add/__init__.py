@@ -1,0 +1,1 @@
+"""Adds an application to the configuration (`rotator add`)."""

@@ -1,0 +1,111 @@
+"""Reads, locks and replaces the configuration file, which keeps its links, owner and mode."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from rotator.config import Config, parse
+from rotator.config.files import describe_read_error
+from rotator.config.load import MAX_CONFIG_BYTES
+from rotator.regular_files import read_regular_file
+from rotator.services.add.model import AddRefusedError
+
+_BYTE_ORDER_MARK = "\ufeff"
+
+
+def read_config(file: Path) -> tuple[Config, str] | None:
+    """Return a configuration and its text without a byte order mark, or None if there is no file.
+
+    Raises:
+        ConfigurationError: the file is unreadable or invalid.
+    """
+    try:
+        content = read_regular_file(file, MAX_CONFIG_BYTES)
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        reason, *advice = describe_read_error(file, error)
+        raise AddRefusedError(f"{file}: {reason}", *advice) from None
+    return parse(content, file), content.decode("utf-8-sig")
+
+
+def ensure_replaceable(file: Path) -> None:
+    """Raise `AddRefusedError` if this user cannot replace an existing file and keep its owner."""
+    real = _follow_link(file)
+    for path in (real, real.parent):
+        if not os.access(path, os.W_OK):
+            raise AddRefusedError(
+                f"cannot change {file}, because user {os.geteuid()} may not write to {path}: make "
+                "it writable, or run the command as its owner"
+            )
+    if os.geteuid() not in {0, owner := real.stat().st_uid}:
+        raise AddRefusedError(
+            f"cannot change {file}, because it belongs to user {owner}: run the command as that user"
+        )
+
+
+@contextmanager
+def lock_config(file: Path, report: Callable[[str], None]) -> Iterator[None]:
+    """Keep other `add` commands from changing the file during the block. Creates its directory.
+
+    The lock is on the directory, because the file may not exist yet, and is replaced by a rename.
+    """
+    folder = _follow_link(file).parent
+    try:
+        for path in (folder.parent, folder):
+            path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError as error:
+        raise AddRefusedError(
+            f"cannot use {folder}: {error.strerror}; choose another file with --config"
+        ) from None
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            report("waiting for another `rotator add` to finish")
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def write_config(file: Path, text: str, previous: str | None) -> None:
+    """Replace the file atomically, or create it for this user only.
+
+    Args:
+        previous: the text on which `text` is based, or None if there was no file.
+
+    Raises:
+        OSError: the file cannot be written, or was edited in the meantime. It is unchanged.
+    """
+    real = _follow_link(file)
+    descriptor, staged = tempfile.mkstemp(prefix=f".{real.name}.", dir=real.parent)
+    try:
+        with open(descriptor, "wb") as stream:  # noqa: PTH123 - a descriptor has no path
+            current = real.read_bytes().decode(errors="replace") if real.exists() else None
+            if (current and current.removeprefix(_BYTE_ORDER_MARK)) != previous:
+                raise OSError(0, "another program has changed it")
+            if current is not None:
+                status = real.stat()
+                os.fchown(descriptor, status.st_uid, status.st_gid)
+                shutil.copystat(real, staged)  # also copies the ACL
+                text = _BYTE_ORDER_MARK * current.startswith(_BYTE_ORDER_MARK) + text
+            stream.write(text.encode())
+            stream.flush()
+            os.fsync(descriptor)
+        Path(staged).replace(real)
+    finally:
+        with suppress(FileNotFoundError):
+            Path(staged).unlink()
+
+
+def _follow_link(file: Path) -> Path:
+    """Return the file that a path leads to. A link to a deleted file is itself replaced."""
+    return Path(os.path.realpath(file)) if os.path.exists(file) else file  # noqa: PTH110 - never raises

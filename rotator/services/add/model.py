@@ -1,0 +1,166 @@
+"""What the operator asks of `add`, and the plan that `add` shows before it changes anything."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import Enum, auto
+from pathlib import Path
+
+from rotator.config.editor import ShellHook
+from rotator.core.keys.model import IssuedKey
+from rotator.core.target import SecretRef
+from rotator.errors import ConfigurationError
+from rotator.services.standalone import NO_NETWORK_OPTIONS, NetworkOptions
+
+
+class AddRefusedError(ConfigurationError):
+    """The request cannot be carried out, and nothing was changed. Each problem has a next step."""
+
+    def __init__(self, *problems: str) -> None:
+        super().__init__((*problems, "nothing was changed"))
+
+
+@dataclass(frozen=True, slots=True)
+class AddRequest:
+    """The arguments of `add`. It has either files or a push command. All paths are absolute.
+
+    Attributes:
+        config_file: the configuration, which is created if it does not exist.
+        store: the embedded store of a new configuration, or None if the user has no home directory.
+        directory: the current directory.
+        replaces: the beginning of the hash of the key that a push target's first key replaces.
+        base_url: the URL of the OpenRouter API, or None if the operator named none.
+    """
+
+    config_file: Path
+    store: Path | None
+    directory: Path
+    files: tuple[Path, ...] = ()
+    restart: str | None = None
+    push: str | None = None
+    name: str | None = None
+    replaces: str | None = None
+    base_url: str | None = None
+    network: NetworkOptions = NO_NETWORK_OPTIONS
+
+
+@dataclass(frozen=True, slots=True)
+class KeyMatch:
+    """A key in an application's file.
+
+    Attributes:
+        lines: the number and the masked text of the first lines that have the key.
+        count: how many lines have the key.
+        is_commented_out: whether all of those lines are comments.
+    """
+
+    file: str
+    key_hash: str
+    lines: tuple[tuple[int, str], ...]
+    count: int
+    is_commented_out: bool = False
+
+
+class TargetOrigin(Enum):
+    """Where a target comes from."""
+
+    NEW = auto()
+    STORE = auto()
+    """The store has the target's ledger, but the configuration lacks the target."""
+    CONFIGURATION = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class HookChange:
+    """The hook that a target is to have.
+
+    Attributes:
+        index: the position of the existing hook that this one repeats or replaces, or None.
+        replaced_command: the command that the existing hook runs, if the hook changes.
+    """
+
+    hook: ShellHook
+    index: int | None = None
+    replaced_command: str | None = None
+
+    @property
+    def is_unchanged(self) -> bool:
+        """Whether the configuration has this hook already."""
+        return self.index is not None and self.replaced_command is None
+
+
+@dataclass(frozen=True, slots=True)
+class TargetPlan:
+    """What `add` does for one target.
+
+    Attributes:
+        matches: the target's keys in the request's files.
+        new_files: the files that the target's `files` lacks.
+        moved_files: each file that leaves `imported_from`, as that setting spells it.
+        other_hooks: a description of each other hook that runs for the target's new keys.
+        imported_key: the hash of a key that is copied into the store, and becomes the served key.
+        displaced_key: the hash of the served key that `imported_key` turns into an old key.
+        replaced_key: the hash of the key that the target's first key replaces.
+        adopts: whether the ledger has yet to record the served key.
+        creates_key: whether the target's first key is created now.
+        delivers: whether the files are written and the hooks are run now.
+        problem: why the target has no key that can be delivered, with the next step, or "".
+        key: the served or the replaced key at OpenRouter, if it is listed.
+        next_rotation: when the served key is due, or None if that is not known.
+    """
+
+    name: str
+    secret: SecretRef
+    origin: TargetOrigin
+    matches: tuple[KeyMatch, ...] = ()
+    new_files: tuple[str, ...] = ()
+    moved_files: tuple[str, ...] = ()
+    hook: HookChange | None = None
+    other_hooks: tuple[str, ...] = ()
+    imported_key: str | None = None
+    displaced_key: str | None = None
+    replaced_key: str | None = None
+    adopts: bool = False
+    creates_key: bool = False
+    delivers: bool = False
+    problem: str = ""
+    key: IssuedKey | None = field(default=None, compare=False)
+    next_rotation: datetime | None = field(default=None, compare=False)
+
+    @property
+    def changes_hook(self) -> bool:
+        """Whether a hook is added or replaced."""
+        return self.hook is not None and not self.hook.is_unchanged
+
+    @property
+    def changes_config(self) -> bool:
+        """Whether the configuration file changes."""
+        is_configured = self.origin is TargetOrigin.CONFIGURATION
+        return not is_configured or self.changes_hook or bool(self.new_files or self.moved_files)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether anything changes at all."""
+        return self.changes_config or self.adopts or self.creates_key or self.delivers
+
+
+@dataclass(frozen=True, slots=True)
+class AddPlan:
+    """What `add` does. Plans are equal if the operator's confirmation of one covers the other.
+
+    Attributes:
+        new_store: the store of a configuration that is created, or None if one is extended.
+        continues_store: whether `new_store` already has an installation.
+        warnings: what the operator should know before confirming, each with its next step.
+    """
+
+    targets: tuple[TargetPlan, ...]
+    new_store: Path | None = field(default=None, compare=False)
+    continues_store: bool = field(default=False, compare=False)
+    warnings: tuple[str, ...] = field(default=(), compare=False)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether anything changes at all."""
+        return any(target.has_work for target in self.targets)

@@ -1,0 +1,200 @@
+"""Decides which target each key in the application's files belongs to."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+
+from rotator.core.formatting import format_names
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import IssuedKey, find_invalid_reason
+from rotator.core.reasons import Reason
+from rotator.services.add.key_files import KeyFile, find_same_file
+from rotator.services.add.model import AddRefusedError, KeyMatch
+from rotator.services.add.state import StoredTarget, StoreState
+
+_MAX_REPORTED_KEYS = 10
+
+
+@dataclass(frozen=True, slots=True)
+class Inventory:
+    """The keys of the account, and their owners.
+
+    Attributes:
+        keys: the account's keys by hash. Management keys are not among them.
+        describe_unlisted: takes the hash of a key in a file that `keys` lacks, and says what it is.
+    """
+
+    store: StoreState
+    keys: Mapping[str, IssuedKey]
+    describe_unlisted: Callable[[str], str]
+    now: datetime
+
+    def find_owners(self, key_hash: str) -> list[StoredTarget]:
+        """Return the targets that serve a key, followed by those that have it as an old key."""
+        targets = sorted(self.store.targets.values(), key=lambda target: not target.configured)
+        return [
+            *(target for target in targets if target.served_key == key_hash),
+            *(target for target in targets if key_hash in target.old_keys),
+        ]
+
+    def describe_defect(self, key_hash: str) -> str:
+        """Return why a key must not be used, such as "is disabled", or "" if it works."""
+        for owner in self.find_owners(key_hash):
+            if (ledger := owner.ledger) is not None and any(
+                key.hash == key_hash and key.compromised
+                for key in (*ledger.list_tracked_keys(), *ledger.deleted)
+            ):
+                return "was reported as leaked"
+        return {
+            None: "",
+            Reason.GONE: "is deleted or is not in the account",
+            Reason.EXPIRED: "has expired",
+            Reason.DISABLED: "is disabled",
+        }[find_invalid_reason(self.keys.get(key_hash), self.now)]
+
+    def find_import_problem(self, key: IssuedKey, *, must_work: bool = True) -> str:
+        """Return why a key that no target has cannot become a target's key, or ""."""
+        marker, installation = parse_marker(key.name), self.store.installation
+        if marker is not None and (installation is None or marker.installation != installation.id):
+            return (
+                f"another rotator installation (instance {marker.instance}) manages it. Use that "
+                "installation, or give the application a key of its own"
+            )
+        owner = self.store.customer_keys.get(key.hash) or (marker.target if marker else "")
+        if "/" in owner:
+            return f"it is the key of the customer {owner}. Give the application a key of its own"
+        if owner in self.store.targets:
+            return (
+                f"rotator created it for {owner}, whose ledger does not have it. See "
+                f"`rotator status {owner}`"
+            )
+        if must_work and (defect := self.describe_defect(key.hash)):
+            return f"it {defect}. Give the application a working key first"
+        return ""
+
+
+@dataclass(slots=True)
+class KeyAssignments:
+    """The keys in the files, by their owner.
+
+    Attributes:
+        by_target: the matches of each existing target, by its name.
+        by_new_key: the matches of each key that gets a new target, by its hash.
+        takeovers: by target, the hash of the key in its file that becomes its served key.
+    """
+
+    by_target: dict[str, list[KeyMatch]] = field(default_factory=dict)
+    by_new_key: dict[str, list[KeyMatch]] = field(default_factory=dict)
+    takeovers: dict[str, str] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
+
+
+def assign_keys(files: Sequence[KeyFile], inventory: Inventory, name: str | None) -> KeyAssignments:
+    """Return the owner of each key that rotator is to replace, and warn about the other keys.
+
+    Args:
+        name: the target that the operator named, or None.
+
+    Raises:
+        AddRefusedError: a file has no key that rotator can manage, or its owner is ambiguous.
+    """
+    result, problems = KeyAssignments(), list[str]()
+    for file in files:
+        try:
+            _assign_file(file, inventory, name, result)
+        except AddRefusedError as error:
+            problems += error.problems[:-1]
+    if problems:
+        raise AddRefusedError(*problems)
+    # One key makes one target, even if another of the files has the key too.
+    for target, key_hash in result.takeovers.items():
+        result.by_target.setdefault(target, []).extend(result.by_new_key.pop(key_hash, ()))
+    return result
+
+
+def _assign_file(
+    file: KeyFile, inventory: Inventory, name: str | None, result: KeyAssignments
+) -> None:
+    """Add one file's keys to `result`."""
+    targets = inventory.store.targets.values()
+    listing = [
+        target
+        for target in targets
+        if target.configured and find_same_file(file.path, target.configured.files)
+    ]
+    owned: list[tuple[StoredTarget, KeyMatch]] = []
+    new: list[KeyMatch] = []
+    skipped: list[tuple[KeyMatch, str]] = []
+    for match in file.matches:
+        owners = inventory.find_owners(match.key_hash)
+        owner = max(
+            owners, key=lambda target: (target in listing, target.name == name), default=None
+        )
+        key = inventory.keys.get(match.key_hash)
+        if match.is_commented_out and owner not in listing:
+            skipped.append((match, "it is in a comment. Name the file that sets the key"))
+        elif owner is not None:
+            owned.append((owner, match))
+        elif key is None:
+            is_reported = len(skipped) < _MAX_REPORTED_KEYS  # each description takes a request
+            skipped.append(
+                (match, inventory.describe_unlisted(match.key_hash) if is_reported else "")
+            )
+        elif problem := inventory.find_import_problem(key):
+            skipped.append((match, problem))
+        else:
+            new.append(match)
+    has_working_key = bool(new) or any(
+        not inventory.describe_defect(match.key_hash) for _, match in owned
+    )
+    present = {owner.name for owner, _ in owned}
+    for owner, match in owned:
+        defect = inventory.describe_defect(match.key_hash)
+        is_old = match.key_hash != owner.served_key
+        if defect and is_old and has_working_key and owner not in listing:
+            # The application uses another key, so replacing this one would hand out a live key.
+            skipped.append((match, f"it is an old key of {owner.name}, and {defect}"))
+        else:
+            result.by_target.setdefault(owner.name, []).append(match)
+    causes = [(match.lines[0][0], cause) for match, cause in skipped[:_MAX_REPORTED_KEYS]]
+    if not owned and not new:
+        raise AddRefusedError(
+            *(
+                f"cannot add {file.path}: the key on line {line} is unusable, because {cause}"
+                for line, cause in causes
+            )
+        )
+    result.warnings += [
+        f"the key on line {line} of {file.path} is left alone, because {cause.partition('. ')[0]}"
+        for line, cause in causes
+    ]
+    for match in new:
+        result.by_new_key.setdefault(match.key_hash, []).append(match)
+    keyless = [target.name for target in listing if target.name not in present]
+    if keyless and new:
+        _assign_takeover(file.path, keyless, new, name, result)
+    result.warnings += [
+        f"{file.path} has no key of {target}: remove the file from that target's `files`"
+        for target in keyless
+        if target not in result.takeovers
+    ]
+
+
+def _assign_takeover(
+    path: str, keyless: list[str], new: list[KeyMatch], name: str | None, result: KeyAssignments
+) -> None:
+    """Make a file's new key the served key of the target that lists the file but has no key in it."""
+    candidates = [name] if name in keyless else keyless
+    target, key_hash = candidates[0], new[0].key_hash
+    assert target is not None
+    takeovers = {**result.takeovers, target: result.takeovers.get(target, key_hash)}
+    is_contested = takeovers[target] != key_hash or len(set(takeovers.values())) < len(takeovers)
+    if len(candidates) > 1 or len(new) > 1 or is_contested:
+        raise AddRefusedError(
+            f"cannot add {path}: it has no key of {format_names(keyless)}, and rotator cannot tell "
+            "which key replaces which. Put one new key into the file at a time, and name its "
+            "target with --name"
+        )
+    result.takeovers[target] = key_hash

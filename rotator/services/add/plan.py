@@ -1,0 +1,311 @@
+"""Decides what `add` does for each target. Changes nothing."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
+from pathlib import Path
+from shutil import which
+
+from rotator.config import Config
+from rotator.config.editor import SHELL, ShellHook, read_hook_labels, render_hook_label
+from rotator.config.generator import DEFAULT_FIELD
+from rotator.config.targets import HookTable
+from rotator.core.formatting import format_names
+from rotator.core.keys.model import IssuedKey
+from rotator.core.target import HookEvent, SecretRef
+from rotator.services.add.command_advice import list_missing_variables, list_restart_warnings
+from rotator.services.add.key_files import KeyFile, find_same_file
+from rotator.services.add.model import (
+    AddPlan,
+    AddRefusedError,
+    AddRequest,
+    HookChange,
+    KeyMatch,
+    TargetOrigin,
+    TargetPlan,
+)
+from rotator.services.add.naming import find_free_name, suggest_name
+from rotator.services.add.ownership import Inventory, assign_keys
+from rotator.services.add.state import StoredTarget
+
+
+@dataclass(frozen=True, slots=True)
+class PlanInput:
+    """Everything on which a plan depends.
+
+    Attributes:
+        config: the existing configuration, or a new one without targets.
+        text: the text of `config`.
+    """
+
+    request: AddRequest
+    environ: Mapping[str, str]
+    config: Config
+    text: str
+    files: Sequence[KeyFile]
+    inventory: Inventory
+
+
+def plan_add(given: PlanInput) -> AddPlan:
+    """Return the plan for a request.
+
+    Raises:
+        AddRefusedError: the request cannot be carried out.
+    """
+    request = given.request
+    warnings = [file.git_warning for file in given.files if file.git_warning]
+    targets = (
+        [_plan_push_target(given)]
+        if request.push is not None
+        else _plan_file_targets(given, warnings)
+    )
+    warnings += list_restart_warnings(request.restart or "")
+    command = request.push or request.restart
+    if command is not None and (variables := list_missing_variables(command, given.environ)):
+        warnings.append(
+            f"hooks do not inherit your environment, so the command will lack "
+            f"{format_names(variables, 10)}. If it needs such a variable, let the command load "
+            "it from a file, as in `set -a; . ~/deploy.env; COMMAND`"
+        )
+    plans = tuple(_plan_hooks(given, target) for target in targets)
+    return AddPlan(plans, warnings=tuple(dict.fromkeys(warnings)))
+
+
+# --- keys in files -------------------------------------------------------------------------------
+
+
+def _plan_file_targets(given: PlanInput, warnings: list[str]) -> list[TargetPlan]:
+    """Return a plan for each target that has a key in the files, and append to `warnings`."""
+    name, inventory = given.request.name, given.inventory
+    assignments = assign_keys(given.files, inventory, name)
+    warnings += assignments.warnings
+    plans = []
+    for owner, matches in assignments.by_target.items():
+        stored = inventory.store.targets[owner]
+        plans.append(
+            _plan_existing_target(given, stored, matches, assignments.takeovers.get(owner))
+        )
+        warnings += _list_leak_warnings(stored, matches)
+    if name is not None and name not in assignments.by_target:
+        if not assignments.by_new_key:
+            raise AddRefusedError(
+                f"cannot add the target {name}: the key already belongs to "
+                f"{format_names(list(assignments.by_target))}, and one key makes one target. Omit "
+                "--name, or give the application a key of its own first"
+            )
+        if name in inventory.store.targets:
+            raise AddRefusedError(
+                f"cannot add the target {name}: a target with that name has another key. Choose "
+                "another --name"
+            )
+    for key_hash, matches in assignments.by_new_key.items():
+        plan = _plan_new_target(given, name or suggest_name(matches[0].file), plans)
+        secret = inventory.store.unclaimed_keys.get(key_hash)
+        plans.append(
+            replace(
+                plan,
+                secret=secret or plan.secret,
+                matches=tuple(matches),
+                new_files=tuple(match.file for match in matches),
+                imported_key=None if secret else key_hash,
+                adopts=True,
+                key=inventory.keys[key_hash],
+            )
+        )
+    return plans
+
+
+def _plan_new_target(given: PlanInput, name: str, others: Sequence[TargetPlan]) -> TargetPlan:
+    """Return a plan with only a name and a secret, which neither the store nor `others` have."""
+    store = given.inventory.store
+    names = {*store.targets, *(other.name for other in others)}
+    names.update(group.name for group in given.config.groups)
+    name = find_free_name(name, names.__contains__)
+    paths = store.secret_paths | {other.secret.path for other in others}
+    leaf = find_free_name(name, lambda candidate: f"secret/{candidate}" in paths)
+    return TargetPlan(name, SecretRef(f"secret/{leaf}", DEFAULT_FIELD), TargetOrigin.NEW)
+
+
+def _plan_existing_target(
+    given: PlanInput, stored: StoredTarget, matches: Sequence[KeyMatch], takeover: str | None
+) -> TargetPlan:
+    """Return the plan for a target that the configuration or the store has.
+
+    Args:
+        takeover: the hash of a key in one of the target's files that becomes its served key.
+    """
+    target, ledger = stored.configured, stored.ledger
+    served_key = takeover or stored.served_key
+    files = dict.fromkeys(match.file for match in matches)
+    moved = (find_same_file(file, target.imported_from if target else ()) for file in files)
+    outdated = files.keys() - {match.file for match in matches if match.key_hash == served_key}
+    is_pending = ledger is not None and ledger.announced not in {None, served_key}
+    problem = "" if takeover else _describe_served_key_problem(given.inventory, stored)
+    return TargetPlan(
+        stored.name,
+        stored.secret,
+        TargetOrigin.CONFIGURATION if target else TargetOrigin.STORE,
+        matches=tuple(matches),
+        new_files=tuple(
+            file for file in files if not find_same_file(file, target.files if target else ())
+        ),
+        moved_files=tuple(filter(None, moved)),
+        imported_key=takeover,
+        displaced_key=stored.served_key if takeover else None,
+        adopts=bool(takeover) or (ledger is None and not problem),
+        delivers=not problem and bool(takeover or outdated or is_pending),
+        problem=problem,
+        key=given.inventory.keys.get(served_key or ""),
+    )
+
+
+def _describe_served_key_problem(inventory: Inventory, stored: StoredTarget) -> str:
+    """Return why a target has no key to deliver, with the next step, or ""."""
+    name = stored.name
+    if stored.served_key is None:
+        return f"{name} serves no key, so none is delivered: see `rotator status {name}`"
+    if defect := inventory.describe_defect(stored.served_key):
+        return f"the key of {name} {defect}: replace it with `rotator rotate {name}`"
+    return ""
+
+
+def _list_leak_warnings(stored: StoredTarget, matches: Sequence[KeyMatch]) -> Iterator[str]:
+    """Yield a warning for each file whose leaked key is about to be replaced by a working one."""
+    for match in matches:
+        old_key = stored.old_keys.get(match.key_hash)
+        if old_key is not None and old_key.compromised:
+            yield (
+                f"the key in {match.file} was reported as leaked. If it leaked from that file, "
+                "the key that replaces it will leak too"
+            )
+
+
+# --- keys that are pushed ------------------------------------------------------------------------
+
+
+def _plan_push_target(given: PlanInput) -> TargetPlan:
+    """Return the plan for the target that ``--push`` is for."""
+    name, prefix, inventory = given.request.name, given.request.replaces, given.inventory
+    assert name is not None
+    stored = inventory.store.targets.get(name)
+    if stored is None:
+        plan = _plan_new_target(given, name, ())
+        if plan.name != name:
+            raise AddRefusedError(f"a group is named {name}: choose another --name")
+    else:
+        plan = _plan_existing_target(given, stored, (), None)
+    ledger = stored.ledger if stored is not None else None
+    has_key = stored is not None and stored.served_key is not None
+    if not has_key and (ledger is None or not (ledger.foreign or ledger.paused)):
+        plan = replace(plan, creates_key=True, delivers=True, adopts=False, problem="")
+    old_keys = stored.old_keys if stored is not None else {}
+    if prefix is None or any(key_hash.startswith(prefix) for key_hash in old_keys):
+        # If the ledger has the replaced key, an earlier run of this command has recorded it.
+        last = ledger.find_last_retired_key() if ledger and plan.creates_key else None
+        return replace(plan, key=inventory.keys.get(last.hash)) if last else plan
+    key = _find_replaced_key(inventory, prefix)
+    if old_keys or not plan.creates_key:
+        raise AddRefusedError(
+            f"cannot replace the key {key.hash[:12]}: {name} has a key already, and only a first "
+            "key can replace another. Choose another --name, or omit --replaces"
+        )
+    return replace(plan, replaced_key=key.hash, key=key)
+
+
+def _find_replaced_key(inventory: Inventory, prefix: str) -> IssuedKey:
+    """Return the key that ``--replaces`` names, if no target or other installation manages it."""
+    keys = [key for key in inventory.keys.values() if key.hash.startswith(prefix)]
+    if len(keys) != 1:
+        subject = f"{len(keys)} keys have" if keys else "no key of the account has"
+        raise AddRefusedError(
+            f"{subject} a hash that begins with {prefix}: `rotator keys` shows the hashes"
+        )
+    (key,) = keys
+    if owners := inventory.find_owners(key.hash):
+        name = owners[0].name
+        problem = (
+            f"{name} manages it. To push that target's keys, use --name {name} without --replaces"
+        )
+    elif not key.limits_known:
+        problem = "OpenRouter did not report its limit. Try again later"
+    else:
+        # A key that no longer works can still pass on its limit and its protections.
+        problem = inventory.find_import_problem(key, must_work=False)
+    if problem:
+        raise AddRefusedError(f"cannot replace the key {key.hash[:12]}, because {problem}")
+    return key
+
+
+# --- hooks ---------------------------------------------------------------------------------------
+
+
+def _plan_hooks(given: PlanInput, plan: TargetPlan) -> TargetPlan:
+    """Return a target's plan with the requested hook, and with the other hooks that run for it."""
+    hooks = {
+        index: table
+        for index, table in enumerate(given.config.hooks)
+        if HookEvent(table.on) is HookEvent.PUBLISHED
+        if any(fnmatchcase(plan.name, pattern) for pattern in table.targets)
+    }
+    change = _plan_hook_change(given, plan.name, hooks)
+    others = tuple(
+        _describe_hook(table)
+        for index, table in hooks.items()
+        if change is None or index != change.index
+    )
+    # rotator cannot read back a pushed key, so a new destination must get the key now.
+    is_new_push = change is not None and change.hook.is_push and not change.is_unchanged
+    delivers = plan.delivers or (is_new_push and not plan.problem)
+    return replace(plan, hook=change, other_hooks=others, delivers=delivers)
+
+
+def _plan_hook_change(
+    given: PlanInput, name: str, hooks: Mapping[int, HookTable]
+) -> HookChange | None:
+    """Return the requested hook and the existing hook that it repeats or replaces, or None."""
+    request, path = given.request, given.environ.get("PATH", "").strip() or os.defpath
+    if request.push is not None:
+        hook = ShellHook(name, request.push, str(request.directory), path)
+    elif request.restart is not None:
+        file = given.files[0].path
+        hook = ShellHook(name, request.restart, str(Path(file).parent), path, file)
+    else:
+        return None
+    candidates = {index: table for index, table in hooks.items() if table.push is hook.is_push}
+    for index, table in candidates.items():
+        if table.call == (*SHELL, hook.command) and find_same_file(
+            hook.directory, [str(table.directory)]
+        ):
+            is_outdated = table.targets == (name,) and _needs_new_path(table, hook)
+            return HookChange(hook, index, hook.command if is_outdated else None)
+    # A label has the path as the target's `files` spells it, which may be through another link.
+    known = [file for target in given.config.targets for file in target.files]
+    spellings = [find_same_file(file.path, known) or file.path for file in given.files]
+    own_labels = set(map(render_hook_label, spellings)) or {render_hook_label(None)}
+    labels = read_hook_labels(given.text)
+    for index, table in candidates.items():
+        if labels[index] in own_labels and table.targets == (name,):
+            return HookChange(hook, index, _describe_hook(table))
+    return HookChange(hook)
+
+
+def _needs_new_path(table: HookTable, hook: ShellHook) -> bool:
+    """Return whether the command names a program that only the current PATH has.
+
+    Any other difference is ignored, so that repeating `add` from another shell changes nothing.
+    """
+    return any(
+        which(word, path=hook.path) and not which(word, path=table.path or hook.path)
+        for word in hook.command.split()
+    )
+
+
+def _describe_hook(table: HookTable) -> str:
+    """Return a hook's command, or the kind of the hook. A webhook's URL may be secret."""
+    if isinstance(table.call, str):
+        return "a webhook" if "://" in table.call else "a notification"
+    return table.call[-1] if table.call[:-1] == SHELL else shlex.join(table.call)

@@ -1,0 +1,142 @@
+"""Opens the installation that `add` extends, or prepares a new one without writing anything."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
+from rotator.config import Config, parse
+from rotator.config.generator import InitialConfig, render_config
+from rotator.core.keys.model import IssuedKey
+from rotator.engine.installation import read_installation
+from rotator.engine.observation.discovery import recover_groups
+from rotator.errors import ServiceError
+from rotator.ports import KeyIssuer
+from rotator.secret import Secret
+from rotator.services.account_keys import fetch_keys_by_hash
+from rotator.services.add.model import AddRefusedError, AddRequest
+from rotator.services.add.state import StoreState, read_store_state
+from rotator.services.clock import current_time
+from rotator.services.connection import Caller, open_runtime
+from rotator.services.init.access import OpenRouterAccess
+from rotator.services.init.embedded import open_store
+from rotator.services.init.files import choose_audit_path
+from rotator.wiring.state_path import choose_new_instance, resolve_instance_name
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """A configuration and its store, as they are before `add` changes them.
+
+    Attributes:
+        text: the text of `config`.
+        initial: the settings of a configuration that has yet to be created, or None. They lack the
+            references to credentials that are saved only after the confirmation.
+    """
+
+    config: Config
+    text: str
+    store: StoreState
+    initial: InitialConfig | None = None
+
+
+class Account:
+    """What OpenRouter says about keys. Each request is sent once, however often `add` plans."""
+
+    def __init__(self, warn: Callable[[str], None]) -> None:
+        self._warn = warn
+        self._keys: Mapping[str, IssuedKey] | None = None
+        self._descriptions: dict[str, str] = {}
+
+    def list_keys(self, issuer: KeyIssuer) -> Mapping[str, IssuedKey]:
+        """Return the account's keys by hash. Raises `ServiceError`."""
+        if self._keys is None:
+            self._keys = fetch_keys_by_hash(issuer, self._warn)
+        return self._keys
+
+    def describe_unlisted(self, issuer: KeyIssuer, key: Secret) -> str:
+        """Return what a key is that the account does not list, followed by the next step."""
+        if key.sha256() not in self._descriptions:
+            self._descriptions[key.sha256()] = _describe_unlisted(issuer, key)
+        return self._descriptions[key.sha256()]
+
+
+def _describe_unlisted(issuer: KeyIssuer, key: Secret) -> str:
+    with suppress(ServiceError):
+        if (caller := issuer.whoami(key)) is None:
+            return (
+                "OpenRouter rejects it, so it is deleted, disabled or incomplete. Give the "
+                "application a working key first"
+            )
+        if caller.is_management_key:
+            return (
+                "it is a management key, with which anyone who reads the file can create and "
+                "delete keys. Give the application an ordinary API key instead"
+            )
+    return (
+        "it belongs to another account, or to a workspace that the management key cannot see. "
+        "Use a management key of that account, or give the application a key of this account"
+    )
+
+
+@contextmanager
+def open_existing_setup(
+    config: Config, text: str, caller: Caller
+) -> Iterator[tuple[Setup, KeyIssuer]]:
+    """Yield a configuration with the state of its embedded store, and a client of OpenRouter."""
+    with open_runtime(config, "plan", caller) as runtime:
+        assert isinstance(runtime.secrets, EmbeddedSecretStore)
+        state = read_store_state(config, runtime.secrets, runtime.ledgers)
+        yield Setup(config, text, state), runtime.issuer
+
+
+@contextmanager
+def open_new_setup(
+    request: AddRequest, access: OpenRouterAccess, account: Account
+) -> Iterator[tuple[Setup, KeyIssuer]]:
+    """Yield a configuration without targets, and a client of OpenRouter.
+
+    If the store has an installation, the configuration continues it, and has its groups.
+    """
+    assert request.store is not None
+    with (
+        access.openrouter.open_issuer() as issuer,
+        open_store(request.store, read_only=True) as (secrets, ledgers),
+    ):
+        keys = account.list_keys(issuer)
+        installation = read_installation(ledgers)
+        initial = InitialConfig(
+            instance=choose_new_instance(keys.values(), current_time())
+            if installation is None
+            else resolve_instance_name(installation, keys.values()),
+            management_key=access.openrouter.source,
+            store=request.store,
+            audit=choose_audit_path(request.config_file, request.store),
+            targets=(),
+            base_url=access.custom_base_url,
+            ca_cert=request.network.ca_cert,
+            command="add",
+        )
+        # If the groups cannot be read, `status` later reports the customers that have no group.
+        with suppress(ValueError):
+            initial = replace(initial, targets=tuple(recover_groups(ledgers, keys)))
+        text = render_config(initial)
+        config = parse(text.encode(), request.config_file)
+        yield Setup(config, text, read_store_state(config, secrets, ledgers), initial), issuer
+
+
+def require_usable_store(store: Path | None) -> Path:
+    """Return a new configuration's store, or raise `AddRefusedError` if it cannot be created."""
+    advice = "set XDG_DATA_HOME to a directory in which rotator can keep its store"
+    if store is None:
+        raise AddRefusedError(f"cannot create a store, because HOME is not set: {advice}")
+    existing = next(path for path in (store, *store.parents) if os.path.lexists(path))
+    if not os.path.isdir(existing) or not os.access(existing, os.W_OK | os.X_OK):  # noqa: PTH112 - never raises
+        raise AddRefusedError(
+            f"cannot create the store {store}, because {existing} is not a writable directory: {advice}"
+        )
+    return store

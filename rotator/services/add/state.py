@@ -1,0 +1,131 @@
+"""Reads which keys the store and the ledgers have. Changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
+from rotator.config import Config
+from rotator.core.keys.installation import Installation
+from rotator.core.ledger.model import Ledger, RetiringKey
+from rotator.core.model.liveness import LastRun
+from rotator.core.target import SecretRef, Target
+from rotator.engine.context import ledger_document_name, walk_documents
+from rotator.engine.installation import read_installation
+from rotator.engine.observation.discovery import find_keys_in_secret
+from rotator.engine.observation.observe import parse_ledger_record
+from rotator.engine.storage.liveness import read_last_run
+from rotator.ports import LedgerStore
+from rotator.services.add.model import AddRefusedError
+
+
+@dataclass(frozen=True, slots=True)
+class StoredTarget:
+    """A target that the configuration or the store has.
+
+    Attributes:
+        configured: the target's settings, or None if only the store has the target.
+        served_key: the hash of the key in the target's field, or None.
+    """
+
+    name: str
+    secret: SecretRef
+    configured: Target | None
+    ledger: Ledger | None
+    served_key: str | None
+
+    @property
+    def old_keys(self) -> Mapping[str, RetiringKey | None]:
+        """The target's earlier keys by hash. A key that is not recorded as old yet has None."""
+        if self.ledger is None:
+            return {}
+        keys: dict[str, RetiringKey | None] = {
+            key.hash: key for key in (*self.ledger.deleted, *self.ledger.retiring)
+        }
+        if self.ledger.served is not None:
+            keys[self.ledger.served.hash] = None
+        keys.pop(self.served_key or "", None)
+        return keys
+
+
+@dataclass(frozen=True, slots=True)
+class StoreState:
+    """What the store contains.
+
+    Attributes:
+        targets: the targets by name, without those of customers.
+        customer_keys: the name of the customer's target, for each key of a customer.
+        unclaimed_keys: the fields that belong to no target, by the hash of their key. An
+            interrupted `add` or `init` leaves such a field.
+        secret_paths: the paths that a secret has or that the configuration reserves, in lower case.
+    """
+
+    installation: Installation | None
+    targets: Mapping[str, StoredTarget]
+    customer_keys: Mapping[str, str]
+    unclaimed_keys: Mapping[str, SecretRef]
+    secret_paths: frozenset[str]
+    last_run: LastRun | None
+
+
+def read_store_state(
+    config: Config, secrets: EmbeddedSecretStore, store: LedgerStore
+) -> StoreState:
+    """Return the state of a configuration's embedded store, which need not exist.
+
+    Raises:
+        AddRefusedError: a ledger is unusable, so that the owners of keys are unknown.
+        ServiceError: the store cannot be read.
+    """
+    ledgers = _read_ledgers(store)
+    configured = {target.name: target for target in config.targets}
+    fields = {name: ledger.secret for name, ledger in ledgers.items() if "/" not in name}
+    fields |= {target.name: target.secret for target in config.targets}
+    customers = {name: ledger for name, ledger in ledgers.items() if "/" in name}
+    paths = {*secrets.list_paths(), *(secret.path for secret in fields.values())}
+    keys = {
+        SecretRef(location.secret, location.field): location.key_hash
+        for path in sorted(paths - {ledger.secret.path for ledger in customers.values()})
+        for location in find_keys_in_secret(path, secrets.read(path), ())
+        if location.is_only_key
+    }
+    claimed = set(fields.values())
+    last_run, _ = read_last_run(store, config.rules) or (None, "")
+    return StoreState(
+        installation=read_installation(store),
+        targets={
+            name: StoredTarget(
+                name, secret, configured.get(name), ledgers.get(name), keys.get(secret)
+            )
+            for name, secret in fields.items()
+        },
+        customer_keys={
+            key.hash: name
+            for name, ledger in customers.items()
+            for key in ledger.list_tracked_keys()
+        },
+        unclaimed_keys={key: secret for secret, key in keys.items() if secret not in claimed},
+        secret_paths=frozenset(path.lower() for path in (*paths, *_list_customer_lists(config))),
+        last_run=last_run,
+    )
+
+
+def _read_ledgers(store: LedgerStore) -> dict[str, Ledger]:
+    """Return all ledgers by their target's name, including those of unconfigured targets."""
+    folder, ledgers = ledger_document_name(""), {}
+    for document in walk_documents(store, (folder,)):
+        name = document.removeprefix(folder)
+        observed = parse_ledger_record(store.read(document))
+        if observed.error is not None:
+            raise AddRefusedError(
+                f"cannot tell which keys belong to {name}: "
+                f"{observed.error.describe(observed.error_detail)}"
+            )
+        if observed.ledger is not None:
+            ledgers[name] = observed.ledger
+    return ledgers
+
+
+def _list_customer_lists(config: Config) -> list[str]:
+    return [path for group in config.groups for path in group.members]

@@ -1,0 +1,78 @@
+"""Explains how to add an application to a configuration that uses Vault."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Mapping
+from pathlib import Path
+
+from rotator.config import Config
+from rotator.config.editor import ShellHook, render_hook
+from rotator.config.generator import DEFAULT_FIELD, render_strings, render_target
+from rotator.core.keys.discovery import ProposedTarget
+from rotator.services.add.model import AddRequest
+from rotator.services.add.naming import find_free_name, suggest_name
+
+
+class ManualStepsRequiredError(Exception):
+    """`add` does not change a configuration that uses Vault.
+
+    Attributes:
+        steps: each step for the operator, with the text to copy.
+    """
+
+    def __init__(self, message: str, steps: list[tuple[str, str]]) -> None:
+        super().__init__(message)
+        self.steps = steps
+
+
+def explain_manual_steps(
+    request: AddRequest, config: Config, environ: Mapping[str, str]
+) -> ManualStepsRequiredError:
+    """Return the error that says what to write instead. Nothing is read from Vault."""
+    files = [str(file) for file in request.files]
+    names = {target.name for target in config.targets}
+    name = request.name or find_free_name(suggest_name(files[0]), names.__contains__)
+    folder = config.targets[-1].secret.path.rpartition("/")[0] if config.targets else "secret"
+    paths = {target.secret.path for target in config.targets}
+    secret = find_free_name(name, lambda leaf: f"{folder}/{leaf}" in paths)
+    target = ProposedTarget(name, f"{folder}/{secret}", DEFAULT_FIELD, is_unlimited=not files)
+    tables = [] if name in names else [render_target(target, files)]
+    if (command := request.push or request.restart) is not None:
+        directory = str(Path(files[0]).parent if files else request.directory)
+        path = environ.get("PATH") or os.defpath
+        tables.append(
+            render_hook(ShellHook(name, command, directory, path, files[0] if files else None))
+        )
+    steps = []
+    if files and name not in names:
+        store_key = shlex.join(("vault", "kv", "put", target.secret, f"{DEFAULT_FIELD}=-"))
+        instruction = (
+            "Store the application's key in Vault, unless a target has it already. Paste the key, "
+            "and press Ctrl-D:"
+        )
+        steps.append((instruction, store_key))
+    elif files:
+        steps.append((f"Add to the target {name}:", f"files = {render_strings(files)}"))
+    if tables:
+        limits = (
+            ". The first key inherits nothing, so set the old key's limit and guardrail with `key`"
+        )
+        instruction = f"Add to {config.source}{limits if request.replaces else ''}:"
+        steps.append((instruction, "\n\n".join(tables)))
+    steps.append(("Update rotator's policy in Vault with the output of:", "rotator vault-policy"))
+    if files or name in names:
+        steps.append(("Restart the daemon, and test the delivery:", f"rotator deliver {name}"))
+    else:
+        steps.append(
+            ("Create and push the first key, then restart the daemon:", f"rotator rotate {name}")
+        )
+    if request.replaces is not None:
+        disable = f"rotator keys disable {request.replaces}"
+        steps.append(("Once the new key is in use, disable the old key:", disable))
+    return ManualStepsRequiredError(
+        f"nothing was changed: {config.source} uses Vault, where a new target needs a change of "
+        "policy. Follow the steps above",
+        steps,
+    )

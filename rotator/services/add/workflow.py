@@ -1,0 +1,330 @@
+"""Plans an `add`, has the operator confirm it, and carries it out.
+
+The configuration is written after the store and the ledgers, so a failure leaves it as it was, and
+the same request continues where the failed one stopped. Keys are created and delivered only once
+the configuration has their target.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, replace
+from functools import cache
+from typing import Protocol
+
+from rotator.config import Config, SecretSource
+from rotator.config.generator import render_config
+from rotator.core.formatting import format_names
+from rotator.core.model.liveness import LastRun
+from rotator.core.model.outcome import Outcome
+from rotator.engine.context import Context
+from rotator.engine.operations.adopt import adopt_key
+from rotator.engine.operations.deliver import deliver_key
+from rotator.engine.operations.first_key import create_first_key, record_replaced_key
+from rotator.engine.operations.operation import Operation
+from rotator.errors import STORE, TransientError
+from rotator.ports import KeyIssuer
+from rotator.secret import Secret, SecretFields
+from rotator.services.add.config_edit import apply_plan
+from rotator.services.add.config_file import (
+    ensure_replaceable,
+    lock_config,
+    read_config,
+    write_config,
+)
+from rotator.services.add.forecast import predict_rotation
+from rotator.services.add.key_files import read_key_files
+from rotator.services.add.model import (
+    AddPlan,
+    AddRefusedError,
+    AddRequest,
+    TargetPlan,
+)
+from rotator.services.add.ownership import Inventory
+from rotator.services.add.plan import PlanInput, plan_add
+from rotator.services.add.setup import (
+    Account,
+    Setup,
+    open_existing_setup,
+    open_new_setup,
+    require_usable_store,
+)
+from rotator.services.add.vault import explain_manual_steps
+from rotator.services.clock import current_time
+from rotator.services.connection import Caller, current_operator, open_runtime
+from rotator.services.init.access import OpenRouterAccess, save_proxy
+from rotator.services.init.embedded import write_secrets
+from rotator.services.operation_runner import (
+    OperationResults,
+    operation_timeout,
+    run_operations,
+)
+
+
+class AddConsole(Protocol):
+    """The questions and reports of `add`."""
+
+    def resolve_access(self) -> OpenRouterAccess:
+        """Return the management key for a new configuration, which may prompt the operator."""
+        ...
+
+    def confirm(self, plan: AddPlan) -> None:
+        """Show a plan. If it has work, ask the operator, and raise an error to cancel."""
+        ...
+
+    def report(self, message: str) -> None: ...
+
+    def report_configured(self, plan: AddPlan) -> None:
+        """Called once the configuration is written, before any key is delivered."""
+        ...
+
+
+class AddFailedError(Exception):
+    """The store could not be prepared, or the configuration could not be written."""
+
+
+@dataclass(frozen=True, slots=True)
+class AddResult:
+    """What `add` did.
+
+    Attributes:
+        config: the configuration as it is now.
+        deliveries: the outcome for each target whose key was created or delivered.
+        last_run: when rotator last ran, or None if no run is known.
+    """
+
+    plan: AddPlan
+    config: Config
+    deliveries: OperationResults
+    last_run: LastRun | None
+
+
+@dataclass(frozen=True, slots=True)
+class _Proposal:
+    """A plan with what is needed to carry it out. `keys` has the files' keys by hash."""
+
+    plan: AddPlan
+    setup: Setup
+    keys: Mapping[str, Secret]
+
+
+def add_application(
+    request: AddRequest, environ: Mapping[str, str], console: AddConsole, caller: Caller
+) -> AddResult:
+    """Give the request's keys a target and a hook, and deliver keys where the plan says so.
+
+    Raises:
+        AddRefusedError, ManualStepsRequiredError, ConfigurationError: nothing was changed.
+        AddFailedError, ServiceError, AuditUnavailableError: the request can be repeated.
+    """
+    account, resolve_access = Account(caller.warn), cache(console.resolve_access)
+
+    def propose() -> _Proposal:
+        return _propose(request, environ, resolve_access, account, caller)
+
+    proposal = propose()
+    console.confirm(proposal.plan)
+    config = proposal.setup.config
+    if proposal.plan.has_work:
+        with lock_config(request.config_file, caller.warn):
+            # Another `add`, or a rotation, may have run while the operator was reading.
+            confirmed, proposal = proposal.plan, propose()
+            if proposal.plan != confirmed:
+                caller.warn("the configuration or the keys have changed in the meantime")
+                console.confirm(proposal.plan)
+            config = _configure(proposal, resolve_access, console, caller)
+        console.report_configured(proposal.plan)
+    deliveries = _deliver(proposal.plan, config, caller)
+    return AddResult(proposal.plan, config, deliveries, proposal.setup.store.last_run)
+
+
+def _propose(
+    request: AddRequest,
+    environ: Mapping[str, str],
+    resolve_access: Callable[[], OpenRouterAccess],
+    account: Account,
+    caller: Caller,
+) -> _Proposal:
+    """Read the configuration, the files and the store, and return a plan that can be written."""
+    opened: AbstractContextManager[tuple[Setup, KeyIssuer]]
+    if (existing := read_config(request.config_file)) is None:
+        # Unusable files are reported before the operator enters the management key.
+        files = read_key_files(request.files, require_usable_store(request.store))
+        opened = open_new_setup(request, resolve_access(), account)
+    else:
+        config, text = existing
+        _require_same_connection(request, config)
+        if config.store is None:
+            raise explain_manual_steps(request, config, environ)
+        files = read_key_files(request.files, config.store.path)
+        opened = open_existing_setup(config, text, caller)
+    keys = {key_hash: key for file in files for key_hash, key in file.keys.items()}
+    with opened as (setup, issuer):
+        inventory = Inventory(
+            setup.store,
+            account.list_keys(issuer),
+            lambda key_hash: account.describe_unlisted(issuer, keys[key_hash]),
+            current_time(),
+        )
+        plan = plan_add(PlanInput(request, environ, setup.config, setup.text, files, inventory))
+    if existing is None:
+        plan = _describe_new_store(plan, setup)
+    elif any(target.changes_config for target in plan.targets):
+        ensure_replaceable(request.config_file)
+    config, _ = apply_plan(plan, setup.config, setup.text)
+    settings = {target.name: target for target in config.targets}
+    targets = tuple(
+        replace(
+            target, next_rotation=predict_rotation(target, settings[target.name], config, inventory)
+        )
+        for target in plan.targets
+    )
+    return _Proposal(replace(plan, targets=targets), setup, keys)
+
+
+def _require_same_connection(request: AddRequest, config: Config) -> None:
+    """Refuse options for a new configuration that contradict the existing one."""
+    settings, network = config.openrouter, request.network
+    if request.base_url not in {None, settings.base_url}:
+        raise AddRefusedError(
+            f"--base-url is {request.base_url}, but {config.source} uses {settings.base_url}: omit "
+            "--base-url, or choose another file with --config"
+        )
+    # A reference to a URL with a password is not read only for this comparison.
+    has_same_proxy = (
+        network.proxy is None
+        or settings.proxy == network.proxy.reveal()
+        or (network.has_login and isinstance(settings.proxy, SecretSource))
+    )
+    if not has_same_proxy or network.ca_cert not in {None, settings.ca_cert}:
+        setting = "ca_cert" if has_same_proxy else "proxy"
+        raise AddRefusedError(
+            f"--{setting.replace('_', '-')} differs from `openrouter.{setting}` in "
+            f"{config.source}, which later commands use: change that setting, and omit the option"
+        )
+
+
+def _describe_new_store(plan: AddPlan, setup: Setup) -> AddPlan:
+    """Return the plan with the new configuration's store, and with a warning about its targets.
+
+    The store's other targets are not configured. Their files and hooks are lost, so a rotation
+    would leave their applications with an old key.
+    """
+    assert setup.config.store is not None
+    warnings = list(plan.warnings)
+    if others := sorted(setup.store.targets.keys() - {target.name for target in plan.targets}):
+        warnings.append(
+            f"the store also has {format_names(others, 10)}, whose settings were in the previous "
+            "configuration. Those keys keep working, but are not rotated until you repeat their "
+            "`rotator add` commands or restore their [[target]] tables"
+        )
+    return replace(
+        plan,
+        new_store=setup.config.store.path,
+        continues_store=setup.store.installation is not None,
+        warnings=tuple(warnings),
+    )
+
+
+def _configure(
+    proposal: _Proposal,
+    resolve_access: Callable[[], OpenRouterAccess],
+    console: AddConsole,
+    caller: Caller,
+) -> Config:
+    """Write the secrets, the ledgers and then the configuration, and return the configuration."""
+    plan, setup = proposal.plan, proposal.setup
+    base, previous = setup.text, None if setup.initial is not None else setup.text
+    file = setup.config.source
+    try:
+        if setup.initial is not None:
+            access = resolve_access()
+            source = access.save_key(console.report)
+            proxy = save_proxy(access.openrouter.network, console.report)
+            base = render_config(replace(setup.initial, management_key=source, proxy=proxy))
+        config, text = apply_plan(plan, setup.config, base)
+        assert config.store is not None
+        if not config.store.path.exists():
+            write_secrets(config.store.path, {}, caller.warn)
+        _prepare_targets(proposal, config, caller)
+        if text != previous:
+            write_config(file, text, previous)
+    except OSError as error:
+        raise AddFailedError(
+            f"cannot write {error.filename or file}: {error.strerror}. The configuration is "
+            "unchanged: correct the problem, and run the command again"
+        ) from None
+    return config
+
+
+def _prepare_targets(proposal: _Proposal, config: Config, caller: Caller) -> None:
+    """Copy keys into the store and create the ledgers. No file is written and no hook runs."""
+    plans = {plan.name: plan for plan in proposal.plan.targets if plan.has_work}
+    with open_runtime(config, "add", caller) as runtime:
+        context = runtime.context()
+        runtime.audit_start(context)
+        context, targets = runtime.load_targets(context, caller.warn)
+        for target in (target for target in targets if target.name in plans):
+            plan = plans[target.name]
+            operation = Operation.start(
+                context,
+                target,
+                operator=current_operator(),
+                timeout=operation_timeout(config, None),
+                on_progress=caller.warn,
+            )
+            operation.audit(
+                "add", _format_audit_detail(plan), plan.imported_key or plan.replaced_key
+            )
+            if plan.imported_key is not None:
+                _store_key(context, plan, proposal.keys[plan.imported_key])
+            if plan.replaced_key is not None:
+                assert plan.key is not None
+                record_replaced_key(operation, plan.key)
+            if plan.adopts and not plan.delivers:
+                _require_success(adopt_key(operation))
+
+
+def _format_audit_detail(plan: TargetPlan) -> str:
+    """Return the files and flags for the audit trail. A command is left out, as it may be private."""
+    flags = [] if plan.hook is None else ["--push" if plan.hook.hook.is_push else "--restart"]
+    flags += ["--replaces"] if plan.replaced_key else []
+    return " ".join((*dict.fromkeys(match.file for match in plan.matches), *flags))
+
+
+def _store_key(context: Context, plan: TargetPlan, key: Secret) -> None:
+    """Write a key into a target's field, if that still has the key which the plan expects."""
+    current = context.secrets.read(plan.secret.path)
+    fields = current.fields or SecretFields({})
+    value = fields.get_secret(plan.secret.field)
+    keys = value.extract_keys() if value is not None else ()
+    if [stored.sha256() for stored in keys] != [plan.displaced_key] * bool(plan.displaced_key):
+        raise TransientError(STORE, f"write {plan.secret.path}", "it has changed in the meantime")
+    context.secrets.write(
+        plan.secret.path, fields.with_key(plan.secret.field, key), current.version
+    )
+
+
+def _require_success(outcome: Outcome) -> None:
+    if not outcome.is_success:
+        raise AddFailedError(
+            f"cannot adopt the key of {outcome.name}: {outcome.detail.rstrip('.')}. The "
+            "configuration is unchanged: correct the problem, and run the command again"
+        )
+
+
+def _deliver(plan: AddPlan, config: Config, caller: Caller) -> OperationResults:
+    """Create the first keys and deliver the keys that the plan says, and return the outcomes."""
+    plans = {target.name: target for target in plan.targets if target.delivers}
+    if not plans:
+        return OperationResults(())
+
+    def operate(operation: Operation) -> Outcome:
+        if plans[operation.name].creates_key:
+            return create_first_key(operation)
+        return deliver_key(operation)
+
+    return run_operations(
+        config, caller, "add", list(plans), operate, timeout=None, notify_daemons=True
+    )

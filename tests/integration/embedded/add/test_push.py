@@ -1,0 +1,107 @@
+"""``rotator add --push``: keys that cannot be read back, and the key that the first one replaces."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from rotator.services.add import workflow
+
+PUSH = ("--name", "ci", "--push", "cat >> pushed")
+
+
+def created_keys(user):
+    return [key for key in user.stand.issued().values() if key["name"].startswith("rotator/")]
+
+
+def test_the_first_key_is_pushed_once_in_the_current_directory(user, monkeypatch):
+    pushed = user.env.with_name("pushed")
+    output = user.add(*PUSH, GH_TOKEN="hunter2")
+    assert "without a spending limit" in output
+    assert "GH_TOKEN" in output.partition("will lack")[2]
+    assert "Nothing was changed" in user.add(*PUSH)
+    assert pushed.read_text() == (first := user.served("ci"))
+    monkeypatch.chdir("/")
+    user.run("rotate", "ci")
+    assert pushed.read_text() == first + user.served("ci")
+
+
+def test_a_push_hook_for_an_existing_target_gets_the_served_key(user):
+    user.add(".env", "--restart", "true")
+    assert "pushes the key" in user.add("--name", "billing", "--push", "cat > pushed")
+    assert user.env.with_name("pushed").read_text() == user.key
+    assert (user.commands(), created_keys(user)) == (["true", "cat > pushed"], [])
+
+
+def test_the_first_key_inherits_from_the_replaced_key_which_is_then_retired(user, instant_sleep):
+    account, old = user.account, user.hash(user.key)
+    account.spend(old, 1.0)
+    guardrail, allowlist = account.add_guardrail(old), account.add_list("/byok", old)
+    account.add_policy("moderation", old)
+    command = (*PUSH, "--replaces", old[:12].upper())
+    output = user.add(*command)
+    assert f'{old[:12]} "console", $50/month last used' in output
+    assert "No rollback" in output
+    (new,) = created_keys(user)
+    assert (new["limit"], new["limit_reset"]) == (50, "monthly")
+    assert account.guardrail_of(new["hash"]) == guardrail
+    assert account.policies_of(new["hash"]) == account.policies_of(old) != {}
+    assert new["hash"] in account.listed_in("/byok", allowlist)
+    user.wait(days=5)
+    assert account.works(old)
+    account.spend(new["hash"], 0.01)
+    user.wait(days=5)
+    assert not account.works(old)
+    user.wait(days=15)
+    assert user.stand.issued()[old]["deleted"]
+    assert "Nothing was changed" in user.add(*command)
+    assert len(created_keys(user)) == 1
+
+
+def test_a_replaced_lifetime_limit_is_not_refilled(user):
+    old = user.hash(user.create_key(limit=10))
+    user.account.spend(old, 4.0)
+    user.add(*PUSH, "--replaces", old)
+    assert [key["limit"] for key in created_keys(user)] == [6]
+
+
+def test_a_failed_push_is_repeated_without_a_second_key(user):
+    replaces = ("--replaces", user.hash(user.key))
+    failing = ("--name", "ci", "--push", "cat; echo not logged in; false")
+    for _ in range(2):
+        output = user.add(*failing, *replaces, code=3)
+        assert "not logged in" in output.partition("exit code 1")[2]
+        assert "rotator deliver ci" in output
+    user.add(*PUSH, *replaces)
+    assert user.env.with_name("pushed").read_text() == user.served("ci")
+    assert (len(created_keys(user)), user.commands()) == (1, ["cat >> pushed"])
+
+
+@pytest.mark.parametrize("step", ["write_config", "_deliver"])
+def test_a_run_beside_an_interrupted_add_creates_no_unlimited_key(user, monkeypatch, step):
+    user.add(user.write("other.env", user.create_key()))
+    command = (*PUSH, "--replaces", user.hash(user.key))
+    with monkeypatch.context() as patch:
+        patch.setattr(workflow, step, lambda *_: sys.exit(9))
+        user.add(*command, code=9)
+    user.wait()
+    user.add(*command)
+    assert [key["limit"] for key in created_keys(user)] == [50]
+    assert user.env.with_name("pushed").read_text() == user.served("ci")
+
+
+def test_only_an_unmanaged_key_can_be_replaced_and_only_by_a_first_key(user):
+    user.add(".env")
+    foreign = user.create_key(f"rotator/other/{'1' * 16}/app/{'2' * 16}")
+    causes = {
+        user.key: "billing manages it",
+        foreign: "another rotator installation",
+        user.stand.sandbox.management_key: "no key of the account",
+    }
+    for key, cause in causes.items():
+        assert cause in user.refuse(*PUSH, "--replaces", user.hash(key))
+    first, second = (user.hash(user.create_key()) for _ in range(2))
+    user.add(*PUSH, "--replaces", first)
+    assert "has a key already" in user.refuse(*PUSH, "--replaces", second)
+    assert "ci manages it" in user.refuse("--name", "b", "--push", "cat", "--replaces", first)
