@@ -11,8 +11,10 @@ import sys
 import threading
 import tracemalloc
 from contextlib import suppress
+from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from shutil import which
 
 import pytest
 
@@ -22,6 +24,7 @@ from rotator.core.target import HookEvent
 from rotator.errors import ConfigurationError, TransientError
 from rotator.secret import Secret
 from tests.support.loopback import Loopback, head, read_message
+from tests.support.stand import eventually
 
 CLOCK = SystemClock()
 FACTS = {"event": "published", "target": "billing", "key": "ab" * 32}
@@ -208,3 +211,38 @@ def test_patterns_choose_the_targets() -> None:
     hooks = ConfiguredHooks((hook("true", targets=("billing", "customers/*")),))
     for name, chosen in (("billing", True), ("customers/acme", True), ("search", False)):
         assert bool(hooks.find(name)) == chosen
+
+
+def test_a_failure_on_standard_output_is_reported() -> None:
+    with pytest.raises(TransientError, match=r"hook: echo: exit code 4: no such service$"):
+        hook("sh", "-c", "echo no such service; exit 4").run(FACTS)
+
+
+def test_a_background_process_can_still_write_after_the_hook_has_ended(tmp_path: Path) -> None:
+    go, done = tmp_path / "go", tmp_path / "done"
+    os.mkfifo(go)
+    # More than a pipe holds, so that the output must really be read.
+    application = f"read -r line < {go}; head -c 200000 /dev/zero >&2 && echo && touch {done}"
+    hook("sh", "-c", f"({application}) &").run(FACTS)
+    go.write_text("go\n")
+    eventually(done.exists, "the application's output")
+
+
+def test_only_a_push_hook_receives_the_key_and_its_output_is_masked(tmp_path: Path) -> None:
+    key = Secret(f"sk-or-v1-{'5e' * 32}")
+    copy = replace(hook("sh", "-c", "cat > received"), directory=tmp_path)
+    copy.run(FACTS, key)
+    assert (tmp_path / "received").read_text() == ""
+    replace(copy, push=True).run(FACTS, key)
+    assert (tmp_path / "received").read_text() == key.reveal()
+    with pytest.raises(TransientError, match="exit code 1") as failure:
+        replace(hook("sh", "-c", "cut -d- -f4; exit 1"), push=True).run(FACTS, key)
+    assert "5e5e" not in str(failure.value)
+
+
+def test_a_command_is_found_in_its_own_path_and_a_missing_directory_is_named(tmp_path) -> None:
+    (tmp_path / "restart").symlink_to(which("sh"))
+    restart = replace(hook("restart", "-c", ":"), path=str(tmp_path))
+    restart.run(FACTS)
+    with pytest.raises(TransientError, match=r"cannot run in .*gone"):
+        replace(restart, directory=tmp_path / "gone").run(FACTS)

@@ -1,0 +1,297 @@
+"""Every change of the served key reaches the target's `files`, and then its hooks."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+
+import pytest
+
+from rotator.core.ledger.model import MAX_DELETED_KEYS
+from rotator.secret import Secret
+from tests.support.application import NAME
+from tests.support.stand import eventually
+
+
+def leak(app, *keys, options=()):
+    return app.stand.run("leaked", "--yes", *options, given="\n".join(keys))
+
+
+def test_a_rotation_a_rollback_a_leak_and_an_adoption_each_restart_with_the_served_key(app):
+    loaded = app.folder / "loaded"
+    app.configure(app.hook("restart", "cp .env loaded"))
+    app.wait()
+    assert app.take_log() == []  # the application has the adopted key already
+
+    def assert_delivered():
+        assert app.key(loaded) == app.stand.value()
+        assert app.stand.works(app.key(loaded))
+        assert app.take_log() == ["restart"]
+
+    assert f"{app.env} has the served key" in app.run("rotate", NAME)
+    assert app.key() != app.first
+    assert_delivered()
+    app.run("rollback", NAME)
+    assert app.key() == app.first
+    assert_delivered()
+    result = leak(app, app.first)
+    assert result.returncode == 0, result.stderr
+    assert "the new key will leak too" in " ".join(result.stderr.split())
+    assert_delivered()
+    app.run("rotate", NAME, "--compromised")
+    assert_delivered()
+    app.stand.put(app.stand.make_key())
+    app.run("adopt", NAME)
+    assert_delivered()
+    updates = [event for event in app.stand.events() if event["event"] == "file.update"]
+    assert [event["phase"] for event in updates] == ["intent", "outcome"] * 5
+
+
+def test_only_the_most_recently_served_key_in_a_file_is_replaced(app):
+    app.configure()
+    assert "No hook runs for billing-api: restart" in app.run("rotate", NAME, "--compromised")
+    second, other = app.key(), app.stand.make_key()
+    template = f'{{"revoked": "{app.first}", "keys": "{other};KEY", "again": "KEY"}}'
+    app.env.write_text(template.replace("KEY", second))
+    assert "still has the old key" in app.run("rotate", NAME)
+    assert app.env.read_text() == template.replace("KEY", app.stand.value())
+    assert "remove it there" in app.run("status", NAME)
+
+
+def test_an_old_key_that_is_written_back_stays_and_stays_enabled_until_deliver(app):
+    app.configure(app.hook("restart"))
+    app.run("rotate", NAME)
+    app.take_log()
+    app.deploy(app.first)
+    app.drain(code=3)
+    assert (app.key(), app.take_log()) == (app.first, [])
+    assert app.stand.works(app.first)
+    status = app.run("status", NAME, code=3)
+    for expected in (str(app.env), f"rotator deliver {NAME}", f"rotator rollback {NAME}"):
+        assert expected in status
+    keys = app.stand.issued().keys()
+    app.run("deliver", NAME)
+    assert (app.key(), app.take_log()) == (app.stand.value(), ["restart"])
+    assert app.stand.issued().keys() == keys
+    app.drain()
+    assert not app.stand.works(app.first)
+
+
+def test_retire_overrides_a_known_copy_and_repairs_the_file(app):
+    app.configure()
+    app.run("rotate", NAME)
+    app.deploy(app.first)
+    app.run("retire", NAME)
+    assert not app.stand.works(app.first)
+    assert app.key() == app.stand.value()
+
+
+def test_the_imported_key_is_repaired_however_many_keys_were_deleted_since(app):
+    app.configure(app.hook("restart"))
+    for _ in range(MAX_DELETED_KEYS + 1):
+        app.run("rotate", NAME, "--compromised")
+        app.wait(hours=25)
+    assert sum(key["deleted"] for key in app.stand.issued().values()) > MAX_DELETED_KEYS
+    app.take_log()
+    app.deploy(app.first)
+    assert "no longer works" in app.run("status", code=3)
+    app.wait()
+    assert (app.key(), app.take_log()) == (app.stand.value(), ["restart"])
+
+
+def test_an_invalid_key_that_is_back_after_the_hooks_is_a_failure_with_a_backoff(app):
+    app.deploy(app.first, app.folder / "saved")
+    app.configure(app.hook("restart", "cp saved .env"))
+    assert "is back in" in app.run("rotate", NAME, "--compromised", code=3)
+    app.take_log()
+    app.wait(code=1)
+    assert app.take_log() == []
+    app.wait(code=1, hours=1)
+    assert app.take_log() == ["restart"]
+
+
+def test_a_retry_resumes_at_the_hook_that_failed(app):
+    app.configure(app.hook("build"), app.hook("restart"), app.hook("announce"))
+    app.set_failing("restart")
+    output = app.run("rotate", NAME, code=3)
+    assert " -> " in output
+    assert "exit code 7" in output
+    assert app.take_log() == ["build", "restart"]
+    app.drain(code=1)
+    assert set(app.take_log()) == {"restart"}
+    assert app.stand.works(app.first)
+    app.set_failing("restart", fails=False)
+    app.wait(hours=2)
+    assert app.take_log() == ["restart", "announce"]
+    assert app.stand.works(app.first)  # the grace period counts from the delivery
+
+
+def test_a_broken_file_delays_neither_the_other_file_nor_its_restart(app):
+    missing = app.folder / "worker.env"
+    app.configure(app.hook("restart"), files=[missing, app.env])
+    assert f"{missing} does not exist" in app.run("check", code=1)
+    assert f"{missing} does not exist" in app.run("rotate", NAME, code=3)
+    assert (app.key(), app.take_log()) == (app.stand.value(), ["restart"])
+    app.drain(code=None)
+    assert not missing.exists()
+    assert app.take_log() == []
+    assert app.stand.works(app.first)
+    app.deploy(app.first, missing)
+    app.wait(hours=2)
+    assert (app.key(missing), app.take_log()) == (app.stand.value(), ["restart"])
+
+
+def test_a_file_without_a_key_of_the_target_needs_attention_and_is_not_guessed_at(app):
+    app.configure(app.hook("restart"))
+    app.wait()
+    other = app.stand.make_key()
+    app.deploy(other)
+    assert "rotator add" in app.run("status", NAME, code=3)
+    app.run("rotate", NAME, code=3)
+    assert (app.key(), app.take_log()) == (other, [])
+
+
+def test_a_missing_file_keeps_the_old_key_enabled(app):
+    app.configure()
+    app.run("rotate", NAME)
+    app.env.unlink()
+    app.drain(code=3)
+    assert app.stand.works(app.first)
+
+
+def test_a_hook_that_always_fails_does_not_stop_rotations_from_a_daily_schedule(app):
+    app.configure(app.hook("restart"))
+    app.set_failing("restart")
+    app.run("rotate", NAME, code=3)
+    second = app.key()
+    app.wait(code=1, days=31)
+    assert app.stand.value() != second
+
+
+@pytest.mark.parametrize("command", [["rotate", NAME], ["rollback", NAME], ["deliver", NAME]])
+@pytest.mark.parametrize("has_files", [True, False])
+def test_a_failed_delivery_changes_only_the_exit_code_of_a_target_with_files(
+    app, command, has_files
+):
+    app.configure(app.hook("restart"), files=None if has_files else [])
+    app.run("rotate", NAME)
+    app.set_failing("restart")
+    expected = 3 if has_files or command[0] == "deliver" else 0
+    assert "exit code 7" in app.run(*command, code=expected)
+
+
+def test_leaked_reports_a_failed_delivery_in_its_json(app):
+    app.configure(app.hook("restart"))
+    app.wait()
+    app.set_failing("restart")
+    result = leak(app, app.first, options=["--json"])
+    document = json.loads(result.stdout)
+    assert (result.returncode, document["verdict"], document["replaced"]) == (3, "rejected", [NAME])
+    assert "exit code 7" in document["detail"]
+
+
+def test_no_hook_runs_until_every_leaked_key_is_disabled(app):
+    search = app.stand.make_key()
+    app.stand.put(search, "search")
+    target = '[[target]]\nname = "search"\nsecret = "secret/apps/search"\n'
+    app.configure(app.hook("billing"), app.hook("search", target="search"), target)
+    app.wait()
+    assert leak(app, app.first, search).returncode == 0
+    steps = [event["event"] for event in app.stand.events() if event["phase"] == "intent"]
+    steps = [step for step in steps if step in ("key.disable", "hook.run")]
+    assert steps == ["key.disable", "key.disable", "hook.run", "hook.run"]
+
+
+def test_a_leaked_key_that_is_written_back_into_the_store_is_never_delivered(app):
+    app.configure(app.hook("push", "cat >> pushed; echo >> pushed", push=True))
+    app.run("rotate", NAME, "--compromised")
+    app.stand.put(app.first)
+    assert "no working key to deliver" in app.run("deliver", NAME, code=3)
+    app.wait(code=None)
+    assert app.first not in (app.folder / "pushed").read_text()
+    assert app.key() == app.stand.value() != app.first
+
+
+def test_deliver_refuses_a_disabled_key_and_a_target_without_files_or_hooks(app):
+    app.configure(files=[])
+    assert "rotator add" in app.run("deliver", NAME, code=3)
+    app.configure(app.hook("restart"))
+    app.run("rotate", NAME)
+    app.take_log()
+    app.stand.sandbox.account.set_disabled(app.stand.served(), disabled=True)
+    assert f"rotator rotate {NAME}" in app.run("deliver", NAME, code=3)
+    assert app.take_log() == []
+
+
+def test_deliver_does_not_start_a_rotation_that_is_due(app):
+    app.configure(app.hook("restart"), policy='every = "1d"\ngrace = "1h"')
+    app.run("rotate", NAME)
+    served = app.stand.value()
+    app.stand.times.shift += 2 * app.stand.config().targets[0].policy.every
+    app.run("deliver", NAME)
+    assert app.stand.value() == served
+
+
+def test_each_delivery_warns_if_git_could_commit_the_file(app):
+    app.configure()
+    subprocess.run(["git", "init", "--quiet", app.folder], check=True)
+    assert "git does not ignore" in app.run("rotate", NAME)
+    subprocess.run(["git", "add", ".env"], cwd=app.folder, check=True)
+    assert "git tracks" in app.run("rotate", NAME)
+    assert app.key() == app.stand.value()
+
+
+@pytest.mark.parametrize("cause", ["failed hook", "files", "imported_from"])
+def test_a_configuration_without_the_target_disables_no_key_that_the_application_has(app, cause):
+    if cause == "imported_from":
+        app.configure(files=[], settings=f'imported_from = ["{app.env}"]')
+    else:
+        app.configure(app.hook("restart"), files=None if cause == "files" else [])
+    if cause == "failed hook":
+        app.set_failing("restart")
+    app.run("rotate", NAME)
+    app.deploy(app.first)
+    app.stand.write(["search"])
+    app.drain(code=None)
+    assert app.stand.works(app.first)
+    if cause != "failed hook":
+        app.deploy(app.stand.value())
+        app.drain(code=None)
+        assert not app.stand.works(app.first)
+
+
+def test_a_delivery_is_not_done_while_an_invalid_hook_is_skipped(app):
+    app.configure(app.hook("restart") + 'timeout = "soon"\n')
+    assert "rotator check" in app.run("rotate", NAME, code=3)
+    app.configure(app.hook("restart"))
+    app.wait(hours=1)
+    assert app.take_log() == ["restart"]
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        'on = "published"\ncall = ["true"]',
+        'on = "published"\ncall = ["true"]\ntargets = ["billing-*"]',
+        f'on = "before_disable"\ncall = ["true"]\ntargets = ["{NAME}"]',
+        f'on = "published"\ncall = "https://example.com/"\ntargets = ["{NAME}"]',
+    ],
+)
+def test_a_push_hook_is_a_command_for_the_new_keys_of_one_target(app, settings):
+    app.configure(f"[[hook]]\npush = true\n{settings}\n")
+    assert "push" in app.run("check", "--offline", code=2)
+
+
+def test_the_daemon_repairs_a_file_within_its_watch_interval(embedded):
+    file = embedded.folder / ".env"
+    first = embedded.make_key()
+    embedded.put(first)
+    file.write_text(first)
+    embedded.write(daemon='watch = "1s"')
+    with embedded.path.open("a") as config:
+        config.write(f'files = ["{file}"]\n')
+    assert embedded.call("rotate", NAME, "--compromised").exit_code == 0
+    embedded.start("run")
+    eventually(lambda: "resync" in {event["event"] for event in embedded.events()}, "the start")
+    file.write_text(first)
+    eventually(lambda: Secret(file.read_text()).sha256() == embedded.served(), "the repair")

@@ -1,0 +1,91 @@
+"""rotator reports whether the application has switched, and keeps a key that it still needs."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from tests.support.application import NAME, POLICY
+
+
+def use_old_key(app, key, **after):
+    app.stand.times.shift += timedelta(**after)
+    app.use(key)
+
+
+def target(app, code=0):
+    return app.stand.document("status", NAME, code=code)["targets"][0]
+
+
+@pytest.fixture
+def old_key(app):
+    """A key that rotator created, whose successor was just published to a target without files."""
+    app.configure(files=[])
+    app.run("rotate", NAME, "--compromised")
+    key = app.stand.value()
+    app.use(key)
+    app.run("rotate", NAME)
+    return key
+
+
+def test_use_within_the_grace_period_and_an_idle_application_raise_no_warning(app, old_key):
+    use_old_key(app, old_key, hours=23)
+    app.wait()
+    app.drain()
+    assert not app.stand.works(old_key)
+
+
+def test_after_late_use_the_key_stays_enabled_until_the_new_key_has_spent(app, old_key):
+    use_old_key(app, old_key, hours=25)
+    output = app.wait(code=3)
+    for cause in ("not restarted", "saved a copy", "mounts the old file", "someone else"):
+        assert cause in output
+    app.drain()  # the warning ends a day after the last use
+    app.wait(code=3, days=6)
+    assert target(app, code=3)["state"] == "blocked"
+    assert app.stand.works(old_key)
+    app.use(app.stand.value())
+    assert target(app, code=3)["served_use"]["has_switched"]
+    app.wait(hours=1)
+    assert not app.stand.works(old_key)
+
+
+def test_a_moved_last_use_without_spending_is_shown_but_is_no_switch(app, old_key):
+    use_old_key(app, old_key, hours=25)
+    app.stand.sandbox.account.completion_cost = 0.0
+    use_old_key(app, app.stand.value(), hours=1)
+    assert "possibly only by rotator's own test" in app.run("status", NAME, code=3)
+    app.drain()
+    assert app.stand.works(old_key)
+
+
+def test_the_policy_can_disable_the_key_at_the_deadline_anyway(app, old_key):
+    app.configure(files=[], policy=f'{POLICY}\ndrain.then = "disable"')
+    use_old_key(app, old_key, hours=25)
+    app.drain()
+    assert app.stand.works(old_key)
+    app.wait(days=6)
+    assert not app.stand.works(old_key)
+
+
+@pytest.mark.parametrize("has_hook", [True, False])
+def test_with_files_and_a_hook_use_is_late_an_hour_after_the_delivery(app, has_hook):
+    app.configure(*([app.hook("restart")] if has_hook else []))
+    app.run("rotate", NAME, "--compromised")
+    key = app.key()
+    app.run("rotate", NAME)
+    use_old_key(app, key, minutes=30)
+    app.wait()
+    use_old_key(app, key, hours=1)
+    app.wait(code=3 if has_hook else 0)
+
+
+def test_use_before_a_delayed_delivery_is_not_late(app):
+    app.configure(app.hook("restart"))
+    app.set_failing("restart")
+    app.run("rotate", NAME, code=3)
+    use_old_key(app, app.first, hours=5)
+    app.set_failing("restart", fails=False)
+    app.wait(minutes=1)
+    assert target(app)["findings"] == []
