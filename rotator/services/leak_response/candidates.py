@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from rotator.secret import API_KEY_PATTERN, LENIENT_API_KEY_PATTERN, Secret
@@ -30,6 +31,11 @@ _IRREGULAR_KEY_PATTERN = re.compile(
     rf"sk-or-v1-[0-9a-f]*\*{{3,}}[0-9a-f]*|{LENIENT_API_KEY_PATTERN.pattern}|sk-or-v1-[0-9a-f]{{3,}}"
 )
 """A truncated key, or a key in a future format: OpenRouter only guarantees a bearer token."""
+
+_PLACEHOLDER_PATTERN = re.compile(r"sk-or-v1-(?P<start>[0-9a-f]{0,2})[*.]+(?P<end>[0-9a-f]*)")
+"""A masked key that shows too little of its beginning to be a `MaskedKey`."""
+
+_MIN_VISIBLE_DIGITS = 3
 
 _FUTURE_FORMAT_PATTERN = re.compile(r"sk-or-(?!v1-).{20,}")
 
@@ -189,6 +195,8 @@ def _find_keys(layers: tuple[bytes, ...]) -> tuple[list[KeyCandidate], list[Mask
 
     keys = [_build_key_candidate(key, if_unknown) for key, if_unknown in whole.items()]
     for fragment in irregular:
+        if _is_placeholder(fragment, whole):
+            continue
         prefix = fragment.lower()[: len(_KEY_PREFIX) + 64].rstrip(".*")
         if len(prefix) < len(_KEY_PREFIX) + 3 or not beginning_with(prefix):
             keys.append(
@@ -204,6 +212,20 @@ def _find_keys(layers: tuple[bytes, ...]) -> tuple[list[KeyCandidate], list[Mask
     ]
     _validate_key_count(len(keys) + len(masked))
     return keys, masked
+
+
+def _is_placeholder(fragment: str, whole_keys: Collection[str]) -> bool:
+    """Return whether a fragment such as ``sk-or-v1-********`` gives no sign of a further key.
+
+    That is so if it shows too few digits to tell keys apart, or the digits of one of `whole_keys`.
+    """
+    masked = _PLACEHOLDER_PATTERN.fullmatch(fragment)
+    if masked is None:
+        return False
+    prefix, suffix = _KEY_PREFIX + masked["start"], masked["end"]
+    return len(suffix) < _MIN_VISIBLE_DIGITS or any(
+        key.endswith(suffix) and key.startswith(prefix) for key in whole_keys
+    )
 
 
 def _build_key_candidate(key: str, if_unknown: str) -> KeyCandidate:

@@ -114,6 +114,17 @@ def test_a_damaged_key_is_a_candidate_that_an_unknown_key_response_does_not_clea
     assert "seems to be truncated" in second.error_if_unknown
 
 
+@pytest.mark.parametrize(
+    "mask", ["*" * 8, "*" * 64, "…", "ab****", "****ab", f"****{KEY[-4:]}", f"…{KEY[-4:]}"]
+)
+def test_a_placeholder_that_names_no_further_key_is_not_a_candidate(mask: str) -> None:
+    assert reported_candidates(f"api_key=sk-or-v1-{mask}\nBearer {KEY}") == [sha256(KEY)]
+
+
+def test_a_placeholder_does_not_make_a_hash_incidental() -> None:
+    assert reported_candidates(f"sk-or-v1-******** {sha256(KEY)}") == [sha256(KEY)[:12]]
+
+
 def test_hashes_are_incidental_only_next_to_a_key() -> None:
     digest = sha256(KEY)
     (alone,) = find_candidates(digest.upper().encode()).reported
