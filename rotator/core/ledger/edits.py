@@ -905,9 +905,10 @@ class RecordDelivery:
 
     def apply(self, ledger: Ledger) -> Ledger:
         """Return the ledger with the key recorded as announced, and a hook's failure cleared."""
-        if self.at is not None:
-            # After a rotation whose delivery never succeeded, the application had an earlier key.
-            delivered_before = ledger.find_retiring_key(ledger.announced or "")
+        # A repeated delivery replaces no key, and must not make a late use look timely.
+        delivered_before = ledger.find_retiring_key(ledger.announced or "")
+        if self.at is not None and delivered_before is not None:
+            # The two differ after a rotation whose delivery never succeeded.
             for entry in (delivered_before, ledger.find_last_retired_key()):
                 if entry is not None and _is_awaiting_disable(entry) and entry.since < self.at:
                     ledger = ledger.with_retiring_key(

@@ -350,6 +350,11 @@ class Snapshot:
         return tuple(hook for hook in self.hooks if hook.on is event)
 
     @property
+    def file_settings(self) -> Target | DeliveryRecord:
+        """The source of `files` and `imported_from`: the configuration, or else the stored copy."""
+        return self.target if self.target.is_configured else self.delivery_record
+
+    @property
     def delivers_key(self) -> bool:
         """Whether rotator itself gives the key to the application, in `files` or by a push hook."""
         return bool(self.target.files) or any(hook.is_push for hook in self.hooks)

@@ -39,7 +39,8 @@ def was_used_late(snapshot: Snapshot, entry: RetiringKey, policy: RetirementPoli
         return False
     if snapshot.delivers_key and snapshot.ledger.announced == entry.hash:
         return False  # the application has not been given a newer key yet
-    is_imported = not entry.minted_by_us and bool(target.imported_from or target.files)
+    settings = snapshot.file_settings
+    is_imported = not entry.minted_by_us and bool(settings.imported_from or settings.files)
     is_restarted = bool(target.files and snapshot.select_hooks(HookEvent.PUBLISHED))
     switch_times = [
         entry.since + (policy.quiet_for if is_imported or is_restarted else policy.grace)

@@ -42,8 +42,7 @@ def inspect_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
     """
     ledger = snapshot.observed_ledger.ledger
     retiring = ledger.retiring if ledger is not None else ()
-    target = snapshot.target
-    files = _inspect(context, target if target.is_configured else snapshot.delivery_record)
+    files = _inspect(context, snapshot.file_settings)
     peers = {
         peer.target.name: peer.target
         for entry in retiring
@@ -78,14 +77,23 @@ def record_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
     if not any(known) or known == (record.files, record.imported_from):
         return snapshot
     try:
-        record = update_delivery_record(
-            context,
-            target.name,
-            lambda stored: replace(stored, files=target.files, imported_from=target.imported_from),
-        )
+        record = store_known_files(context, target)
     except (ServiceError, AuditUnavailableError) as error:
         log.warning("target %s: failed to record its files, will retry: %s", target.name, error)
     return replace(snapshot, delivery_record=record)
+
+
+def store_known_files(context: Context, target: Target) -> DeliveryRecord:
+    """Write a target's known files to its delivery record if they differ, and return the record.
+
+    Raises:
+        ServiceError, AuditUnavailableError: the record could not be read or written.
+    """
+    return update_delivery_record(
+        context,
+        target.name,
+        lambda stored: replace(stored, files=target.files, imported_from=target.imported_from),
+    )
 
 
 def _inspect(context: Context, settings: Target | DeliveryRecord) -> tuple[ObservedFile, ...]:

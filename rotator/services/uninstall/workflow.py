@@ -14,6 +14,7 @@ from rotator.core.model.actions import summarize_actions
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import compute_stage
 from rotator.engine.context import Context, ledger_document_name, walk_documents
+from rotator.engine.observation.known_files import store_known_files
 from rotator.engine.observation.observe import parse_ledger_record
 from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.resync import resync
@@ -254,6 +255,10 @@ def _remove_old_keys(
     Raises:
         RotatorError: a key could not be removed yet, and a later attempt may succeed.
     """
+    # An unconfigured target's files are known only from its record, which may be outdated.
+    for target in context.fleet.index.all_targets():
+        if target.files or target.imported_from:
+            store_known_files(context, target)
     context.fleet.configure(())
     result = resync(
         context, (), map_targets=lambda work, items: map_in_threads(workers, work, items)

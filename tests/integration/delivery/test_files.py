@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+from datetime import timedelta
 
 import pytest
 
@@ -258,6 +259,25 @@ def test_a_configuration_without_the_target_disables_no_key_that_the_application
         app.deploy(app.stand.value())
         app.drain(code=None)
         assert not app.stand.works(app.first)
+
+
+def test_uninstall_keeps_a_key_in_a_file_that_was_configured_since_the_last_run(app):
+    app.configure(files=[])
+    app.run("rotate", NAME)
+    app.wait(hours=23)
+    app.configure(files=[], settings=f'imported_from = ["{app.env}"]')
+    app.stand.times.shift += timedelta(days=3)
+    app.run("uninstall", "--yes")
+    assert app.stand.works(app.first)
+
+
+def test_an_end_date_overrides_a_known_copy(app):
+    app.configure()
+    app.run("rotate", NAME)
+    app.deploy(app.first)
+    app.configure(settings='key.ends = "2020-01-01"')
+    app.wait()
+    assert not app.stand.works(app.first)
 
 
 def test_a_delivery_is_not_done_while_an_invalid_hook_is_skipped(app):

@@ -89,3 +89,14 @@ def test_use_before_a_delayed_delivery_is_not_late(app):
     app.set_failing("restart", fails=False)
     app.wait(minutes=1)
     assert target(app)["findings"] == []
+
+
+def test_deliver_does_not_end_the_protection_of_a_key_that_was_used_late(app):
+    """A restart does not help an application that has saved a copy of its key."""
+    app.configure(app.hook("restart"))
+    app.run("rotate", NAME)
+    use_old_key(app, app.first, hours=2)
+    app.wait(code=3)
+    app.run("deliver", NAME)
+    app.drain()
+    assert app.stand.works(app.first)
