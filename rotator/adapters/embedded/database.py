@@ -148,21 +148,20 @@ class Database:
         with self.writing(operation):
             pass
 
-    def close(self) -> None:
-        """Close the idle connections and empty the log. The next transaction opens them again.
-
-        If both connections were idle, this also releases the store's lock.
-        """
-        both = [self._reader, self._writer]
-        idle = [shared for shared in both if shared.lock.acquire(blocking=False)]
-        try:
-            for shared in idle:
+    def close_connections(self) -> None:
+        """Close the idle connections and empty the log. The next transaction opens them again."""
+        for shared in (self._reader, self._writer):
+            if shared.lock.acquire(blocking=False):
                 shared.close()
-            if len(idle) == len(both):
-                self._store_lock.release()
-        finally:
-            for shared in idle:
                 shared.lock.release()
+
+    def close(self) -> None:
+        """Close the idle connections, and release the store's lock unless one is still in use."""
+        self.close_connections()
+        if self._creation_lock.acquire(blocking=False):
+            if self._reader.connection is None and self._writer.connection is None:
+                self._store_lock.release()
+            self._creation_lock.release()
 
     @contextmanager
     def _transaction(

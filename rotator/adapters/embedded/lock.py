@@ -117,8 +117,9 @@ def _try_exclusive(descriptor: int, database: Path) -> bool:
 def _is_open(database: Path) -> bool:
     """Return whether another process has a connection to the database.
 
-    0.5.1 and earlier do not take the lock. But SQLite keeps a record lock on a database for as long
-    as a connection uses its write-ahead log.
+    Earlier releases do not take the lock, but SQLite keeps a record lock on a database for as long
+    as a connection uses its write-ahead log. This misses their idle daemon, which closes its
+    connections, and later notices that the database was replaced.
     """
     with suppress(OSError):  # A database that cannot be opened is about to be replaced.
         descriptor = os.open(database, os.O_RDWR | _OPEN_FLAGS)
