@@ -349,6 +349,8 @@ def test_each_example_in_the_command_reference_runs(request, monkeypatch, exampl
     run(stand, "rotator run --once")
     if "customer add" not in example:
         run(stand, "rotator customer add acme beta")
+    if "store restore" in example:
+        run(stand, "rotator store backup rotator-backup.db")
     key_hash = stand.served()
     run(stand, "rotator rotate billing-api")
     if "rotator keys" in example:

@@ -11,6 +11,7 @@ import subprocess
 import pytest
 
 from tests.deployment.guides import blocks
+from tests.repo.test_documented_commands import confirm_at_a_terminal, run
 from tests.support.embedded import EmbeddedStand
 from tests.support.stand import Stand
 
@@ -89,29 +90,21 @@ def test_a_leaked_key_is_deleted_while_the_database_is_damaged(embedded: Embedde
     assert embedded.issued()[embedded.served()]["deleted"]
 
 
-@pytest.mark.parametrize("lost", ["database", "directory"])
-def test_a_backup_of_the_embedded_store_can_be_restored(embedded: EmbeddedStand, lost: str) -> None:
+def test_a_backup_of_the_embedded_store_can_be_restored(
+    embedded: EmbeddedStand, monkeypatch
+) -> None:
+    monkeypatch.chdir(embedded.folder)
     embedded.call("run", "--once")
-    backed_up = embedded.value()
-    follow(embedded, "backup.md", "Back up the embedded store")
-    assert (embedded.folder / "rotator-backup.db").stat().st_mode & 0o777 == 0o600
-    embedded.call("rotate", "billing-api")
-    newer = embedded.value()
-    assert newer != backed_up
-    if lost == "directory":
+    served = embedded.value()
+    to_file, to_pipe = blocks("backup.md", "Back up the embedded store")
+    from_file, from_pipe = blocks("backup.md", "Restore the embedded store")
+    run(embedded, to_file)
+    piped = run(embedded, to_pipe).stdout_bytes
+    answer = confirm_at_a_terminal(monkeypatch)
+    for command, given in ((from_file, answer), (from_pipe.partition("<")[0], piped)):
         shutil.rmtree(embedded.store)
-        embedded.store.mkdir(0o700)
-    else:
-        (embedded.store / "rotator.db").write_bytes(b"damaged" * 1000)
-
-    follow(embedded, "backup.md", "Restore the embedded store")
-    follow(embedded, "backup.md", "After a restore")
-
-    assert embedded.value() == (backed_up if lost == "directory" else newer)
-    assert works(embedded, backed_up)
-    assert works(embedded, newer)
-    (target,) = embedded.document("status")["targets"]
-    assert {key["hash"] for key in (target["served"], *target["retiring"])} == {*embedded.issued()}
+        run(embedded, command, given=given)
+        assert embedded.value() == served
 
 
 def test_the_files_alone_recover_the_served_key(embedded: EmbeddedStand) -> None:
@@ -119,7 +112,7 @@ def test_the_files_alone_recover_the_served_key(embedded: EmbeddedStand) -> None
     served = embedded.value()
     for file in embedded.store.glob("rotator.db*"):
         file.unlink()
-    follow(embedded, "backup.md", "After a restore")
+    follow(embedded, "backup.md", "Adopt the existing keys")
     assert embedded.value() == served
 
 
@@ -128,5 +121,5 @@ def test_a_store_that_was_moved_manually_keeps_its_key(embedded: EmbeddedStand) 
     served, moved = embedded.served(), embedded.folder / "moved"
     embedded.store.rename(moved)
     embedded.path.write_text(embedded.path.read_text().replace(str(embedded.store), str(moved)))
-    follow(embedded, "backup.md", "After a restore")
+    follow(embedded, "backup.md", "Adopt the existing keys")
     assert embedded.document("status")["targets"][0]["served"]["hash"] == served

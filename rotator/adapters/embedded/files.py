@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import stat
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import BinaryIO, NamedTuple
 
 MAX_FILE_BYTES = 4 * 1024 * 1024
 """Larger files are not read. This leaves room for the largest secret with its quoting."""
@@ -102,6 +103,31 @@ class StoreDirectory:
             self.stage(name, data)
         with self._open_parent(name) as (parent, leaf):
             os.replace(_staged_name(leaf), leaf, src_dir_fd=parent, dst_dir_fd=parent)
+            os.fsync(parent)
+
+    def copy_from(self, source: BinaryIO, name: str) -> None:
+        """Write a stream to a private file, in place of any earlier one. This is not atomic."""
+        with self._open_parent(name) as (parent, leaf):
+            with suppress(FileNotFoundError):
+                os.unlink(leaf, dir_fd=parent)
+            try:
+                with open(_create_file(parent, leaf), "wb") as file:
+                    shutil.copyfileobj(source, file)
+                    file.flush()
+                    os.fsync(file.fileno())
+            except OSError:
+                with suppress(OSError):
+                    os.unlink(leaf, dir_fd=parent)
+                raise
+
+    def move(self, name: str, new_name: str) -> None:
+        """Rename a file atomically. Missing subdirectories are created."""
+        with (
+            self._open_parent(name) as (parent, leaf),
+            self._open_parent(new_name, create=True) as (new_parent, new_leaf),
+        ):
+            os.replace(leaf, new_leaf, src_dir_fd=parent, dst_dir_fd=new_parent)
+            os.fsync(new_parent)
             os.fsync(parent)
 
     @contextmanager

@@ -1,7 +1,8 @@
-"""``rotator store``: move the embedded store to another directory or to Vault."""
+"""``rotator store``: back up, restore or move the embedded store."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -10,11 +11,20 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
-from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
-from rotator.cli.output import echo, warn
+from rotator.cli.common.restore_output import print_restore_plan, print_restore_result
+from rotator.cli.common.session import (
+    interruptible_caller,
+    is_confirmed,
+    pass_session,
+    terminal_caller,
+)
+from rotator.cli.output import echo, escape_controls, is_terminal, reserve_stdout_for_audit, warn
 from rotator.config import Config, load
 from rotator.core.formatting import format_names, pluralize
 from rotator.services.errors import CancelledError
+from rotator.services.store_backup.backup import back_up_to_file, back_up_to_stream
+from rotator.services.store_backup.embedded import require_embedded_store
+from rotator.services.store_backup.restore import RestorePlan, restore_store
 from rotator.services.store_move.directory import move_to_directory
 from rotator.services.store_move.workflow import MovePlan, MoveResult
 
@@ -24,13 +34,110 @@ _yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmat
 
 @click.group()
 def store() -> None:
-    """Move the embedded store to another directory or to Vault.
+    """Back up, restore or move the embedded store.
 
     \b
     Examples:
+      rotator store backup rotator-backup.db
       rotator store move /var/lib/rotator
       rotator store move-to-vault vault.toml
     """
+
+
+@store.command()
+@click.argument("file", type=click.Path(readable=False, allow_dash=True))
+@click.option("--force", is_flag=True, help="Overwrite FILE without asking.")
+@pass_session
+def backup(session: CliSession, file: str, *, force: bool) -> int:
+    """Write a verified backup of the embedded store to a private file.
+
+    This is safe while rotator runs. The backup contains working keys, so encrypt it or keep it
+    private. It does not contain the configuration. If FILE is -, the backup goes to standard output.
+
+    \b
+    Examples:
+      rotator store backup rotator-backup.db
+      rotator store backup rotator-backup.db --force
+    """
+    config = session.load_config()
+    require_embedded_store(config)
+    if file == "-" and is_terminal():
+        raise click.UsageError(
+            "standard output is a terminal, and the backup contains keys: redirect it to a file or "
+            "to a program, or name a file"
+        )
+    reserve_stdout_for_audit(file == "-")
+    confirm = partial(is_confirmed, f"{escape_controls(file)} exists. Overwrite it?", yes=force)
+    try:
+        # A signal must not end the process while a temporary file has keys.
+        with interruptible_caller():
+            result = (
+                back_up_to_stream(config, sys.stdout.buffer)
+                if file == "-"
+                else back_up_to_file(config, Path(file), confirm)
+            )
+    except CancelledError:
+        warn(f"{file} exists, so no backup was written: choose another name, or add --force")
+        return exit_codes.FAILURE
+    echo(
+        f"Wrote a verified backup to {'standard output' if file == '-' else file} "
+        f"({pluralize(result.secrets, 'secret')}, {result.size:,} bytes)."
+    )
+    echo("The backup contains working API keys: encrypt it, or keep it private.")
+    echo(f"The configuration is not in the backup. Also save {config.source}.")
+    for problem in result.skipped_edits:
+        warn(f"the backup has a file's last valid content, without its latest edit: {problem}")
+    for warning in result.warnings:
+        warn(warning)
+    return exit_codes.ATTENTION if result.skipped_edits else exit_codes.DONE
+
+
+@store.command()
+@click.argument("file", type=click.Path(readable=False, allow_dash=True))
+@_yes_option
+@pass_session
+def restore(session: CliSession, file: str, *, yes: bool) -> int:
+    """Restore the embedded store from a backup, and continue rotating.
+
+    Stop the daemon first; a schedule can stay. Applications keep their working keys, and get a new
+    key if theirs is lost. A customer without a working key stays suspended until you decide. Do not
+    use this to copy a store that is still in use. If FILE is -, the backup is read from standard
+    input, and --yes is required.
+
+    \b
+    Examples:
+      rotator store restore rotator-backup.db
+
+    \b
+    Exit codes:
+      0  the store is restored, and rotation continues
+      1  nothing was restored, or a later step failed; the output says which
+      3  the store is in use, or you need to act; the output says how
+    """
+    config = session.load_config()
+    require_embedded_store(config)
+    if file == "-" and not yes:
+        raise click.UsageError(
+            "the backup is on standard input, so rotator cannot ask for confirmation: add --yes to "
+            "confirm that no other installation uses the backed-up store"
+        )
+    if file == "-" and sys.stdin.isatty():
+        raise click.UsageError("standard input is a terminal: redirect it, or name a file")
+
+    def confirm(plan: RestorePlan) -> bool:
+        print_restore_plan(plan)
+        return is_confirmed(
+            "Is the original store out of use, so that this is not a copy?", yes=yes
+        )
+
+    try:
+        with interruptible_caller() as caller:
+            source = sys.stdin.buffer if file == "-" else Path(file)
+            result = restore_store(config, source, caller, confirm)
+    except CancelledError:
+        warn("nothing was restored" + ("" if yes else " (without a terminal, add --yes)"))
+        return exit_codes.FAILURE
+    return print_restore_result(config, result)
 
 
 @store.command()

@@ -182,7 +182,8 @@ def test_a_disk_that_rejects_writes_loses_no_key(embedded):
 @pytest.mark.parametrize("has_backup", [True, pytest.param(False, marks=pytest.mark.full)])
 def test_the_commands_in_the_manual_recover_a_damaged_database(embedded, monkeypatch, has_backup):
     edit, share = blocks("embedded-store.md")
-    back_up, restore, move_aside, adopt = blocks("backup.md")
+    back_up, _, restore, _, move_aside, adopt = blocks("backup.md")
+    monkeypatch.chdir(embedded.folder)
     environment = {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "STORE": str(embedded.store),
@@ -210,10 +211,11 @@ def test_the_commands_in_the_manual_recover_a_damaged_database(embedded, monkeyp
         database.write(b"damaged" * 4096)
     for command in ("check", "run --once"):
         assert re.search(r"is damaged.*adopt --all", run(embedded, *command.split(), code=1))
-    follow(move_aside)
     if has_backup:
-        follow(restore)
-    follow(adopt)
+        assert "customers/acme" in run(embedded, *restore.split()[1:], "--yes", code=3)
+    else:
+        follow(move_aside)
+        follow(adopt)
     for days in (2, 4):  # Long enough for rotator to disable a key that it takes for an old one.
         embedded.times.shift = timedelta(days=days)
         set_local_clock(monkeypatch, embedded.times.shift)

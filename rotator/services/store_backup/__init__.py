@@ -1,0 +1,1 @@
+"""Backs up and restores the embedded store (``store backup`` and ``store restore``)."""

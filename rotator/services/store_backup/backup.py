@@ -1,0 +1,204 @@
+"""Writes a verified backup of the embedded store to a file or a stream.
+
+A backup needs neither OpenRouter nor the management key, and does not block other processes.
+"""
+
+from __future__ import annotations
+
+import filecmp
+import os
+import shutil
+import stat
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import BinaryIO
+
+from rotator.adapters.application_files import GitState, check_git
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.embedded import backup
+from rotator.adapters.embedded.database import DATABASE_FILES, DATABASE_NAME, Database
+from rotator.adapters.embedded.errors import translating_os_errors
+from rotator.adapters.embedded.lock import LOCK_NAME
+from rotator.adapters.embedded.move_marker import MARKER_NAME
+from rotator.config import Config
+from rotator.core.target import FILE_SUFFIX
+from rotator.errors import STORE, RejectedError
+from rotator.services.errors import CancelledError, InvalidRequestError
+from rotator.services.store_backup.embedded import require_embedded_store
+
+_OPERATION = "back up the store"
+
+_OTHERS = stat.S_IRWXG | stat.S_IRWXO
+
+
+@dataclass(frozen=True, slots=True)
+class BackupResult:
+    """A backup that was written and verified.
+
+    Attributes:
+        secrets: the number of secrets that have a file.
+        size: the backup's size in bytes.
+        skipped_edits: for each edited file that is unusable, the cause and the next step. The backup
+            has the last valid content of these files.
+        warnings: risks of the backup's location.
+    """
+
+    secrets: int
+    size: int
+    skipped_edits: tuple[str, ...]
+    warnings: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class _Snapshot:
+    """A verified backup in a temporary directory."""
+
+    file: Path
+    secrets: int
+    size: int
+    skipped_edits: tuple[str, ...]
+
+    def to_result(self, warnings: list[str]) -> BackupResult:
+        return BackupResult(self.secrets, self.size, self.skipped_edits, tuple(warnings))
+
+
+def back_up_to_file(config: Config, file: Path, confirm: Callable[[], bool]) -> BackupResult:
+    """Write a backup to a private file, which appears only once it is complete and verified.
+
+    Raises:
+        CancelledError: the file exists, and `confirm` returned False.
+        InvalidRequestError: there is no embedded store, or `file` cannot take a backup.
+        ServiceError: the store cannot be read, or the file cannot be written.
+    """
+    store = require_embedded_store(config).path
+    warnings = _check_destination(file, store)
+    may_overwrite = os.path.lexists(file)
+    if may_overwrite and not confirm():
+        raise CancelledError
+    with _take_snapshot(config) as snapshot, _translating_write_errors(str(file)):
+        descriptor, name = tempfile.mkstemp(prefix=".rotator-backup-", dir=file.parent)
+        try:
+            with os.fdopen(descriptor, "wb") as copy, snapshot.file.open("rb") as source:
+                shutil.copyfileobj(source, copy)
+                copy.flush()
+                os.fsync(descriptor)
+                warnings += _make_private(descriptor)
+            if not filecmp.cmp(snapshot.file, name, shallow=False):
+                detail = f"{file} would differ from the store\ncheck that its disk is healthy"
+                raise RejectedError(STORE, _OPERATION, detail)
+            if not may_overwrite and os.path.lexists(file):
+                raise InvalidRequestError(f"another process has just created {file}")
+            Path(name).replace(file)
+        finally:
+            Path(name).unlink(missing_ok=True)
+        _flush_directory(file.parent)
+    if check_git(file) in (GitState.TRACKED, GitState.NOT_IGNORED):
+        warnings.append(f"git does not ignore {file}: move it out of the repository")
+    return snapshot.to_result(warnings)
+
+
+def back_up_to_stream(config: Config, stream: BinaryIO) -> BackupResult:
+    """Write a backup to a stream, after verifying it. Raises as `back_up_to_file` does."""
+    with _take_snapshot(config) as snapshot:
+        source = snapshot.file.open("rb")
+    # The temporary copy is already deleted, in case this process is killed while a pipe is full.
+    with source, _translating_write_errors("standard output"):
+        descriptor = _find_regular_file(stream)
+        warnings = [] if descriptor is None else _make_private(descriptor)
+        shutil.copyfileobj(source, stream)
+        stream.flush()
+        if descriptor is not None:
+            os.fsync(descriptor)
+    return snapshot.to_result(warnings)
+
+
+def _check_destination(file: Path, store: Path) -> list[str]:
+    """Return warnings about a backup's location, or raise `InvalidRequestError`."""
+    if not os.path.isdir(file.parent):  # noqa: PTH112 - never raises
+        raise InvalidRequestError(f"there is no directory {file.parent}: create it first")
+    if os.path.isdir(file):  # noqa: PTH112 - never raises
+        raise InvalidRequestError(f"{file} is a directory: name the file to write in it")
+    with suppress(OSError):
+        if not stat.S_ISREG(file.lstat().st_mode):
+            raise InvalidRequestError(
+                f"{file} is a link or a special file: name a regular file, or - for standard output"
+            )
+    if not Path(os.path.realpath(file.parent)).is_relative_to(os.path.realpath(store)):
+        return []
+    if file.name in (*DATABASE_FILES, LOCK_NAME, MARKER_NAME) or file.name.endswith(FILE_SUFFIX):
+        raise InvalidRequestError(f"{file} is a file of the store: choose another directory")
+    return ["the backup is inside the store, and would be lost with it: move it elsewhere"]
+
+
+@contextmanager
+def _take_snapshot(config: Config) -> Iterator[_Snapshot]:
+    """Import manual edits, and yield a verified copy of the database."""
+    store = require_embedded_store(config)
+    nothing = f"there is no state to back up in {store.path}: check `store.path` in {config.source}"
+    database = Database(store.path, timeout=store.timeout.total_seconds(), may_create=False)
+    with backup.scratch_directory(store.path) as scratch:
+        file = scratch / DATABASE_NAME
+        with closing(database):
+            if backup.is_empty(database):
+                raise InvalidRequestError(nothing)
+            errors = backup.import_edits(
+                database,
+                SystemClock(),
+                (target.secret.path for target in config.targets),
+                {path for group in config.groups for path in group.members},
+            )
+            with translating_os_errors(_OPERATION, file):
+                backup.write_backup(database, file)
+        try:
+            content = backup.verify_backup(file)
+        except backup.InvalidBackupError as error:
+            detail = (
+                f"{database.path} {error.cause}\nkeep your earlier backups, and see "
+                "`rotator docs backup`"
+            )
+            raise RejectedError(STORE, _OPERATION, detail) from None
+        skipped = tuple("; ".join(filter(None, (error.detail, error.advice))) for error in errors)
+        yield _Snapshot(file, content.secrets, file.stat().st_size, skipped)
+
+
+def _find_regular_file(stream: BinaryIO) -> int | None:
+    """Return a stream's descriptor if the shell has redirected it to a file, or else None."""
+    with suppress(OSError):
+        if stat.S_ISREG(os.fstat(stream.fileno()).st_mode):
+            return stream.fileno()
+    return None
+
+
+def _make_private(descriptor: int) -> list[str]:
+    """Remove other users' access to a file, and return a warning if that is not possible."""
+    with suppress(OSError):
+        os.fchmod(descriptor, stat.S_IMODE(os.fstat(descriptor).st_mode) & ~_OTHERS)
+    if os.fstat(descriptor).st_mode & _OTHERS:
+        return ["other users can read the backup: run `chmod 600` on it, or encrypt it"]
+    return []
+
+
+def _flush_directory(directory: Path) -> None:
+    """Make a rename survive a power failure, if the directory can be opened and flushed."""
+    with suppress(OSError):
+        descriptor = os.open(directory, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+@contextmanager
+def _translating_write_errors(destination: str) -> Iterator[None]:
+    """Raise an `OSError` in the block as a `RejectedError` about the backup's destination."""
+    try:
+        yield
+    except OSError as error:
+        detail = (
+            f"cannot write {destination}: {error.strerror or type(error).__name__}\n"
+            "no complete backup was written; fix that, and run this command again"
+        )
+        raise RejectedError(STORE, _OPERATION, detail) from None
