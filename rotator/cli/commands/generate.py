@@ -126,7 +126,8 @@ def service_config(
 
     The new configuration uses the installation guide's paths for secrets, the audit trail and the
     embedded store. A login with a Vault token becomes an AppRole or Kubernetes login. Other
-    settings and comments are kept. The secrets that you must provide are listed on standard error.
+    settings and comments are kept. The secrets that you must provide, and the paths that the
+    service may not see, are listed on standard error.
 
     \b
     Examples:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import stat
 import tomllib
 from collections.abc import Iterator
@@ -17,10 +18,13 @@ from rotator.config.toml_positions import KeyPath, index_key_lines, index_value_
 from rotator.errors import ConfigurationError
 from rotator.services.errors import InvalidRequestError
 from rotator.services.generate.files import GeneratedFile
+from rotator.services.generate.host_paths import (
+    LOGS_DIRECTORY,
+    STATE_DIRECTORY,
+    list_container_steps,
+    list_systemd_steps,
+)
 from rotator.services.generate.references import find_secret_references, format_setting
-
-STATE_DIRECTORY = Path("/var/lib/rotator")
-LOGS_DIRECTORY = Path("/var/log/rotator")
 
 _AUTH = ("vault", "auth")
 _MANAGEMENT_KEY = ("openrouter", "management_key")
@@ -70,7 +74,9 @@ def adapt_config(config: Config, platform: Platform, *, keep_token: bool) -> Ser
             )
             raise ConfigurationError((problem,)) from None
     adapted = parse(text.encode(), config.source)
-    return ServiceConfig(GeneratedFile("config.toml", text), tuple(_list_steps(config, adapted)))
+    list_path_steps = list_systemd_steps if platform is Platform.SYSTEMD else list_container_steps
+    steps = (*_list_steps(config, adapted), *list_path_steps(adapted))
+    return ServiceConfig(GeneratedFile("config.toml", text), steps)
 
 
 def describe_exposure(config: Config, copy: Path) -> str | None:
@@ -161,7 +167,7 @@ def _list_steps(original: Config, adapted: Config) -> Iterator[str]:
     if original.store is not None and original.store != adapted.store:
         yield (
             f"the service expects the store in {STATE_DIRECTORY}: unless you have moved it, run "
-            f"`rotator --config {original.source} store move {STATE_DIRECTORY}`"
+            f"`rotator --config {shlex.quote(str(original.source))} store move {STATE_DIRECTORY}`"
         )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import stat
 import sys
 from collections.abc import Iterator
@@ -13,17 +14,18 @@ import rotator
 from rotator.config import Config
 from rotator.errors import ConfigurationError
 from rotator.services.generate.files import GeneratedFile, read_shipped_file
+from rotator.services.generate.host_paths import (
+    LOGS_DIRECTORY,
+    STATE_DIRECTORY,
+    find_hidden_directory,
+)
 from rotator.services.generate.references import find_secret_references, format_setting
-from rotator.services.generate.service_config import LOGS_DIRECTORY, STATE_DIRECTORY
 from rotator.services.root_files import find_modifiable_part
 
 UNITS = ("rotator.service", "rotator-rotate@.service", "rotator-once.service", "rotator-once.timer")
 
 _SHIPPED_EXECUTABLE = "/opt/rotator/bin/rotator"
 _SHIPPED_CONFIG = "/etc/rotator/config.toml"
-
-_HIDDEN_DIRECTORIES = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S108 - only compared
-"""What ``ProtectHome=`` and ``PrivateTmp=`` hide from the service."""
 
 _PLAIN_PATH = re.compile(r"[\w/.+@-]+")
 """A path that needs no quoting, in a unit or in a shell script."""
@@ -71,8 +73,8 @@ def inspect_installation(config: Config, executable: Path | None) -> ServiceSett
         problems += [
             f"the service cannot read the configuration: {obstacle}",
             (
-                f"run `rotator --config {source} generate service-config --output /etc/rotator`, and "
-                f"repeat this command with `--config {_SHIPPED_CONFIG}`"
+                f"run `rotator --config {shlex.quote(str(source))} generate service-config --output "
+                f"/etc/rotator`, and repeat this command with `--config {_SHIPPED_CONFIG}`"
             ),
         ]
     if problems:
@@ -121,14 +123,14 @@ def _find_obstacle(path: Path) -> str | None:
         return f"{path} contains a space or another character that is special to systemd"
     resolved = path.resolve()
     for candidate in (path, resolved):
-        for directory in _HIDDEN_DIRECTORIES:
-            if candidate.is_relative_to(directory):
-                return f"{candidate} is in {directory}, which the hardened unit hides"
+        if directory := find_hidden_directory(candidate):
+            return f"{candidate} is in {directory}, which the hardened unit hides"
     needed = dict.fromkeys(reversed(resolved.parents), stat.S_IXOTH) | {resolved: stat.S_IROTH}
     for part, permission in needed.items():
         try:
             if not part.stat().st_mode & permission:
-                return f"other users have no access to {part} (run `chmod o+rX {part}`)"
+                command = shlex.join(("chmod", "o+rX", str(part)))
+                return f"other users have no access to {part} (run `{command}`)"
         except OSError as error:
             return f"{path}: {error.strerror}"
     return None

@@ -19,6 +19,7 @@ from tests.support.stand import CALM, FIELD, eventually
 
 GUIDE = "install-systemd.md"
 EMBEDDED_STORE_SECTIONS = ("Move the embedded store", "Give an application its key")
+FILES_SECTION = "Let the service write an application's file"
 
 CONFIG = """\
 instance = "prod"
@@ -65,8 +66,9 @@ path "sys/internal/ui/mounts/*" { capabilities = ["read"] }
 
 
 def vault_blocks() -> list[str]:
-    """Return the blocks of the guide that a reader who uses Vault runs."""
-    skipped = [block for section in EMBEDDED_STORE_SECTIONS for block in blocks(GUIDE, section)]
+    """Return the blocks of the guide that a reader who uses Vault, and no `files`, runs."""
+    sections = (*EMBEDDED_STORE_SECTIONS, FILES_SECTION)
+    skipped = [block for section in sections for block in blocks(GUIDE, section)]
     return [block for block in blocks(GUIDE) if block not in skipped]
 
 

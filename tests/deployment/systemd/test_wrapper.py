@@ -5,13 +5,16 @@ Most tests replace rotator with a shell script, because they examine what reache
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Callable
 
 import pytest
 
-from tests.deployment.systemd.conftest import SystemdHost
+from tests.deployment.guides import blocks
+from tests.deployment.systemd.conftest import FILES_SECTION, GUIDE, SystemdHost
 from tests.deployment.systemd.test_units import SERVICES, shared_settings
+from tests.support.stand import eventually
 
 DROP_IN = """\
 [Service]
@@ -170,3 +173,37 @@ def test_terminating_the_wrapper_stops_the_command(wrap) -> None:
     commands = "coproc { exec wrapper status; }; read -u $COPROC; kill $!; wait $!; echo $?"
     program = "trap 'exit 7' TERM; echo ready; while :; do sleep 0.05; done"
     assert wrap(program, commands) == "7\n"
+
+
+@pytest.mark.parametrize(
+    "directory", ["/srv/billing", pytest.param("/home/me/billing", marks=pytest.mark.full)]
+)
+def test_check_reports_an_application_s_file_until_the_guide_s_drop_in_allows_writing_it(
+    host: SystemdHost, request: pytest.FixtureRequest, directory: str
+) -> None:
+    machine, file = host.machine, f"{directory}/.env"
+    request.addfinalizer(lambda: machine.run_block("rm -f /etc/systemd/system/*.d/billing.conf"))
+    (name,) = host.names()
+    host.start([name])
+    machine.run("mkdir", "-p", "-m", "700", "/home/me")
+    machine.run("mkdir", "-p", directory)
+    machine.write(file, f"KEY={host.value(name)}\n")
+    # Even a file that everybody may write is read-only or hidden in the sandbox.
+    machine.run("chmod", "666", file)
+    machine.write("/etc/rotator/config.toml", f'{host.configure([name])}files = ["{file}"]\n')
+    refused = machine.run("rotator", "check", check=False)
+    assert refused.returncode != 0
+    assert re.search(rf"^FAIL .*{file}", refused.stdout, re.MULTILINE), refused.stdout
+
+    machine.run("chmod", "600", file)
+    (block,) = blocks(GUIDE, FILES_SECTION)
+    machine.run_block(block.replace("/srv/billing", directory))
+    for command in (
+        f"rotator rotate {name}",
+        f"systemctl start rotator-rotate@{name}",
+        "systemctl kill --kill-whom=main -s USR1 rotator.service",
+    ):
+        before = host.value(name)
+        machine.run_block(command)
+        line = f"KEY={host.wait_for_key(name, other_than=before)}\n"
+        eventually(lambda line=line: machine.read(file) == line, f"`{command}` writes the file", 30)

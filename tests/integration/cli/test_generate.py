@@ -221,6 +221,47 @@ def test_the_embedded_store_must_move_and_is_refused_on_kubernetes(config: Path)
     assert "needs Vault" in generate(config, "service-config", "--for", "kubernetes").stderr
 
 
+HOST_PATHS = """\
+files = ["/srv/app/.env"]
+imported_from = ["/home/me/.env", "/srv/old/.env"]
+
+[[hook]]
+on = "published"
+call = ["/opt/restart"]
+directory = "/home/me/app"
+path = "/root/bin:/usr/bin:/opt/node/bin"
+"""
+
+
+@pytest.mark.parametrize(
+    ("platform", "named"),
+    [
+        ("systemd", "/srv/app/.env /home/me/.env /home/me/app /root/bin"),
+        ("container", "/srv/app/.env /home/me/.env /srv/old/.env /opt/restart /home/me/app /root/bin /opt/node/bin"),
+    ],
+)  # fmt: skip
+def test_paths_that_the_service_may_not_see_are_kept_and_named(
+    config: Path, platform: str, named: str
+) -> None:
+    config.write_text(config.read_text() + HOST_PATHS)
+    result = generate(config, "service-config", "--for", platform)
+    assert HOST_PATHS in result.stdout
+    steps = re.findall(
+        r"^rotator: (?:\w+ of billing|hook).*? (/[^ ,]+)", result.stderr, re.MULTILINE
+    )
+    assert steps == named.split()
+
+
+@pytest.mark.parametrize("what", [["service-config"], ["systemd", "--executable", "/bin/sh"]])
+def test_a_suggested_command_works_with_a_space_in_the_path(
+    tmp_path: Path, what: list[str]
+) -> None:
+    config = tmp_path / "my $config.toml"
+    config.write_text(CONFIG.replace("BACKEND", STORE))
+    (command,) = re.findall(r"`(rotator --config .*?)`", generate(config, *what).stderr)
+    assert shlex.split(command)[2] == str(config)
+
+
 def test_a_setting_that_cannot_be_edited_is_named(config: Path) -> None:
     config.write_text(config.read_text().replace('_key = { env = "KEY" }', '_key.env = "KEY"'))
     result = generate(config, "service-config")
