@@ -11,6 +11,7 @@ nav:
       - Quickstart with Vault: quickstart-vault.md
       - Self-test: selftest.md
   - How-to guides:
+      - Run on a schedule: schedule.md
       - Install with systemd or cron: install-systemd.md
       - Install in a container: install-container.md
       - Install on Kubernetes: install-kubernetes.md

@@ -58,6 +58,7 @@ COMMAND_SECTIONS = {
             "Print a Vault policy with the permissions rotator needs.",
         ),
         "generate": ("generate", "Print systemd units, alert rules and configuration files."),
+        "service": ("service", "Run rotator every 15 minutes, with systemd, launchd or cron."),
         "run": ("run", "Run the rotation daemon, or run once from cron with --once."),
         "notify": ("notify", "Send a test notification."),
         "store": ("store", "Back up, restore or move the embedded store."),

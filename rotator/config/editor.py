@@ -145,6 +145,14 @@ def remove_imported_file(text: str, index: int, position: int) -> str:
     return _splice(text, slice(element.start, comma.end()), "")
 
 
+def replace_variable_with_file(text: str, setting: KeyPath, file: str) -> str:
+    """Return the text in which a secret reference names a file instead of an ``env`` variable."""
+    value = index_value_spans(text)[(*setting, "env")]
+    text = _splice(text, value, render_string(file))
+    key = text.rindex("env", 0, value.start)  # only a quote, spaces and "=" follow the key
+    return _splice(text, slice(key, key + len("env")), "file")
+
+
 def _list_elements(text: str, path: KeyPath) -> list[slice]:
     """Return the characters of each element of an array."""
     return [span for key, span in index_value_spans(text).items() if key[:-1] == path]

@@ -165,13 +165,17 @@ def map_in_threads(threads: int, function: Callable[[A], T], items: Iterable[A])
 
 
 def current_operator() -> str:
-    """Return the operator who runs the command, as ``account@host``.
+    """Return the operator who runs the command, as ``account@host``."""
+    return f"{current_user()}@{socket.gethostname()}"
+
+
+def current_user() -> str:
+    """Return the name of the account that runs the command.
 
     The value goes into the audit trail, so it comes from the user id and not from ``LOGNAME``,
     which any user can set.
     """
     try:
-        account = pwd.getpwuid(os.getuid()).pw_name
+        return pwd.getpwuid(os.getuid()).pw_name
     except KeyError:  # the user has no name, as in many containers
-        account = f"uid-{os.getuid()}"
-    return f"{account}@{socket.gethostname()}"
+        return f"uid-{os.getuid()}"

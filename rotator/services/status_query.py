@@ -51,6 +51,7 @@ from rotator.services.group_summary import (
     find_targets_with_working_key,
     summarize_group,
 )
+from rotator.services.schedule.lookup import add_schedule_advice
 from rotator.services.selection import (
     describe_unserved_customers,
     resolve_targets,
@@ -192,6 +193,8 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
     with open_runtime(config, "plan" if request.preview else "status", caller) as runtime:
         quota = check_write_quota(runtime.ledgers, config.openrouter.writes_per_day)
         liveness = read_last_run(runtime.ledgers, config.rules)
+        if liveness is not None and liveness[0] is None:
+            liveness = None, add_schedule_advice(config.source, liveness[1])
         status = build_status_report(
             runtime,
             caller.warn,

@@ -20,6 +20,7 @@ from rotator.config import Config
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.model.liveness import LEGACY_DAEMON_WARNING
 from rotator.services.errors import CancelledError
+from rotator.services.schedule.lookup import find_schedules
 from rotator.services.uninstall.old_keys import OldKeyEntry
 from rotator.services.uninstall.vault import VaultLeftovers
 from rotator.services.uninstall.workflow import (
@@ -47,8 +48,8 @@ _UNINSTALL_COMMANDS = {
 def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
     """Remove rotator's state. Keys that are in use keep working.
 
-    Stop the daemon first. The command lists what it will remove, and asks for confirmation. If it is
-    interrupted, run it again.
+    Stop the daemon or remove the schedule first. The command lists what it will remove, and asks for
+    confirmation. If it is interrupted, run it again.
 
     It removes rotator's own data in the store, and deletes old keys that no application uses. It keeps
     the current keys, the secrets that contain them, the customer lists and the audit trail.
@@ -88,6 +89,15 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
     return exit_codes.DONE
 
 
+def _warn_about_schedules(config: Config) -> None:
+    """Name each schedule that is still installed, because its next run would undo the removal."""
+    for schedule in find_schedules(config.source):
+        warn(
+            f"{schedule.description} still runs rotator, which would resume rotating keys: "
+            f"{schedule.removal}"
+        )
+
+
 def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
     """Print what uninstalling will remove and what it will keep.
 
@@ -95,6 +105,7 @@ def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
     """
     if plan is None:
         echo(f"rotator has no data at {config.backend.state}")
+        _warn_about_schedules(config)
         return
     echo("This will be removed permanently:")
     documents = pluralize(plan.document_count, "document")
@@ -135,6 +146,7 @@ def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
     _print_item("the audit trail", [str(config.audit.path or "standard output")])
     if not plan.has_liveness_record:
         warn(LEGACY_DAEMON_WARNING)
+    _warn_about_schedules(config)
 
 
 def _print_item(text: str, names: Sequence[str]) -> None:

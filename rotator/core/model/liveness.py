@@ -17,9 +17,13 @@ _MAX_CRON_RUN_GAP = timedelta(days=2)
 
 _NO_RUN_PREFIX = "there is no record of `rotator run`"
 NO_RUN_MESSAGE = (
-    f"{_NO_RUN_PREFIX}, which is what disables old keys: start the daemon, or run "
-    "`rotator run --once` from cron"
+    f"{_NO_RUN_PREFIX}, which is what disables old keys: start the daemon, or schedule runs "
+    "with `rotator service install`"
 )
+NOT_STARTED_MESSAGE = (
+    "rotator has not run yet: to rotate keys on a schedule, run `rotator service install`"
+)
+"""For a new installation. It has no old keys yet, so this is advice and not a warning."""
 LEGACY_DAEMON_WARNING = (
     f"{_NO_RUN_PREFIX}, but daemons of 0.3.0 or earlier leave no record, so one may be running: "
     "stop it first, with `systemctl stop rotator` or `kubectl -n rotator scale deployment rotator --replicas 0`"
@@ -78,7 +82,7 @@ class LastRun:
         """
         last_ran = f"rotator last ran {format_time_ago(self.at, now)} on {self.host}"
         if self.is_stale(now):
-            return f"{last_ran}, and its next run is overdue: start the daemon there, or run `rotator run --once` from cron"
+            return f"{last_ran}, and its next run is overdue: start the daemon there, or schedule runs with `rotator service install`"
         if not self.can_write_audit:
             advice = f"to find the cause, run `rotator check` on {self.host} as the service's user"
             return f"{last_ran}, and cannot write its audit trail there, so no key is changed: {advice}"

@@ -11,7 +11,12 @@ from dataclasses import replace
 from datetime import timedelta
 
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
-from rotator.core.model.liveness import LIVENESS_INTERVAL, NO_RUN_MESSAGE, LastRun
+from rotator.core.model.liveness import (
+    LIVENESS_INTERVAL,
+    NO_RUN_MESSAGE,
+    NOT_STARTED_MESSAGE,
+    LastRun,
+)
 from rotator.engine.context import Context, log
 from rotator.engine.storage.usage_reports import spend_document_name
 from rotator.errors import AuditUnavailableError, CheckAndSetConflictError, ServiceError
@@ -87,15 +92,15 @@ def read_last_run(ledgers: LedgerStore, rules_digest: str) -> tuple[LastRun | No
     `rules_digest` is the digest of the caller's configuration, to compare with the record's.
 
     Returns:
-        None if rotator was never set up, or if the read fails. The record in the pair is None if
-            the installation exists but no run is known: keys are then only rotated manually, and
-            old keys are never disabled.
+        None if the read fails. The record in the pair is None if no run is known: keys are then
+            only rotated manually, and old keys are never disabled.
     """
     try:
         record = ledgers.read(LIVENESS_DOCUMENT)
         if (last_run := _decode_last_run(record)) is not None:
             return last_run, last_run.describe(record.vault_time, rules_digest)
-        return (None, NO_RUN_MESSAGE) if ledgers.read(INSTALLATION_DOCUMENT).version else None
+        is_set_up = ledgers.read(INSTALLATION_DOCUMENT).version
+        return None, NO_RUN_MESSAGE if is_set_up else NOT_STARTED_MESSAGE
     except ServiceError:
         # The caller's other reads fail too, and report the error.
         return None

@@ -19,6 +19,7 @@ from rotator.adapters.notify import APPRISE_INSTALL_HINT
 from rotator.core.formatting import format_age, format_money, format_names
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.core.keys.model import KeySelfInfo
+from rotator.core.model.liveness import NOT_STARTED_MESSAGE
 from rotator.core.model.snapshot import MAX_CLOCK_SKEW
 from rotator.core.reasons import Reason
 from rotator.engine.observation.attachments import (
@@ -41,6 +42,7 @@ from rotator.services.health_check.embedded_store import (
 from rotator.services.health_check.inheritance import check_inheritance
 from rotator.services.health_check.result import CheckResult
 from rotator.services.health_check.served_keys import check_served_keys, suggest_fix
+from rotator.services.schedule.lookup import add_schedule_advice
 from rotator.services.status_query import StatusReport, build_status_report
 from rotator.wiring import Runtime, credential_sources, on_demand_secret_sources
 from rotator.wiring.vault_capabilities import (
@@ -538,12 +540,16 @@ def _check_last_run(runtime: Runtime) -> Iterator[CheckResult]:
     """Report when and where rotator last ran.
 
     A problem is only a warning, because the operator may run rotator manually, without a daemon.
-    Yields nothing if rotator was never set up, or if the record cannot be read.
+    A new installation gets advice without a warning. Yields nothing if the record cannot be read.
     """
     if (last_run := read_last_run(runtime.ledgers, runtime.config.rules)) is None:
         return
-    detail, _, hint = last_run[1].removeprefix("rotator ").removeprefix("last ran ").partition(": ")
-    yield CheckResult("last run", True, detail, hint, warning=bool(hint))
+    record, message = last_run
+    is_new = message == NOT_STARTED_MESSAGE
+    if record is None:
+        message = add_schedule_advice(runtime.config.source, message)
+    detail, _, hint = message.removeprefix("rotator ").removeprefix("last ran ").partition(": ")
+    yield CheckResult("last run", True, detail, hint, warning=bool(hint) and not is_new)
 
 
 def _check_targets(

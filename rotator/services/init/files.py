@@ -50,6 +50,11 @@ def validate_config_path(file: Path, add_commands: str | None = None) -> None:
         raise InvalidRequestError(f"cannot write {file}: {reason}")
 
 
+def locate_key_directory() -> Path:
+    """Return the directory in which `save_management_key` creates its file."""
+    return Path.home().absolute() / ".config" / "rotator"
+
+
 def save_management_key(key: Secret) -> Path:
     """Write the management key to a private file, as `save_private_file` does."""
     return save_private_file("management-key", key)
@@ -62,7 +67,7 @@ def save_private_file(name: str, secret: Secret) -> Path:
     An existing file with the same secret is reused. If the file has a different secret, a number is
     appended to the name.
     """
-    folder = Path.home().absolute() / ".config" / "rotator"
+    folder = locate_key_directory()
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for number in count(1):
         file = folder / (name if number == 1 else f"{name}-{number}")

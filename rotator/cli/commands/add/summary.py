@@ -12,6 +12,7 @@ from rotator.core.model.outcome import ResultCode
 from rotator.services.add.model import AddPlan
 from rotator.services.add.workflow import AddResult
 from rotator.services.clock import current_time
+from rotator.services.schedule.lookup import find_schedules
 
 
 def print_configured(plan: AddPlan, config_file: Path) -> None:
@@ -41,21 +42,26 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
         (("deliver", target.name), "test the delivery, which runs the hooks")
         for target in result.plan.targets
     ]
-    steps.append((("service", "install"), "rotate keys on schedule"))
+    if not _is_daemon_running(result) and not find_schedules(result.config.source):
+        steps.append((("service", "install"), "rotate keys on schedule"))
     commands = [shlex.join((*rotator, *arguments)) for arguments, _ in steps]
     width = max(map(len, commands))
     for command, (_, purpose) in zip(commands, steps, strict=True):
         echo(f"  {command.ljust(width)}  # {purpose}", wrap=False)
 
 
+def _is_daemon_running(result: AddResult) -> bool:
+    return result.last_run is not None and result.last_run.is_daemon_running(current_time())
+
+
 def _list_notes(result: AddResult) -> Iterator[str]:
     """Yield what later commands and a running daemon need in order to use the configuration."""
-    plan, last_run = result.plan, result.last_run
+    plan = result.plan
     if plan.new_store is not None and (variable := result.config.openrouter.management_key.env):
         yield f"Later commands also read the management key from {variable}."
     if not any(target.changes_config for target in plan.targets):
         return
-    is_running = last_run is not None and last_run.is_daemon_running(current_time())
+    is_running = _is_daemon_running(result)
     if plan.new_store is not None and not is_running:
         return
     subject = "The running daemon" if is_running else "If a daemon is running, it"

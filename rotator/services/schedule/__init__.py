@@ -1,0 +1,1 @@
+"""Installs, finds and removes the schedule that starts ``rotator run --once``."""

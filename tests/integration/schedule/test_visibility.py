@@ -1,0 +1,55 @@
+"""`status`, `check` and `uninstall` say whether a schedule is missing or still installed."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from rotator.core.model.liveness import LastRun
+from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
+
+ADVICE = "`rotator service install`"
+
+
+def last_run_check(stand) -> dict:
+    (check,) = (check for check in stand.document("check")["checks"] if check["name"] == "last run")
+    return check
+
+
+def test_a_new_installation_gets_advice_that_changes_no_exit_code(embedded, machine) -> None:
+    for command in (["status"], ["check", "--strict"]):
+        result = embedded.call(*command)
+        assert (result.exit_code, ADVICE in result.stdout) == (0, True), result.output
+    embedded.call("run", "--once")
+    assert ADVICE not in embedded.call("status").stdout + embedded.call("check").stdout
+
+
+def test_a_missing_or_stale_record_names_the_command(stand, machine) -> None:
+    stand.call("rotate", "--all")
+    stale = LastRun(stand.sandbox.vault.now() - timedelta(days=3), "web-1")
+    for record in ({}, stale.to_json()):
+        stand.sandbox.vault.write(f"rotator/{LIVENESS_DOCUMENT}", record)
+        status = stand.call("status")
+        assert (status.exit_code, ADVICE in status.stdout) == (0, True)
+        assert ADVICE in last_run_check(stand)["hint"]
+
+
+def test_an_installed_schedule_is_named_until_it_is_removed(embedded, machine) -> None:
+    embedded.call("rotate", "--all")
+    embedded.call("service", "install", "--yes")
+    assert "wait for a line in the crontab of ada" in embedded.call("status").stdout
+    assert "wait for a line in the crontab of ada" in last_run_check(embedded)["hint"]
+    removal = f"run `rotator --config {embedded.path} service remove`"
+    for option in ("--dry-run", "--yes", "--yes"):
+        result = embedded.call("uninstall", option)
+        assert (result.exit_code, removal in result.stderr) == (0, True), result.output
+    embedded.call("service", "remove", "--yes")
+    assert "still runs" not in embedded.call("uninstall", "--dry-run").output
+
+
+def test_add_names_the_command_until_a_schedule_is_installed(embedded, machine) -> None:
+    file = embedded.folder / "app.env"
+    file.write_text(f"OPENROUTER_API_KEY={embedded.make_key()}\n")
+    assert "service install" in embedded.call("add", str(file), "--yes").stdout
+    embedded.call("service", "install", "--yes")
+    repeated = embedded.call("add", str(file), "--yes")
+    assert (repeated.exit_code, "service install" in repeated.stdout) == (0, False)
