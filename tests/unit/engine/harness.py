@@ -95,6 +95,7 @@ class Process:
             refresh_target=harness.current,
             fleet=Fleet.for_targets(harness.targets),
         )
+        self.context = harness.connect_applications(self.context, self.faults)
         self.reports: dict[str, ReconcileReport] = {}
         self.booted = False
 
@@ -205,7 +206,16 @@ class EngineHarness:
         self.clock.next_stop = self.late.next_at
         self._ids = itertools.count(1)
         self.vault.put(PATH, {"OTHER": "stays"})
+        self.set_up_applications()
         self.process = Process(self, "process")
+
+    def set_up_applications(self) -> None:
+        """Create the applications' files and hooks. By default, there are none."""
+
+    def connect_applications(self, context: Context, faults: Faults) -> Context:
+        """Return a process's context with the ports for the applications' files and hooks."""
+        del faults
+        return context
 
     def __setattr__(self, name: str, value: object) -> None:
         """Pass a changed configuration on to the invariant checker and the main process."""

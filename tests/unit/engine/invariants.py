@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
@@ -26,6 +27,9 @@ from tests.support.fakes.vault import FakeLedgers, FakeVault
 FIELD = "OPENROUTER_API_KEY"
 
 _KEY = re.compile("sk-or-v1-[0-9a-f]{64}")
+
+MAX_READ_AGE = timedelta(seconds=22)
+"""The maximum age of the read before a removal: ten seconds, staleness and two slow calls."""
 
 REQUIRED_CLAIMS = {
     "openrouter.create": {ClaimKind.ROTATE},
@@ -45,6 +49,10 @@ REQUIRED_INTENTS = {
     "openrouter.delete": {"key.delete"},
     "vault.write": {"secret.publish", "secret.fence", "secret.withdraw"},
     "vault.write_ledger": {"ledger.change"},
+    "files.replace": {"file.update"},
+    "hook.restart": {"hook.run"},
+    "hook.push": {"hook.run"},
+    "hook.before_disable": {"hook.run"},
 }
 """For each write, the audit intents of which one must be the process's most recent event."""
 
@@ -117,6 +125,8 @@ class InvariantChecker:
             so rotator cannot prevent that race.
         installation: the installation ID in our key markers.
         deactivated: the names of targets that do not need a working key.
+        on_call: called before each write, with the process, the call's name and its intent.
+        on_ledger_change: called with a target's name before its ledger is changed out of band.
     """
 
     account: FakeAccount
@@ -132,6 +142,8 @@ class InvariantChecker:
     restored_too_late: set[str] = field(default_factory=set)
     installation: str = "00112233445566aa"
     deactivated: set[str] = field(default_factory=set)
+    on_call: Callable[[str, str, Event], None] = lambda *_: None
+    on_ledger_change: Callable[[str], None] = lambda _: None
 
     def __post_init__(self) -> None:
         self._disabled_since: dict[str, datetime] = {}
@@ -248,6 +260,7 @@ class InvariantChecker:
         kinds = REQUIRED_CLAIMS.get(call)
         if kinds is not None and not self._holds_claim(holder, kinds, last):
             raise BrokenInvariantError(f"{call} by {holder} without a valid claim")
+        self.on_call(holder, call, last)
 
     def _holds_claim(self, holder: str, kinds: set[ClaimKind], intent: Event) -> bool:
         """Return whether a process holds an unexpired claim, or lost it without a way to notice."""
@@ -265,6 +278,7 @@ class InvariantChecker:
 
     def record_lost_claim(self, name: str = "app") -> None:
         """Remember the current claim of a ledger that is about to be changed out of band."""
+        self.on_ledger_change(name)
         ledger, path = self._readable_ledger(name), f"{FakeLedgers.prefix}targets/{name}"
         if ledger is not None and ledger.claim is not None:
             expires_at = _claim_expiry(self.vault.paths[path][-1].created_time, ledger.claim)
