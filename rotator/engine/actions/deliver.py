@@ -1,9 +1,9 @@
 """Delivers the served key: writes it to the target's `files`, then runs the `published` hooks.
 
 A delivery holds no claim, because a hook can run for minutes, and a leak response must not wait for
-it. Another process may therefore serve and deliver a newer key in the meantime. A file is safe from
-that race, because a key is replaced by value. A push hook is not, so its delivery is repeated if it
-may have overwritten a newer key.
+it. Another process may therefore serve and deliver a newer key in the meantime. The newer key's
+delivery is repeated if the earlier one may have overwritten it. That can happen at a push
+destination, and in a file if a rollback serves the very key that is being replaced there.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from rotator.engine.observation.known_files import inspect_known_files
 from rotator.engine.observation.observe import extract_key
 from rotator.engine.storage.audit import run_audited
 from rotator.engine.storage.delivery_records import update_delivery_record
-from rotator.errors import ServiceError
+from rotator.errors import RotatorError, ServiceError
 from rotator.events import FileUpdate
 from rotator.secret import Secret
 
@@ -84,8 +84,10 @@ class _Delivery:
             # A restart is useless while no file has the key, but must not wait for a broken file.
             if self._progress.files or not self._problems:
                 self._run_hooks()
-        finally:
+        except RotatorError:  # not `finally`, because this check could replace an interrupt
             self._require_same_served_key()
+            raise
+        self._require_same_served_key()
         self._check_files()
         if not self._context.is_config_complete:
             self._problems.append(_INCOMPLETE_CONFIG)
@@ -182,8 +184,8 @@ class _Delivery:
         """Continue with the current ledger, so that a change during a hook does not repeat it.
 
         Raises:
-            ActionFailedError: another key is served by now. If this delivery may have pushed its
-                key over the newer one, the newer key's delivery is pending again.
+            ActionFailedError: another key is served by now. If this delivery may have put its key
+                over the newer one, the newer key's delivery is pending again.
         """
         attempt = self._attempt
         for _ in range(_MAX_WRITE_ATTEMPTS):
@@ -197,7 +199,7 @@ class _Delivery:
                 self._served.published_at,
             ):
                 return
-            if not self._has_pushed:
+            if not (self._has_pushed or self._is_key_left_in_file()):
                 break
             self._save_progress(DeliveryProgress(), force=True)
             try:
@@ -206,6 +208,11 @@ class _Delivery:
                 continue
             break
         raise ActionFailedError(Reason.CONFLICT, "another key is served", is_expected=True)
+
+    def _is_key_left_in_file(self) -> bool:
+        """Return whether a file that this delivery had to update has its key, or is unreadable."""
+        files = (self._context.files.inspect(change.path) for change in self._action.replacements)
+        return any(file.problem or self._served.value_sha256 in file.digests for file in files)
 
     def _save_progress(self, progress: DeliveryProgress, *, force: bool = False) -> None:
         """Store the progress, unless the snapshot shows that it is stored and `force` is unset."""

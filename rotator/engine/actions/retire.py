@@ -78,8 +78,9 @@ def disable_old_key(attempt: ActionAttempt, action: DisableOldKey) -> None:
             request is unknown.
     """
     entry = _claim_for_removal(attempt, action)
-    _require_no_known_copy(attempt, entry)
     read_at = _require_not_served(attempt, action, entry)
+    # After the secret, so that the limit on the age of that read covers the files too.
+    _require_no_known_copy(attempt, entry)
     intent = attempt.build_intent(KeyDisable, "disable", key_hash=entry.hash)
     result = attempt.change_key(
         intent,
