@@ -10,6 +10,7 @@ import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from functools import cache
 from typing import Any
 
 import httpx
@@ -29,13 +30,13 @@ from rotator.core.model import snapshot as snapshots
 from rotator.core.model.actions import DeleteOldKey, DisableOldKey, Plan
 from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.model.snapshot import KeyLookupResult, ObservedLedger, ObservedSecret, Snapshot
-from rotator.core.planner import drift, rotation
+from rotator.core.planner import delivery, drift, rotation
 from rotator.core.planner import plan as planning
-from rotator.core.rules import desired_state, drain
+from rotator.core.rules import desired_state, drain, not_switched
 from rotator.core.target import AccessState, DeadlineAction, DrainPolicy, KeySettings
 from rotator.engine import reconcile
 from rotator.engine.actions import attempt as attempts
-from rotator.engine.actions import recover, retire, rotate
+from rotator.engine.actions import deliver, recover, retire, rotate
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
 from rotator.engine.context import Context
 from rotator.engine.fleet.key_index import KeyIndex
@@ -47,12 +48,14 @@ from rotator.ports import MintedKey, WrittenVersion
 from rotator.secret import Secret, SecretFields
 from tests.integration.adapters.openrouter.raw_server import RawServer, truncated
 from tests.integration.adapters.openrouter.test_listing import Account, hash_of
+from tests.support.fakes.applications import RESTART
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.issuer import FakeIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine import harness as harness_module
 from tests.unit.engine.baseline import baseline_calls
+from tests.unit.engine.delivery_harness import DeliveryHarness, deploy_imported_key, report_leak
 from tests.unit.engine.faults import FAULTS, converge_with_operator, ledger_removed
 from tests.unit.engine.harness import INSTALLATION, PATH, POLICY, EngineHarness, target
 from tests.unit.engine.invariants import FIELD, BrokenInvariantError
@@ -826,6 +829,44 @@ def a_leaked_key_is_put_back() -> None:
     harness.run(full=True)
 
 
+def an_old_key_is_deployed_again() -> None:
+    """After a delivery, a deployment writes the old key back into an idle application's file."""
+    harness = DeliveryHarness()
+    harness.run_for(12.5 * HOUR)
+    deploy_imported_key(harness)
+    harness.run_for(4 * HOUR)
+
+
+def a_leaked_key_is_put_back_for_delivery() -> None:
+    """A pipeline writes a leaked key back into the secret of a target with a restart hook."""
+    harness = DeliveryHarness(targets=(target(),), hooks=(RESTART,))
+    harness.run()
+    data = harness.vault.current(PATH) or {}
+    report_leak(harness)
+    harness.vault.put(PATH, data)
+    harness.run(full=True)
+
+
+def a_leak_is_reported_during_a_restart() -> None:
+    """The key that is being delivered leaks while the hook before the push hook runs."""
+    harness = DeliveryHarness()
+
+    def on_restart(_: str) -> None:
+        harness.applications.on_restart = no_op
+        report_leak(harness)
+
+    harness.applications.on_restart = on_restart
+    harness.run_for(13 * HOUR)
+
+
+def leaked_key_deliverable(patch: Patch) -> None:
+    patch.setattr(delivery, "is_deliverable", lambda *_: True)
+
+
+def key_read_once_per_delivery(patch: Patch) -> None:
+    patch.setattr(deliver._Delivery, "_read_served_key", cache(deliver._Delivery._read_served_key))
+
+
 MUTANTS = {
     "publish without check-and-set": Mutant(
         publish_without_check_and_set,
@@ -960,6 +1001,21 @@ MUTANTS = {
         compromised_flag_ignored,
         a_leaked_key_is_put_back,
         "leaked from app, and is enabled",
+    ),
+    "known copies ignored": Mutant(
+        lambda patch: patch.setattr(not_switched, "check_known_copy", no_op),
+        an_old_key_is_deployed_again,
+        "disabled while /app/.env has it",
+    ),
+    "hooks run for a leaked key": Mutant(
+        leaked_key_deliverable,
+        a_leaked_key_is_put_back_for_delivery,
+        "leaked from app, and is delivered",
+    ),
+    "no ledger read between a hook and a push": Mutant(
+        key_read_once_per_delivery,
+        a_leak_is_reported_during_a_restart,
+        "leaked from app, and is delivered",
     ),
 }
 """All mutants, by the description of their bug."""
