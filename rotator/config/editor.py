@@ -9,7 +9,12 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from rotator.config.generator import IMPORTED_FROM_COMMENT, render_string, render_strings
+from rotator.config.generator import (
+    IMPORTED_FROM_COMMENT,
+    render_string,
+    render_strings,
+    render_value,
+)
 from rotator.config.toml_positions import KeyPath, index_key_lines, index_value_spans
 
 SHELL = ("sh", "-c")
@@ -96,6 +101,16 @@ def update_hook(text: str, index: int, hook: ShellHook) -> str:
         else:
             text = _splice(text, span, value)
     return text
+
+
+def set_value(text: str, table: str, key: str, value: object) -> str:
+    """Return the text with a string or a secret reference in a top-level table that exists."""
+    if (span := index_value_spans(text).get((table, key))) is not None:
+        return _splice(text, span, render_value(value))
+    lines = text.split("\n")
+    ending = _detect_newline(text).removesuffix("\n")
+    lines.insert(index_key_lines(text)[(table,)], f"{key} = {render_value(value)}{ending}")
+    return "\n".join(lines)
 
 
 def add_target_file(text: str, index: int, file: str) -> str:

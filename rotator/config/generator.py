@@ -118,7 +118,7 @@ def render_config(config: InitialConfig) -> str:
         else "",
         management_key=_render_secret_source(config.management_key),
         network="".join(
-            f"{key} = {_render_value(value)}\n"
+            f"{key} = {render_value(value)}\n"
             for key, value in (("proxy", config.proxy), ("ca_cert", config.ca_cert))
             if value
         ),
@@ -161,7 +161,7 @@ def _render_store(store: InitialVault | Path) -> str:
     return _VAULT_TEMPLATE.format(
         address=render_string(store.address),
         more="".join(
-            f"{key} = {_render_value(value)}\n" for key, value in optional.items() if value
+            f"{key} = {render_value(value)}\n" for key, value in optional.items() if value
         ),
         token=_render_secret_source(store.token),
         state=render_string(store.state),
@@ -240,7 +240,7 @@ def _render_comment(sentence: str) -> list[str]:
     return [line.replace("\0", " ") for line in lines]
 
 
-def _render_value(value: object) -> str:
+def render_value(value: object) -> str:
     """Render a secret reference as an inline table, and any other value as a TOML string."""
     return _render_secret_source(value) if isinstance(value, SecretSource) else render_string(value)
 

@@ -32,8 +32,8 @@ def apply_plan(plan: AddPlan, config: Config, text: str) -> tuple[Config, str]:
     except ConfigurationError as error:
         raise AddRefusedError(
             f"cannot edit {config.source}, because the result would be invalid: {error.problems[0]}",
-            "if the file has targets or hooks as inline tables, write them as [[target]] and "
-            "[[hook]] tables, and run the command again",
+            "if the file has inline tables, write them as [openrouter], [[target]] and [[hook]] "
+            "tables, and run the command again",
         ) from None
 
 

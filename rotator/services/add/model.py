@@ -153,14 +153,22 @@ class AddPlan:
         new_store: the store of a configuration that is created, or None if one is extended.
         continues_store: whether `new_store` already has an installation.
         warnings: what the operator should know before confirming, each with its next step.
+        network_changes: each setting of an existing ``[openrouter]`` table that changes, with its
+            value. A proxy's URL lacks its password.
     """
 
     targets: tuple[TargetPlan, ...]
     new_store: Path | None = field(default=None, compare=False)
     continues_store: bool = field(default=False, compare=False)
     warnings: tuple[str, ...] = field(default=(), compare=False)
+    network_changes: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def changes_config(self) -> bool:
+        """Whether the configuration file changes."""
+        return bool(self.network_changes) or any(target.changes_config for target in self.targets)
 
     @property
     def has_work(self) -> bool:
         """Whether anything changes at all."""
-        return any(target.has_work for target in self.targets)
+        return self.changes_config or any(target.has_work for target in self.targets)

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from functools import cache
 from typing import Protocol
 
-from rotator.config import Config, SecretSource
+from rotator.config import Config
 from rotator.config.generator import render_config
 from rotator.core.formatting import format_names
 from rotator.core.model.liveness import LastRun
@@ -41,6 +41,7 @@ from rotator.services.add.model import (
     AddRequest,
     TargetPlan,
 )
+from rotator.services.add.network import apply_network_changes, list_network_changes
 from rotator.services.add.ownership import Inventory
 from rotator.services.add.plan import PlanInput, plan_add
 from rotator.services.add.setup import (
@@ -60,6 +61,7 @@ from rotator.services.operation_runner import (
     operation_timeout,
     run_operations,
 )
+from rotator.services.standalone import NetworkOptions
 
 
 class AddConsole(Protocol):
@@ -133,7 +135,7 @@ def add_application(
             if proposal.plan != confirmed:
                 caller.warn("the configuration or the keys have changed in the meantime")
                 console.confirm(proposal.plan)
-            config = _configure(proposal, resolve_access, console, caller)
+            config = _configure(proposal, request.network, resolve_access, console, caller)
         console.report_configured(proposal.plan)
     deliveries = _deliver(proposal.plan, config, caller)
     return AddResult(proposal.plan, config, deliveries, proposal.setup.store.last_run)
@@ -154,11 +156,11 @@ def _propose(
         opened = open_new_setup(request, resolve_access(), account)
     else:
         config, text = existing
-        _require_same_connection(request, config)
+        _require_same_base_url(request, config)
         if config.store is None:
             raise explain_manual_steps(request, config, environ)
         files = read_key_files(request.files, config.store.path)
-        opened = open_existing_setup(config, text, caller)
+        opened = open_existing_setup(request.network.override(config), text, caller)
     keys = {key_hash: key for file in files for key_hash, key in file.keys.items()}
     with opened as (setup, issuer):
         inventory = Inventory(
@@ -170,9 +172,12 @@ def _propose(
         plan = plan_add(PlanInput(request, environ, setup.config, setup.text, files, inventory))
     if existing is None:
         plan = _describe_new_store(plan, setup)
-    elif any(target.changes_config for target in plan.targets):
-        ensure_replaceable(request.config_file)
-    config, _ = apply_plan(plan, setup.config, setup.text)
+    else:
+        changes = list_network_changes(request.network, existing[0], environ)
+        plan = replace(plan, network_changes=tuple(changes))
+        if plan.changes_config:
+            ensure_replaceable(request.config_file)
+    config, _ = apply_plan(plan, setup.config, apply_network_changes(plan, setup.text))
     settings = {target.name: target for target in config.targets}
     targets = tuple(
         replace(
@@ -183,25 +188,11 @@ def _propose(
     return _Proposal(replace(plan, targets=targets), setup, keys)
 
 
-def _require_same_connection(request: AddRequest, config: Config) -> None:
-    """Refuse options for a new configuration that contradict the existing one."""
-    settings, network = config.openrouter, request.network
-    if request.base_url not in {None, settings.base_url}:
+def _require_same_base_url(request: AddRequest, config: Config) -> None:
+    if request.base_url not in {None, config.openrouter.base_url}:
         raise AddRefusedError(
-            f"--base-url is {request.base_url}, but {config.source} uses {settings.base_url}: omit "
-            "--base-url, or choose another file with --config"
-        )
-    # A reference to a URL with a password is not read only for this comparison.
-    has_same_proxy = (
-        network.proxy is None
-        or settings.proxy == network.proxy.reveal()
-        or (network.has_login and isinstance(settings.proxy, SecretSource))
-    )
-    if not has_same_proxy or network.ca_cert not in {None, settings.ca_cert}:
-        setting = "ca_cert" if has_same_proxy else "proxy"
-        raise AddRefusedError(
-            f"--{setting.replace('_', '-')} differs from `openrouter.{setting}` in "
-            f"{config.source}, which later commands use: change that setting, and omit the option"
+            f"--base-url is {request.base_url}, but {config.source} uses "
+            f"{config.openrouter.base_url}: omit --base-url, or choose another file with --config"
         )
 
 
@@ -229,6 +220,7 @@ def _describe_new_store(plan: AddPlan, setup: Setup) -> AddPlan:
 
 def _configure(
     proposal: _Proposal,
+    network: NetworkOptions,
     resolve_access: Callable[[], OpenRouterAccess],
     console: AddConsole,
     caller: Caller,
@@ -239,10 +231,13 @@ def _configure(
     file = setup.config.source
     try:
         if setup.initial is not None:
-            access = resolve_access()
-            source = access.save_key(console.report)
-            proxy = save_proxy(access.openrouter.network, console.report)
+            source = resolve_access().save_key(console.report)
+            proxy = save_proxy(network, console.report)
             base = render_config(replace(setup.initial, management_key=source, proxy=proxy))
+        elif "proxy" in dict(plan.network_changes):
+            base = apply_network_changes(plan, base, save_proxy(network, console.report))
+        else:
+            base = apply_network_changes(plan, base)
         config, text = apply_plan(plan, setup.config, base)
         assert config.store is not None
         if not config.store.path.exists():

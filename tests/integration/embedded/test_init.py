@@ -163,6 +163,17 @@ def test_key_that_cannot_be_imported_gets_the_command_that_manages_it(user, name
     assert not user.stand.store.exists()
 
 
+def test_printed_command_gets_a_new_key_into_a_file_with_two_names(user):
+    text = f"A={user.key}\nB={user.key}\n"
+    file = user.write("it's mine/.env", text)
+    command = user.init(file).partition("Next, run: rotator ")[2].partition(" rotator rotate")[0]
+    user.run(*shlex.split(command), "--yes")
+    user.run("rotate", "--all", "--yes")
+    (fields,) = user.stored().values()
+    assert fields["A"] != user.key
+    assert file.read_text() == text.replace(user.key, fields["A"])
+
+
 def test_add_is_not_advised_for_a_key_that_it_would_not_manage(user):
     foreign = user.write("auth.json", f'{{"key": "sk-or-v1-{"0" * 64}"}}')
     overridden = user.write("old.env", f"A={user.key}\nA=none\n")

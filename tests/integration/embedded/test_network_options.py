@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from rotator.cli.config_lookup import find_default_config
 from rotator.config import load
 from tests.integration.adapters.test_connectivity import CERTIFICATE, Proxy
 from tests.integration.cli.test_proxy_and_tls import Tls
@@ -63,6 +64,25 @@ def test_init_saves_the_options_and_keeps_the_password_private(user, office, mon
     assert "p%40ss" not in output + user.config.read_text()
     monkeypatch.chdir("/")
     user.run("rotate", "billing")
+
+
+@pytest.mark.parametrize("setting", [None, "", 'proxy = { env = "UNSET" }  # mine\n'])
+def test_add_saves_the_options_in_a_new_or_an_existing_configuration(user, office, setting):
+    if setting is not None:
+        user.init(".env")
+        text = user.config.read_text().replace(user.stand.sandbox.openrouter_url, office.url[1])
+        user.config.write_text(text.replace("[openrouter]\n", f"[openrouter]\n{setting}"))
+    add = ("add", "--yes", ".env", *office.options)
+    output = user.run(*add, XDG_DATA_HOME=None)
+    file = find_default_config(os.environ)
+    assert stat.S_IMODE(load(file).openrouter.proxy.file.stat().st_mode) == 0o600
+    assert "p%40ss" not in output + file.read_text()
+    assert ("# mine" in file.read_text()) is bool(setting)
+    assert "Nothing was changed" in user.run(*add)
+    shutil.move("ca.pem", "moved.pem")
+    assert "Updated" in user.run("add", "--yes", ".env", "--ca-cert", "moved.pem")
+    user.run("rotate", "billing")
+    assert user.key not in user.env.read_text()
 
 
 def test_a_printed_command_has_the_options_but_no_password(user, office):

@@ -35,6 +35,10 @@ def print_preview(plan: AddPlan, config_file: Path) -> None:
         existing = " (continues the existing store)" if plan.continues_store else ""
         _print_rows((("File", str(config_file)), ("Store", f"{plan.new_store}{existing}")))
         echo()
+    if plan.network_changes:
+        echo("New settings in [openrouter], for all targets")
+        _print_rows(plan.network_changes)
+        echo()
     for target in plan.targets:
         echo(_HEADINGS[target.origin].format(target.name))
         _print_rows(_list_rows(target))

@@ -17,7 +17,7 @@ from rotator.services.schedule.lookup import find_schedules
 
 def print_configured(plan: AddPlan, config_file: Path) -> None:
     """Print that the configuration was written, if it was."""
-    if any(target.changes_config for target in plan.targets):
+    if plan.changes_config:
         echo(f"{'Updated' if plan.new_store is None else 'Created'} {config_file}.")
 
 
@@ -59,7 +59,7 @@ def _list_notes(result: AddResult) -> Iterator[str]:
     plan = result.plan
     if plan.new_store is not None and (variable := result.config.openrouter.management_key.env):
         yield f"Later commands also read the management key from {variable}."
-    if not any(target.changes_config for target in plan.targets):
+    if not plan.changes_config:
         return
     is_running = _is_daemon_running(result)
     if plan.new_store is not None and not is_running:
@@ -67,5 +67,7 @@ def _list_notes(result: AddResult) -> Iterator[str]:
     subject = "The running daemon" if is_running else "If a daemon is running, it"
     if plan.new_store is not None or any(target.changes_hook for target in plan.targets):
         yield f"{subject} needs a restart, because it reads hooks only when it starts."
+    elif plan.network_changes:
+        yield f"{subject} needs a restart, because it reads [openrouter] only when it starts."
     else:
         yield f"{subject} needs a reload: send it SIGHUP."
