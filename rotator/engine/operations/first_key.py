@@ -16,6 +16,7 @@ from rotator.engine.observation.observe import observe
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.rotate import replace_served_key
 from rotator.errors import STORE, RejectedError
+from rotator.ports import NoHooks
 
 
 def record_replaced_key(operation: Operation, key: IssuedKey) -> None:
@@ -50,6 +51,12 @@ def record_replaced_key(operation: Operation, key: IssuedKey) -> None:
 
 
 def create_first_key(operation: Operation) -> Outcome:
-    """Create and deliver a key, unless any process has already created one for the target."""
+    """Create and publish a key, unless any process has already created one for the target.
+
+    No hook runs, and the delivery stays pending, because the configuration may not have the target
+    yet. A key that was pushed before then would be in use, but never be rotated.
+    """
+    context = replace(operation.context, hooks=NoHooks(), is_config_complete=False)
     # With an empty baseline, every key that came from a rotation fulfills the request.
-    return replace_served_key(operation, OperatorRequest(baseline=RequestBaseline()))
+    request = OperatorRequest(baseline=RequestBaseline())
+    return replace_served_key(replace(operation, context=context), request)

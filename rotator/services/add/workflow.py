@@ -1,8 +1,8 @@
 """Plans an `add`, has the operator confirm it, and carries it out.
 
 The configuration is written after the store and the ledgers, so a failure leaves it as it was, and
-the same request continues where the failed one stopped. Keys are created and delivered only once
-the configuration has their target.
+the same request continues where the failed one stopped. Keys are delivered only once the
+configuration has their target.
 """
 
 from __future__ import annotations
@@ -77,6 +77,8 @@ class AddConsole(Protocol):
 
     def report(self, message: str) -> None: ...
 
+    def report_new_key(self, outcome: Outcome) -> None: ...
+
     def report_configured(self, plan: AddPlan) -> None:
         """Called once the configuration is written, before any key is delivered."""
         ...
@@ -85,6 +87,12 @@ class AddConsole(Protocol):
 class AddFailedError(Exception):
     """The store could not be prepared, or the configuration could not be written."""
 
+    def __init__(self, cause: str) -> None:
+        super().__init__(
+            f"{cause.rstrip('.')}. The configuration is unchanged: correct the problem, and run "
+            "the command again"
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class AddResult:
@@ -92,7 +100,7 @@ class AddResult:
 
     Attributes:
         config: the configuration as it is now.
-        deliveries: the outcome for each target whose key was created or delivered.
+        deliveries: the outcome for each target whose key was delivered.
         last_run: when rotator last ran, or None if no run is known.
     """
 
@@ -242,19 +250,21 @@ def _configure(
         assert config.store is not None
         if not config.store.path.exists():
             write_secrets(config.store.path, {}, caller.warn)
-        _prepare_targets(proposal, config, caller)
+    except OSError as error:
+        raise AddFailedError(f"cannot write {error.filename}: {error.strerror}") from None
+    _prepare_targets(proposal, config, console, caller)
+    try:
         if text != previous:
             write_config(file, text, previous)
     except OSError as error:
-        raise AddFailedError(
-            f"cannot write {error.filename or file}: {error.strerror}. The configuration is "
-            "unchanged: correct the problem, and run the command again"
-        ) from None
+        raise AddFailedError(f"cannot write {file}: {error.strerror}") from None
     return config
 
 
-def _prepare_targets(proposal: _Proposal, config: Config, caller: Caller) -> None:
-    """Copy keys into the store and create the ledgers. No file is written and no hook runs."""
+def _prepare_targets(
+    proposal: _Proposal, config: Config, console: AddConsole, caller: Caller
+) -> None:
+    """Give each target its ledger and its served key. No hook runs."""
     plans = {plan.name: plan for plan in proposal.plan.targets if plan.has_work}
     with open_runtime(config, "add", caller) as runtime:
         context = runtime.context()
@@ -278,7 +288,11 @@ def _prepare_targets(proposal: _Proposal, config: Config, caller: Caller) -> Non
                 assert plan.key is not None
                 record_replaced_key(operation, plan.key)
             if plan.adopts and not plan.delivers:
-                _require_success(adopt_key(operation))
+                _require_success(adopt_key(operation), "adopt the key")
+            if plan.creates_key:
+                outcome = create_first_key(operation)
+                _require_success(outcome, "create the first key")
+                console.report_new_key(outcome)
 
 
 def _format_audit_detail(plan: TargetPlan) -> str:
@@ -301,25 +315,16 @@ def _store_key(context: Context, plan: TargetPlan, key: Secret) -> None:
     )
 
 
-def _require_success(outcome: Outcome) -> None:
+def _require_success(outcome: Outcome, action: str) -> None:
     if not outcome.is_success:
-        raise AddFailedError(
-            f"cannot adopt the key of {outcome.name}: {outcome.detail.rstrip('.')}. The "
-            "configuration is unchanged: correct the problem, and run the command again"
-        )
+        raise AddFailedError(f"cannot {action} of {outcome.name}: {outcome.detail}")
 
 
 def _deliver(plan: AddPlan, config: Config, caller: Caller) -> OperationResults:
-    """Create the first keys and deliver the keys that the plan says, and return the outcomes."""
-    plans = {target.name: target for target in plan.targets if target.delivers}
-    if not plans:
+    """Deliver the keys that the plan says, and return the outcomes."""
+    names = [target.name for target in plan.targets if target.delivers]
+    if not names:
         return OperationResults(())
-
-    def operate(operation: Operation) -> Outcome:
-        if plans[operation.name].creates_key:
-            return create_first_key(operation)
-        return deliver_key(operation)
-
     return run_operations(
-        config, caller, "add", list(plans), operate, timeout=None, notify_daemons=True
+        config, caller, "add", names, deliver_key, timeout=None, notify_daemons=True
     )

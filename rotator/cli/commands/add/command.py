@@ -17,7 +17,7 @@ from rotator.cli.commands.add.locations import (
     to_absolute_path,
 )
 from rotator.cli.commands.add.preview import print_manual_steps, print_preview
-from rotator.cli.commands.add.summary import print_configured, print_summary
+from rotator.cli.commands.add.summary import print_configured, print_new_key, print_summary
 from rotator.cli.commands.init.command import set_default
 from rotator.cli.commands.init.prompts import TerminalPrompts
 from rotator.cli.common.network_options import network_options
@@ -37,6 +37,7 @@ from rotator.cli.common.standalone import (
 from rotator.cli.config_lookup import find_default_config
 from rotator.cli.output import echo, warn
 from rotator.config.parsers import parse_name
+from rotator.core.model.outcome import Outcome
 from rotator.redaction import redact_bytes
 from rotator.services.add.model import AddPlan, AddRefusedError, AddRequest
 from rotator.services.add.vault import ManualStepsRequiredError
@@ -127,7 +128,7 @@ def add(
     the key in the files, changes no other byte, and runs the --restart command.
 
     If the key cannot be read back, as in a CI secret, use --name and --push instead of a FILE.
-    rotator then creates a key and pushes it now. With --replaces, that key inherits the limit and
+    The first key is then created and pushed now. With --replaces, that key inherits the limit and
     the protections of the old key, which stays enabled until the new key has been used.
 
     The command shows what it will do, and asks once. If you have no configuration, it creates one
@@ -254,6 +255,9 @@ class _TerminalConsole:
 
     def report(self, message: str) -> None:
         echo(message)
+
+    def report_new_key(self, outcome: Outcome) -> None:
+        print_new_key(outcome)
 
     def report_configured(self, plan: AddPlan) -> None:
         print_configured(plan, self._request.config_file)

@@ -7,12 +7,19 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from rotator.cli.common.outcome_output import print_deliveries
-from rotator.cli.output import echo, short_hash, warn
-from rotator.core.model.outcome import ResultCode
+from rotator.cli.output import echo, short_hash, terminal_width, warn
+from rotator.core.model.outcome import Outcome
 from rotator.services.add.model import AddPlan
 from rotator.services.add.workflow import AddResult
 from rotator.services.clock import current_time
 from rotator.services.schedule.lookup import find_schedules
+
+
+def print_new_key(outcome: Outcome) -> None:
+    """Print a target's first key, and what it could not inherit."""
+    echo(f"{outcome.name}: created the key {short_hash(outcome.new)}")
+    if outcome.detail:
+        warn(f"{outcome.name}: {outcome.detail}")
 
 
 def print_configured(plan: AddPlan, config_file: Path) -> None:
@@ -27,10 +34,6 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
     for outcome in outcomes:
         if not outcome.is_success:
             warn(f"{outcome.name}: {outcome.detail}")
-        elif outcome.verdict is ResultCode.ROTATED:
-            echo(f"{outcome.name}: created the key {short_hash(outcome.new)}")
-            if outcome.detail:
-                warn(f"{outcome.name}: {outcome.detail}")
     print_deliveries(outcomes)
     if not result.plan.has_work:
         echo("Nothing was changed, because this is already configured.")
@@ -39,7 +42,7 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
     echo()
     echo("Next steps:")
     steps = [
-        (("deliver", target.name), "test the delivery, which runs the hooks")
+        (("deliver", target.name), "test the delivery and its hooks")
         for target in result.plan.targets
     ]
     if not _is_daemon_running(result) and not find_schedules(result.config.source):
@@ -47,7 +50,8 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
     commands = [shlex.join((*rotator, *arguments)) for arguments, _ in steps]
     width = max(map(len, commands))
     for command, (_, purpose) in zip(commands, steps, strict=True):
-        echo(f"  {command.ljust(width)}  # {purpose}", wrap=False)
+        line = f"  {command.ljust(width)}  # {purpose}"
+        echo(line if len(line) <= terminal_width() else f"  {command}", wrap=False)
 
 
 def _is_daemon_running(result: AddResult) -> bool:

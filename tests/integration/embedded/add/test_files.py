@@ -9,8 +9,11 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.cli.commands.add import summary
 from rotator.config import load
+from rotator.core.model.liveness import LIVENESS_INTERVAL, LastRun
 from rotator.sandbox.faults import Fault, FaultKind
+from rotator.services.add import state
 from tests.support.stand import Stand
 
 RESTART = "echo restarted >> log"
@@ -23,6 +26,7 @@ def test_one_add_is_enough_for_a_rotation_from_any_directory(user, monkeypatch):
     assert f"Restart {RESTART} in {user.env.parent}" in output
     assert "nothing is restarted" in output
     assert "rotator deliver billing" in output
+    assert "rotator service install" in output
     assert (user.env.read_text(), log.exists(), len(user.stand.issued())) == (original, False, 1)
     assert stat.S_IMODE(user.config.stat().st_mode) == 0o600
     (hook,) = load(user.config).hooks
@@ -74,6 +78,7 @@ def test_another_command_replaces_only_the_hook_of_the_same_file(user):
     assert user.commands() == ["web", "worker 2"]
 
 
+@pytest.mark.full
 def test_repeating_add_records_a_path_on_which_the_program_is_found(user):
     program = user.write("bin/restart-app", "#!/bin/sh\n")
     program.chmod(0o755)
@@ -105,6 +110,7 @@ def test_an_imported_file_with_an_old_key_gets_the_served_key(user):
     assert load(real).targets[0].imported_from == ()
 
 
+@pytest.mark.full
 def test_adding_a_hook_after_a_rotation_restarts_nothing(user):
     user.add(".env")
     user.run("rotate", "billing")
@@ -308,6 +314,17 @@ def test_concurrent_commands_keep_each_others_targets(user):
     targets = load(user.stand.path).targets
     assert [target.name for target in targets] == ["app", "app-2", "app-3"]
     assert sorted(file for target in targets for file in target.files) == files
+
+
+@pytest.mark.parametrize(("has_daemon", "has_schedule"), [(True, False), (False, True)])
+def test_no_second_schedule_is_suggested(user, monkeypatch, has_daemon, has_schedule):
+    now = user.stand.times()
+    last_run = LastRun(now, "host", next_at=now + LIVENESS_INTERVAL if has_daemon else None)
+    monkeypatch.setattr(state, "read_last_run", lambda *_: (last_run, ""))
+    monkeypatch.setattr(summary, "find_schedules", lambda _: ["a timer"] * has_schedule)
+    output = user.add(".env")
+    assert "service install" not in output
+    assert ("The running daemon needs a restart" in output) is has_daemon
 
 
 def test_with_vault_the_command_prints_tables_that_work(user):

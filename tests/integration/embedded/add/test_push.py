@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from rotator.sandbox.faults import Fault, FaultKind
 from rotator.services.add import workflow
 
 PUSH = ("--name", "ci", "--push", "cat >> pushed")
@@ -78,7 +79,13 @@ def test_a_failed_push_is_repeated_without_a_second_key(user):
     assert (len(created_keys(user)), user.commands()) == (1, ["cat >> pushed"])
 
 
-@pytest.mark.parametrize("step", ["write_config", "_deliver"])
+@pytest.mark.parametrize(
+    "step",
+    [
+        "create_first_key",
+        *(pytest.param(step, marks=pytest.mark.full) for step in ("write_config", "_deliver")),
+    ],
+)
 def test_a_run_beside_an_interrupted_add_creates_no_unlimited_key(user, monkeypatch, step):
     user.add(user.write("other.env", user.create_key()))
     command = (*PUSH, "--replaces", user.hash(user.key))
@@ -89,6 +96,17 @@ def test_a_run_beside_an_interrupted_add_creates_no_unlimited_key(user, monkeypa
     user.add(*command)
     assert [key["limit"] for key in created_keys(user)] == [50]
     assert user.env.with_name("pushed").read_text() == user.served("ci")
+
+
+def test_a_key_that_cannot_be_created_leaves_the_configuration_as_it_was(user):
+    command = (*PUSH, "--replaces", user.hash(user.key))
+    user.stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, status=400, method="POST", path="*/keys")
+    )
+    assert "cannot create the first key of ci" in user.add(*command, code=1)
+    assert not user.config.exists()
+    user.add(*command)
+    assert [key["limit"] for key in created_keys(user)] == [50]
 
 
 def test_only_an_unmanaged_key_can_be_replaced_and_only_by_a_first_key(user):
