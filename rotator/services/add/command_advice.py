@@ -46,12 +46,18 @@ def list_restart_warnings(command: str) -> Iterator[str]:
     for words in _split_commands(command):
         is_compose = bool({"compose", "docker-compose", "podman-compose"} & words)
         is_container = is_compose or bool({"docker", "podman"} & words)
+        keeps_containers = is_compose and "up" in words and "--force-recreate" not in words
         if is_container and "restart" in words:
             yield (
                 "a restarted container keeps its old environment. Unless the application reads "
                 "the file through a mount, use `docker compose up -d` instead of `restart`"
             )
-        elif is_compose and "up" in words and "--force-recreate" not in words:
+        elif keeps_containers and {"podman", "podman-compose"} & words:
+            yield (
+                "`podman-compose up -d` does nothing if only an `env_file` or a mounted file has "
+                "changed. If the application gets its key that way, add --force-recreate"
+            )
+        elif keeps_containers:
             yield (
                 "`docker compose up -d` does nothing if only a mounted file has changed. If the "
                 "application reads the file through a mount, add --force-recreate"

@@ -64,6 +64,7 @@ def test_a_line_is_shown_without_any_secret(tmp_path, line, shown):
         ("cd x && /usr/bin/docker-compose restart", "old environment"),
         ("docker restart web", "old environment"),
         ("docker compose up -d", "--force-recreate"),
+        ("podman compose up -d", "env_file"),
         ("npx pm2 reload app; pm2 save", "--update-env"),
         ("docker compose up -d --force-recreate", None),
         ("pm2 restart app --update-env", None),
