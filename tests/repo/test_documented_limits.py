@@ -51,6 +51,7 @@ CONSTANTS = {
     "text in a log field": "rotator.adapters.logs.format._MAX_VALUE_CHARS",
     "error message from a service": "rotator.network.sanitize.MAX_MESSAGE_CHARS",
     "error output of a hook": "rotator.adapters.hooks._MAX_STDERR_BYTES",
+    "keys in a file that `add` reads": "rotator.services.add.key_files._MAX_KEYS_IN_FILE",
     "connections to the status page and metrics": "rotator.web.server.MAX_CONNECTIONS",
 }
 
