@@ -15,8 +15,9 @@ nav:
       - Install with systemd or cron: install-systemd.md
       - Install in a container: install-container.md
       - Install on Kubernetes: install-kubernetes.md
-      - Use keys in applications: consumers.md
-      - Deliver new keys: delivery.md
+      - Use the key in your application: applications.md
+      - Read keys from Vault: consumers.md
+      - Deliver keys under the hardened service: delivery.md
       - Revoke a leaked key: leaked-key.md
       - Everyday operations: operations.md
       - Notifications: notifications.md

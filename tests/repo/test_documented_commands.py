@@ -163,7 +163,13 @@ RELEASE, ADOPT, DISABLE = "rotator release NAME", "rotator adopt NAME", "rotator
 
 MOUNT = "rotator vault-policy --mount team-a/secret"
 
-NAMES_ONLY = {"rotator demo", "rotator member", "rotator rotate --compromised"}
+NAMES_ONLY = {
+    "rotator deliver NAME",
+    "rotator rollback billing",
+    "rotator demo",
+    "rotator member",
+    "rotator rotate --compromised",
+}
 """Mentions that are not the start of a command in a shell block. Other tests run these commands."""
 
 

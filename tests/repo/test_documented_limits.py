@@ -33,6 +33,7 @@ CONSTANTS = {
     "customers whose spending `customer list` looks up": "rotator.services.group_summary.MAX_CUSTOMER_LOOKUPS",
     "response from Vault, such as a secret version or a ledger": "rotator.adapters.vault.connection.MAX_RESPONSE_BYTES",
     "a secret's file in the embedded store": "rotator.adapters.embedded.files.MAX_FILE_BYTES",
+    "a file in `files` or `imported_from`": "rotator.adapters.application_files.MAX_FILE_BYTES",
     "secret versions that `rollback` searches": "rotator.core.planner.rollback.MAX_ROLLBACK_VERSIONS",
     "deleted keys that a ledger remembers": "rotator.core.ledger.model.MAX_DELETED_KEYS",
     "other fields that a ledger records as containing the same key": "rotator.core.ledger.model.MAX_OTHER_REFS",
@@ -50,7 +51,7 @@ CONSTANTS = {
     "lines of a notification": "rotator.daemon.notifications._MAX_MESSAGE_LINES",
     "text in a log field": "rotator.adapters.logs.format._MAX_VALUE_CHARS",
     "error message from a service": "rotator.network.sanitize.MAX_MESSAGE_CHARS",
-    "error output of a hook": "rotator.adapters.hooks._MAX_STDERR_BYTES",
+    "output of a hook": "rotator.adapters.hooks._MAX_OUTPUT_BYTES",
     "keys in a file that `add` reads": "rotator.services.add.key_files._MAX_KEYS_IN_FILE",
     "connections to the status page and metrics": "rotator.web.server.MAX_CONNECTIONS",
 }

@@ -1,50 +1,63 @@
-"""The commands of docs/quickstart.md work as they are pasted, against the sandbox."""
+"""The commands of the quickstart and of the application guides work as printed, in the sandbox."""
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
 import subprocess
 
 import pytest
 
-from rotator.core.reasons import Reason
+from rotator.secret import Secret
+from tests.deployment.guides import blocks
 from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.stand import FIELD
 
-PAGE = (ROOT / "docs" / "quickstart.md").read_text(encoding="utf-8")
-
 FAKE_PROGRAMS = {
-    # `init` must use the sandbox. Without a terminal, it takes the management key from a variable.
-    "rotator": '[ "$1" = init ] && set -- "$@" --base-url "$SANDBOX_URL"\nexec "$ROTATOR" "$@"',
-    "crontab": '[ "$1" = -l ] && exit 1\ncat > ~/crontab',
+    # A new configuration must use the sandbox. The management key comes from a variable.
+    "rotator": """case $1 in
+  add | init) set -- "$@" --yes --base-url "$SANDBOX_URL" ;;
+  service) set -- "$@" --yes ;;
+esac
+exec "$ROTATOR" "$@"
+""",
+    "crontab": """case $1 in
+  -l) cat ~/crontab 2>/dev/null || { echo "no crontab for you" >&2; exit 1; } ;;
+  *) cat "${1:--}" > ~/crontab ;;
+esac""",
+    "docker": "cp .env loaded",
+    "pm2": "cp .env loaded",
+    "gh": "cat > ~/pushed",
 }
 
 
-@pytest.mark.slow
-def test_quickstart_leads_from_a_file_to_scheduled_rotation(embedded):
-    home, key = embedded.folder, embedded.make_key()
-    for folder in ("bin", "billing"):
-        (home / folder).mkdir(0o755)
-    for name, script in FAKE_PROGRAMS.items():
-        (home / "bin" / name).write_text(f"#!/bin/sh\n{script}\n")
-        (home / "bin" / name).chmod(0o755)
-    (home / "billing" / ".env").write_text(f"{FIELD}={key}\n")
-    environment = {
-        "HOME": str(home),
-        "PATH": f"{home / 'bin'}:{os.environ['PATH']}",
-        "ROTATOR": str(EXECUTABLE),
-        "PYTHONPATH": str(ROOT),
-        "SANDBOX_URL": embedded.sandbox.openrouter_url,
-        "OPENROUTER_MANAGEMENT_KEY": embedded.sandbox.management_key,
-    }
+class Reader:
+    """A user who pastes commands into a shell, and has two applications with a key each."""
 
-    def run(script, options="-ec"):
+    def __init__(self, stand):
+        self.stand = stand
+        self.home = stand.folder
+        (self.home / "bin").mkdir(0o755)
+        for name, script in FAKE_PROGRAMS.items():
+            (self.home / "bin" / name).write_text(f"#!/bin/sh\n{script}\n")
+            (self.home / "bin" / name).chmod(0o755)
+        self.keys = {name: stand.make_key(name) for name in ("billing", "shop")}
+        for name, key in self.keys.items():
+            (self.home / name).mkdir(0o755)
+            (self.home / name / ".env").write_text(f"{FIELD}={key}\n")
+
+    def paste(self, script):
         result = subprocess.run(
-            ["bash", options, script],
-            cwd=home,
-            env=environment,
+            ["bash", "-ec", script],
+            cwd=self.home,
+            env={
+                "HOME": str(self.home),
+                "PATH": f"{self.home / 'bin'}:{os.environ['PATH']}",
+                "ROTATOR": str(EXECUTABLE),
+                "PYTHONPATH": str(ROOT),
+                "SANDBOX_URL": self.stand.sandbox.openrouter_url,
+                "OPENROUTER_MANAGEMENT_KEY": self.stand.sandbox.management_key,
+            },
             input="",
             capture_output=True,
             text=True,
@@ -53,20 +66,42 @@ def test_quickstart_leads_from_a_file_to_scheduled_rotation(embedded):
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
 
-    install, init, rotate, schedule = re.findall(
-        r"^```sh\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE
-    )
+    def key_in(self, name):
+        return Secret((self.home / name).read_text()).extract_key().reveal()
+
+
+@pytest.fixture
+def reader(embedded):
+    return Reader(embedded)
+
+
+@pytest.mark.slow
+def test_the_quickstart_leads_from_a_file_to_an_application_with_a_new_key(reader):
+    install, add, schedule, rotate = blocks("quickstart.md")
     assert install == "pipx install .\n"  # not run: the tests install the package with uv and pip
-    printed = run(init)
-    lines = re.findall(r"\| `([^`]*/home/you[^`]*)`", PAGE)
-    lines = [line.replace("/home/you", str(home)) for line in lines]
-    assert len(lines) == 4
+    reader.paste(add + schedule + rotate)
+    assert "run --once" in (reader.home / "crontab").read_text()
+    assert reader.key_in("billing/loaded") != reader.keys["billing"]
+    assert reader.stand.works(reader.key_in("billing/loaded"))
+    reader.paste("rotator rollback billing")
+    assert reader.key_in("billing/loaded") == reader.keys["billing"]
+
+
+@pytest.mark.slow
+def test_the_application_guide_sets_up_a_restart_and_a_ci_secret(reader):
+    replaced = Secret(reader.stand.make_key("ci")).sha256()
+    output = reader.paste("".join(blocks("applications.md")).replace("HASH", replaced[:12]))
+    assert reader.key_in("shop/loaded") == reader.keys["shop"]
+    assert reader.stand.works((reader.home / "pushed").read_text())
+    assert re.search(r"^  used ", output, re.MULTILINE)
+
+
+@pytest.mark.slow
+def test_init_prints_the_lines_that_load_the_stores_file(reader):
+    printed = reader.paste(blocks("embedded-store.md")[0])
+    page = (ROOT / "docs" / "embedded-store.md").read_text(encoding="utf-8")
+    lines = re.findall(r"\| `([^`]*/home/you[^`]*)`", page)
+    lines = [line.replace("/home/you", str(reader.home)) for line in lines]
+    assert len(lines) == 5
     assert [line for line in lines if line not in printed] == []
-    (home / "billing" / ".env").write_text("")
-    run(rotate)
-    new_key = run(f"{lines[-1]}; printenv {FIELD}").strip()
-    assert new_key != key
-    assert embedded.sandbox.account.works(hashlib.sha256(new_key.encode()).hexdigest())
-    run(schedule, "-c")  # `crontab -l` fails if there is no crontab yet
-    run((home / "crontab").read_text().split(maxsplit=5)[5])
-    assert Reason.NOT_SWITCHED.meaning in PAGE
+    assert reader.paste(f"{lines[-1]}; printenv {FIELD}").strip() == reader.keys["billing"]

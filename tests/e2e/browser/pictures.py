@@ -104,10 +104,8 @@ def record_rotation() -> str:
             "TERM": "xterm",
             MANAGEMENT_KEY_ENV_VAR: sandbox.management_key,
         }
-        store = home / ".local" / "share" / "rotator"
-        options = ["--store", str(store), "--base-url", sandbox.openrouter_url]
-        run_on_terminal(["init", "--yes", *options, ".env"], application, environment)
-        environment["ROTATOR_CONFIG"] = str(application / "config.toml")
+        options = ["--yes", "--restart", "true", "--base-url", sandbox.openrouter_url]
+        run_on_terminal(["add", ".env", *options], application, environment)
         output = run_on_terminal(["rotate", "billing"], application, environment)
         output = output.replace(str(home), "~")
         if home.name in output or str(ROOT) in output:
