@@ -180,7 +180,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
         group = machine.run("stat", "-c", "%g", "/usr/bin/crontab").stdout.strip()
         machine.run("install", "-d", "-m", "1730", "-g", group, "/var/spool/cron/crontabs")
         machine.systemctl("start", "dbus", "systemd-logind", "systemd-user-sessions")
-        machine.run("mkdir", "/opt/past")
+        machine.run("mkdir", "-p", "/opt/past")
         machine.write("/opt/past/sitecustomize.py", CLOCK_IN_THE_PAST)
         machine.run("python3", "-m", "venv", "/opt/rotator")
         machine.run("sh", "-c", "/opt/rotator/bin/pip install /srv/wheel/*.whl")
