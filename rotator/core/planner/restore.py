@@ -203,7 +203,8 @@ def _may_have_lost_newer_key(target: _Target, kept: str) -> bool:
     that is about to be retired.
     """
     newer = target.list_newer(kept)
-    if target.is_pushed and any(map(target.works, newer)):
+    has_unreadable_file = any(file.problem for file in select_delivery_files(target.snapshot))
+    if (target.is_pushed or has_unreadable_file) and any(map(target.works, newer)):
         return True
     is_confirmed = kept in target.copies or (target.evidence.has_file and kept == target.field)
     return not is_confirmed and any(key not in target.records for key in newer)

@@ -359,6 +359,36 @@ def test_an_application_keeps_the_key_in_its_own_file(served, later):
 
 
 @pytest.mark.full
+def test_an_application_that_uses_its_newer_key_outranks_a_stale_store(served):
+    stand, restarts = served.stand, served.stand.folder / "restarts"
+    served.add_application_file()
+    stale = stand.file().read_text()
+    served.run(f"rotate {NAME}")
+    newer = stand.value()
+    stand.sandbox.account.spend(digest(newer), 1)
+    stand.file().write_text(stale)
+    served.configure(f'[[hook]]\non = "published"\ncall = ["touch", "{restarts}"]')
+    served.restore(lose="database")
+    assert stand.value() == served.application_key() == newer
+    assert not restarts.exists()
+
+
+@pytest.mark.full
+def test_a_file_that_is_unreadable_during_the_restore_never_gets_an_older_key(served):
+    stand, other = served.stand, served.stand.folder / "other.env"
+    older = stand.value()
+    served.application.write_text(json.dumps({"key": older}))
+    served.run(f"rotate {NAME}")
+    newer = stand.value()
+    served.configure(f'files = ["{served.application}", "{other}"]')
+    shutil.rmtree(stand.store)
+    assert str(other) in run(stand, "store", "restore", served.backup, "--yes", code=1)
+    other.write_text(newer)
+    served.run(f"deliver {NAME}")
+    assert other.read_text() == served.application_key() != older
+
+
+@pytest.mark.full
 def test_a_deleted_key_in_an_application_s_file_is_replaced(served):
     served.add_application_file()
     served.run(f"rotate {NAME}")
