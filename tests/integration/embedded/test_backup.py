@@ -76,6 +76,7 @@ def test_a_backup_refuses_a_destination_at_which_something_would_be_lost(embedde
     assert (read_store(embedded), backup.read_bytes()) == before
 
 
+@pytest.mark.full
 def test_a_failed_backup_keeps_the_earlier_one(embedded, backup):
     earlier = backup.read_bytes()
     with (embedded.store / "rotator.db").open("r+b") as database:
@@ -88,11 +89,13 @@ def test_a_failed_backup_keeps_the_earlier_one(embedded, backup):
     assert not embedded.store.exists()
 
 
+@pytest.mark.full
 def test_a_backup_warns_if_git_could_commit_it(embedded, backup):
     subprocess.run(["git", "init", "--quiet", embedded.folder], check=True)
     assert "git does not ignore" in run(embedded, "store", "backup", backup, "--force")
 
 
+@pytest.mark.full
 def test_a_backup_says_that_it_lacks_an_invalid_edit(embedded, backup):
     embedded.file().write_text(f'{embedded.file().read_text()}MODEL="unclosed\n')
     assert "line 2 of" in run(embedded, "store", "backup", backup, "--force", code=3)
@@ -135,6 +138,7 @@ def test_an_unusable_backup_is_refused_before_any_change(embedded, backup):
     assert not embedded.store.exists()
 
 
+@pytest.mark.full
 def test_a_restore_needs_confirmation_the_same_instance_and_the_same_account(embedded, backup):
     before, config = read_store(embedded), embedded.path.read_text()
     assert "add --yes" in run(embedded, "store", "restore", backup, code=1)
@@ -150,6 +154,7 @@ def test_a_restore_needs_confirmation_the_same_instance_and_the_same_account(emb
     assert read_store(embedded) == before
 
 
+@pytest.mark.full
 def test_a_store_that_was_moved_is_not_restored(embedded, backup):
     run(embedded, "store", "move", embedded.folder / "new", "--yes")
     assert "was moved" in run(embedded, "store", "restore", backup, "--yes", code=1)
@@ -171,7 +176,11 @@ def test_a_backup_from_sqlite_replaces_a_damaged_database_which_is_kept(embedded
     assert len(embedded.issued()) == 1
 
 
-@pytest.mark.parametrize("script", [HOLD_LOCK, HOLD_CONNECTION], ids=["lock", "earlier release"])
+@pytest.mark.parametrize(
+    "script",
+    [HOLD_LOCK, pytest.param(HOLD_CONNECTION, marks=pytest.mark.full)],
+    ids=["lock", "earlier release"],
+)
 def test_a_restore_refuses_until_the_other_process_has_died(embedded, backup, script):
     command = [sys.executable, "-S", "-c", f"{script}print(flush=True); input()", embedded.store]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -198,6 +207,7 @@ def test_no_run_starts_during_a_restore(embedded, backup):
     assert not database.exists()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_unusable", [False, True], ids=["missing", "unusable"])
 def test_a_read_only_command_neither_needs_nor_creates_the_lock(embedded, backup, is_unusable):
     lock = embedded.store / "rotator.lock"

@@ -185,7 +185,11 @@ def test_restoring_a_current_backup_changes_no_key(served):
     served.run(f"rollback {NAME}")
 
 
-@pytest.mark.parametrize("damage", ["", 'MODEL="unclosed\n'], ids=["intact", "damaged"])
+@pytest.mark.parametrize(
+    "damage",
+    ["", pytest.param('MODEL="unclosed\n', marks=pytest.mark.full)],
+    ids=["intact", "damaged"],
+)
 def test_a_surviving_file_keeps_its_newer_key_and_its_readers(served, damage):
     stand = served.stand
     served.run(f"rotate {NAME}")
@@ -219,6 +223,7 @@ def test_nothing_enables_a_key_that_leaked_after_the_backup(served, lose):
     assert not leaked & served.working(NAME)
 
 
+@pytest.mark.full
 def test_a_key_that_was_disabled_manually_is_not_replaced_until_the_operator_says_so(served):
     served.run(f"rotate {NAME}")
     for key_hash in served.existing():
@@ -231,6 +236,7 @@ def test_a_key_that_was_disabled_manually_is_not_replaced_until_the_operator_say
     assert served.working(NAME) == {served.stand.served()}
 
 
+@pytest.mark.full
 def test_a_new_key_gets_only_what_the_lost_key_had_left_of_a_lifetime_limit(scenario):
     stand = scenario.stand
     scenario.configure('key = { limit = 10.0, limit_reset = "never" }')
@@ -258,6 +264,7 @@ def test_text_around_a_key_survives_its_replacement(served):
     assert (scheme, stand.works(key), digest(key) in known) == ("Bearer", True, False)
 
 
+@pytest.mark.full
 def test_any_run_finishes_an_interrupted_restore_safely(scenario, monkeypatch):
     stand = scenario.stand
     stand.write(more=GROUP)
@@ -341,7 +348,7 @@ def test_a_scheduled_reactivation_waits_for_the_operator_too(scenario):
     assert not scenario.working("customers/acme")
 
 
-@pytest.mark.parametrize("later", ["rotation", "rollback"])
+@pytest.mark.parametrize("later", ["rotation", pytest.param("rollback", marks=pytest.mark.full)])
 def test_an_application_keeps_the_key_in_its_own_file(served, later):
     stand = served.stand
     served.add_application_file()
@@ -410,7 +417,11 @@ def test_a_target_that_is_newer_than_the_backup_keeps_the_key_that_it_imported(s
 
 @pytest.mark.parametrize(
     ("lose", "has_file", "gets_new_key"),
-    [("store", False, True), ("store", True, False), ("database", False, False)],
+    [
+        ("store", False, True),
+        pytest.param("store", True, False, marks=pytest.mark.full),
+        pytest.param("database", False, False, marks=pytest.mark.full),
+    ],
 )
 def test_a_push_hook_never_gets_an_older_key(served, lose, has_file, gets_new_key):
     stand = served.stand
