@@ -110,7 +110,7 @@ def merge_settings(
         *(PLAN_CONTROLLED_SETTINGS if "plan" in settings and not stays_prepaid else ()),
     }
     return {
-        name: value for name, value in existing.items() if _match_setting_name(name) not in replaced
+        name: value for name, value in existing.items() if match_setting_name(name) not in replaced
     } | {**settings}
 
 
@@ -152,7 +152,7 @@ def reject_misspelled_settings(settings: Mapping[str, Any]) -> None:
             is_costly = restrictive_pattern and re.fullmatch(
                 restrictive_pattern, str(settings[name]).lower()
             )
-            if is_costly or intended == _match_setting_name(name):
+            if is_costly or intended == match_setting_name(name):
                 raise InvalidSettingError(
                     f'a setting has an unknown name (did you mean "{intended}"?)'
                 )
@@ -165,12 +165,12 @@ def find_similar_settings(name: str) -> tuple[str, ...]:
     return tuple(
         setting
         for setting, stem in stems
-        if stem in _normalize_name(name) or _match_setting_name(name) == setting
+        if stem in _normalize_name(name) or match_setting_name(name) == setting
     )
 
 
 @lru_cache
-def _match_setting_name(name: str) -> str | None:
+def match_setting_name(name: str) -> str | None:
     """Return the setting within one edit of a name, ignoring case and punctuation, or None."""
     return next(
         (

@@ -57,6 +57,7 @@ class ImportPreview:
             to look up their spending; otherwise 0.
         absent: customers who have not ended, and are not in the file.
         ignored_columns: titles of the columns that are not read.
+        doubtful_columns: the ignored columns whose title has a word about access or spending.
         ignored_lines: line numbers of the rows that the operator excluded.
     """
 
@@ -68,6 +69,7 @@ class ImportPreview:
     unchecked_limit_count: int
     absent: tuple[str, ...]
     ignored_columns: tuple[str, ...]
+    doubtful_columns: tuple[str, ...]
     ignored_lines: tuple[int, ...]
 
 
@@ -150,6 +152,7 @@ def preview_import(
             if customer not in rows and settings.access is not AccessState.ENDED
         ),
         ignored_columns=customer_file.ignored_columns,
+        doubtful_columns=customer_file.doubtful_columns,
         ignored_lines=customer_file.ignored_lines,
     )
 

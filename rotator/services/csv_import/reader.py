@@ -25,9 +25,12 @@ from rotator.services.csv_import.records import (
     read_records,
 )
 
+_AMBIGUOUS_SUM_LABEL = re.compile("overall|suma|somme|soma|summa")
+"""Labels of a sum row that are also names of people and companies."""
 _SUM_LABEL = re.compile(
-    r"(?:(?:grand|sub|sous) ?)?(?:totals?|sum)(?: general)?|average|overall|totale|totaal|suma|somme"
-    r"|soma|summa|(?:gesamt|zwischen)?summe|(?:ins)?gesamt|(?:gesamt)?ergebnis"
+    r"(?:(?:grand|sub|sous) ?)?(?:totals?|sum)(?: general)?|average|totale|totaal"
+    r"|(?:gesamt|zwischen)?summe|(?:ins)?gesamt|(?:gesamt)?ergebnis"
+    f"|{_AMBIGUOUS_SUM_LABEL.pattern}"
 )
 _MAX_LABEL_LENGTH = 20
 
@@ -56,12 +59,14 @@ class CustomerFile:
         ignored_columns: the titles of the columns that are not read.
         problems: the invalid and the ambiguous values.
         ignored_lines: the line numbers of the rows that `--ignore-row` skipped.
+        doubtful_columns: see `CsvHeader.doubtful_columns`.
     """
 
     rows: Mapping[str, CustomerRow]
     ignored_columns: tuple[str, ...]
     problems: tuple[CsvProblem, ...] = ()
     ignored_lines: tuple[int, ...] = ()
+    doubtful_columns: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +105,7 @@ def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> Custome
         raise InvalidCsvError(header.problems)
     names, problems = header.names, list(header.problems)
     rows: dict[str, CustomerRow] = {}
+    labels: dict[str, str | None] = {}
     ignored_lines = []
     for line, cells in records:
         id_cell = "".join(cells[names.index("member") :][:1]) if "member" in names else ""
@@ -119,10 +125,17 @@ def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> Custome
                 message = f"{quote_untrusted(customer)} is already in line {rows[customer].line}"
                 problems.append(CsvProblem(line, message))
             else:
-                rows[customer] = CustomerRow(line, settings, looks_like_sum=label is not None)
-    if (sum_row_id := _find_unlabeled_sum(rows)) is not None:
-        rows[sum_row_id] = replace(rows[sum_row_id], looks_like_sum=True)
-    return CustomerFile(rows, header.ignored_columns, tuple(sorted(problems)), tuple(ignored_lines))
+                rows[customer] = CustomerRow(line, settings)
+                labels[customer] = label
+    for customer in _find_sum_rows(rows, labels):
+        rows[customer] = replace(rows[customer], looks_like_sum=True)
+    return CustomerFile(
+        rows,
+        header.ignored_columns,
+        tuple(sorted(problems)),
+        tuple(ignored_lines),
+        header.doubtful_columns,
+    )
 
 
 def _find_sum_label(id_cell: str, cells: Sequence[str]) -> str | None:
@@ -133,25 +146,36 @@ def _find_sum_label(id_cell: str, cells: Sequence[str]) -> str | None:
     return None
 
 
-def _find_unlabeled_sum(rows: Mapping[str, CustomerRow]) -> str | None:
-    """Return the id of the last row if it sets only a limit that is the sum of all the others.
+def _find_sum_rows(rows: Mapping[str, CustomerRow], labels: Mapping[str, str | None]) -> list[str]:
+    """Return the ids of the rows that seem to be a spreadsheet's sums.
 
-    Otherwise return None. The sum must have at least three positive amounts, or two if the last id
-    is the only one that consists of letters.
+    One sign alone is not enough, because limits such as 5, 5, 10 and 20 add up by chance, and a
+    customer can be called Summa. `labels` has the result of `_find_sum_label` for each row.
     """
-    if not rows:
-        return None
-    *others, last = rows
-    total = rows[last].settings.get("limit")
-    if rows[last].settings.keys() != {"limit"} or not isinstance(total, float):
-        return None
-    limits = (rows[customer].settings.get("limit") for customer in others)
-    amounts = [limit for limit in limits if isinstance(limit, float) and limit > 0]
-    # Limits such as 5, 5 and 10 are common, so a sum of only two amounts is suspicious only if the
-    # last id is a word and the other ids are not.
-    stands_out = last.isalpha() and not any(customer.isalpha() for customer in others)
-    is_sum = len(amounts) >= (2 if stands_out else 3) and isclose(sum(amounts), total)
-    return last if is_sum else None
+    last = next(reversed(rows), None)
+    # Among numbers and email addresses, an id that is a word stands out.
+    word_ids = sum(customer[0].isalpha() and "@" not in customer for customer in rows)
+    sum_rows = []
+    total = 0.0
+    amount_count = 0
+    for customer, row in rows.items():
+        label = labels[customer]
+        limit = row.settings.get("limit")
+        adds_up = isinstance(limit, float) and amount_count >= 2 and isclose(total, limit)
+        stands_out = customer.isalpha() and word_ids == 1 and len(rows) > 2
+        sets_only_limit = row.settings.keys() <= {"limit"}
+        if label is None:
+            is_sum = customer == last and sets_only_limit and adds_up and stands_out
+        elif _AMBIGUOUS_SUM_LABEL.fullmatch(normalize_words(label)):
+            is_sum = sets_only_limit and (adds_up or (stands_out and customer == last))
+        else:
+            is_sum = sets_only_limit or adds_up
+        if is_sum:
+            sum_rows.append(customer)
+        elif isinstance(limit, float) and limit > 0:
+            total += limit
+            amount_count += 1
+    return sum_rows
 
 
 def _parse_row(

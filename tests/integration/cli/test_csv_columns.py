@@ -12,12 +12,12 @@ from tests.integration.cli.test_csv_reader import parse_errors
     ("title", "cell", "advice"),
     [
         *((title, "5", "=limit") for title in (
-            "budget", "Total Budget", "maxBudget", "maxbudget", "Spending cap", "QUOTA", "Credits", "USD",
-            "Max. spend ($)", "Allowance", "amount", "Guthaben", "Orçamento", "marketing_budget",
+            "budget", "Total Budget", "maxBudget", "maxbudget", "Spending cap", "QUOTA", "Credits", "Credit limit",
+            "Max. spend ($)", "Allowance", "Guthaben", "Orçamento", "Monthly API budget", "Monatsbudget",
             "max_total_spend", "max_usd_total",
         )),
-        ("Monthly", "$5", "=limit"),
-        *((title, "500", "Convert it to US dollars") for title in ("limit (cents)", "Budget EUR")),
+        ("Allowed spend", "$5/month", "=limit"),
+        *((title, "500", "Convert it to US dollars") for title in ("limit (cents)", "Budget EUR", "Token quota")),
         ("budget", "five euros", "=limit"),
         *((title, "TRUE", "=suspended") for title in (
             "target_disabled", "Blocked?", "isBanned", "inactive", "not active", "Cancelled", "gesperrt",
@@ -29,27 +29,30 @@ from tests.integration.cli.test_csv_reader import parse_errors
             "expires", "expires_at", "Expiry date", "Valid until", "End date", "trial_end",
         )),
         ("Status", "cancelled", "suspended or ended in the column state"),
-        ("Status", "enrolled", "suspended or ended in the column state"),
+        ("Enrollment status", "withdrawn", "suspended or ended in the column state"),
+        ("Access", "none", "suspended or ended in the column state"),
         ("Subscription", "Paused", "suspended or ended in the column state"),
         *((title, "24", "active until") for title in ("expires_in_hours", "ttl_hours")),
         *((f"{word}_date", "2027-01-31", "active until") for word in ("termination", "cancellation", "deactivation")),
         ("deleted_at", "2026-01-31", "suspended or ended in the column state"),
-        ("period", "Daily", "=limit_reset"),
-        ("Tier", "pro", "=plan"),
+        ("Budget period", "Daily", "=limit_reset"),
     ],
 )  # fmt: skip
 def test_a_column_about_money_or_access_is_rejected_unless_ignored(title, cell, advice):
     text = f"member,{title}\nacme,{cell}\n"
     (message,) = parse_errors(text)
-    assert message.startswith(f'1: column "{title}" seems to set')
+    assert message.startswith(f'1: column "{title}"')
     assert advice in message
     assert "--ignore-column" in message
     listed = parse_customer_file(text.encode(), CsvLayout(ignored_columns=[title.lower()]))
     assert (listed.problems, listed.ignored_columns) == ((), (title,))
+    assert listed.doubtful_columns == ()
+    (message,) = parse_errors(f"member,state,plan,limit,limit_reset,{title}\nacme,,,,,{cell}\n")
+    assert message.startswith(f'1: column "{title}" seems to set')
 
 
 @pytest.mark.parametrize(
-    ("title", "cell"), [("daily cap", "1"), ("Status", "cancelled"), ("currency", "EUR")]
+    ("title", "cell"), [("daily cap", "1"), ("Status", "cancelled"), ("Budget currency", "EUR")]
 )
 def test_a_second_column_for_a_setting_is_rejected_without_an_offer_to_map_it(title, cell):
     (message,) = parse_errors(f"member,limit,state,{title}\nacme,5,active,{cell}\n")
@@ -69,6 +72,17 @@ def test_a_second_column_for_a_setting_is_rejected_without_an_offer_to_map_it(ti
 )  # fmt: skip
 def test_a_harmless_column_needs_no_flag(title, cell):
     assert parse_errors(f"member,limit,state,{title}\nacme,5,active,{cell}\n") == []
+    assert parse_errors(f"member,{title}\nacme,{cell}\n") == []
+
+
+@pytest.mark.parametrize(
+    ("title", "cell", "setting"),
+    [("Monthly limit", "5", "limit"), ("limt", "5", "limit"), ("Account status", "active", "state"),
+     ("Pricing plan", "pro", "plan"), ("Reset", "daily", "limit_reset")],
+)  # fmt: skip
+def test_another_name_for_a_missing_setting_is_rejected(title, cell, setting):
+    (message,) = parse_errors(f"member,{title}\nacme,{cell}\n")
+    assert f"did you mean {setting}?" in message
 
 
 @pytest.mark.parametrize(

@@ -25,6 +25,7 @@ def resolve(rows, existing=(), *, match_ids=False, new=(), ignored=()):
         ("Subtotal,,8", "Subtotal"),
         ("Total,2,8", "2"),
         (",everybody,8", "everybody"),
+        (",Summa,8", "Summa"),
     ],
 )
 def test_a_sum_row_is_rejected_unless_ignored(row, label):

@@ -98,7 +98,7 @@ def import_(
     not in the file are not changed. If the file has any error, nothing is imported. Use "-" as FILE
     to read standard input.
 
-    Other columns are ignored. However, if a column looks as if it restricts spending or access, the
+    Other columns are ignored. However, if a column sets access, expiry or a spending limit, the
     import stops until you map it or ignore it with the options below. Options that take a TITLE or
     an ID can be repeated.
 
@@ -211,6 +211,12 @@ def _print_preview(preview: ImportPreview, *, group_name: str, dry_run: bool) ->
         _print_absent(preview)
     if preview.ignored_columns:
         echo(f"ignored columns: {', '.join(preview.ignored_columns)}")
+    if preview.doubtful_columns:
+        titles = format_names([*map(quote_untrusted, preview.doubtful_columns)], _MAX_PRINTED_LINES)
+        warn(
+            f"ignoring columns that do not seem to set access, expiry or a spending limit: {titles}. "
+            "Add --map-column to read such a column, or --ignore-column to silence this warning."
+        )
     if preview.ignored_lines:
         echo(
             f"ignored lines: {format_names([*map(str, preview.ignored_lines)], _MAX_PRINTED_LINES)}"
