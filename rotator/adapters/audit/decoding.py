@@ -13,9 +13,13 @@ from collections.abc import Iterator
 from typing import Any, BinaryIO
 
 from rotator.adapters.audit.format import MAX_READ_LINE_BYTES
+from rotator.adapters.audit.recording import resembles_event
 from rotator.core.encodings import detect_wide_encoding
 
 _SNIFF_BYTES = 64
+_OVERLAP_BYTES = 256
+"""More than the text by which `resembles_event` recognizes an event."""
+
 _GZIP_MAGIC = b"\x1f\x8b"
 _UNSUPPORTED_FORMATS = {
     b"\x28\xb5\x2f\xfd": "compressed with zstd: decompress it first",
@@ -29,7 +33,8 @@ _UNSUPPORTED_FORMATS = {
 def decode_lines(file: BinaryIO) -> Iterator[bytes]:
     """Yield a stream's lines with LF endings, converting UTF-16 and UTF-32 to UTF-8.
 
-    A gzip stream is decompressed. A line is truncated after `MAX_READ_LINE_BYTES` characters.
+    A gzip stream is decompressed. A line is truncated after `MAX_READ_LINE_BYTES` characters. If
+    the omitted rest resembles an event, that part is appended, so that no event goes unnoticed.
 
     Raises:
         OSError, EOFError, zlib.error: the stream cannot be read or decompressed.
@@ -43,10 +48,15 @@ def decode_lines(file: BinaryIO) -> Iterator[bytes]:
     stream = io.BufferedReader(_PrefixedStream(head.removeprefix(codecs.BOM_UTF8), source))
     # Latin-1 preserves every byte, which the hash of a sealed torn line depends on.
     text = io.TextIOWrapper(stream, wide or "latin-1", "replace")
-    while line := text.readline(MAX_READ_LINE_BYTES):
-        yield line.encode("utf-8" if wide else "latin-1")
-        while line and not line.endswith("\n"):
-            line = text.readline(MAX_READ_LINE_BYTES)
+    encoding = "utf-8" if wide else "latin-1"
+    while line := text.readline(MAX_READ_LINE_BYTES).encode(encoding):
+        part = line
+        evidence = b""
+        while not part.endswith(b"\n") and (rest := text.readline(MAX_READ_LINE_BYTES)):
+            part = part[-_OVERLAP_BYTES:] + rest.encode(encoding)
+            if not evidence and resembles_event(part):
+                evidence = part.removesuffix(b"\n")
+        yield line + evidence
 
 
 def describe_unsupported_format(head: bytes) -> str | None:

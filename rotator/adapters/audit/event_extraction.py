@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import accumulate, takewhile
-from typing import Any
+from typing import Any, ClassVar
 
 from rotator.adapters.audit.decoding import describe_unsupported_format
 from rotator.adapters.audit.findings import AuditFinding, AuditFindingKind
@@ -39,6 +39,9 @@ _DAMAGED_EVENT_HINT = "truncated, reformatted or in mixed encodings: verify the 
 class _EventExtractor(ABC):
     """Base class that reads the events of one input, and collects findings about other lines."""
 
+    may_lack_events: ClassVar[bool] = False
+    """Whether a text without any trace of an event is a valid input."""
+
     def __init__(self, name: str) -> None:
         self.event_count = 0
         self._name = name
@@ -63,12 +66,13 @@ class _EventExtractor(ABC):
         only_torn = {finding.kind for finding in self._findings} == {AuditFindingKind.TORN}
         if self.event_count or self._first_line is None or (only_torn and trail_has_events):
             return self._findings
-        cause = (
-            self._no_events_cause
-            or "check that this is rotator's audit file or its standard output"
-        )
+        cause = self._no_events_cause
         if file_format := describe_unsupported_format(self._first_line):
             cause = f"the input is {file_format}"
+        if cause is None:
+            if self.may_lack_events and b"\0" not in self._first_line:
+                return self._findings
+            cause = "check that this is rotator's audit file or its standard output"
         return [
             AuditFinding(
                 self._name, 0, AuditFindingKind.UNREADABLE, f"no audit events found; {cause}"
@@ -161,7 +165,7 @@ class AuditFileExtractor(_EventExtractor):
             )
         if torn:
             legacy_fields = {"length": len(b"\n".join(torn)), "sealed": sealed}
-            detail = "a crash truncated this line"
+            detail = "a crash truncated this line" if any(torn) else "this line is blank"
             self._findings.append(
                 AuditFinding(
                     self._name, numbers[-len(torn)], AuditFindingKind.TORN, detail, legacy_fields
@@ -172,17 +176,19 @@ class AuditFileExtractor(_EventExtractor):
 class RecordingExtractor(_EventExtractor):
     """Reads a log. Other lines are ignored, unless they may contain an event."""
 
+    may_lack_events = True  # rotator may have changed nothing in the log's period
+
     def _extract_events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]:
-        """Yield the events in a log, and record findings for overlong lines and damaged events."""
+        """Yield the events in a log, and record findings for events that cannot be read."""
         # By chain and sequence number: the index of an incomplete event's finding, and its length.
         incomplete: dict[tuple[str, int], tuple[int, int]] = {}
         for number, raw in join_partial_lines(lines):
             if len(raw) >= MAX_READ_LINE_BYTES and not raw.endswith(b"\n"):
+                if not resembles_event(raw):
+                    continue
                 size = f"longer than {MAX_READ_LINE_BYTES // 1024} KiB"
                 self._no_events_cause = f"a line is {size}: export the log with one entry per line"
-                self._report_unreadable(
-                    number, f"this line is {size} and was not searched for events"
-                )
+                self._report_unreadable(number, f"this line seems to contain events, but is {size}")
                 continue
             line = split_log_line(raw.removesuffix(b"\n"))
             for text, record in line.events:

@@ -86,7 +86,7 @@ def verify(
     \b
     Exit codes:
       0  no problems were found
-      1  a problem was found, or a non-empty file contains no events
+      1  a problem was found, or a non-empty audit file contains no events
       2  a file cannot be read
     """
     if "" in heads:  # old scripts read the digest from a ledger field that no longer exists
@@ -110,7 +110,7 @@ def verify(
         return exit_codes.USAGE
     report = result.report
     if not report.lines and not report.problems:
-        warn("the input is empty, so nothing was verified")
+        warn(f"the input {'has no events' if recording else 'is empty'}, so nothing was verified")
     if as_json:
         print_json(result.to_json())
     else:

@@ -431,9 +431,7 @@ def test_a_new_file_with_only_a_torn_line_passes_next_to_the_files_before_it() -
     assert finding_kinds(verify_contents(VALID, b"junk\n")) == [
         ("b:0", AuditFindingKind.UNREADABLE)
     ]
-    assert finding_kinds(verify_contents(VALID, b"junk\n", recording=True)) == [
-        ("b:0", AuditFindingKind.UNREADABLE)
-    ]
+    assert finding_kinds(verify_contents(VALID, b"a log without events\n", recording=True)) == []
 
 
 def test_findings_are_in_the_order_of_files_and_lines() -> None:

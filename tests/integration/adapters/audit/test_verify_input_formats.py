@@ -104,8 +104,6 @@ def test_an_event_that_quotes_an_event_counts_once() -> None:
 @pytest.mark.parametrize(
     ("data", "cause"),
     [
-        (b"Error from server (NotFound): pods not found\n", "no audit events"),
-        (b"\n\n", "no audit events"),
         (b"\0" * 500, "no audit events"),
         (LINES[0][:100], "no audit events"),
         (INTACT.replace('"seq":', '"seq":x'), "reformatted"),
@@ -113,7 +111,7 @@ def test_an_event_that_quotes_an_event_counts_once() -> None:
         (lzma.compress(INTACT.encode()), "xz"),
         (bz2.compress(INTACT.encode()), "bzip2"),
     ],
-    ids=["error", "blank", "zeros", "fragment", "all bad", "pretty", "xz", "bzip2"],
+    ids=["zeros", "fragment", "all bad", "pretty", "xz", "bzip2"],
 )
 def test_input_without_events_fails_with_one_finding(
     data: bytes | str, cause: str, options: tuple
@@ -121,6 +119,23 @@ def test_input_without_events_fails_with_one_finding(
     report = verify(data, *options)
     assert (problems(report), report["notes"]) == ([(0, "unreadable")], [])
     assert cause in report["problems"][0]["detail"]
+
+
+@pytest.mark.parametrize("text", ["Error from server (NotFound): pods not found\n", "\n\n"])
+def test_an_audit_file_with_only_other_text_fails(text: str) -> None:
+    assert problems(verify(text)) == [(0, "unreadable")]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_a_long_line_of_another_program_does_not_fail_a_recording(encoding: str) -> None:
+    data = "\n".join([LINES[0], "é" * 40_000, "x" * 200_000, *LINES[1:], ""])
+    report = verify(data.encode(encoding), "--recording")
+    assert (report["ok"], report["lines"]) == (True, len(LINES))
+
+
+def test_a_blank_last_line_is_not_blamed_on_a_crash() -> None:
+    report = verify(INTACT + "\n")
+    assert (report["ok"], report["notes"][-1]["detail"]) == (True, "this line is blank")
 
 
 def test_empty_input_passes_with_a_warning() -> None:
@@ -141,8 +156,20 @@ def test_empty_input_passes_with_a_warning() -> None:
         docker_json(LINES[-1])[:200],
         str(json.loads(LINES[-1])),
         "x" * 70_000 + LINES[-1],
+        "x" * 131_060 + LINES[-1] + "x" * 70_000,
     ],
-    ids=["cut", "cut early", "headless", "bad", "accent", "CSV", "cut JSON", "repr", "long"],
+    ids=[
+        "cut",
+        "cut early",
+        "headless",
+        "bad",
+        "accent",
+        "CSV",
+        "cut JSON",
+        "repr",
+        "long",
+        "huge",
+    ],
 )
 def test_a_damaged_last_event_is_never_skipped(last: str) -> None:
     """No later line of the chain reveals that the last event is missing."""
