@@ -1,7 +1,8 @@
 """Aliases for names that a release exported in ``__all__`` and that were later moved or renamed.
 
 A package keeps its released names importable with ``__getattr__ = released_names(__name__)``. The
-target module is imported on first use, so that the aliases add nothing to startup time.
+target module is imported on first use, so that the aliases add nothing to startup time. A module
+that had ``__all__`` in release 4 also adds its aliases to ``__all__``, for star imports.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ line number. Loading reads no secrets and opens no connections. The file only re
 
 from __future__ import annotations
 
-from rotator.compat import released_names
+from rotator.compat import ALIASES, released_names
 from rotator.config.files import read_secret
 from rotator.config.load import Config, load, parse
 from rotator.config.schema import HttpConfig, SecretSource
@@ -16,3 +16,4 @@ from rotator.config.secrets import SecretResolver
 __all__ = ["Config", "HttpConfig", "SecretResolver", "SecretSource", "load", "parse", "read_secret"]
 
 __getattr__ = released_names(__name__)
+__all__ += ALIASES[__name__]  # noqa: PLE0605 - a star import gives the aliases too

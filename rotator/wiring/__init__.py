@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rotator.compat import released_names
+from rotator.compat import ALIASES, released_names
 from rotator.wiring.credentials import credential_sources, on_demand_secret_sources
 from rotator.wiring.runtime import (
     READ_ONLY_COMMANDS,
@@ -23,3 +23,4 @@ __all__ = [
 ]
 
 __getattr__ = released_names(__name__)
+__all__ += ALIASES[__name__]  # noqa: PLE0605 - a star import gives the aliases too

@@ -31,7 +31,7 @@ def exported_names(root: Path) -> Iterator[tuple[str, str]]:
         module = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
         source = file.read_text(encoding="utf-8")
         for statement in ast.parse(source).body if "__all__" in source else ():
-            if ast.unparse(statement).startswith("__all__ = "):
+            if ast.unparse(statement).startswith("__all__ = ['"):
                 yield from ((module, name) for name in ast.literal_eval(statement.value))
 
 
@@ -45,6 +45,16 @@ def test_every_exported_name_is_importable(released: Callable[[int], Path], rele
     # A submodule with the same name would hide the exported function.
     missing = {name for name, value in values.items() if isinstance(value, ModuleType | None)}
     assert missing == (WITHOUT_COUNTERPART if release == 3 else set())
+
+
+def test_a_star_import_gives_every_name_of_release_4(released: Callable[[int], Path]) -> None:
+    missing = []
+    for module, name in exported_names(released(4)):
+        namespace: dict[str, object] = {}
+        exec(f"from {module} import *", namespace)  # noqa: S102 - allowed only at module level
+        if name not in namespace:
+            missing.append(f"{module}.{name}")
+    assert missing == []
 
 
 @pytest.mark.parametrize("module", ALIASES)
