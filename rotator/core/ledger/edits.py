@@ -759,14 +759,19 @@ class RecordKeyDeleted:
         entry = replace(
             entry, limit_kept=False, elsewhere=(), spending=spent, **_CLEARED_GRACE_FIELDS
         )
-        return replace(ledger, deleted=_trim_deleted_keys((*others, entry)))
+        return replace(ledger, deleted=_trim_deleted_keys(ledger, (*others, entry)))
 
 
-def _trim_deleted_keys(keys: tuple[RetiringKey, ...]) -> tuple[RetiringKey, ...]:
-    """Return the latest `MAX_DELETED_KEYS` keys that rotator created, and as many imported keys."""
+def _trim_deleted_keys(ledger: Ledger, keys: tuple[RetiringKey, ...]) -> tuple[RetiringKey, ...]:
+    """Return the latest `MAX_DELETED_KEYS` keys that rotator created, and as many imported keys.
+
+    A key that was written back also stays while the ledger tracks it, because only its entry says
+    how much of its spending is already counted.
+    """
+    tracked = {key.hash for key in ledger.list_tracked_keys()}
     created = [key for key in keys if key.minted_by_us][-MAX_DELETED_KEYS:]
     imported = [key for key in keys if not key.minted_by_us][-MAX_DELETED_KEYS:]
-    return tuple(key for key in keys if key in created or key in imported)
+    return tuple(key for key in keys if key in created or key in imported or key.hash in tracked)
 
 
 @dataclass(frozen=True, slots=True)

@@ -82,6 +82,7 @@ class Budget:
         spent_by_deleted_keys: the spending of deleted keys, or None if it is unknown.
         uncounted_byok: BYOK spending in the same period that the limit does not count.
         served_is_exhausted: whether the served key was seen to have nothing left of its own limit.
+        recorded_minimum: if `spent_by_deleted_keys` is None, the part of it that is on record.
     """
 
     limit: KeyLimit
@@ -89,6 +90,7 @@ class Budget:
     spent_by_deleted_keys: float | None = 0.0
     uncounted_byok: float = 0.0
     served_is_exhausted: bool = False
+    recorded_minimum: float = 0.0
 
     @property
     def limit_amount(self) -> float:
@@ -103,6 +105,14 @@ class Budget:
             for amount in (self.spent_by_deleted_keys, *self.spent_by_key.values())
             if amount is not None
         )
+
+    @property
+    def reported_spent(self) -> float:
+        """The spending to show, which includes what an incomplete history has recorded.
+
+        No limit is computed from that part, because each key then passes on its own remainder.
+        """
+        return self.total_spent + self.recorded_minimum
 
     def is_spending_known(self) -> bool:
         """Return whether the spending of every key is known, so that `total_spent` is complete."""
@@ -226,15 +236,10 @@ def build_configured_budget(
     byok = fsum(_get_uncounted_byok(limit, reading) for reading in current_readings)
     served = get_observed_served_key(snapshot)
     is_served_exhausted = served is not None and served.hash in spent and served.is_limit_exhausted
+    recorded = since_reset(deleted_spending) if deleted_spending is not None else 0.0
     if limit.reset is None and not ledger.whole_life:
-        return Budget(limit, spent, None, byok, is_served_exhausted)
-    return Budget(
-        limit,
-        spent,
-        since_reset(deleted_spending) if deleted_spending is not None else 0.0,
-        byok,
-        is_served_exhausted,
-    )
+        return Budget(limit, spent, None, byok, is_served_exhausted, recorded or 0.0)
+    return Budget(limit, spent, recorded, byok, is_served_exhausted)
 
 
 def request_budget_lookups(snapshot: Snapshot, old: IssuedKey | None) -> tuple[NeedKeyLookup, ...]:

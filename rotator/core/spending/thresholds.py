@@ -103,7 +103,7 @@ def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
     resets_at = get_limit_period_end(reset, snapshot.earliest_now)
     byok, is_spent = budget.uncounted_byok, budget.is_exhausted()
     return BudgetUsage(
-        0.0, budget.total_spent, budget.limit_amount, reset, remaining, resets_at, byok, is_spent
+        0.0, budget.reported_spent, budget.limit_amount, reset, remaining, resets_at, byok, is_spent
     )
 
 
@@ -113,7 +113,7 @@ def describe_exhausted_limit(snapshot: Snapshot) -> str:
     if budget is None or not budget.is_exhausted():
         return ""
     until = format_until_reset(get_limit_period_end(budget.limit.reset, now))
-    return f"has spent {format_money(budget.total_spent)} of {format_exact_money(budget.limit_amount)}: requests are rejected {until}"
+    return f"has spent {format_money(budget.reported_spent)} of {format_exact_money(budget.limit_amount)}: requests are rejected {until}"
 
 
 def get_current_period_start(snapshot: Snapshot, reset: LimitReset | None) -> datetime | None:
@@ -160,16 +160,16 @@ def _build_observed_warning(snapshot: Snapshot) -> LimitWarning | None:
     # because it may be what is left of a lifetime limit.
     if budget is None or (budget.limit_amount == 0 and has_configured_limit(snapshot)):
         return None
-    reached = budget.limit_amount if budget.is_exhausted() else budget.total_spent
     crossed = [
         share
         for share in WARNING_THRESHOLDS_PERCENT
-        if reached * 100 >= budget.limit_amount * share
+        if budget.is_exhausted()
+        or (share < 100 and budget.reported_spent * 100 >= budget.limit_amount * share)
     ]
     if not crossed:
         return None
     reset = budget.limit.reset
-    spent = round(budget.total_spent, 2)
+    spent = round(budget.reported_spent, 2)
     return LimitWarning(
         max(crossed), spent, budget.limit_amount, reset, get_current_period_start(snapshot, reset)
     )

@@ -9,10 +9,24 @@ import pytest
 
 from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import Ledger, SpendingReading
+from rotator.core.ledger.model import MAX_DELETED_KEYS, Ledger, SpendingReading
 from rotator.core.spending.limits import get_enforced_budget
+from rotator.core.spending.thresholds import compute_budget_usage
 from rotator.core.target import KeySettings
-from tests.unit.core.builders import DAY, HOUR, NOW, B, C, ledger, quarantined, snapshot, target
+from tests.unit.core.builders import (
+    DAY,
+    HOUR,
+    NOW,
+    B,
+    C,
+    h,
+    issued,
+    ledger,
+    listing,
+    quarantined,
+    snapshot,
+    target,
+)
 
 LAST_MONTH = NOW - 31 * DAY
 
@@ -63,3 +77,23 @@ def test_an_outdated_reading_does_not_erase_what_other_deleted_keys_spent_this_m
     assert spent_this_month(after) == 5.0
     assert after.deleted_spending is not None
     assert after.deleted_spending.credits.total == 13.0
+
+
+def test_a_key_that_is_written_back_counts_once_however_many_keys_are_deleted_meanwhile() -> None:
+    current = delete(ledger(), B, reading(8.0))
+    current = current.with_retiring_key(replace(current.deleted[0], spending=None))
+    for number in range(MAX_DELETED_KEYS):
+        current = delete(current, h(f"later {number}"), reading(0.0))
+    current = edits.RecordKeyDeleted(B, reading(8.0)).apply(current)
+    assert spent_this_month(current) == 8.0
+    assert len(current.deleted) == MAX_DELETED_KEYS
+
+
+def test_an_incomplete_history_reports_what_its_deleted_keys_spent() -> None:
+    observed = snapshot(
+        delete(ledger(whole_life=False), B, reading(6.0)),
+        target=target(key=KeySettings(limit=10.0, limit_reset="never")),
+        listing=listing(issued(limit=4.0, limit_remaining=4.0, credits=SpendCounters(*[0.0] * 4))),
+    )
+    usage = compute_budget_usage(observed)
+    assert (usage.spent_against_limit, usage.remaining) == (6.0, 4.0)
