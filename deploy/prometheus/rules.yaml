@@ -56,7 +56,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: OpenRouter credits will be exhausted in less than 7 days
-          description: When the credits are exhausted, OpenRouter rejects the requests of all applications.
+          description: When the credits are exhausted, OpenRouter rejects the paid requests of all applications.
           runbook_url: docs/runbook.md#rotatorcreditending
       - alert: RotatorCreditEnded
         expr: rotator_account_credit_ended == 1

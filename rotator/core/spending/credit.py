@@ -52,7 +52,7 @@ class CreditBalance:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether less than a cent is left. OpenRouter then rejects all requests with HTTP 402."""
+        """Whether less than a cent is left. OpenRouter then rejects paid requests with HTTP 402."""
         return self.remaining < 0.01
 
     @property
@@ -73,7 +73,7 @@ class CreditBalance:
     def build_alerts(self) -> dict[str, str]:
         """Return an alert if credits are exhausted ("ended") or run out within a week ("ends")."""
         if self.is_exhausted:
-            text = "The account's credits are exhausted, so OpenRouter rejects all requests: buy credits"
+            text = "The account's credits are exhausted, so OpenRouter rejects paid requests: buy credits"
             return {"ended": text}
         if (
             self.runs_out_at is not None

@@ -448,7 +448,7 @@ def _check_credit(runtime: Runtime) -> Iterator[CheckResult]:
     if credit is None:
         return  # the account has never bought credits
     if credit.is_exhausted:
-        detail = "the account's credits are exhausted, so OpenRouter rejects all requests"
+        detail = "the account's credits are exhausted, so OpenRouter rejects paid requests"
         yield CheckResult("credit", False, detail, "buy credits at OpenRouter", attention=True)
     else:
         yield CheckResult("credit", True, f"{format_money(credit.remaining)} left")

@@ -186,6 +186,7 @@ def test_each_command_reports_exhausted_credits(stand: Stand) -> None:
         result = stand.call(*words)
         assert result.exit_code == 3, result.output
         assert "credits are exhausted" in result.output
+        assert "all requests" not in " ".join(result.output.split()), "free models keep working"
     with running(stand) as daemon:
         eventually(lambda: daemon.state.credit, "the daemon asked for the credit")
         (notice,) = collect_notices(daemon.state, None)
