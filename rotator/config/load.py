@@ -72,6 +72,8 @@ _RULE_TABLES = ("target", "group", "policy")
 
 _ERROR_POSITION_PATTERN = re.compile(r"at line (\d+), column (\d+)")
 _VALUE_SYNTAX_HINT = "a value must be a quoted string, a number such as 50.0, true or false"
+_COMMA_IN_NUMBER_PATTERN = re.compile(r"=\s*[0-9][0-9.]*,[0-9]")
+_COMMA_IN_NUMBER_HINT = "a number cannot contain a comma: write 50.5 for 50,5, and 1000 for 1,000"
 _WORLD_READABLE_BIT = 0o004
 
 
@@ -243,6 +245,10 @@ def _describe_syntax_error(text: str, error: Exception) -> str:
     character = text.split("\n")[line - 1][column - 1 : column]
     if not character.isascii():  # Pasted from a web page, it may look like ASCII.
         reason += f"; the character there is a {unicodedata.name(character, 'non-ASCII character')}"
+    elif _COMMA_IN_NUMBER_PATTERN.search(
+        text.split("\n")[line - 1][max(0, column - 32) : column + 4]
+    ):
+        reason += f"; {_COMMA_IN_NUMBER_HINT}"
     elif reason.startswith(("Invalid value", "Expected newline")):
         reason += f"; {_VALUE_SYNTAX_HINT}"
     return f":{line}: invalid TOML: {reason}"

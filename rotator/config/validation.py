@@ -196,10 +196,11 @@ def validate_connections(
     if daemon is not None and timeouts:
         minimum = MIN_CLAIM_TIMEOUT_FACTOR * max(timeouts)
         if daemon.claim_timeout < minimum:
+            is_vault = vault is not None and vault.timeout == max(timeouts)
             yield ConfigProblem(
                 ("daemon", "claim_timeout"),
-                f"must be at least {format_duration(minimum)}, four times the longer of openrouter.timeout and "
-                "vault.timeout",
+                f"must be at least {format_duration(minimum)}, four times "
+                f"{'vault' if is_vault else 'openrouter'}.timeout",
             )
 
 

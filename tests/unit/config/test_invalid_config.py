@@ -12,6 +12,7 @@ from rotator.config import Config, parse
 from rotator.errors import ConfigurationError
 
 FILE = Path("config.toml")
+COMMA_HINT = "a number cannot contain a comma: write 50.5 for 50,5, and 1000 for 1,000"
 
 # Credentials made up for these tests; none may ever be shown.
 KEY = "sk-or-v1-0123456789abcdef0123456789abcdef"
@@ -274,10 +275,10 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
     "too many workers": (with_daemon("workers = 65"), 12, "daemon.workers", "at most 64"),
     "workers as text": (with_daemon('workers = "8"'), 12, "daemon.workers", "an integer"),
     "a claim that is shorter than its calls": (
-        with_daemon('claim_timeout = "3m"'), 12, "daemon.claim_timeout", "at least 4m",
+        with_daemon('claim_timeout = "3m"'), 12, "daemon.claim_timeout", "at least 4m, four times openrouter.timeout",
     ),
     "calls that are longer than a claim": (
-        change("[vault]", '[vault]\ntimeout = "2m"'), 12, "daemon.claim_timeout", "at least 8m",
+        change("[vault]", '[vault]\ntimeout = "2m"'), 12, "daemon.claim_timeout", "8m, four times vault.timeout",
     ),
     "a share of nothing": (with_daemon('max_dead = "0%"'), 12, "daemon.max_dead", '"10%"'),
     "too few dead targets": (with_daemon("max_dead = 2"), 12, "daemon.max_dead", "at least 3"),
@@ -555,7 +556,10 @@ def test_a_file_that_is_not_toml_is_rejected_with_its_line(content: bytes, said:
 @pytest.mark.parametrize(
     ("line", "cause"),
     [
-        ("limit = 50,00", "a value must be a quoted string, a number such as 50.0, true or false"),
+        ("limit = 50,5", COMMA_HINT),
+        ("limit = 1,000", COMMA_HINT),
+        ("key = { limit = 50,5 }", COMMA_HINT),
+        ("key = { limit = 1,000.50, limit_reset = 'daily' }", COMMA_HINT),
         ("every = 30d", "a value must be a quoted string, a number such as 50.0, true or false"),
         ("limit =\u00a050", "the character there is a NO-BREAK SPACE"),
         ("name = \u201cbilling\u201d", "the character there is a LEFT DOUBLE QUOTATION MARK"),
