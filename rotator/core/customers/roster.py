@@ -31,8 +31,9 @@ ROSTER_SCHEMA_VERSION = 1
 
 _RESETS_STORED_AS_PERIOD = (NEVER_RESETS, INHERIT_RESET)
 LIST_FULL_MESSAGE = (
-    "the customer list is full: add another secret to the group's `members`, and put new "
-    "customers there"
+    f"the customer list is full, at {MAX_SECRET_ENTRIES:,} customers or "
+    f"{MAX_SECRET_BYTES // 1024:,} KiB, which is about 9,000 customers with short ids: add another "
+    "secret to the group's `members`, and put new customers there"
 )
 _STOP_RESERVE_BYTES = 32 * 1024
 """Reserved space, so that a full roster can still record that customers are suspended or ended."""

@@ -114,7 +114,7 @@ def test_limit_increases_that_do_not_fit_in_the_roster_are_rejected() -> None:
     groups.sync(context)
     names = [name.partition("/")[2] for name in by_name(groups)][:800]
     given = LimitIncrease(100.0, context.clock.now() + DAY)
-    with pytest.raises(CustomerValidationError, match="the customer list is full"):
+    with pytest.raises(CustomerValidationError, match="the customer list is full, at 10,000"):
         groups.write_settings(
             context,
             SHOP,
