@@ -17,8 +17,14 @@ MASK = "***"
 # that a redacted JSON document stays valid. Each pattern begins with literal characters, which
 # makes the search fast; every audit event and log line is searched.
 _CREDENTIAL_PATTERNS = (
-    (r"sk-or-[A-Za-z0-9_-]{6,}", f"sk-or-{MASK}"),
-    (r"(hv[sbr])\.[A-Za-z0-9_-]{8,}", rf"\1.{MASK}"),
+    # Inside a word, as in the customer id "risk-or-reward", the prefix alone is no sign of a key.
+    # A real key can follow a letter too, for example after "%3D" or an escaped newline.
+    (
+        r"sk-or-(?:(?<![A-Za-z]sk-or-)|(?=v\d+-|mgmt-|[\w-]{0,16}[A-Za-z0-9]{16}))[\w-]{6,}",
+        f"sk-or-{MASK}",
+    ),
+    # A few lowercase letters are a domain or a name, as in "ann@hvs.consulting".
+    (r"(hv[sbr])\.(?![a-z-]{8,20}(?![A-Za-z0-9_-]))[A-Za-z0-9_-]{8,}", rf"\1.{MASK}"),
     (r"s\.(?<![A-Za-z0-9]s\.)[A-Za-z0-9]{24}(?![A-Za-z0-9])", f"s.{MASK}"),
     (
         r"eyJ(?<![A-Za-z0-9_-]eyJ)[A-Za-z0-9_-]{8,}\.[A-Za-z0-9_-]{8,}(?:\.[A-Za-z0-9_-]*)?",

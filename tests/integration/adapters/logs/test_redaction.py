@@ -57,11 +57,18 @@ def test_a_value_is_masked_if_its_context_identifies_it_as_a_credential(
         "https://vault.example.com:8200/v1/secret/data/apps/billing",
         "billing-apis.example.com, targets.json, hvs.",
         "unauthorised: authorization failed",
+        "customers/risk-or-reward, customers/ask-or-answer-2027, customers/ann@hvs.consulting",
     ],
 )
 def test_hashes_and_other_diagnostic_text_are_not_masked(text: str) -> None:
     assert redact(text) == text
     assert redact_bytes(text.encode()) == text.encode()
+
+
+@pytest.mark.parametrize("key", [KEY, KEY[:20], "sk-or-mgmt-abcdef", f"sk-or-next-{'Zx81' * 8}"])
+@pytest.mark.parametrize("before", ["%3D", "\\n", "key"])
+def test_a_key_is_masked_directly_after_a_letter(before: str, key: str) -> None:
+    assert redact(before + key) == f"{before}sk-or-***"
 
 
 @given(st.text(alphabet=string.printable), st.sampled_from(CREDENTIALS), st.text())
