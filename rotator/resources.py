@@ -15,7 +15,7 @@ def find_shipped_file(name: str) -> Path:
     A wheel has these files in ``rotator/share/``. A checkout has them beside the package.
 
     Args:
-        name: such as ``docs/index.md``, ``deploy/systemd`` or ``config.example.toml``.
+        name: such as ``docs/index.md`` or ``deploy/systemd``.
 
     Raises:
         RotatorError: this installation lacks the file.

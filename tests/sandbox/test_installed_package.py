@@ -145,7 +145,7 @@ def test_the_wheel_and_the_git_url_each_run_the_demo_and_a_rotation(
 
 
 def test_both_distributions_contain_the_manual_deployment_files_and_examples(dist: Path) -> None:
-    patterns = ("docs/*.md", "deploy", "examples", "config.example.toml")
+    patterns = ("docs/*.md", "deploy", "examples", "docs/config.example.toml")
     expected = set(run("git", "ls-files", *patterns, cwd=ROOT).splitlines())
     with tarfile.open(next(dist.glob("*.tar.gz"))) as sdist:
         assert expected - {name.partition("/")[2] for name in sdist.getnames()} == set()

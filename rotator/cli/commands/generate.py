@@ -154,7 +154,9 @@ def config(*, output: Path | None, force: bool) -> None:
     Examples:
       rotator generate config > config.example.toml
     """
-    _emit([read_shipped_file("config.example.toml", "config.example.toml")], output, force=force)
+    _emit(
+        [read_shipped_file("docs/config.example.toml", "config.example.toml")], output, force=force
+    )
 
 
 @generate.command()
