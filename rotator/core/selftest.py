@@ -24,8 +24,16 @@ class SelftestCheck(StrEnum):
     ZERO_LIMIT = "zero_limit"
     ZERO_LIMIT_BLOCKS = "zero_limit_blocks"
     KEY_CREATOR = "key_creator"
+    REPLACEMENT_KEY = "replacement_key"
     LISTING_ORDER = "listing_order"
     LISTING_PAGE_SIZE = "listing_page_size"
+    GUARDRAIL_LISTING = "guardrail_listing"
+    BYOK_ALLOWLISTS = "byok_allowlists"
+    LOG_ALLOWLISTS = "log_allowlists"
+    POLICY_LISTING = "policy_listing"
+    POLICY_ASSIGNMENT = "policy_assignment"
+    WORKSPACE_LISTING = "workspace_listing"
+    CREDITS = "credits"
     DISABLE_PROPAGATION = "disable_propagation"
     DELETE_PROPAGATION = "delete_propagation"
     ENABLE_PROPAGATION = "enable_propagation"
@@ -51,6 +59,20 @@ class SelftestCheck(StrEnum):
         """Return the result for an assumption that could not be checked."""
         return AssumptionResult(self, SelftestVerdict.SKIPPED, reason, error)
 
+
+UNTRIED_WRITE_ROUTES = (
+    "POST /guardrails/{id}/assignments/keys",
+    "POST /guardrails/{id}/assignments/keys/remove",
+    "PUT /guardrails/policies/assignments/api-keys/{hash}",
+    "PATCH /byok/{id}",
+    "PATCH /observability/destinations/{id}",
+)
+"""The routes that rotator uses and the self-test does not, because they change more than a key."""
+
+_ROTATIONS_FAIL = (
+    "Every routine rotation fails, because rotator cannot find out which {} the new key needs. "
+    "Applications keep their keys, and `rotator leaked` still works."
+)
 
 _IMPACTS = {
     SelftestCheck.MANAGEMENT_KEY_LOOKUP: (
@@ -106,6 +128,23 @@ _IMPACTS = {
         "A target whose key has such a creator fails to rotate, or its new key loses the policies "
         "of that user. If the creator is rejected, set `inherit_creator = false` in the target's "
         "`key`. If the creator is not shown, let the management key see creators."
+    ),
+    SelftestCheck.REPLACEMENT_KEY: (
+        "A rotation names the old key's workspace and copies its tags, so it fails too. If only "
+        "the tags are rejected, remove them from your keys."
+    ),
+    SelftestCheck.GUARDRAIL_LISTING: _ROTATIONS_FAIL.format("guardrail"),
+    SelftestCheck.BYOK_ALLOWLISTS: _ROTATIONS_FAIL.format("BYOK credentials"),
+    SelftestCheck.LOG_ALLOWLISTS: _ROTATIONS_FAIL.format("log destinations"),
+    SelftestCheck.POLICY_LISTING: _ROTATIONS_FAIL.format("guardrail policies"),
+    SelftestCheck.POLICY_ASSIGNMENT: _ROTATIONS_FAIL.format("guardrail policies"),
+    SelftestCheck.WORKSPACE_LISTING: (
+        "`rotator keys` may miss the keys of other workspaces, and rotator does not notice that a "
+        "workspace was deleted. Use OpenRouter's console for a full list."
+    ),
+    SelftestCheck.CREDITS: (
+        "rotator cannot warn you before the account's credits are exhausted. Watch the balance in "
+        "OpenRouter's console."
     ),
     SelftestCheck.LISTING_ORDER: (
         "In a workspace with more than 100 keys, listings may fail or miss keys. Compare "

@@ -158,6 +158,12 @@ class AttachmentsApi:
 
         self._update_allowlist(place, replace_key, seconds)
 
+    def read_allowlist(self, attachment: Attachment, seconds: float) -> frozenset[str]:
+        """Return the key hashes on an allowlist, which is empty if it allows all keys."""
+        operation = f"read the allowlist of the {attachment}"
+        parse = partial(_parse_allowlist, _ALLOWLIST_FIELDS[attachment.kind])
+        return self._request(operation, _allowlist_path(attachment), parse, seconds=seconds)
+
     def _update_allowlist(
         self,
         attachment: Attachment,
@@ -178,10 +184,8 @@ class AttachmentsApi:
         """
         operation = f"update the allowlist of the {attachment}"
         time_left, deleted_keys = start_countdown(self._clock, operation, seconds), frozenset[str]()
-        path, field = (
-            f"{LISTING_PATHS[attachment.kind]}/{attachment.id}",
-            _ALLOWLIST_FIELDS[attachment.kind],
-        )
+        path = _allowlist_path(attachment)
+        field = _ALLOWLIST_FIELDS[attachment.kind]
         # The API has no check-and-set, so concurrent updates would overwrite each other. The lock
         # prevents that within this process, and the re-read repairs an overwrite that it sees.
         if not self._allowlist_lock.acquire(timeout=seconds):
@@ -190,9 +194,7 @@ class AttachmentsApi:
             )
         try:
             while True:
-                listed = self._request(
-                    operation, path, partial(_parse_allowlist, field), seconds=time_left()
-                )
+                listed = self.read_allowlist(attachment, time_left())
                 desired = update(listed)
                 if not listed or not desired or desired == listed:
                     return  # done, or the allowlist allows all keys, or would if it were emptied
@@ -225,6 +227,10 @@ class AttachmentsApi:
                     deleted_keys |= newly_deleted
         finally:
             self._allowlist_lock.release()
+
+
+def _allowlist_path(attachment: Attachment) -> str:
+    return f"{LISTING_PATHS[attachment.kind]}/{attachment.id}"
 
 
 def start_countdown(clock: Clock, operation: str, seconds: float) -> Callable[[], float]:

@@ -30,6 +30,7 @@ MAX_RETRY_AFTER_SECONDS = timedelta(hours=25).total_seconds()
 _MAX_PROXY_RETRY_AFTER_SECONDS = 300.0
 """The longest retry delay for a response that is not in OpenRouter's format, such as a proxy's."""
 
+MALFORMED_RESPONSE = "the response is not in the documented format"
 _CHECK_BASE_URL_HINT = "check that openrouter.base_url points to OpenRouter, and check any proxy"
 
 _DAILY_QUOTA_PATTERN = re.compile(r"(?i)\brpd\b|\bper[ _-]?day\b|\bdaily\b")
@@ -222,7 +223,7 @@ def _describe_response(response: OpenRouterResponse, context: RequestContext) ->
             message = _POSSIBLE_KEY_PATTERN.sub(MASK, message)
         return f"{status}: {sanitize_message(message, credential)}"
     if response.status < 300:
-        return f"{status}, but the response is not in the documented format"
+        return f"{status}, but {MALFORMED_RESPONSE}"
     return f"{status}, but not from OpenRouter itself\n{_CHECK_BASE_URL_HINT}"
 
 

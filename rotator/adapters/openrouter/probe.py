@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from rotator.adapters.openrouter import errors
 from rotator.adapters.openrouter.client import OpenRouterClient
 from rotator.adapters.openrouter.errors import SERVICE, NoResponse, OpenRouterResponse
-from rotator.adapters.openrouter.issuer import OpenRouterSettings
+from rotator.adapters.openrouter.issuer import OpenRouterIssuer, OpenRouterSettings
 from rotator.adapters.openrouter.keys import build_create_body
 from rotator.core.keys.model import NewKeySpec
-from rotator.engine.selftest.probe import JsonObject, ProbeResponse
+from rotator.engine.selftest.probe import AccountReader, JsonObject, ProbeResponse
+from rotator.errors import RejectedError, ServiceError
 from rotator.network.sanitize import sanitize_message
 from rotator.network.transport_config import TransportConfig
 from rotator.ports import Clock
@@ -56,6 +57,7 @@ class OpenRouterProbe:
             SERVICE, settings.base_url, settings.ca_cert, settings.proxy(), settings.advice
         )
         self._client = OpenRouterClient(settings.base_url, transport_config, None)
+        self._issuer = OpenRouterIssuer(settings, lambda: management_key, clock)
         self._timeout = settings.timeout.total_seconds()
         self._management_key = management_key
         self._workspace = workspace
@@ -64,6 +66,7 @@ class OpenRouterProbe:
     def close(self) -> None:
         """Close the connections."""
         self._client.close()
+        self._issuer.close()
 
     def current_key(self, secret: Secret | None = None) -> ProbeResponse:
         """Return the raw response to ``GET /key`` with `secret`, by default the management key."""
@@ -83,12 +86,28 @@ class OpenRouterProbe:
         """Request one key, and return the raw response, even for a failure."""
         return self._send("GET", f"/keys/{key_hash}")
 
+    def read_account(self, read: Callable[[AccountReader], None]) -> ProbeResponse:
+        """Run reads with the client that a rotation uses, and describe the outcome."""
+        try:
+            read(self._issuer)
+        except ServiceError as error:
+            is_rejection = isinstance(error, RejectedError)
+            return ProbeResponse(
+                error.status,
+                _mask_identifiers(f"{error.operation}: {error.detail}", self._management_key),
+                {} if is_rejection else None,
+                documented_error=is_rejection,
+                retry_after=error.retry_after,
+                malformed=error.status == 200 and errors.MALFORMED_RESPONSE in error.detail,
+            )
+        return ProbeResponse(200, "HTTP 200", {})
+
     def create_key(self, new: NewKeySpec) -> ProbeResponse:
         """Request a new key, and return the raw response, even for a failure.
 
-        The key is created in the probe's workspace, whichever workspace `new` names.
+        If the probe has a workspace, the key is created there, whichever workspace `new` names.
         """
-        body = build_create_body(replace(new, workspace_id=self._workspace))
+        body = build_create_body(replace(new, workspace_id=self._workspace or new.workspace_id))
         return self._send("POST", "/keys", body=body)
 
     def update_key(self, key_hash: str, changes: JsonObject) -> ProbeResponse:

@@ -30,6 +30,7 @@ from rotator.cli.output import echo, print_json, warn
 from rotator.config import Config
 from rotator.core.formatting import format_exact_money, format_timestamp, pluralize
 from rotator.core.selftest import (
+    UNTRIED_WRITE_ROUTES,
     AssumptionResult,
     LeftoverKey,
     SelftestCheck,
@@ -249,6 +250,9 @@ def _print_summary(report: SelftestReport) -> None:
     }
     if SelftestCheck.LAST_USED_AT in skipped_checks:
         echo("The most important assumption, last_used_at, was not checked: see --free-model.")
+    echo("Not tried, because they would change guardrails, policies or allowlists:")
+    for route in UNTRIED_WRITE_ROUTES:
+        echo(f"  {route}")
     echo("Three assumptions need a manual check: see `rotator docs selftest`")
 
 
@@ -268,6 +272,7 @@ def _report_to_json(report: SelftestReport, *, custom_base_url: bool) -> dict[st
             }
             for result in report.results
         ],
+        "untried_routes": list(UNTRIED_WRITE_ROUTES),
         **attributes_to_json(report, "writes", "keys_created"),
         "leftover_keys": [
             attributes_to_json(key, "name", "hash", "expires_at", "reason")

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from http import HTTPStatus
 from itertools import zip_longest
 
 from rotator.core.keys.marker import MAX_KEY_NAME_CHARS, parse_marker
-from rotator.core.keys.model import NewKeySpec
+from rotator.core.keys.model import KeyTag, NewKeySpec
 from rotator.core.selftest import AssumptionResult, SelftestCheck
 from rotator.engine.selftest.account_checks import PAGE_SIZE
 from rotator.engine.selftest.calls import InconclusiveError
@@ -25,8 +26,11 @@ from rotator.engine.selftest.throwaway import (
 
 MAX_CREATORS = 4
 
-_ROUNDING_TEST_LIMITS = (0.009999999999999998, 0.007999999999999998)
-"""Limits that become higher if they are rounded to any usual number of decimals."""
+_ROUNDING_TEST_LIMITS = (0.009, 0.007)
+"""Fractions of a cent, as a user may configure them. rotator computes only whole cents."""
+
+_TOLERATED_LAG_SECONDS = 15.0
+"""A rotation waits at least this long for a new key to become usable."""
 
 _SETTING_FIELDS = (
     "name",
@@ -60,11 +64,11 @@ def check_key_creation(run: SelftestRun) -> Iterator[AssumptionResult]:
     except InvisibleKeyError as error:
         yield SelftestCheck.NEW_KEY_VISIBLE.failed(str(error))
         raise
-    limit, expiry = (
-        parse_non_negative_number(key.created.get("limit")),
-        _parse_timestamp(key.created.get("expires_at")),
-    )
-    if limit != MAX_LIMIT_DOLLARS:
+    # Like a rotation, accept a response that omits a field, and a limit that is rounded down.
+    fields = {**key.stored, **key.created}
+    limit = parse_non_negative_number(fields.get("limit"))
+    expiry = _parse_timestamp(fields.get("expires_at"))
+    if not limit or limit > MAX_LIMIT_DOLLARS:
         yield SelftestCheck.CREATE_KEY.failed(
             f"a limit of {MAX_LIMIT_DOLLARS} came back as {_format_limit_value(limit)}"
         )
@@ -100,7 +104,7 @@ def _check_permission_probe(probed: ProbeResponse, *, may_create: bool) -> Assum
 
 
 def _check_first_use(run: SelftestRun, key: ThrowawayKey) -> Iterator[AssumptionResult]:
-    """Check that a new key is readable, listed and accepted by ``GET /key`` without delay.
+    """Check that a new key is readable, listed and accepted by ``GET /key`` soon enough.
 
     Yields a result for the visibility and one for ``GET /key``, and sets `run.primary_accepted`.
     """
@@ -113,7 +117,7 @@ def _check_first_use(run: SelftestRun, key: ThrowawayKey) -> Iterator[Assumption
             lags["listed"] = elapsed
             break
     delays = [f"{milestone} after {lag:.0f} s" for milestone, lag in lags.items() if lag]
-    if delays:
+    if max(lags.values()) > _TOLERATED_LAG_SECONDS:
         yield SelftestCheck.NEW_KEY_VISIBLE.failed(f"the new key was only {', '.join(delays)}")
     elif key.hash not in hashes and len(hashes) >= PAGE_SIZE:
         yield SelftestCheck.NEW_KEY_VISIBLE.skipped(
@@ -125,7 +129,7 @@ def _check_first_use(run: SelftestRun, key: ThrowawayKey) -> Iterator[Assumption
         )
     else:
         yield SelftestCheck.NEW_KEY_VISIBLE.passed(
-            "the new key was readable and listed immediately"
+            f"the new key was {', '.join(delays) or 'readable and listed immediately'}"
         )
     if lookup.data:
         yield SelftestCheck.KEY_LOOKUP.passed("GET /key accepts the new key from this machine")
@@ -217,7 +221,9 @@ def check_partial_update(run: SelftestRun) -> Iterator[AssumptionResult]:
         if not response.ok:
             yield SelftestCheck.PARTIAL_UPDATE.failed(f"{operation} got {response.summary}")
             return
-        expected, after = {**before, **changes}, _extract_settings(response.data)
+        # The limit is sent as it was at the creation, so it is stored as it was then.
+        expected = {**before, **changes, "limit": before["limit"]}
+        after = _extract_settings(response.data)
         if wrong := [name for name in _SETTING_FIELDS if after[name] != expected[name]]:
             yield SelftestCheck.PARTIAL_UPDATE.failed(
                 f"{operation} left a wrong {', '.join(wrong)}"
@@ -340,6 +346,34 @@ def check_key_creator(run: SelftestRun) -> Iterator[AssumptionResult]:
         )
     else:
         yield check.passed(f"every creator on the first page of keys ({len(creators)}) is accepted")
+
+
+def check_replacement_key(run: SelftestRun) -> Iterator[AssumptionResult]:
+    """Yield a passed result if a key can be created as in a rotation, with a workspace and tags.
+
+    Rejected tags fail the check only if a key has tags, because otherwise no rotation sends any.
+    """
+    run.require_primary()
+    check = SelftestCheck.REPLACEMENT_KEY
+    spec = NewKeySpec("replacement", MAX_LIMIT_DOLLARS, workspace_id=run.workspace)
+    tags_error = None
+    try:
+        try:
+            key = run.keys.create(replace(spec, tags=(KeyTag("rotator-selftest", "true"),)))
+        except KeyCreationRejectedError as error:
+            tags_error = f"a key with a tag got {error.response.summary}"
+            key = run.keys.create(spec)
+    except KeyCreationRejectedError as error:
+        yield check.failed(f"a key with a workspace id got {error.response.summary}")
+        return
+    if key.stored.get("workspace_id") != run.workspace:
+        yield check.failed("the key was created in another workspace than requested")
+    elif tags_error is None:
+        yield check.passed("a key can be created with a workspace id and a tag")
+    elif any(row.get("tags") for row in run.existing_keys):
+        yield check.failed(tags_error)
+    else:
+        yield check.skipped(f"no listed key has tags, but {tags_error}")
 
 
 def _find_creators(run: SelftestRun) -> dict[str, str]:

@@ -7,11 +7,13 @@ that are to be checked.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Any, Protocol
 
+from rotator.core.keys.attachments import Attachment, AttachmentKind
+from rotator.core.keys.guardrail_policies import PolicySummary
 from rotator.core.keys.model import NewKeySpec
 from rotator.secret import Secret
 
@@ -36,6 +38,7 @@ class ProbeResponse:
         had_no_effect: the request was certainly not carried out.
         retry_after: the seconds to wait, if the response says so.
         secret: the plaintext of a key that the call created.
+        malformed: the call succeeded, but rotator cannot parse the response.
     """
 
     status: int | None
@@ -46,6 +49,7 @@ class ProbeResponse:
     retry_after: float | None = None
     rate_limit_headers: Mapping[str, str] = field(default_factory=dict)
     secret: Secret | None = None
+    malformed: bool = False
 
     @property
     def ok(self) -> bool:
@@ -59,7 +63,7 @@ class ProbeResponse:
             return False
         if self.status == HTTPStatus.FORBIDDEN:
             return self.body is not None
-        return self.ok or 400 <= self.status < 500
+        return self.ok or self.malformed or 400 <= self.status < 500
 
     @property
     def data(self) -> JsonObject:
@@ -91,6 +95,26 @@ def parse_non_negative_number(value: object) -> float | None:
     return float(value) if 0 <= value < 1e15 else None
 
 
+class AccountReader(Protocol):
+    """The reads of rotator's own client, besides those of keys. See `rotator.ports.KeyIssuer`."""
+
+    def attached(
+        self, kind: AttachmentKind, workspace: str | None, seconds: float
+    ) -> Mapping[str, frozenset[Attachment]]: ...
+
+    def read_allowlist(self, attachment: Attachment, seconds: float) -> object: ...
+
+    def list_policies(self, workspace: str | None, seconds: float) -> tuple[PolicySummary, ...]: ...
+
+    def policy_assignment(
+        self, key_hash: str, kind: AttachmentKind, workspace: str | None, seconds: float
+    ) -> object: ...
+
+    def list_workspaces(self) -> object: ...
+
+    def credit(self) -> object: ...
+
+
 class Probe(Protocol):
     """OpenRouter's API in one workspace. Each call is sent once, and none raises an error."""
 
@@ -104,6 +128,10 @@ class Probe(Protocol):
 
     def get_key(self, key_hash: str) -> ProbeResponse:
         """Request one key, and return the raw response, even for a failure."""
+        ...
+
+    def read_account(self, read: Callable[[AccountReader], None]) -> ProbeResponse:
+        """Run reads with rotator's own client and its quick retries, and describe the outcome."""
         ...
 
     def create_key(self, new: NewKeySpec) -> ProbeResponse:

@@ -14,7 +14,7 @@ from rotator.core.selftest import (
     SelftestOptions,
     SelftestReport,
 )
-from rotator.engine.selftest import account_checks, key_checks, timing_checks
+from rotator.engine.selftest import account_checks, key_checks, read_checks, timing_checks
 from rotator.engine.selftest.calls import InconclusiveError, ProbeCallRunner
 from rotator.engine.selftest.probe import JsonObject, Probe
 from rotator.engine.selftest.state import NotApplicableError, SelftestRun
@@ -38,7 +38,14 @@ _CHECKS_BY_STEP: dict[SelftestStep, tuple[SelftestCheck, ...]] = {
     key_checks.check_partial_update: (SelftestCheck.PARTIAL_UPDATE,),
     key_checks.check_zero_limit: (SelftestCheck.ZERO_LIMIT, SelftestCheck.ZERO_LIMIT_BLOCKS),
     key_checks.check_key_creator: (SelftestCheck.KEY_CREATOR,),
+    key_checks.check_replacement_key: (SelftestCheck.REPLACEMENT_KEY,),
     account_checks.check_listing: (SelftestCheck.LISTING_ORDER, SelftestCheck.LISTING_PAGE_SIZE),
+    read_checks.check_guardrail_listing: (SelftestCheck.GUARDRAIL_LISTING,),
+    read_checks.check_byok_allowlists: (SelftestCheck.BYOK_ALLOWLISTS,),
+    read_checks.check_log_allowlists: (SelftestCheck.LOG_ALLOWLISTS,),
+    read_checks.check_policies: (SelftestCheck.POLICY_LISTING, SelftestCheck.POLICY_ASSIGNMENT),
+    read_checks.check_workspace_listing: (SelftestCheck.WORKSPACE_LISTING,),
+    read_checks.check_credits: (SelftestCheck.CREDITS,),
     timing_checks.check_propagation: (
         SelftestCheck.DISABLE_PROPAGATION,
         SelftestCheck.DELETE_PROPAGATION,
@@ -128,9 +135,16 @@ def _run_steps(run: SelftestRun, record: Callable[[AssumptionResult], None]) -> 
     for step, checks in _CHECKS_BY_STEP.items():
         if errors >= _MAX_STEP_ERRORS and step is not account_checks.check_rate_limits:
             continue
+        undecided = list(checks)
         try:
             for result in step(run):
                 record(result)
+                undecided = [check for check in undecided if check is not result.check]
+        except read_checks.ReadRejectedError as error:
+            failed, *dependent = undecided
+            record(failed.failed(str(error)))
+            for check in dependent:
+                record(check.skipped(f"needs {failed}"))
         except (NotApplicableError, InconclusiveError, KeyCreationRejectedError) as error:
             is_error = not isinstance(error, NotApplicableError)
             errors += is_error

@@ -40,6 +40,12 @@ class SelftestRun:
     spare: ThrowawayKey | None = None
     deleted: ThrowawayKey | None = None
 
+    @property
+    def workspace(self) -> str | None:
+        """The test keys' workspace, which a rotation names even if it is the default one."""
+        workspace = self.primary.stored.get("workspace_id") if self.primary is not None else None
+        return workspace if isinstance(workspace, str) else None
+
     def require_primary(self) -> ThrowawayKey:
         """Return the first test key, or raise `NotApplicableError` to skip the check."""
         if self.primary is None:

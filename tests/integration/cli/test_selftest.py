@@ -34,6 +34,15 @@ pytestmark = pytest.mark.usefixtures("instant_sleep")
 FREE = ("--free-model", "sandbox/echo:free")
 PAID = ("--paid-model", "sandbox/echo")
 KEYS, KEY = "/api/v1/keys", "/api/v1/keys/*"
+READ_CHECKS = {
+    "guardrail_listing": "/guardrails/assignments/keys",
+    "byok_allowlists": "/byok/*",
+    "log_allowlists": "/observability/destinations",
+    "policy_listing": "/guardrails/policies/moderation",
+    "workspace_listing": "/workspaces",
+    "credits": "/credits",
+}
+"""Checks of reads, each with one of its routes."""
 
 
 @pytest.fixture(autouse=True)
@@ -114,12 +123,13 @@ def test_every_check_can_pass_and_nothing_else_changes(stand: Stand) -> None:
     for number in range(100):
         add_key(stand, creator_user_id=f"user_{number % 4}")
     other = add_key_in_other_workspace(stand)
+    stand.sandbox.account.only_workspace = None  # a scoped key may not read the account's credits
     stand.sandbox.account.propagation_seconds = 3
     before = stand.issued()
     report = selftest(stand, *FREE, *PAID, "--other-workspace-key", other)
     assert checks_with(report, "pass") == set(SelftestCheck)
     assert {name: stand.issued()[name] for name in before} == before
-    assert report["keys_created"] == len(throwaway_keys(stand)) == 10
+    assert report["keys_created"] == len(throwaway_keys(stand)) == 11
     assert report["leftover_keys"] == []
     assert report["seconds"] < 60
     for key in throwaway_keys(stand):
@@ -138,7 +148,7 @@ def test_by_default_no_model_is_called_and_what_was_not_checked_is_skipped(stand
     assert set(re.findall(r"^skipped +(\w+) +\w", result.stdout, re.MULTILINE)) == {
         "zero_limit_blocks", "key_creator", "listing_page_size", "other_workspace_key", "last_used_at",
     }  # fmt: skip
-    assert "17 passed, 0 failed, 5 skipped; 5 test keys created and deleted." in result.stdout
+    assert "25 passed, 0 failed, 5 skipped; 6 test keys created and deleted." in result.stdout
     assert stand.sandbox.calls.count("openrouter", path="*/completions") == 0
 
 
@@ -180,7 +190,6 @@ DEVIATIONS = [
     ("last_used_at_ignores_free_calls", True, "last_used_at"),
     ("last_used_at_missing", True, "last_used_at"),
     ("limit_rounded_up_to_decimals", 2, "limit_rounding"),
-    ("limit_rounded_up_to_decimals", 9, "limit_rounding"),
     ("zero_limit_refused", True, "zero_limit"),
     ("zero_limit_stored_as_null", True, "zero_limit"),
     ("zero_limit_unlimited", True, "zero_limit zero_limit_blocks"),
@@ -191,8 +200,8 @@ DEVIATIONS = [
     ("creator_hidden", True, "key_creator"),
     ("unreported_propagation_seconds", 20, "disable_propagation delete_propagation"),
     ("enable_lag_seconds", 30, "enable_propagation"),
-    ("new_key_read_lag_seconds", 3, "new_key_visible"),
-    ("new_key_auth_lag_seconds", 3, "new_key_visible"),
+    ("new_key_read_lag_seconds", 20, "new_key_visible"),
+    ("new_key_auth_lag_seconds", 20, "new_key_visible"),
     ("other_workspace_key_not_found", True, "other_workspace_key"),
     ("opaque_hashes", True, "key_hash"),
     ("short_page_size", 4, "listing_page_size"),
@@ -215,8 +224,48 @@ def test_a_false_assumption_fails_its_check_and_no_other(stand: Stand, switch, v
     setattr(account.deviations, switch, value)
     report = selftest(stand, *options, code=1)
     assert checks_with(report, "fail") == set(failing.split())
-    assert report["complete"]
+    # Without its code, the 403 for the account's credits may be a firewall's.
+    assert report["complete"] is (switch != "errors_without_code")
     assert report["leftover_keys"] == []
+
+
+def reject(stand: Stand, method: str, path: str, status: int, count: int | None = None) -> None:
+    body = json.dumps({"error": {"code": status, "message": "Rejected"}} if status >= 400 else {})
+    fault = Fault(
+        kind=FaultKind.ERROR, method=method, path=f"/api/v1{path}", status=status, body=body, count=count
+    )  # fmt: skip
+    stand.sandbox.faults.add(fault)
+
+
+@pytest.mark.parametrize("status", [400, 200], ids=["rejected", "malformed"])
+def test_a_read_that_rotator_cannot_use_fails_its_check(stand: Stand, status: int) -> None:
+    stand.sandbox.account.add_list("/byok", add_key(stand))
+    for path in READ_CHECKS.values():
+        reject(stand, "GET", path, status)
+    report = selftest(stand, code=1)
+    assert (checks_with(report, "fail"), report["complete"]) == (set(READ_CHECKS), True)
+
+
+@pytest.mark.parametrize("in_use", [False, True])
+def test_unreadable_policies_and_rejected_tags_fail_only_if_keys_have_them(
+    stand: Stand, monkeypatch, in_use: bool
+) -> None:
+    if in_use:
+        stand.sandbox.account.add_policy("moderation", add_key(stand, tags=[{"key": "team"}]))
+    reject(stand, "GET", "/guardrails/policies/assignments/*", 400)
+    after_call(monkeypatch, "create_key", 5, lambda: reject(stand, "POST", "/keys", 400, count=1))
+    report = selftest(stand, code=int(in_use))
+    verdict = "fail" if in_use else "skipped"
+    assert {"policy_assignment", "replacement_key"} <= checks_with(report, verdict)
+
+
+def test_differences_that_a_rotation_tolerates_fail_no_check(stand: Stand) -> None:
+    deviations = stand.sandbox.account.deviations
+    deviations.limit_rounded_up_to_decimals = 9
+    deviations.new_key_read_lag_seconds = deviations.new_key_auth_lag_seconds = 3
+    for path in ("/guardrails/*", "/byok", "/observability/*", "/workspaces", "/credits"):
+        reject(stand, "GET", path, 403)
+    assert set(READ_CHECKS) <= checks_with(selftest(stand), "skipped")
 
 
 @pytest.mark.parametrize("existence_first", [False, True])
@@ -230,6 +279,7 @@ def test_a_read_only_key_fails_and_shows_whether_check_would_notice(stand: Stand
         "management_key_lookup",
         "error_format",
         "permission_probe",
+        *(READ_CHECKS.keys() - {"policy_listing"}),
     }
 
 
@@ -318,7 +368,7 @@ def test_keys_that_cannot_be_deleted_are_named(stand: Stand, monkeypatch, kind, 
     after_call(monkeypatch, "delete_key", 1, lambda: stand.sandbox.faults.add(fault))
     leftovers = selftest(stand, code=3)["leftover_keys"]
     assert {key["hash"] for key in leftovers} == {key["hash"] for key in remaining(stand)}
-    assert len(leftovers) == 4
+    assert len(leftovers) == 5
 
 
 def test_retries_never_use_up_the_writes_for_the_cleanup(stand: Stand, monkeypatch) -> None:
@@ -354,7 +404,7 @@ def test_a_signal_ends_the_test_and_its_keys_are_deleted(stand, monkeypatch, num
     report = selftest(stand, code=1)
     assert (report["interrupted"], checks_with(report, "fail")) == (True, set())
     assert "rate_limits" in checks_with(report, "skipped")
-    assert report["keys_created"] == (call if method == "create_key" else 5)
+    assert report["keys_created"] == (call if method == "create_key" else 6)
     assert remaining(stand) == []
 
 
