@@ -152,7 +152,7 @@ def _find_sum_rows(rows: Mapping[str, CustomerRow], labels: Mapping[str, str | N
     One sign alone is not enough, because limits such as 5, 5, 10 and 20 add up by chance, and a
     customer can be called Summa. `labels` has the result of `_find_sum_label` for each row.
     """
-    last = next(reversed(rows), None)
+    last = next(reversed(list(rows)), None)
     # Among numbers and email addresses, an id that is a word stands out.
     word_ids = sum(customer[0].isalpha() and "@" not in customer for customer in rows)
     sum_rows = []
