@@ -8,11 +8,13 @@ links and single-file bind mounts, and its directory need not be writable.
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import re
 import subprocess
 import threading
 from collections.abc import Callable
+from contextlib import ExitStack
 from enum import Enum, auto
 from pathlib import Path
 
@@ -203,6 +205,22 @@ class LocalApplicationFiles:
     def describe_exposure(self, path: str) -> str:
         """Return a warning if git could commit the file, or ""."""
         return describe_git_risk(path, check_git(path))
+
+    def try_lock(self, path: str) -> ExitStack | None:
+        """Lock a file's directory, or return None if another process has the lock.
+
+        The directory is locked because the application may lock the file itself while it starts. If
+        the directory cannot be locked at all, the returned context holds no lock.
+        """
+        with ExitStack() as lock:
+            try:
+                directory = os.open(Path(path).parent, os.O_RDONLY | os.O_DIRECTORY)
+                lock.callback(os.close, directory)
+                fcntl.flock(directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except OSError as error:
+                if isinstance(error, BlockingIOError):
+                    return None
+            return lock.pop_all()
 
 
 def _digest_keys(text: Secret) -> frozenset[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+import sys
 
 import pytest
 
@@ -13,11 +14,21 @@ from tests.deployment.guides import blocks
 from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.stand import FIELD
 
+WITHOUT_SYSTEMD = """
+import sys
+from rotator.cli import main
+from rotator.services.schedule import host
+host.is_systemd_running = lambda _: False
+del sys.argv[0]
+sys.exit(main())
+"""
+"""Runs rotator so that it uses the fake crontab, and installs no timer on a developer's machine."""
+
 FAKE_PROGRAMS = {
     # A new configuration must use the sandbox. The management key comes from a variable.
     "rotator": """case $1 in
   add | init) set -- "$@" --yes --base-url "$SANDBOX_URL" ;;
-  service) set -- "$@" --yes ;;
+  service) exec "$PYTHON" -c "$WITHOUT_SYSTEMD" "$ROTATOR" "$@" --yes ;;
 esac
 exec "$ROTATOR" "$@"
 """,
@@ -54,6 +65,8 @@ class Reader:
                 "HOME": str(self.home),
                 "PATH": f"{self.home / 'bin'}:{os.environ['PATH']}",
                 "ROTATOR": str(EXECUTABLE),
+                "PYTHON": sys.executable,
+                "WITHOUT_SYSTEMD": WITHOUT_SYSTEMD,
                 "PYTHONPATH": str(ROOT),
                 "SANDBOX_URL": self.stand.sandbox.openrouter_url,
                 "OPENROUTER_MANAGEMENT_KEY": self.stand.sandbox.management_key,

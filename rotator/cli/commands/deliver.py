@@ -9,7 +9,7 @@ import click
 from rotator.cli.app import CliSession
 from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.common.options import json_option, timeout_option
-from rotator.cli.common.outcome_output import print_deliveries, results_exit_code
+from rotator.cli.common.outcome_output import print_deliveries, results_exit_code, warn_about_files
 from rotator.cli.common.session import (
     complete_target,
     interruptible_caller,
@@ -49,6 +49,7 @@ def deliver(session: CliSession, *, name: str, timeout: timedelta | None, as_jso
     (outcome,) = results.outcomes
     if as_json:
         print_json(outcome_to_json(outcome, key=outcome.new, secret_version=outcome.version))
+        warn_about_files([outcome])
         return results_exit_code(results)
     if outcome.is_success:
         hooks = (

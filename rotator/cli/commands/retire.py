@@ -46,6 +46,8 @@ def retire(
     Exit codes:
       0  the old keys are disabled, or there were none
       1  an old key still works; the message says why
+      3  the old keys are disabled, but the served key did not reach the
+         target's files
     """
     config = session.load_config()
     name = resolve_name(config, name)

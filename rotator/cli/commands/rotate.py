@@ -23,6 +23,7 @@ from rotator.cli.common.outcome_output import (
     print_next_steps,
     results_exit_code,
     served_key_json_fields,
+    warn_about_files,
 )
 from rotator.cli.common.session import (
     complete_target,
@@ -157,6 +158,7 @@ def rotate(
             )
     if as_json:
         print_json({"targets": [_outcome_json(outcome) for outcome in result.outcomes]})
+        warn_about_files(result.outcomes)
     else:
         _print_deliveries(result.outcomes, printed_details)
         print_next_steps(result.outcomes)
@@ -261,6 +263,8 @@ def _exit_code(result: RotationResult) -> int:
     first_code = results_exit_code(result.first)
     if result.retry is None:
         return first_code
-    if all(outcome.is_success for outcome in result.not_blocked):
+    if all(
+        outcome.is_success and not outcome.has_failed_delivery for outcome in result.not_blocked
+    ):
         first_code = exit_codes.DONE
     return exit_codes.most_severe(first_code, results_exit_code(result.retry))

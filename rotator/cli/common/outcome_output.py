@@ -26,12 +26,13 @@ def print_single_outcome(
     (outcome,) = results.outcomes
     if json_fields is not None:
         print_json(outcome_to_json(outcome, **json_fields))
+        warn_about_files([outcome])
     elif not outcome.is_success:
         warn(f"{outcome.name}: {outcome.detail}")
     else:
         for line in success_lines:
             echo(line)
-        print_deliveries([outcome], with_details=outcome.new is not None)
+        print_deliveries([outcome], with_details=outcome.delivery is not None)
         print_next_steps([outcome])
     return results_exit_code(results)
 
@@ -50,18 +51,24 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
                 echo(f"{outcome.name}: {path} has the served key", wrap=False)
             if delivery.was_pushed:
                 echo(f"{outcome.name}: the push hook received the served key")
-            for warning in delivery.warnings:
-                warn(f"{outcome.name}: {warning}")
+            warn_about_files([outcome])
             is_new_key = outcome.verdict not in (ResultCode.ADOPTED, ResultCode.UNCHANGED)
             if is_new_key and not delivery.has_hooks and not parse_customer_ref(outcome.name):
                 without_hooks.append(outcome.name)
         if with_details and outcome.detail:
             warn(f"{outcome.name}: {outcome.detail}")
     if without_hooks:
-        echo(
-            f"No hook runs for {format_names(without_hooks)}: restart each application that reads "
-            "its key only at startup."
+        warn(
+            f"no hook runs for {format_names(without_hooks)}: restart each application that reads "
+            "its key only at startup"
         )
+
+
+def warn_about_files(outcomes: Iterable[Outcome]) -> None:
+    """Warn about known files that have an old key or that git could commit, also with --json."""
+    for outcome in outcomes:
+        for warning in outcome.delivery.warnings if outcome.delivery is not None else ():
+            warn(f"{outcome.name}: {warning}")
 
 
 def print_next_steps(outcomes: Iterable[Outcome]) -> None:

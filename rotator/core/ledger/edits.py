@@ -85,6 +85,18 @@ def _retire_served_key(ledger: Ledger, *, since: datetime, why: Reason) -> Ledge
     return replace(ledger.with_retiring_key(entry), served=None)
 
 
+def _note_replaced_delivery(ledger: Ledger, new_key: str) -> Ledger:
+    """Return the ledger with `announced` ready for a key that is about to replace the served key.
+
+    An unfinished delivery may have given the application the outgoing key. So if the key from before
+    that delivery returns, as in a rollback, it must be delivered again although it was announced.
+    """
+    outgoing = ledger.served or ledger.find_last_retired_key()
+    if outgoing is None or outgoing.hash == new_key or ledger.announced not in ("", new_key):
+        return ledger
+    return replace(ledger, announced=outgoing.hash)
+
+
 def retire_withdrawn_key(ledger: Ledger) -> Ledger:
     """Return a deactivated target's ledger as if its key were removed from the secret."""
     assert ledger.paused is not None
@@ -471,6 +483,7 @@ class PromoteKey:
             key.compromised for key in ledger.list_tracked_keys() if key.hash == self.served.hash
         )
         served = replace(self.served, compromised=leaked and not self.clears_compromised)
+        ledger = _note_replaced_delivery(ledger, served.hash)
         if ledger.served is None and ledger.foreign is None:
             # The field was empty, so the previous key only gets its successor now.
             last = ledger.find_last_retired_key()
@@ -531,6 +544,8 @@ class RecordSecretDrift:
         incomplete.
         """
         previous = ledger.served
+        if self.served is not None:
+            ledger = _note_replaced_delivery(ledger, self.served.hash)
         if previous is not None and (self.served is None or self.served.hash != previous.hash):
             ledger = _retire_served_key(ledger, since=self.at, why=self.why)
         if self.served is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import datetime
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,7 +15,7 @@ class ObservedFile:
         digests: the SHA-256 of each key in the file.
         problem: why the keys are unknown, as the rest of a sentence about the file, such as "does
             not exist". It is "" if the file was read.
-        is_source: whether the file is in `imported_from`, so that rotator never writes it.
+        is_source: whether rotator only reads the file, as it does those in `imported_from`.
     """
 
     path: str
@@ -49,8 +50,12 @@ class DeliveryRecord:
         files, imported_from: the target's settings, for processes whose configuration lacks the
             target. Such a process retires the target's old keys too.
         progress: the progress of the pending delivery.
+        repair_count: how often in a row a file had an invalid key again soon after its repair.
+        repaired_at: when the latest repair was due, or None.
     """
 
     files: tuple[str, ...] = ()
     imported_from: tuple[str, ...] = ()
     progress: DeliveryProgress = DeliveryProgress()
+    repair_count: int = 0
+    repaired_at: datetime | None = None

@@ -10,7 +10,8 @@ keeps that key enabled (`rotator.core.rules.not_switched`).
 
 from __future__ import annotations
 
-from datetime import datetime
+from dataclasses import replace
+from datetime import datetime, timedelta
 
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import RemovalMode, ServedKey
@@ -21,7 +22,7 @@ from rotator.core.model.actions import (
     Plan,
     UpdateLedger,
 )
-from rotator.core.model.application_files import DeliveryProgress
+from rotator.core.model.application_files import DeliveryProgress, DeliveryRecord
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.retirement import plan_retirement
 from rotator.core.reasons import Reason
@@ -33,6 +34,10 @@ from rotator.core.rules.known_files import (
     list_keys_in_file,
     select_delivery_files,
 )
+from rotator.core.scheduling.schedule import compute_backoff
+
+_REPAIR_HOLDS_FOR = timedelta(minutes=10)
+"""A file that needs another repair within this time is being overwritten after each restart."""
 
 
 def plan_delivery(snapshot: Snapshot) -> Plan | None:
@@ -71,6 +76,18 @@ def compute_delivery_retry_time(snapshot: Snapshot) -> datetime | None:
     if failure is None or failure.next_try <= snapshot.now or not snapshot.has_delivery_steps:
         return None
     return failure.next_try if _is_delivery_needed(snapshot) else None
+
+
+def schedule_repair(record: DeliveryRecord, target: str, now: datetime) -> DeliveryRecord:
+    """Return the record with the time of a file's next repair, which is later than `now` in a loop.
+
+    An application can write its old key back after its restart hook has ended. Each delivery then
+    succeeds, so the backoff of failures would never stop the restarts.
+    """
+    if record.repaired_at is None or abs(now - record.repaired_at) > _REPAIR_HOLDS_FOR:
+        return replace(record, repair_count=0, repaired_at=now)
+    count = record.repair_count + 1
+    return replace(record, repair_count=count, repaired_at=now + compute_backoff(count, target))
 
 
 def _is_delivery_needed(snapshot: Snapshot) -> bool:

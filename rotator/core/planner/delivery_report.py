@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from rotator.core.formatting import format_names
 from rotator.core.ledger.model import RetiringKey
 from rotator.core.model.application_files import ObservedFile
 from rotator.core.model.outcome import DeliveryReport
@@ -21,16 +22,12 @@ from rotator.core.target import HookEvent
 def build_delivery_report(snapshot: Snapshot) -> DeliveryReport:
     """Return the report for a target that has a served key, from freshly read files."""
     ledger = snapshot.ledger
-    assert ledger.served is not None
+    outdated = _list_outdated_files(snapshot)
     return DeliveryReport(
-        files=tuple(
-            file.path
-            for file in select_delivery_files(snapshot)
-            if ledger.served.value_sha256 in file.digests
-        ),
+        files=tuple(path for path in snapshot.target.files if path not in outdated),
         was_pushed=not ledger.is_delivery_pending and any(hook.is_push for hook in snapshot.hooks),
         has_hooks=bool(snapshot.select_hooks(HookEvent.PUBLISHED)),
-        has_failed=snapshot.delivers_key and ledger.is_delivery_pending,
+        has_failed=bool(outdated) or (snapshot.delivers_key and ledger.is_delivery_pending),
         warnings=tuple(
             warning for file in snapshot.files for warning in _describe_old_keys(snapshot, file)
         ),
@@ -46,7 +43,17 @@ def describe_delivery_failure(snapshot: Snapshot) -> str:
         return f"{cause.rstrip('.')}. {retry}" if ledger.is_delivery_pending else cause
     if snapshot.delivers_key and ledger.is_delivery_pending:
         return f"{Reason.NOT_ANNOUNCED.meaning} {retry}"
+    if outdated := _list_outdated_files(snapshot):
+        return f"The served key is not in {format_names(outdated)}, which another program changed."
     return ""
+
+
+def _list_outdated_files(snapshot: Snapshot) -> list[str]:
+    """Return the paths in `files` that lack the served key."""
+    served = snapshot.ledger.served
+    assert served is not None
+    files = select_delivery_files(snapshot)
+    return [file.path for file in files if served.value_sha256 not in file.digests]
 
 
 def _describe_old_keys(snapshot: Snapshot, file: ObservedFile) -> Iterator[str]:

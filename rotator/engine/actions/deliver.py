@@ -8,12 +8,15 @@ destination, and in a file if a rollback serves the very key that is being repla
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from dataclasses import replace
 
+from rotator.core.formatting import format_names
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import ServedKey
 from rotator.core.model.actions import DeliverKey, KeyReplacement
 from rotator.core.model.application_files import DeliveryProgress
+from rotator.core.planner.delivery import schedule_repair
 from rotator.core.reasons import Reason
 from rotator.core.rules.known_files import has_invalid_old_key, select_delivery_files
 from rotator.core.target import HookEvent, HookInfo
@@ -24,11 +27,17 @@ from rotator.engine.observation.known_files import inspect_known_files
 from rotator.engine.observation.observe import extract_key
 from rotator.engine.storage.audit import run_audited
 from rotator.engine.storage.delivery_records import update_delivery_record
-from rotator.errors import RotatorError, ServiceError
+from rotator.errors import RotatorError, ServiceError, ShutdownRequestedError
 from rotator.events import FileUpdate
 from rotator.secret import Secret
 
 _MAX_WRITE_ATTEMPTS = 5
+
+_LOCK_POLL_SECONDS = 0.2
+_MAX_LOCK_WAIT_SECONDS = 600.0
+"""Longer than a usual hook's timeout, so that only a hung process is not waited for."""
+
+_WRITER_ADVICE = "Correct the application or the deployment that writes it there."
 
 _INCOMPLETE_CONFIG = (
     "Invalid parts of the configuration were skipped, and may include a hook: run `rotator check`."
@@ -78,16 +87,66 @@ class _Delivery:
             # Stored before a file is repaired, so that a crash cannot skip the hooks that follow.
             self._save_progress(self._progress)
         if not self._attempt.snapshot.ledger.is_delivery_pending:
-            self._attempt.edit_ledger(edits.RepeatDelivery())
-        try:
-            self._update_files()
-            # A restart is useless while no file has the key, but must not wait for a broken file.
-            if self._progress.files or not self._problems:
+            self._begin_repair()
+        with ExitStack() as restart_lock:
+            try:
+                self._update_files()
+                self._wait_for_other_restarts(restart_lock)
                 self._run_hooks()
-        except RotatorError:  # not `finally`, because this check could replace an interrupt
+            except RotatorError:  # not `finally`, because this check could replace an interrupt
+                self._require_same_served_key()
+                raise
             self._require_same_served_key()
-            raise
-        self._require_same_served_key()
+            self._record_result()
+
+    def _begin_repair(self) -> None:
+        """Make the delivery pending again, so that a crash cannot skip the hooks.
+
+        Raises:
+            ActionFailedError: the last repair did not hold, so this one waits for a backoff.
+        """
+        name = self._attempt.snapshot.target.name
+        now = self._context.clock.now()
+        self._attempt.edit_ledger(edits.RepeatDelivery())
+        record = update_delivery_record(
+            self._context, name, lambda stored: schedule_repair(stored, name, now)
+        )
+        if record.repaired_at is not None and record.repaired_at > now:
+            paths = format_names([change.path for change in self._action.replacements])
+            raise ActionFailedError(
+                Reason.HOOK_FAILED,
+                f"A key that no longer works keeps coming back in {paths}. {_WRITER_ADVICE}",
+                retry_after=(record.repaired_at - now).total_seconds(),
+            )
+
+    def _wait_for_other_restarts(self, held_locks: ExitStack) -> None:
+        """Lock the application, so that a command and a scheduled run do not both restart it.
+
+        The lock is added to `held_locks`. After a long wait, the hooks run without the lock.
+
+        Raises:
+            ActionFailedError: another process has finished this delivery.
+        """
+        context = self._context
+        snapshot = self._attempt.snapshot
+        if not snapshot.target.files or not snapshot.select_hooks(HookEvent.PUBLISHED):
+            return
+        deadline = context.clock.monotonic() + _MAX_LOCK_WAIT_SECONDS
+        while (lock := context.files.try_lock(snapshot.target.files[0])) is None:
+            if context.is_stopping():
+                raise ShutdownRequestedError("asked to stop")
+            if context.clock.monotonic() > deadline:
+                break
+            context.clock.sleep(_LOCK_POLL_SECONDS)
+        if lock is not None:
+            held_locks.enter_context(lock)
+        ledger = self._attempt.read_current_ledger().ledger
+        # A file that this attempt changed may have been changed after the other process's restart.
+        if ledger is not None and not ledger.is_delivery_pending and not self._action.replacements:
+            raise ActionFailedError(Reason.CONFLICT, "already delivered", is_expected=True)
+
+    def _record_result(self) -> None:
+        """Record the delivery, or else store its progress and raise `ActionFailedError`."""
         self._check_files()
         if not self._context.is_config_complete:
             self._problems.append(_INCOMPLETE_CONFIG)
@@ -135,8 +194,10 @@ class _Delivery:
 
     def _run_hooks(self) -> None:
         """Run the hooks that have not succeeded yet, until one fails."""
+        # A restart is useless while no file has the key, but must not wait for one broken file.
+        may_restart = bool(self._progress.files) or not self._problems
         for hook in self._attempt.snapshot.select_hooks(HookEvent.PUBLISHED):
-            if hook.id in self._progress.hooks:
+            if hook.id in self._progress.hooks or not (may_restart or hook.is_push):
                 continue
             key = self._read_served_key() if hook.is_push else None
             self._has_pushed |= hook.is_push
@@ -158,10 +219,8 @@ class _Delivery:
             if file.path in self._progress.files and has_invalid_old_key(
                 observation.snapshot, file
             ):
-                self._problems.append(
-                    f"A key that no longer works is back in {file.path}. Correct the application "
-                    "or the deployment that writes it there."
-                )
+                problem = f"A key that no longer works is back in {file.path}. {_WRITER_ADVICE}"
+                self._problems.append(problem)
 
     def _read_served_key(self) -> Secret:
         """Return the served key's plaintext, after checking that it is still served and not leaked.

@@ -38,7 +38,7 @@ from rotator.engine.actions.attempt import (
 )
 from rotator.engine.actions.hooks import run_before_disable_hooks
 from rotator.engine.context import log
-from rotator.engine.observation.known_files import inspect_known_files
+from rotator.engine.observation.known_files import observe_known_files
 from rotator.engine.observation.observe import (
     extract_key,
     field_contains_key,
@@ -225,7 +225,7 @@ def _require_no_known_copy(attempt: ActionAttempt, entry: RetiringKey) -> None:
         return
     release = edits.ReleaseClaim()
     try:
-        snapshot = inspect_known_files(
+        snapshot = observe_known_files(
             attempt.context, attempt.snapshot_with_current_peers(entry.hash)
         )
     except ServiceError as error:

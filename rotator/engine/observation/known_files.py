@@ -5,8 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
+from rotator.core.ledger.model import RemovalMode
 from rotator.core.model.application_files import DeliveryRecord, ObservedFile
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.rules.drain import get_retirement_policy
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.storage.delivery_records import read_delivery_record, update_delivery_record
@@ -16,22 +18,29 @@ from rotator.errors import AuditUnavailableError, RejectedError, ServiceError
 def observe_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
     """Return the snapshot with the target's delivery record, and with its files freshly read.
 
-    A target without known files and without a push hook costs nothing.
+    A target without known files and without a push hook costs nothing until one of its old keys may
+    be disabled. Its record may then name files that another configuration knows.
 
     Raises:
         ServiceError: a record could not be read.
     """
     target = snapshot.target
     ledger = snapshot.observed_ledger.ledger
-    if ledger is None:
-        needs_record = False
-    elif target.is_configured:
-        needs_record = snapshot.delivers_key or bool(target.imported_from)
-    else:
-        needs_record = any(entry.disabled_at is None for entry in ledger.retiring)
-    if needs_record:
+    has_known_files = snapshot.delivers_key or bool(target.imported_from)
+    if ledger is not None and (has_known_files or _may_disable_routinely(snapshot)):
         snapshot = replace(snapshot, delivery_record=_read_record(context, target))
     return inspect_known_files(context, snapshot)
+
+
+def _may_disable_routinely(snapshot: Snapshot) -> bool:
+    """Return whether one of the target's old keys is past its grace period, and not yet disabled."""
+    grace = get_retirement_policy(snapshot).grace
+    return any(
+        entry.removal is RemovalMode.AFTER_GRACE
+        and entry.disabled_at is None
+        and entry.since + grace <= snapshot.latest_now
+        for entry in snapshot.ledger.retiring
+    )
 
 
 def inspect_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
@@ -42,7 +51,7 @@ def inspect_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
     """
     ledger = snapshot.observed_ledger.ledger
     retiring = ledger.retiring if ledger is not None else ()
-    files = _inspect(context, snapshot.file_settings)
+    files = _inspect_own_files(context, snapshot)
     peers = {
         peer.target.name: peer.target
         for entry in retiring
@@ -60,9 +69,8 @@ def inspect_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
 
 
 def have_files_changed(context: Context, snapshot: Snapshot) -> bool:
-    """Return whether the keys in a configured target's known files differ from its snapshot's."""
-    target = snapshot.target
-    return target.is_configured and _inspect(context, target) != snapshot.files
+    """Return whether the keys in a target's known files differ from its snapshot's."""
+    return _inspect_own_files(context, snapshot) != snapshot.files
 
 
 def record_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
@@ -94,6 +102,18 @@ def store_known_files(context: Context, target: Target) -> DeliveryRecord:
         target.name,
         lambda stored: replace(stored, files=target.files, imported_from=target.imported_from),
     )
+
+
+def _inspect_own_files(context: Context, snapshot: Snapshot) -> tuple[ObservedFile, ...]:
+    """Read the target's known files, and those `files` of its record that its configuration lacks.
+
+    The latter are only read, and count only while they have a key: this configuration may be
+    outdated, as a daemon's is until its restart, or the files may have been removed on purpose.
+    """
+    files = _inspect(context, snapshot.file_settings)
+    listed = {file.path for file in files}
+    recorded = (path for path in snapshot.delivery_record.files if path not in listed)
+    return (*files, *(file for file in map(context.files.inspect_source, recorded) if file.digests))
 
 
 def _inspect(context: Context, settings: Target | DeliveryRecord) -> tuple[ObservedFile, ...]:

@@ -124,7 +124,9 @@ def _check_delivered(operation: Operation, report: ReconcileReport) -> Outcome |
     if blocker := _find_blocker(snapshot):
         return replace(finding_outcome(operation, blocker), verdict=ResultCode.ATTENTION)
     outcome = confirm_published(operation, report, report.ledger, None, ResultCode.DONE)
-    has_failed = outcome.is_success and report.ledger.is_delivery_pending
+    has_failed = outcome.is_success and (
+        report.ledger.is_delivery_pending or outcome.has_failed_delivery
+    )
     return replace(outcome, reason=Reason.HOOK_FAILED) if has_failed else outcome
 
 

@@ -66,7 +66,7 @@ def confirm_published(
     if digest != served.value_sha256:
         detail = f"done, but version {version} of the secret already holds another value"
         return unconfirmed(Reason.FIELD_CHANGED, detail)
-    delivery, detail = _report_delivery(operation, report)
+    delivery, detail = report_delivery(operation, report)
     if served.unguarded:
         detail = f"{detail} {Reason.UNGUARDED.meaning}".strip()
     detail = " ".join((detail, *context.fleet.inheritance.pop_warnings(target.name))).strip()
@@ -85,7 +85,7 @@ def confirm_published(
     )
 
 
-def _report_delivery(
+def report_delivery(
     operation: Operation, report: ReconcileReport | None
 ) -> tuple[DeliveryReport | None, str]:
     """Return how far the served key was delivered, and the cause of a failure or "".

@@ -11,7 +11,7 @@ from rotator.engine.operations.key_prefix import resolve_key_prefix
 from rotator.engine.operations.ledger_edits import edit_ledger, observe_with_ledger
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation
-from rotator.engine.operations.outcome import NON_RETRYABLE, failure_outcome
+from rotator.engine.operations.outcome import NON_RETRYABLE, failure_outcome, report_delivery
 from rotator.engine.reconcile import ReconcileReport
 
 
@@ -78,7 +78,8 @@ def _wait_until_disabled(operation: Operation, keys: tuple[str, ...]) -> Outcome
             remaining = tuple(key for key in keys if key in enabled)
         if not remaining:
             deleted_at = operation.context.clock.now() + operation.target.policy.quarantine
-            return Outcome(operation.name, ResultCode.DONE, keys=keys, until=deleted_at)
+            outcome = Outcome(operation.name, ResultCode.DONE, keys=keys, until=deleted_at)
+            return _add_failed_repair(operation, report, outcome)
         return failure_outcome(operation, report) if _is_blocked(report) else None
 
     outcome = run_until(operation, None, check_disabled)
@@ -86,6 +87,15 @@ def _wait_until_disabled(operation: Operation, keys: tuple[str, ...]) -> Outcome
         return outcome
     short_hashes = ", ".join(key[:12] for key in remaining)
     return replace(outcome, detail=f"{short_hashes} still works: {outcome.detail}")
+
+
+def _add_failed_repair(operation: Operation, report: ReconcileReport, outcome: Outcome) -> Outcome:
+    """Return the outcome, with the cause if the served key has not reached the application."""
+    if not operation.target.files or report.ledger is None or report.ledger.served is None:
+        return outcome
+    delivery, detail = report_delivery(operation, report)
+    has_failed = delivery is not None and delivery.has_failed
+    return replace(outcome, delivery=delivery, detail=detail) if has_failed else outcome
 
 
 def _is_blocked(report: ReconcileReport) -> bool:

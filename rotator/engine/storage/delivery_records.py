@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime
 from typing import Any
 
 from rotator.core.model.application_files import DeliveryProgress, DeliveryRecord
@@ -55,6 +58,8 @@ def _encode(record: DeliveryRecord) -> dict[str, Any]:
         "publication": record.progress.publication,
         "files_done": sorted(record.progress.files),
         "hooks_done": sorted(record.progress.hooks),
+        "repair_count": record.repair_count,
+        "repaired_at": record.repaired_at.isoformat() if record.repaired_at else None,
     }
 
 
@@ -73,4 +78,8 @@ def _decode(document: Mapping[str, Any] | None) -> DeliveryRecord:
         frozenset(strings("files_done")),
         frozenset(strings("hooks_done")),
     )
-    return DeliveryRecord(strings("files"), strings("imported_from"), progress)
+    record = DeliveryRecord(strings("files"), strings("imported_from"), progress)
+    with suppress(KeyError, TypeError, ValueError):
+        repaired_at = datetime.fromisoformat(fields["repaired_at"]).astimezone(UTC)
+        return replace(record, repair_count=int(fields["repair_count"]), repaired_at=repaired_at)
+    return record

@@ -149,7 +149,8 @@ def _assign_file(
     has_working_key = bool(new) or any(
         not inventory.describe_defect(match.key_hash) for _, match in owned
     )
-    present = {owner.name for owner, _ in owned}
+    # A key that was commented out in favor of another one is no longer the file's key.
+    present = {owner.name for owner, match in owned if not (match.is_commented_out and new)}
     for owner, match in owned:
         defect = inventory.describe_defect(match.key_hash)
         is_old = match.key_hash != owner.served_key

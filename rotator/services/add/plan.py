@@ -288,7 +288,9 @@ def _plan_hook_change(
     own_labels = set(map(render_hook_label, spellings)) or {render_hook_label(None)}
     labels = read_hook_labels(given.text)
     for index, table in candidates.items():
-        if labels[index] in own_labels and table.targets == (name,):
+        # A push command in another directory has another destination, which still needs the key.
+        is_same_place = not hook.is_push or find_same_file(hook.directory, [str(table.directory)])
+        if labels[index] in own_labels and table.targets == (name,) and is_same_place:
             return HookChange(hook, index, _describe_hook(table))
     return HookChange(hook)
 

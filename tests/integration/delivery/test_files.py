@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 from datetime import timedelta
 
 import pytest
 
+from rotator.adapters.clock import SystemClock
 from rotator.core.ledger.model import MAX_DELETED_KEYS
 from rotator.secret import Secret
 from tests.support.application import NAME
@@ -50,7 +52,7 @@ def test_a_rotation_a_rollback_a_leak_and_an_adoption_each_restart_with_the_serv
 
 def test_only_the_most_recently_served_key_in_a_file_is_replaced(app):
     app.configure()
-    assert "No hook runs for billing-api: restart" in app.run("rotate", NAME, "--compromised")
+    assert "no hook runs for billing-api: restart" in app.run("rotate", NAME, "--compromised")
     second, other = app.key(), app.stand.make_key()
     template = f'{{"revoked": "{app.first}", "keys": "{other};KEY", "again": "KEY"}}'
     app.env.write_text(template.replace("KEY", second))
@@ -269,6 +271,83 @@ def test_uninstall_keeps_a_key_in_a_file_that_was_configured_since_the_last_run(
     app.stand.times.shift += timedelta(days=3)
     app.run("uninstall", "--yes")
     assert app.stand.works(app.first)
+
+
+@pytest.mark.parametrize("undo", ["rollback", "write back"])
+def test_undoing_a_half_delivered_rotation_delivers_the_old_key_again(app, undo):
+    app.configure(app.hook("push", "cat > pushed", push=True), app.hook("restart"))
+    app.set_failing("restart")
+    app.run("rotate", NAME, code=3)
+    app.set_failing("restart", fails=False)
+    if undo == "rollback":
+        app.run("rollback", NAME)
+    else:
+        app.stand.put(app.first)
+        app.wait(hours=1)
+    assert app.key() == (app.folder / "pushed").read_text() == app.first
+
+
+def test_a_configuration_from_before_files_was_set_respects_the_file(app):
+    """A daemon has such a configuration from `rotator add` until its restart."""
+    app.configure()
+    app.wait()
+    app.configure(files=[])
+    app.run("rotate", NAME)
+    app.drain(code=3)
+    assert app.stand.works(app.first)
+    app.env.unlink()
+    app.wait(hours=1)
+    assert not app.stand.works(app.first)
+
+
+def test_an_invalid_key_that_keeps_coming_back_after_the_restart_is_backed_off(app):
+    app.configure(app.hook("restart"))
+    app.run("rotate", NAME, "--compromised")
+    app.take_log()
+    for _ in range(12):
+        app.deploy(app.first)
+        output = app.wait(code=None, seconds=20)
+    assert "keeps coming back" in output
+    assert 2 <= len(app.take_log()) <= 5
+
+
+def test_deliver_fails_if_the_restart_puts_a_working_old_key_back(app):
+    app.deploy(app.first, app.folder / "saved")
+    app.configure(app.hook("restart", "cp saved .env"))
+    app.run("rotate", NAME, code=3)
+    result = app.stand.call("deliver", NAME, "--json")
+    assert (result.exit_code, json.loads(result.stdout)["result"]) == (3, "attention")
+    assert "still has the old key" in " ".join(result.stderr.split())
+
+
+def test_retire_reports_a_failed_restart(app):
+    app.configure(app.hook("restart"))
+    app.run("rotate", NAME)
+    app.deploy(app.first)
+    app.set_failing("restart")
+    assert "exit code 7" in app.run("retire", NAME, code=3)
+
+
+def test_a_missing_file_delays_the_restart_but_not_a_push(app):
+    app.configure(app.hook("restart"), app.hook("push", push=True))
+    app.env.unlink()
+    app.run("rotate", NAME, code=3)
+    assert app.take_log() == ["push"]
+
+
+def test_a_second_process_waits_for_a_running_restart_and_does_not_repeat_it(app, monkeypatch):
+    os.mkfifo(app.folder / "go")
+    app.configure(app.hook("restart", "read -r line < go"))
+    rotation = app.stand.start("rotate", NAME)
+    eventually((app.folder / "log").exists, "the restart")
+
+    def finish_the_restart(*_):
+        (app.folder / "go").write_text("go\n")
+        assert rotation.wait(timeout=120) == 0
+
+    monkeypatch.setattr(SystemClock, "sleep", finish_the_restart)
+    app.wait()
+    assert app.take_log() == ["restart"]
 
 
 def test_an_end_date_overrides_a_known_copy(app):

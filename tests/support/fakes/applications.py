@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 
 from rotator.core.model.application_files import ObservedFile
@@ -96,6 +97,10 @@ class FakeFiles:
             self.applications.write(path, text)
         if key.sha256() not in self._read(path):
             raise RejectedError("file", f"update {path}", "was changed by another program")
+
+    def try_lock(self, path: str):
+        """Lock nothing. The lock is best effort, so no invariant may depend on it."""
+        return nullcontext()
 
     def describe_exposure(self, path: str) -> str:
         return ""

@@ -340,3 +340,12 @@ def test_with_vault_the_command_prints_tables_that_work(user):
     assert stand.call("rotate", "billing").exit_code == 0
     assert user.keys_in(user.env) == [stand.value("billing")]
     assert user.env.with_name("log").exists()
+
+
+def test_a_served_key_that_was_commented_out_does_not_hide_the_files_new_key(user):
+    user.add(user.env)
+    key = user.create_key()
+    user.env.write_text(f"# KEY={user.key}\nKEY={key}\n")
+    user.add(user.env)
+    assert list(user.targets()) == ["billing"]
+    assert key in next(user.home.rglob("secret/billing.env")).read_text()

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from rotator.config import load
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.services.add import workflow
 
@@ -123,3 +124,12 @@ def test_only_an_unmanaged_key_can_be_replaced_and_only_by_a_first_key(user):
     user.add(*PUSH, "--replaces", first)
     assert "has a key already" in user.refuse(*PUSH, "--replaces", second)
     assert "ci manages it" in user.refuse("--name", "b", "--push", "cat", "--replaces", first)
+
+
+def test_the_same_command_in_another_directory_is_another_destination(user, monkeypatch):
+    other = user.home / "other"
+    other.mkdir()
+    user.add("--name", "ci", "--push", "cat > pushed")
+    monkeypatch.chdir(other)
+    user.add("--name", "ci", "--push", "cat > pushed")
+    assert len({hook.directory for hook in load(user.config).hooks}) == 2
