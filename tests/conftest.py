@@ -6,7 +6,7 @@ import gc
 import logging
 import uuid
 from collections.abc import Callable, Iterator
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import cache, partial
 from pathlib import Path
 
@@ -17,6 +17,7 @@ from rotator.adapters.clock import SystemClock
 from rotator.sandbox.server import Sandbox
 from tests.compatibility.history import unpack
 from tests.support import tiers
+from tests.support.clock import FIXED_DATE, shift_system_clock
 from tests.support.embedded import EmbeddedStand
 from tests.support.programs import find_program, path_with
 from tests.support.servers.vault_server import VaultServer
@@ -123,6 +124,19 @@ def real_vault(vault_session: VaultServer) -> VaultServer:
 def released(tmp_path_factory: pytest.TempPathFactory) -> Callable[[int], Path]:
     """A function that extracts an earlier release from git and returns its directory."""
     return cache(lambda release: unpack(release, tmp_path_factory.mktemp("released")))
+
+
+@pytest.fixture
+def fixed_date(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Start the clocks of rotator and of the stand's sandbox at `FIXED_DATE`.
+
+    Use it in every test that records spending or names a date, and read the time from
+    `stand.times()`. It has no effect on a test with a real Vault, whose clock cannot be set.
+    """
+    if "real_vault" not in request.fixturenames:
+        offset = FIXED_DATE - datetime.now(UTC)
+        monkeypatch.setattr(ShiftedClock, "offset", offset)
+        shift_system_clock(offset, monkeypatch.setattr)
 
 
 @pytest.fixture

@@ -10,9 +10,9 @@ import re
 import sys
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
-from unittest.mock import patch
 
 from tests.e2e.proxy import Forward, Request, Response
+from tests.support.clock import shift_system_clock
 
 _TIMESTAMP = re.compile(rb'"(created|deletion)_time":"(\d[^"]+)"')
 
@@ -55,14 +55,9 @@ class OffsetClock:
 
 def main() -> None:
     """Run the command line, with the clock offset in seconds from the first argument."""
-    from rotator.adapters.clock import SystemClock
     from rotator.cli import main as rotator
-    from rotator.daemon.controller import timers
 
-    offset, now = timedelta(seconds=float(sys.argv.pop(1))), SystemClock.now
-    # APScheduler reads the system clock directly, so its jobs must stay on that clock.
-    patch.object(timers, "SystemClock", type("Unmoved", (SystemClock,), {"now": now})).start()
-    patch.object(SystemClock, "now", lambda clock: now(clock) + offset).start()
+    shift_system_clock(timedelta(seconds=float(sys.argv.pop(1))))
     rotator()
 
 

@@ -19,9 +19,12 @@ import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from datetime import timedelta
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import IO
+
+from tests.support.clock import shift_system_clock
 
 _CONTEXT = multiprocessing.get_context("forkserver")
 _CONTEXT.set_forkserver_preload(["tests.support.forkserver_preload"])
@@ -51,12 +54,14 @@ class ForkedCommand:
         cwd: Path,
         *,
         output: tuple[int, int] | None = None,
+        clock_offset: timedelta = timedelta(),
     ) -> None:
         """Start the command.
 
         Args:
             output: file descriptors for standard output and error. With them the command has no
                 pipes, and its standard input is empty.
+            clock_offset: how far the command's clock is ahead of the system's.
         """
         self.args = ["rotator", *arguments]
         if output is None:
@@ -70,7 +75,9 @@ class ForkedCommand:
         # multiprocessing passes a file descriptor to a child if it is wrapped in a Connection.
         streams = [Connection(end) for end in child_ends]
         self._process = _CONTEXT.Process(
-            target=_run, args=(self.args, dict(environment), cwd, streams), daemon=True
+            target=_run,
+            args=(self.args, dict(environment), cwd, streams, clock_offset),
+            daemon=True,
         )
         with _EXIT_CODES:
             self._process.start()
@@ -136,7 +143,11 @@ def _read_in_background(pipe: IO[str]) -> Future[str]:
 
 
 def _run(
-    argv: list[str], environment: dict[str, str], cwd: Path, streams: list[Connection]
+    argv: list[str],
+    environment: dict[str, str],
+    cwd: Path,
+    streams: list[Connection],
+    clock_offset: timedelta,
 ) -> None:
     """Set up the forked child like a new process, and call the real entry point."""
     for descriptor, stream in enumerate(streams):
@@ -150,6 +161,8 @@ def _run(
     os.environ.update(environment)
     time.tzset()
     os.chdir(cwd)
+    if clock_offset:
+        shift_system_clock(clock_offset)
 
     from rotator.cli import main
 

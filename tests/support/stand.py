@@ -90,11 +90,14 @@ drain = { quiet_for = "10ms", deadline = "10ms", then = "keep" }
 class ShiftedClock:
     """The sandbox's clock: the system time plus an adjustable `shift`."""
 
+    offset = timedelta()
+    """What the `fixed_date` fixture adds to both this clock and rotator's."""
+
     def __init__(self) -> None:
         self.shift = timedelta()
 
     def __call__(self) -> datetime:
-        return datetime.now(UTC) + self.shift
+        return datetime.now(UTC) + self.offset + self.shift
 
 
 class Stand:
@@ -196,9 +199,12 @@ class Stand:
         """Start a command in a new process, through the entry point or the code in `python`."""
         argv = ["--config", str(self.path), *arguments]
         environment = {"PATH": os.environ["PATH"], **self.environment, **environment}
-        if self.fork and python is None and can_fork(environment):
-            process = ForkedCommand(argv, environment, self.folder)
+        offset = ShiftedClock.offset
+        # Only a forked command can be given the clock of `fixed_date`.
+        if (self.fork or offset) and python is None and can_fork(environment):
+            process = ForkedCommand(argv, environment, self.folder, clock_offset=offset)
         else:
+            assert not offset, "a new interpreter would not have the date of `fixed_date`"
             entry = [EXECUTABLE] if python is None else [sys.executable, "-c", python]
             process = subprocess.Popen(
                 [*entry, *argv],

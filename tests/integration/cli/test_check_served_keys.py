@@ -93,6 +93,7 @@ def test_a_foreign_value_needs_attention_in_check_as_in_status(served: Stand) ->
     assert served.call("run", "--once").exit_code == served.call("status").exit_code == 3
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_an_exhausted_workspace_budget_is_found_by_probing_a_key(served: Stand) -> None:
     account = served.sandbox.account
     account.budgets = [Budget("workspace", str(account.default_workspace), 5.0)]
@@ -129,8 +130,9 @@ def test_clock_skew_is_reported(served: Stand, monkeypatch: pytest.MonkeyPatch) 
     assert match is not None
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_check_and_status_warn_when_the_daily_write_quota_is_nearly_used(served: Stand) -> None:
-    today = datetime.now(UTC).date().isoformat()
+    today = served.times().date().isoformat()
     served.sandbox.vault.write("rotator/writes", {"day": today, "count": 0})
     assert "ok    key changes: none recorded today" in served.call("check").stdout
     served.sandbox.vault.write("rotator/writes", {"day": today, "count": 8_000})
@@ -138,6 +140,7 @@ def test_check_and_status_warn_when_the_daily_write_quota_is_nearly_used(served:
     assert "8,000 of the 10,000 key changes" in served.call("status").stdout
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_check_of_a_named_customer_explains_why_requests_are_rejected(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     assert stand.call("member", "add", "acme", "--plan", "free").exit_code == 0

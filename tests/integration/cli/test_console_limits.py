@@ -4,14 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.core.keys.model import RESET_LAG
 from tests.integration.daemon.test_customers import GROUP, key_of, patch
 
-
-@pytest.fixture(autouse=True)
-def reliable_figures(monkeypatch):
-    """rotator ignores spending figures in the first minutes of a period, in which a test may run."""
-    monkeypatch.setattr("rotator.core.spending.limits.RESET_LAG", 0 * RESET_LAG)
+pytestmark = pytest.mark.usefixtures("fixed_date")
 
 
 def set_limit(stand, key, **limit):

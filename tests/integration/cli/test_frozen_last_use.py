@@ -13,6 +13,7 @@ CRON_INTERVAL = timedelta(minutes=30)
 
 
 @pytest.mark.usefixtures("instant_sleep")
+@pytest.mark.usefixtures("fixed_date")
 def test_run_once_keeps_an_old_key_until_its_spending_stops(stand):
     account = stand.sandbox.account
     stand.write(["app"], POLICY)

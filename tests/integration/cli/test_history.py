@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import signal
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
@@ -159,8 +159,9 @@ def test_an_invalid_since_value_is_rejected(stand: Stand, since: str) -> None:
     assert stand.call("history", "--since", since).exit_code == 2
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_since_takes_a_duration_or_a_date(rotated: Stand) -> None:
-    today = (datetime.now(UTC).astimezone()).date()
+    today = (rotated.times().astimezone()).date()
     assert len(history_sentences(rotated, "--since", str(today - timedelta(days=1)))) == 5
     assert len(history_sentences(rotated, "--since", "12h")) == 5
     (nothing,) = history_sentences(rotated, "--since", "1ms")

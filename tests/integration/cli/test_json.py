@@ -6,6 +6,8 @@ import json
 import re
 from typing import Any
 
+import pytest
+
 from rotator.cli import exit_codes
 from rotator.cli.app import cli
 from rotator.sandbox.faults import Fault, FaultKind
@@ -68,6 +70,7 @@ def test_the_documented_table_lists_every_exit_code() -> None:
     assert {int(code) for code in rows} == codes
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_json_output_has_the_shape_of_the_samples(stand: Stand) -> None:
     stand.write(["billing-api", "foreign"], more=GROUP)
     stand.put("not of this account", "foreign")

@@ -101,6 +101,7 @@ def set_access_end(stand: Stand, day: datetime | None) -> None:
 
 
 @pytest.mark.parametrize("again", ["at once", "after the quarantine"])
+@pytest.mark.usefixtures("fixed_date")
 def test_access_ends_on_the_configured_day(
     stand: Stand, advance_clock: AdvanceClock, again: str
 ) -> None:

@@ -39,6 +39,7 @@ def make(sandbox: Sandbox, name: str, **other: Any) -> str:
     return str(response["data"]["hash"])
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_the_inventory_of_a_large_account_is_right_to_the_cent() -> None:
     draw = random.Random(1)
     with Sandbox(seed=1) as sandbox:
@@ -66,6 +67,7 @@ def test_the_inventory_of_a_large_account_is_right_to_the_cent() -> None:
         )
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_the_table_starts_with_the_biggest_spender_and_ends_with_a_summary() -> None:
     times = ShiftedClock()
     times.shift = -timedelta(days=100)

@@ -9,7 +9,6 @@ import pty
 import re
 import select
 import subprocess
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -545,6 +544,7 @@ def test_a_report_with_several_keys_stops_each(stand: Stand) -> None:
 
 
 @pytest.mark.parametrize("known_to", ["the ledger", "the trail"])
+@pytest.mark.usefixtures("fixed_date")
 def test_each_key_in_an_alert_is_reported_with_its_owner_and_deletion_date(
     stand: Stand, known_to: str
 ) -> None:
@@ -574,7 +574,7 @@ def test_each_key_in_an_alert_is_reported_with_its_owner_and_deletion_date(
     )
     for label, key in leaked_keys.items():
         assert sections[label].startswith(f"{key[:12]}...{key[-4:]}, {hashed(key)[:12]}")
-    was = f"It was a key of billing-api, and rotator deleted it on {datetime.now(UTC):%Y-%m-%d}."
+    was = f"It was a key of billing-api, and rotator deleted it on {stand.times():%Y-%m-%d}."
     assert was in sections["deleted"]
     assert "The key works. search uses it." in sections["served"]
     assert "The account has no such key" in sections["never had"]

@@ -126,6 +126,7 @@ def spend(stand: Stand, member: str, amount: float) -> None:
     stand.sandbox.account.spend(key["hash"], amount)
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_a_limit_below_the_amount_spent_says_how_long_requests_are_rejected(stand: Stand) -> None:
     stand.call("member", "add", "acme")
     spend(stand, "acme", 15.0)
@@ -139,6 +140,7 @@ def test_a_limit_below_the_amount_spent_says_how_long_requests_are_rejected(stan
     assert " $1 " in stand.call("member", "list").stdout
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_a_key_disabled_for_exceeding_its_limit_is_enabled_when_the_limit_is_raised(
     stand: Stand,
 ) -> None:
@@ -155,6 +157,7 @@ def test_a_key_disabled_for_exceeding_its_limit_is_enabled_when_the_limit_is_rai
     assert (key["disabled"], key["limit"]) == (False, 30)
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_list_shows_remaining_budgets_and_works_without_them_if_openrouter_is_unavailable(
     stand: Stand,
 ) -> None:
@@ -194,6 +197,7 @@ def test_list_shows_remaining_budgets_and_works_without_them_if_openrouter_is_un
     assert re.search(r"acme +active .*\$20 lifetime +- +\? ", away.stdout)
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_listing_hundreds_of_customers_makes_no_openrouter_calls(stand: Stand) -> None:
     patch(stand, **{f"c{index}": {} for index in range(201)})
     stand.sandbox.calls.reset()
@@ -202,6 +206,7 @@ def test_listing_hundreds_of_customers_makes_no_openrouter_calls(stand: Stand) -
     assert stand.sandbox.calls.count("openrouter") == 0
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_an_ended_customer_resumes_with_the_remaining_limit(stand: Stand) -> None:
     stand.call("member", "add", "acme", "--limit", "20/never")
     spend(stand, "acme", 18.0)
@@ -310,6 +315,7 @@ def test_a_mass_ending_waits_until_an_operator_releases_it(stand: Stand) -> None
     assert all(key["disabled"] for key in stand.issued().values())
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_the_horizon_shows_days_that_exceed_the_write_quota(stand: Stand) -> None:
     stand.write(["a"], policy='every = "1d"', more=GROUP)
     patch(stand, **{f"c{index}": {} for index in range(60)})
@@ -404,6 +410,7 @@ def test_no_customer_can_be_given_more_than_max_limit(
         assert (result.exit_code, expected_message in " ".join(result.output.split())) == (2, True)
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_repeated_top_ups_can_exceed_max_limit_in_total(stand: Stand) -> None:
     stand.write([], policy=CALM, more=f"{GROUP}max_limit = 50")
     assert stand.call("member", "add", "shop", "--limit", "40/never").exit_code == 0

@@ -93,6 +93,7 @@ def test_only_the_first_20_errors_are_shown(stand: Stand) -> None:
     assert "and 5 more errors" in shown
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_the_preview_names_customers_who_would_be_stopped_or_are_missing_from_the_file(
     stand: Stand,
 ) -> None:
@@ -128,6 +129,7 @@ def test_the_preview_names_customers_who_would_be_stopped_or_are_missing_from_th
     assert (key_of(stand, "c1") or {})["limit"] == 10
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_the_preview_names_customers_whose_stop_will_await_release(stand: Stand) -> None:
     patch(stand, **{f"c{index}": {} for index in range(8)})
     assert stand.call("run", "--once").exit_code == 0
@@ -180,6 +182,7 @@ def test_a_reformatted_id_stops_the_import_until_a_flag_says_who_is_meant(stand:
     assert stored(stand) == {"acme": {}, **limits}
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_the_flags_that_an_error_suggests_import_the_file_as_intended(stand: Stand) -> None:
     patch(stand, old={})
     sheet = "Course,member,Max Budget,target_disabled,expires\n"

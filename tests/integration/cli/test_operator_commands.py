@@ -30,6 +30,7 @@ def test_a_held_target_is_not_rotated_until_it_is_released(stand: Stand) -> None
     assert eventually(rotated, "the released target is rotated")
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_a_hold_expires_on_the_given_day(stand: Stand) -> None:
     stand.call("run", "--once")
     words = ("hold", "billing-api", "--why", "code freeze", "--until")
@@ -155,6 +156,7 @@ def test_status_and_plan_need_no_permission_to_read_values(stand: Stand) -> None
     assert "has not read yet" in changed.output
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_status_costs_one_listing_and_two_reads_of_vault_for_each_target(stand: Stand) -> None:
     names = [f"t{number}" for number in range(20)]
     stand.write(names)

@@ -31,6 +31,8 @@ from tests.support.paths import ROOT
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import QUICK, Stand, eventually
 
+pytestmark = pytest.mark.usefixtures("fixed_date")
+
 EXAMPLES = ROOT / "examples"
 PAGE = EXAMPLES.with_name("docs").joinpath("spending.md").read_text()
 DOCUMENTED_SNAPSHOT = json.loads(PAGE.partition("```json so-far\n")[2].partition("```")[0])
@@ -202,7 +204,7 @@ def test_a_single_customers_report_shows_spending_against_the_limit(stand: Stand
     stand.sandbox.calls.reset()
     (acme,) = stand.document("spend", "customers/acme")["spending"]
     assert acme["spent"] == 9.0
-    month = get_limit_period_end("monthly", datetime.now(UTC))
+    month = get_limit_period_end("monthly", stand.times())
     assert acme["allowance"] == {"spent": 9.0, "limit": 20.0, "until": format_timestamp(month)}
     read = stand.sandbox.calls.count("vault", path="*/targets/*")
     assert read == 1, "only the ledger of the one that was asked for"
@@ -319,7 +321,7 @@ def test_a_damaged_report_says_what_to_do(stand: Stand) -> None:
 def test_the_documented_spending_commands_run(november: Stand, tmp_path: Path) -> None:
     """The keys and months in the documentation are replaced with those of the test."""
     november.call("run", "--once")
-    last_week = format_period_name("weekly", datetime.now(UTC) - timedelta(days=7))
+    last_week = format_period_name("weekly", november.times() - timedelta(days=7))
     november.sandbox.vault.write(f"rotator/spend/{last_week}", NOVEMBER.to_json())
     script = "".join(re.findall(r"^```sh\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE))
     unknown = hashlib.sha256(november.make_key().encode()).hexdigest()
@@ -331,8 +333,13 @@ def test_the_documented_spending_commands_run(november: Stand, tmp_path: Path) -
         assert shown in script
         script = script.replace(shown, real)
     assert script.count("rotator ") >= 6
-    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-    environment = {**november.environment, "PATH": path, "ROTATOR_CONFIG": str(november.path)}
+    program = f"{sys.executable} -m tests.e2e.clock_offset {november.times.offset.total_seconds()}"
+    script = f'rotator() {{ PYTHONPATH={ROOT} {program} "$@"; }}\n{script}'
+    environment = {
+        **november.environment,
+        "PATH": os.environ["PATH"],
+        "ROTATOR_CONFIG": str(november.path),
+    }
     result = subprocess.run(
         ["bash", "-euo", "pipefail", "-c", script],
         env=environment, cwd=tmp_path, capture_output=True, text=True, timeout=240, check=False,

@@ -6,22 +6,15 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys import model
-from rotator.core.spending import limits, usage
-from rotator.engine import usage as engine_usage
+from rotator.core.spending import usage
 from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.integration.daemon.test_customers import GROUP, key_of
 from tests.integration.daemon.test_limits import WATCH_EVERY_SECOND
 from tests.support.stand import FIELD, Stand, eventually
 
+pytestmark = pytest.mark.usefixtures("fixed_date")
+
 SHARED = ("billing-api", "payroll", "search")
-
-
-@pytest.fixture(autouse=True)
-def no_reset_lag(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make the tests independent of the time of day: figures read near midnight are discarded."""
-    for module in (model, limits, usage, engine_usage):
-        monkeypatch.setattr(module, "RESET_LAG", timedelta())
 
 
 def acme_spends(stand: Stand, limit: str, spent: float) -> None:

@@ -35,6 +35,7 @@ def test_a_named_target_is_shown_with_whole_hashes_and_what_each_old_key_waits_f
     assert "search" not in result.stdout
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_use_of_an_old_key_is_reported_during_the_grace_period(
     stand: Stand,
 ) -> None:

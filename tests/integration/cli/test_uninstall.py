@@ -107,6 +107,7 @@ def test_an_interrupted_uninstall_can_be_run_again(
     assert all(map(stand.sandbox.account.works, served))
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_old_keys_are_retired_by_the_usual_rules(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -133,15 +133,11 @@ def test_byok_spending_that_a_limit_excludes_can_be_a_spend_anomaly(
     assert all("`include_byok_in_limit = true`" in text for text in anomalies.values())
 
 
-def test_status_reports_a_spend_anomaly_without_notifications_configured(
-    stand: Stand, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(
-        "rotator.engine.usage.is_near_daily_reset", lambda _: False
-    )  # The test may run near midnight.
+@pytest.mark.usefixtures("fixed_date")
+def test_status_reports_a_spend_anomaly_without_notifications_configured(stand: Stand) -> None:
     stand.call("run", "--once")
     assert "It has no `limit`" not in stand.call("status").output
-    now = datetime.now(UTC)
+    now = stand.times()
     month = format_period_name(
         "monthly", get_limit_period_start("monthly", now) - timedelta(days=1)
     )
@@ -177,6 +173,7 @@ def test_low_credits_are_audited_once_and_exhausted_credits_again() -> None:
     assert poll_credit(harness.context) is None
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_each_command_reports_exhausted_credits(stand: Stand) -> None:
     assert stand.call("run", "--once").exit_code == 0
     assert stand.document("status")["credit"] == 1000.0

@@ -13,7 +13,7 @@ import json
 import random
 import re
 from collections import Counter
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
@@ -24,6 +24,8 @@ from tests.integration.daemon.harness import running, wait_until_resynced, web_v
 from tests.integration.daemon.test_customers import GROUP, patch
 from tests.support.stand import FIELD, eventually
 from tests.support.tiers import FULL
+
+pytestmark = pytest.mark.usefixtures("fixed_date")
 
 REASONS = {
     "limit": {"limit_spent", "over_limit"},
@@ -118,7 +120,7 @@ class Fleet:
             case "delete":
                 self.account.set_deleted(key)
             case "expire":
-                self.account._key(key).expires_at = datetime.now(UTC) - timedelta(hours=1)
+                self.account._key(key).expires_at = self.account.now() - timedelta(hours=1)
             case "secret":
                 self.vault.delete(self.paths[name])
             case "hold":
@@ -220,13 +222,13 @@ def test_every_view_names_the_reason_for_a_rejected_request(stand, seed):
     fleet.disturb(8)
     check_commands(fleet)
     assert fleet.expected(), "the generated history rejects no request"
-    started = datetime.now(UTC)
+    started = stand.times()
     with running(stand) as daemon:
         wait_until_resynced(daemon)
         wait_until_idle(daemon, started)
         check_web(fleet, daemon)
         check_commands(fleet)
-        started = datetime.now(UTC)
+        started = stand.times()
         daemon._reconciler.enqueue_due(all_targets=True)
         wait_until_idle(daemon, started)
         check_web(fleet, daemon)

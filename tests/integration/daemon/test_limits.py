@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.integration.daemon.test_customers import GROUP, key_of, patch
 from tests.support.stand import CALM, Stand, eventually
@@ -10,6 +12,7 @@ LIMITED = GROUP.replace('limit_reset = "monthly"', 'over_limit = "disable"')
 WATCH_EVERY_SECOND = 'resync = "1h"\nwatch = "1s"'
 
 
+@pytest.mark.usefixtures("fixed_date")
 def test_a_key_is_disabled_while_its_customer_is_over_the_limit(stand: Stand) -> None:
     stand.write([], policy=CALM, daemon=WATCH_EVERY_SECOND, more=LIMITED)
     with running(stand) as daemon:
