@@ -193,7 +193,9 @@ def test_check_reports_an_application_s_file_until_the_guide_s_drop_in_allows_wr
     machine.write("/etc/rotator/config.toml", f'{host.configure([name])}files = ["{file}"]\n')
     refused = machine.run("rotator", "check", check=False)
     assert refused.returncode != 0
-    assert re.search(rf"^FAIL .*{file}", refused.stdout, re.MULTILINE), refused.stdout
+    assert re.search(rf"^FAIL .*{file}.*\n.*needs a drop-in", refused.stdout, re.MULTILINE), (
+        refused.stdout
+    )
 
     machine.run("chmod", "600", file)
     (block,) = blocks(GUIDE, FILES_SECTION)
