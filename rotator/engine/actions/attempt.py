@@ -459,9 +459,11 @@ class ActionAttempt:
             served_key_accepted=None,
         )
         secret_value = self.observation.secret_value if secret is snapshot.secret else None
-        return Observation(
-            sync_with_fleet(context, next_snapshot), context.clock.monotonic(), secret_value
-        )
+        # `latest_now` extrapolates Vault's time from the start, so the start may move only as far
+        # as that time has. After an action that wrote no ledger, neither of them moves.
+        advance = (next_snapshot.vault_now - snapshot.vault_now).total_seconds()
+        started_at = min(self.observation.started_at + advance, context.clock.monotonic())
+        return Observation(sync_with_fleet(context, next_snapshot), started_at, secret_value)
 
     def read_current_ledger(self) -> ObservedLedger:
         """Read the target's ledger again and return it. `observed_ledger` is not changed."""

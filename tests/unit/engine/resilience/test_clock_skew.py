@@ -5,6 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import datetime, timedelta
 
+from rotator.core.reasons import Reason
+from rotator.engine.actions.attempt import ActionAttempt
+from rotator.engine.observation.observe import observe
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import POLICY, EngineHarness
@@ -44,3 +47,15 @@ def test_a_quarantine_does_not_begin_before_the_disable_where_the_clock_is_behin
     assert recorded >= disabled_at[0]
     harness.run_for(POLICY.quarantine * 2)
     assert harness.account.deleted
+
+
+def test_time_before_an_action_without_a_ledger_write_counts_for_the_next_wait() -> None:
+    """In a resync, a key can be disabled long after its target was observed."""
+    harness = EngineHarness()
+    harness.run()
+    context = replace(harness.context, clock=BehindClock(harness.clock))
+    observation = observe(context, harness.targets[0])
+    harness.clock.advance(timedelta(seconds=10))
+    set_limit = ActionAttempt.start(context, observation, Reason.LIMIT_DIFFERS)
+    record_disable = ActionAttempt.start(context, set_limit.next_observation(), Reason.DISABLED)
+    assert record_disable.latest_now() >= harness.clock.now()
