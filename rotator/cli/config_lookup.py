@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -25,6 +25,24 @@ def find_default_config(environ: Mapping[str, str]) -> Path:
         with suppress(UserConfigError):
             return find_user_config(environ) or Path(DEFAULT_CONFIG_PATH)
     return Path(DEFAULT_CONFIG_PATH)
+
+
+def explain_ignored_configs(environ: Mapping[str, str]) -> Iterator[str]:
+    """Yield why each default configuration that may exist is not used."""
+    try:
+        Path(DEFAULT_CONFIG_PATH).open("rb").close()
+    except OSError as error:
+        # A directory that this user cannot search also hides whether the file exists.
+        if isinstance(error, PermissionError) or os.path.lexists(DEFAULT_CONFIG_PATH):
+            yield f"{DEFAULT_CONFIG_PATH} is ignored, because it cannot be read: {error.strerror}"
+    try:
+        path = find_user_config(environ)
+    except UserConfigError as error:
+        yield str(error)
+        return
+    is_shadowed = os.path.lexists(DEFAULT_CONFIG_PATH)
+    if path is not None and is_shadowed and str(path) != os.path.realpath(DEFAULT_CONFIG_PATH):
+        yield f"{path} is ignored, because {DEFAULT_CONFIG_PATH} takes precedence"
 
 
 def find_user_config(environ: Mapping[str, str]) -> Path | None:

@@ -9,10 +9,11 @@ from functools import partial
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession, report_error
-from rotator.cli.config_lookup import DEFAULT_CONFIG_PATH
+from rotator.cli.config_lookup import DEFAULT_CONFIG_PATH, explain_ignored_configs
 from rotator.cli.output import warn
 from rotator.config import SecretResolver, SecretSource
 from rotator.config.parsers import parse_secure_url
@@ -48,10 +49,23 @@ def should_use_configuration(session: CliSession) -> bool:
 
     A path other than the default is always used, so a missing file is an error. The default file is
     used if it exists. However, it may belong to another user: if it is unreadable and a management
-    key is in the environment, the command runs standalone.
+    key is in the environment, the command runs standalone. This warns about each default file that
+    is ignored.
     """
     mode = os.R_OK if MANAGEMENT_KEY_ENV_VAR in os.environ else os.F_OK
-    return str(session.config_path) != DEFAULT_CONFIG_PATH or os.access(session.config_path, mode)
+    path = session.config_path
+    should_use = str(path) != DEFAULT_CONFIG_PATH or os.access(path, mode)
+    if not should_use or os.access(path, os.R_OK):  # otherwise, loading the file reports the cause
+        warn_about_ignored_configs(session)
+    return should_use
+
+
+def warn_about_ignored_configs(session: CliSession) -> None:
+    """Name each default configuration that is not used, unless the user has named a file."""
+    source = click.get_current_context().find_root().get_parameter_source("path")
+    if source is ParameterSource.DEFAULT and str(session.config_path) == DEFAULT_CONFIG_PATH:
+        for explanation in explain_ignored_configs(os.environ):
+            warn(f"{explanation}. If you trust that file, name it with --config")
 
 
 def management_key_source(key_file: Path | None) -> SecretSource:

@@ -27,6 +27,7 @@ class LeakAssessment:
         unconfigured_target: a target of another configuration that may be serving the key, or None.
         peer_scan_incomplete: whether there may be more such targets.
         has_configuration: whether rotator runs with a configuration that names targets.
+        needs_adoption: whether no key can be published before `rotator adopt --all`.
     """
 
     works: bool
@@ -39,6 +40,7 @@ class LeakAssessment:
     unconfigured_target: str | None = None
     peer_scan_incomplete: bool = False
     has_configuration: bool = True
+    needs_adoption: bool = False
 
     @property
     def is_in_another_account(self) -> bool:
@@ -194,14 +196,22 @@ def choose_stop_strategy(leak: LeakAssessment) -> StopStrategy:
 
 
 def format_missing_key_advice(
-    targets: tuple[str, ...], *, in_other_configuration: bool = False
+    targets: tuple[str, ...], *, in_other_configuration: bool = False, needs_adoption: bool = False
 ) -> str:
     """Return advice on restoring service to targets whose served key may have been stopped.
 
     Args:
         targets: the targets' names.
         in_other_configuration: whether the targets belong to another configuration.
+        needs_adoption: whether the state is lost. No ledger then knows the deleted key, which
+            therefore counts as a foreign value.
     """
+    if needs_adoption and not in_other_configuration:
+        name = targets[0] if len(targets) == 1 else "NAME"
+        return (
+            f"{format_names(targets)} may have no working key now. If the state was lost, run "
+            f"`rotator adopt --all`, and then `rotator rotate {name} --overwrite-foreign`."
+        )
     warning = f"{format_names(targets)} may have no working key now. rotator publishes new keys as soon as it can"
     if len(targets) > 1:
         return f"{warning}: run `rotator check` to see which targets are affected."

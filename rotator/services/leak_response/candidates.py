@@ -41,6 +41,8 @@ _FUTURE_FORMAT_PATTERN = re.compile(r"sk-or-(?!v1-).{20,}")
 
 _HASH_PATTERN = re.compile(r"(?<![0-9a-z])[0-9a-f]{64}(?![0-9a-z])")
 
+_SHORT_ID_PATTERN = re.compile(r"[0-9a-f]{12}")
+
 _TRUNCATED_KEY_ERROR = (
     "OpenRouter does not know this key, and it seems to be truncated: copy the whole key"
 )
@@ -119,7 +121,14 @@ class HexDigits:
         return _build_key_candidate(_KEY_PREFIX + self.digits.reveal(), _TRUNCATED_KEY_ERROR)
 
 
-LeakCandidate = KeyCandidate | MaskedKey | HexDigits
+@dataclass(frozen=True, slots=True)
+class ShortId:
+    """The first 12 digits of a key's hash, which rotator prints as the key's id."""
+
+    label: str
+
+
+LeakCandidate = KeyCandidate | MaskedKey | HexDigits | ShortId
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +148,8 @@ class LeakCandidates:
 def find_candidates(data: bytes) -> LeakCandidates:
     """Return each candidate in the input once, whatever surrounds or encodes it.
 
+    A short id counts only if it is the entire input, because logs contain the ids of healthy keys.
+
     Raises:
         InvalidRequestError: the input is compressed, or has no candidate, or too many.
     """
@@ -150,6 +161,8 @@ def find_candidates(data: bytes) -> LeakCandidates:
         cause = f"cannot search the input, because it is a compressed file of type {compression}"
         raise InvalidRequestError(f"{cause}: extract it or export it as text, and pass that")
     text = normalize_text(data)
+    if _SHORT_ID_PATTERN.fullmatch(entire := text.decode().strip().lower()):
+        return LeakCandidates((ShortId(entire),))
     layers = (text, *decode_base64_layers(text))
     keys, masked = _find_keys(layers)
     key_hashes = {key.hash for key in keys}
@@ -165,7 +178,8 @@ def find_candidates(data: bytes) -> LeakCandidates:
     if not hashes:
         cause = "the text has no OpenRouter key; keys begin with sk-or-"
         next_step = "If a scanner redacted its report, scan again without redaction"
-        raise InvalidRequestError(f"{cause}. A key's SHA-256 is accepted too. {next_step}")
+        accepted = "A key's SHA-256 is accepted too, and so is its 12-digit id without other text"
+        raise InvalidRequestError(f"{cause}. {accepted}. {next_step}")
     _validate_key_count(len(hashes))
     return LeakCandidates(hashes)
 

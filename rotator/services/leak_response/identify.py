@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import cached_property
@@ -31,6 +31,7 @@ from rotator.services.leak_response.candidates import (
     LeakCandidate,
     LeakCandidates,
     MaskedKey,
+    ShortId,
 )
 from rotator.services.leak_response.scope import LeakScope
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
@@ -81,6 +82,8 @@ class KeyIdentifier:
                 return self._inspect(candidate.as_key())
         if isinstance(candidate, MaskedKey):
             return self._inspect(self._unmask(candidate))
+        if isinstance(candidate, ShortId):
+            return self._inspect(self._expand(candidate))
         return self._inspect(candidate)
 
     def match_digits(self, digits: HexDigits) -> KeyCandidate | None:
@@ -101,16 +104,12 @@ class KeyIdentifier:
     def _unmask(self, masked: MaskedKey) -> KeyCandidate:
         """Return the only key that matches the mask, or raise `UnidentifiedKeyError`."""
         keys = [key for key in self._listing.values() if masked.matches(key.label)]
-        if len(keys) == 1:
-            return KeyCandidate(keys[0].hash)
-        if not keys:
-            raise UnidentifiedKeyError(
-                "no key that your management key can see matches this masked key: it was deleted, or belongs to another workspace or account"
-            )
-        choices = ", or ".join(f"{key.hash} ({key.name})" for key in keys)
-        raise UnidentifiedKeyError(
-            f"{len(keys)} keys match this masked key. Run `rotator leaked` again, and give it {choices}"
-        )
+        return _require_single_match(keys, "masked key")
+
+    def _expand(self, short_id: ShortId) -> KeyCandidate:
+        """Return the only key that has this id, or raise `UnidentifiedKeyError`."""
+        keys = [key for key in self._listing.values() if key.hash.startswith(short_id.label)]
+        return _require_single_match(keys, "key id")
 
     def _inspect(self, candidate: KeyCandidate) -> IdentifiedKey:
         """Test the key, look it up at OpenRouter, and find its owner.
@@ -160,6 +159,7 @@ class KeyIdentifier:
             issued.name,
             unreadable_targets=owners.unreadable_targets,
             has_configuration=scope.instance is not None,
+            needs_adoption=scope.needs_adoption,
         )
         if scope.targets and leak.is_listed and candidate.hash not in owners.known:
             leak = _with_unconfigured_target(context, leak, candidate.hash)
@@ -179,6 +179,20 @@ class KeyIdentifier:
         )
         hashes = [key.hash for key in reported if isinstance(key, KeyCandidate)]
         return _read_former_owners(self._scope.audit_path, hashes)
+
+
+def _require_single_match(keys: Sequence[IssuedKey], subject: str) -> KeyCandidate:
+    """Return the only one of the keys that match `subject`, or raise `UnidentifiedKeyError`."""
+    if len(keys) == 1:
+        return KeyCandidate(keys[0].hash)
+    if not keys:
+        raise UnidentifiedKeyError(
+            f"no key that your management key can see matches this {subject}: it was deleted, or belongs to another workspace or account"
+        )
+    choices = ", or ".join(f"{key.hash} ({key.name})" for key in keys)
+    raise UnidentifiedKeyError(
+        f"{len(keys)} keys match this {subject}. Run `rotator leaked` again, and give it {choices}"
+    )
 
 
 def _record_recent_disable(context: Context, key: IssuedKey) -> bool:

@@ -30,6 +30,11 @@ class ConfirmHashLeaked:
 
 
 @dataclass(frozen=True, slots=True)
+class ConfirmShortId:
+    """Asks whether the key that a short id names is the leaked one. Only a person can answer."""
+
+
+@dataclass(frozen=True, slots=True)
 class ConfirmForcedStop:
     """Asks whether to stop the key directly at OpenRouter, after its target's rotation failed.
 
@@ -49,7 +54,9 @@ class ConfirmOtherInstallation:
     target: str
 
 
-LeakConfirmation = ConfirmStop | ConfirmHashLeaked | ConfirmForcedStop | ConfirmOtherInstallation
+LeakConfirmation = (
+    ConfirmStop | ConfirmHashLeaked | ConfirmShortId | ConfirmForcedStop | ConfirmOtherInstallation
+)
 """Each confirmation is about the key that was last passed to `LeakCallbacks.on_identified`."""
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from rotator.config import Config, SecretSource
 from rotator.core.target import Target
 from rotator.engine.context import Context
-from rotator.errors import ConfigurationError, ServiceError
+from rotator.errors import ConfigurationError, OperatorActionRequiredError, ServiceError
 from rotator.services.connection import Caller, open_emergency_context, open_runtime
 from rotator.services.standalone import StandaloneAccess
 from rotator.wiring import Runtime
@@ -28,6 +28,7 @@ class LeakScope:
         targets: all targets, or none if Vault is unavailable.
         unreadable_targets: the names of the configured targets if Vault is unavailable.
         audit_path: the audit file, which records the former owners of deleted keys, or None.
+        needs_adoption: whether the store is unusable until an operator says who owns the keys.
     """
 
     context: Context
@@ -38,6 +39,7 @@ class LeakScope:
     targets: tuple[Target, ...] = ()
     unreadable_targets: tuple[str, ...] = ()
     audit_path: Path | None = None
+    needs_adoption: bool = False
 
 
 @contextmanager
@@ -45,11 +47,18 @@ def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]
     """Yield a scope connected in emergency mode, without Vault if it does not respond quickly.
 
     Also audits the start. Without Vault, the scope has no targets, and lists the configured ones as
-    unreadable.
+    unreadable. The same applies if the state is lost, because the question of who owns the
+    account's keys must not keep a leaked key working.
     """
     with open_runtime(config, "leaked", caller, emergency=True) as runtime:
         management_key_hash = _hash_management_key(runtime)
-        context, has_vault = open_emergency_context(runtime, caller)
+        needs_adoption = False
+        try:
+            context, has_vault = open_emergency_context(runtime, caller)
+        except OperatorActionRequiredError as error:
+            caller.warn(f"continuing without {config.backend.title}: {error}")
+            context, has_vault = runtime.context(asks=False), False
+            needs_adoption = True
         runtime.audit_start(context)
         context, targets = (
             runtime.load_targets(context, caller.warn) if has_vault else (context, ())
@@ -63,6 +72,7 @@ def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]
             targets=targets,
             unreadable_targets=() if has_vault else tuple(target.name for target in config.targets),
             audit_path=config.audit.path,
+            needs_adoption=needs_adoption,
         )
 
 

@@ -8,11 +8,21 @@ from dataclasses import replace
 from itertools import compress
 
 from rotator.config import Config
-from rotator.core.keys.leak_response import CONSOLE_KEYS_URL, MANUAL_DELETE_ADVICE
+from rotator.core.keys.leak_response import (
+    CONSOLE_KEYS_URL,
+    MANUAL_DELETE_ADVICE,
+    NoActionStrategy,
+    choose_stop_strategy,
+)
 from rotator.errors import ServiceError, UnauthorizedError
 from rotator.services.connection import Caller
 from rotator.services.errors import CancelledError
-from rotator.services.leak_response.candidates import HexDigits, LeakCandidate, LeakCandidates
+from rotator.services.leak_response.candidates import (
+    HexDigits,
+    LeakCandidate,
+    LeakCandidates,
+    ShortId,
+)
 from rotator.services.leak_response.delivery import deliver_new_keys
 from rotator.services.leak_response.identify import (
     IdentifiedKey,
@@ -21,6 +31,7 @@ from rotator.services.leak_response.identify import (
 )
 from rotator.services.leak_response.interaction import (
     ConfirmHashLeaked,
+    ConfirmShortId,
     LeakCallbacks,
     LeakConfirmation,
 )
@@ -72,8 +83,7 @@ def respond_to_leak(
             the current key is reported as interrupted, and all later candidates as not checked.
 
     Raises:
-        ConfigurationError, ServiceError, OperatorActionRequiredError: the connection could not be
-            set up.
+        ConfigurationError, ServiceError: the connection could not be set up.
         AuditUnavailableError: neither the audit trail nor its fallback could be written.
     """
     callbacks = callbacks or LeakCallbacks()
@@ -198,7 +208,10 @@ class _LeakWorkflow:
             label = key.candidate.label
         self._callbacks.on_identified(label, key.candidate.hash, key.leak)
         try:
-            stop = self._confirm_and_stop(key, incidental=incidental)
+            if isinstance(candidate, ShortId) and not self._confirm_short_id(key):
+                stop = _describe_unconfirmed_short_id(key)
+            else:
+                stop = self._confirm_and_stop(key, incidental=incidental)
         except CancelledError:
             # This key has been checked, so its result must say whether it still works.
             self._abort_cause = _INTERRUPTED
@@ -208,6 +221,11 @@ class _LeakWorkflow:
             self._scope.context.wait_budget.refill()
         return KeyResult(label, key.candidate, key.leak, stop, incidental)
 
+    def _confirm_short_id(self, key: IdentifiedKey) -> bool:
+        """Return whether the operator confirms the key, or there is nothing to change."""
+        is_harmless = isinstance(choose_stop_strategy(key.leak), NoActionStrategy)
+        return is_harmless or self._confirm(ConfirmShortId())
+
     def _confirm_and_stop(self, key: IdentifiedKey, *, incidental: bool) -> StopResult:
         """Stop an identified key if the operator confirms. `incidental` is as for `_handle`."""
         if incidental and not key.leak.works:
@@ -215,6 +233,17 @@ class _LeakWorkflow:
         if incidental and not self._confirm(ConfirmHashLeaked()):
             return StopResult(stopped=False, detail=_HASH_ONLY_DETAIL, needs_attention=True)
         return KeyStopper(self._scope, key, self._confirm, self._callbacks).stop()
+
+
+def _describe_unconfirmed_short_id(key: IdentifiedKey) -> StopResult:
+    """Return the result for a short id that nobody confirmed, with a command that needs no one."""
+    target = key.leak.owner.target
+    subject = f"this key of {target}" if target else "this key"
+    detail = (
+        "Nothing was changed, because a 12-digit id must be confirmed on a terminal. To revoke "
+        f"{subject}, run `echo {key.candidate.hash} | rotator leaked --yes` with the same options."
+    )
+    return StopResult(stopped=not key.leak.works, detail=detail, needs_attention=True)
 
 
 def _describe_failed_lookup(label: str, error: ServiceError) -> UnresolvedCandidate:

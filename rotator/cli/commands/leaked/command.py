@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -31,12 +32,13 @@ from rotator.cli.common.standalone import (
     key_file_option,
     read_standalone_access,
     should_use_configuration,
+    warn_about_ignored_configs,
 )
 from rotator.cli.output import print_json, reserve_stdout_for_audit, warn
 from rotator.config import Config
 from rotator.core.keys.leak_response import format_peer_scan_warning
 from rotator.errors import ConfigurationError
-from rotator.services.leak_response.candidates import MaskedKey, find_candidates
+from rotator.services.leak_response.candidates import MaskedKey, ShortId, find_candidates
 from rotator.services.leak_response.interaction import LeakCallbacks
 from rotator.services.leak_response.results import (
     KeyResult,
@@ -91,6 +93,9 @@ def leaked(
     needs its own confirmation, because logs often contain the hashes of healthy keys. --yes does not
     give this confirmation; --include-hashes does.
 
+    The 12-digit key id that rotator prints is accepted only as the entire input. You must confirm
+    it on a terminal; neither --yes nor --include-hashes does that.
+
     No configuration is needed if you provide an OpenRouter management key in
     OPENROUTER_MANAGEMENT_KEY or with --key-file. The leaked key is then deleted and not replaced.
 
@@ -119,7 +124,7 @@ def leaked(
         yes=yes,
         include_hashes=include_hashes,
         as_json=as_json,
-        headings=not only_candidate or isinstance(candidates.reported[0], MaskedKey),
+        headings=not only_candidate or isinstance(candidates.reported[0], MaskedKey | ShortId),
         only_candidate=only_candidate,
     )
     interrupt = InterruptFlag()
@@ -151,9 +156,14 @@ def _load_access(
 ) -> Config | StandaloneAccess:
     """Return the configuration, or only a management key if there is no configuration to use.
 
-    With `key_file`, any configuration is ignored. Without a configuration, human-readable output is
-    redirected to standard error, because audit events go to standard output.
+    With `key_file`, any configuration is ignored. Each ignored configuration is named, because its
+    targets get no new key. Without a configuration, human-readable output is redirected to standard
+    error, because audit events go to standard output.
     """
+    if key_file is not None:
+        warn_about_ignored_configs(session)
+        if os.path.lexists(session.config_path):
+            warn(f"{session.config_path} is ignored because of --key-file, so no key is replaced")
     if key_file is not None or not should_use_configuration(session):
         access = read_standalone_access(session, base_url, key_file, network)
         reserve_stdout_for_audit(True)  # without a configuration, audit events go there

@@ -20,6 +20,7 @@ from rotator.services.leak_response.interaction import (
     ConfirmForcedStop,
     ConfirmHashLeaked,
     ConfirmOtherInstallation,
+    ConfirmShortId,
     ConfirmStop,
     LeakConfirmation,
 )
@@ -57,7 +58,7 @@ class LeakConsole:
         """Return whether an option or the operator approves a step. Ctrl-C raises `CancelledError`.
 
         ``--yes`` answers neither the question about a bare hash, which ``--include-hashes``
-        answers, nor the one about another installation's key.
+        answers, nor those about a short id and about another installation's key.
 
         Ctrl-C only declines a forced stop, because a target may already have a new key by then,
         which the result has to report.
@@ -72,6 +73,8 @@ class LeakConsole:
                 case ConfirmHashLeaked():
                     question = "The input has only the hash of this key. Has the key leaked too?"
                     return self._ask(question, yes=self.include_hashes)
+                case ConfirmShortId():
+                    return self._ask("Is this the key that has leaked?", yes=False)
                 case ConfirmOtherInstallation(target):
                     return _ask_for_target_name(target)
         except click.Abort:

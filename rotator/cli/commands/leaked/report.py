@@ -64,7 +64,9 @@ def print_stop_result(leak: LeakAssessment, stop: StopResult) -> None:
         )
         warn(
             format_missing_key_advice(
-                stop.targets_without_key, in_other_configuration=in_other_configuration
+                stop.targets_without_key,
+                in_other_configuration=in_other_configuration,
+                needs_adoption=leak.needs_adoption,
             )
         )
 
