@@ -150,7 +150,7 @@ def release_group(
     def retry_if_failed(operation: Operation) -> Outcome:
         """Release a customer of the group who is backing off. Leave any other target unchanged."""
         if operation.target.group == group.name and is_backing_off(operation):
-            return release_hold(operation)
+            return release_hold(operation, acknowledge=False)
         return Outcome(operation.name, ResultCode.UNCHANGED)
 
     results = run_operations(

@@ -124,6 +124,13 @@ class AttachmentsApi:
             offset += PAGE_SIZE if total <= offset + PAGE_SIZE else PAGE_SIZE - _PAGE_OVERLAP_ROWS
         return attachments
 
+    def count_guardrail_assignments(self, seconds: float) -> int:
+        """Return the listing's total; see `KeyIssuer.count_guardrail_assignments`."""
+        kind = AttachmentKind.GUARDRAIL
+        operation, parse = "count the keys with a guardrail", partial(_parse_attachment_page, kind)
+        _, total = self._request(operation, LISTING_PATHS[kind], parse, {"limit": "1"}, seconds)
+        return total
+
     def attach(self, key_hash: str, place: Attachment, seconds: float) -> None:
         """Attach a key to a guardrail or an allowlist; see `KeyIssuer.attach`."""
         if place.kind.is_allowlist:

@@ -18,7 +18,7 @@ from rotator.adapters.openrouter.listing import PAGE_SIZE
 from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
 from rotator.core.keys.model import IssuedKey
-from rotator.errors import RejectedError, TransientError
+from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
 from rotator.ports import Clock
 
 _POLICIES_PATH = "/guardrails/policies"
@@ -28,6 +28,9 @@ _ROUTES = {
     AttachmentKind.MODERATION_POLICY: "moderation",
     AttachmentKind.RATE_LIMIT_POLICY: "capacity",
 }
+_BETA_TIMEOUT_SECONDS = 3.0
+"""The timeout for listing rate limit policies, whose failure must not use up a rotation's time."""
+
 _PAGE_OVERLAP_ROWS = 10
 """Rows that two pages share, because a concurrent deletion moves later rows up."""
 
@@ -67,16 +70,34 @@ class PoliciesApi:
         time_left = start_countdown(self._clock, "list guardrail policies", seconds)
         summaries: list[PolicySummary] = []
         for kind in _ROUTES:
+            if kind is AttachmentKind.RATE_LIMIT_POLICY:
+                summaries += self._list_beta_policies(kind, workspace, time_left())
+                continue
             try:
                 summaries += self._list_policies_of_kind(kind, workspace, time_left)
             except RejectedError as error:
-                if kind is AttachmentKind.RATE_LIMIT_POLICY:
-                    continue  # a private beta that most organizations cannot access
                 if error.status != 404:
                     raise
                 if kind is AttachmentKind.BUDGET_POLICY:
                     return ()  # the organization does not have guardrail policies
         return tuple(dict.fromkeys(summaries))
+
+    def _list_beta_policies(
+        self, kind: AttachmentKind, workspace: str | None, seconds: float
+    ) -> list[PolicySummary]:
+        """List the policies of a type that is in private beta, which most accounts cannot access.
+
+        A 401 also means no access, because the other listings have just accepted the management
+        key. After any other failure, the type is assumed to be in use, so that each key is asked.
+        """
+        timeout = min(seconds, _BETA_TIMEOUT_SECONDS)
+        time_left = start_countdown(self._clock, "list guardrail policies", timeout)
+        try:
+            return self._list_policies_of_kind(kind, workspace, time_left)
+        except (RejectedError, UnauthorizedError):
+            return []
+        except ServiceError:
+            return [PolicySummary(Attachment(kind, ""), affects_keys=True, is_assumed=True)]
 
     def _list_policies_of_kind(
         self, kind: AttachmentKind, workspace: str | None, time_left: Callable[[], float]
@@ -202,11 +223,14 @@ def _parse_policy_page(
         if not isinstance(row, dict) or not is_valid_id(row.get("id")):
             return None
         # Without a count, assume that keys have the policy.
-        affects_keys = row.get("api_key_count") != 0 or bool(row.get("is_workspace_default"))
+        is_default = bool(row.get("is_workspace_default"))
+        affects_keys = row.get("api_key_count") != 0 or is_default
         migrated_from = row.get("legacy_guardrail_ids")
         in_sync = row.get("is_legacy_mapped") is True  # if in doubt, copy the policy
         mirrors = frozenset(migrated_from if in_sync and is_text_list(migrated_from) else ())
-        summaries.append(PolicySummary(Attachment(kind, row["id"]), affects_keys, mirrors))
+        summaries.append(
+            PolicySummary(Attachment(kind, row["id"]), affects_keys, mirrors, is_default)
+        )
     return summaries, total
 
 

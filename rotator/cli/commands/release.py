@@ -37,7 +37,8 @@ def release(session: CliSession, *, name: str, timeout: timedelta | None) -> int
     """Resume the rotation of the target NAME after `rotator hold`.
 
     This also clears the target's past failures, so that anything that is due or has failed is tried
-    immediately.
+    immediately. If `rotator status` says that the key may lack restrictions, this confirms that you
+    have checked them.
 
     The command also approves cutting off customers. As a safeguard, if too many customers would
     lose access within 24 hours, rotator does not apply these changes until you approve them. Give

@@ -19,11 +19,15 @@ class PolicySummary:
         policy: its type and id.
         affects_keys: whether it is assigned to a key, or is a default that a key can opt out of.
         mirrored_guardrails: ids of the guardrails that OpenRouter keeps this policy in sync with.
+        is_default: whether it is the workspace's default policy of its type.
+        is_assumed: whether it only stands for the policies of a type whose listing has failed.
     """
 
     policy: Attachment
     affects_keys: bool
     mirrored_guardrails: frozenset[str] = frozenset()
+    is_default: bool = False
+    is_assumed: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,7 +24,10 @@ from rotator.core.stored import Stored
 from rotator.core.target import DeadlineAction, DrainEvidence, LimitReset, RotationPolicy, SecretRef
 
 MAX_ABANDONED_NONCES = 20
-"""Maximum length of `Ledger.abandoned`. The oldest nonces are dropped first."""
+"""Maximum number of nonces in `Ledger.abandoned`. The oldest are dropped first."""
+
+NOTE_PREFIX = "!"
+"""Begins an entry of `Ledger.abandoned` that is not a nonce (see `restriction_notes`)."""
 
 MAX_DELETED_KEYS = 5
 """How many of its own keys, and how many imported keys, `Ledger.deleted` keeps.
@@ -539,7 +542,8 @@ class Ledger:
         retiring: the old keys that are not deleted yet.
         abandoned: the nonces of recent attempts to create a key that were given up. A key with such
             a nonce was never served. A leading "?" marks an attempt with an unknown outcome: it may
-            have created a key, and that key may have been served.
+            have created a key, and that key may have been served. Entries that begin with
+            `NOTE_PREFIX` are notes about restrictions.
         deleted: the most recently deleted old keys. If one is written back into the secret or into
             a file, it is recognized as an invalid key of this target instead of a foreign value.
         deleted_spending: the combined spending of the target's deleted keys.
@@ -700,8 +704,9 @@ class Ledger:
 
         Only the latest `MAX_ABANDONED_NONCES` nonces are kept.
         """
-        others = tuple(recorded for recorded in self.abandoned if recorded != nonce)
-        return replace(self, abandoned=(*others, nonce)[-MAX_ABANDONED_NONCES:])
+        notes = tuple(entry for entry in self.abandoned if entry.startswith(NOTE_PREFIX))
+        others = tuple(entry for entry in self.abandoned if entry not in (nonce, *notes))
+        return replace(self, abandoned=(*(*others, nonce)[-MAX_ABANDONED_NONCES:], *notes))
 
     def accounts_for_key(self, key_hash: str, nonce: str) -> bool:
         """Return whether a key is tracked, recently deleted or from an abandoned attempt."""

@@ -112,6 +112,12 @@ from rotator.core.rules.conditions import (
     compute_blocker_expiry,
 )
 from rotator.core.rules.desired_state import is_compromised
+from rotator.core.rules.restrictions import (
+    check_blocking_restrictions,
+    check_missing_restrictions,
+    is_routine_rotation,
+    may_have_lost_predecessor,
+)
 from rotator.core.rules.shared_keys import plan_record_other_refs
 from rotator.core.spending.byok import plan_byok_warning
 from rotator.core.spending.limits import plan_limits, request_budget_lookups
@@ -163,7 +169,7 @@ def preview_ledger_update(snapshot: Snapshot, action: UpdateLedger) -> Snapshot:
 
 
 def _collect_account_findings(snapshot: Snapshot) -> tuple[Finding, ...]:
-    """Return findings for the target's unknown workspaces and its untracked keys.
+    """Return findings for the target's unknown workspaces, untracked keys and lost restrictions.
 
     They are left out for an operator's request: they do not prevent the request, but the command
     would treat them as a reason to give up.
@@ -171,7 +177,12 @@ def _collect_account_findings(snapshot: Snapshot) -> tuple[Finding, ...]:
     if snapshot.request is not None:
         return ()
     unknown = ", ".join(sorted(snapshot.unknown_workspaces & snapshot.list_workspaces()))
-    findings = (Finding(Reason.WORKSPACE_UNKNOWN, f"Workspace: {unknown}."),) if unknown else ()
+    findings: tuple[Finding, ...] = (
+        (Finding(Reason.WORKSPACE_UNKNOWN, f"Workspace: {unknown}."),) if unknown else ()
+    )
+    ledger, target = snapshot.observed_ledger.ledger, snapshot.target
+    if ledger is not None and target.is_configured:
+        findings += tuple(filter(None, [check_missing_restrictions(ledger, target.name)]))
     return (*findings, *check_untracked_keys(snapshot))
 
 
@@ -452,6 +463,8 @@ def _plan_rotation(snapshot: Snapshot) -> Plan:
             return replace(rollback, reason=reason)
     # The new key inherits its settings, so they come from a lookup and not from an older listing.
     predecessor = find_predecessor(snapshot)
+    if predecessor is None and snapshot.listing is None and may_have_lost_predecessor(snapshot):
+        return Plan(reason, needs=(NeedKeyListing(),))
     lookup = snapshot.lookups.get(predecessor.hash) if predecessor is not None else None
     if predecessor is not None and lookup is None:
         return Plan(reason, needs=(NeedKeyLookup(predecessor.hash),))
@@ -536,6 +549,7 @@ def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None
     * A key that several targets share blocks scheduled rotations and `rotate --all`, because each
       target's new key would get the whole limit. It does not block the replacement of a key that is
       invalid or about to expire.
+    * So does a restriction that the new key would lack, with the same exceptions.
     * A contested field blocks only scheduled rotations.
     * A hold blocks everything else, except a request that names the target, and the replacement of
       a compromised key that still works or that rotator has not yet tried to disable.
@@ -562,6 +576,10 @@ def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None
     )
     if can_wait and (shared := check_key_served_twice(snapshot)):
         return shared
+    if is_routine_rotation(snapshot, reason) and (
+        restricted := check_blocking_restrictions(snapshot)
+    ):
+        return restricted
     if reason in SCHEDULED_REASONS and (contested := check_field_contested(snapshot)):
         return contested
     if reason not in _REQUESTED_REASONS:

@@ -227,6 +227,9 @@ def check_missing_attachments(snapshot: Snapshot) -> Finding | None:
     return Finding(Reason.UNGUARDED, detail, served.hash, is_expected)
 
 
+_ROUTINE_BLOCKERS = frozenset({Reason.SERVED_TWICE, Reason.CONTESTED, Reason.NOT_COPYABLE})
+
+
 def compute_blocker_expiry(snapshot: Snapshot, blocker: Finding) -> datetime | None:
     """Return the local time at which a finding stops blocking, or None if it has no set end."""
     failure, hold, served = snapshot.ledger.failure, snapshot.hold, snapshot.served
@@ -234,8 +237,8 @@ def compute_blocker_expiry(snapshot: Snapshot, blocker: Finding) -> datetime | N
         return _get_next_retry_time(snapshot, failure)
     if blocker.reason is Reason.HELD and hold is not None and hold.until is not None:
         return snapshot.now + (hold.until - snapshot.earliest_now) + VAULT_CLOCK_RESOLUTION
-    if blocker.reason in (Reason.SERVED_TWICE, Reason.CONTESTED) and served is not None:
-        # Neither finding blocks the replacement of a key that is about to expire.
+    if blocker.reason in _ROUTINE_BLOCKERS and served is not None:
+        # None of these findings blocks the replacement of a key that is about to expire.
         renewal_time = compute_renewal_time(snapshot.target, served)
         if renewal_time is not None and renewal_time > snapshot.vault_now:
             return snapshot.now + (renewal_time - snapshot.vault_now) + VAULT_CLOCK_RESOLUTION

@@ -2,7 +2,8 @@
 
 Normally a key has all of them before it is published. In an emergency, when the served key is
 invalid or has leaked, and in a rollback, attaching is limited to three seconds. The key is then
-recorded as `unguarded` if it may lack some, and `repair_attachments` completes them later.
+recorded as `unguarded` if it may lack some, and `repair_attachments` completes them later. What
+can never be copied is left to `restrictions`.
 """
 
 from __future__ import annotations
@@ -18,9 +19,13 @@ from rotator.core.keys.attachments import (
     filter_policies,
     merge_attachments,
 )
-from rotator.core.keys.guardrail_policies import describe_opt_outs
+from rotator.core.keys.restrictions import LISTED_RESTRICTIONS, Restriction, to_opt_outs
 from rotator.core.ledger.edits import RecordAttachments
 from rotator.core.ledger.model import ClaimKind, RetiringKey, ServedKey, TrackedKey
+from rotator.core.ledger.restriction_notes import (
+    RecordMissingRestrictions,
+    get_missing_restrictions,
+)
 from rotator.core.reasons import Reason
 from rotator.core.rules.attachment_inheritance import (
     compute_next_key_attachments,
@@ -36,6 +41,12 @@ from rotator.engine.actions.attempt import (
     iter_retry_delays,
 )
 from rotator.engine.actions.create import report_not_inherited
+from rotator.engine.actions.restrictions import (
+    hold_routine_rotation,
+    is_predecessor_lost,
+    narrow_missing_restrictions,
+    read_possibly_missing,
+)
 from rotator.engine.context import log
 from rotator.engine.observation.attachments import (
     AttachmentListings,
@@ -48,7 +59,7 @@ from rotator.engine.observation.attachments import (
     update_cached_attachments,
 )
 from rotator.engine.observation.observe import extract_key
-from rotator.engine.observation.policies import read_key_policies
+from rotator.engine.observation.policies import POLICY_PERMISSION_ADVICE, read_key_policies
 from rotator.engine.storage.audit import run_audited
 from rotator.errors import RejectedError, ServiceError, TooLargeError, UnauthorizedError
 from rotator.events import KeyAttach, KeyDetach
@@ -77,21 +88,65 @@ Attachments = tuple[Attachment, ...]
 def read_inherited_attachments(attempt: ActionAttempt) -> Attachments:
     """Return the attachments for the next key: those of the old key, and the configured guardrail.
 
-    If there is no old key, or it was deleted, the ledger and the cache are used without any
-    request.
+    The old key's opt-outs are stored in `attempt.missing_restrictions`.
 
     Raises:
+        ActionFailedError: the rotation is held, because the next key would lack an opt-out.
         ServiceError: the old key's attachments could not be read.
     """
     if (old_key := _find_existing_predecessor(attempt)) is None:
-        # OpenRouter cannot report the attachments of a deleted key.
-        return _get_recorded_attachments(attempt)
+        return _read_deleted_key_attachments(attempt, _READ_TIMEOUT_SECONDS)
     listings = _read_attachment_listings(attempt, old_key, _READ_TIMEOUT_SECONDS, emergency=False)
-    return _compute_new_key_attachments(
-        attempt,
-        listings,
-        _read_guardrail_policies(attempt, old_key, listings, _READ_TIMEOUT_SECONDS),
-    )
+    policies_by_key = _read_guardrail_policies(attempt, old_key, listings, _READ_TIMEOUT_SECONDS)
+    hold_routine_rotation(attempt, attempt.missing_restrictions)
+    return _compute_new_key_attachments(attempt, listings, policies_by_key)
+
+
+def _read_deleted_key_attachments(attempt: ActionAttempt, timeout: float) -> Attachments:
+    """Return the next key's attachments if the old key is deleted, or if there is none.
+
+    The ledger lacks what was attached in the console. Of that, OpenRouter still reports a deleted
+    key's allowlist entries, but not its guardrail or its policies.
+
+    Raises:
+        ServiceError: a listing failed.
+    """
+    context, snapshot = attempt.context, attempt.snapshot
+    if (old_key := find_attachment_source(snapshot)) is None:
+        return _get_recorded_attachments(attempt)
+    workspace = snapshot.target.key.workspace_id or old_key.workspace
+    since = published_at_monotonic(context, snapshot)
+    listings = read_attachment_listings(context, workspace, timeout, since=since)
+    return _get_recorded_attachments(attempt, get_key_attachments(listings, old_key.hash))
+
+
+def note_lost_predecessor(attempt: ActionAttempt, *, unguarded: bool) -> bool:
+    """If the old key can no longer be read, note which restrictions the new key may lack.
+
+    This is best effort, and follows the create, which reveals a default workspace's id.
+
+    Args:
+        unguarded: whether a request about attachments has already failed in this attempt.
+
+    Returns:
+        Whether the key counts as unguarded, so that a repair follows.
+    """
+    if not is_predecessor_lost(attempt):
+        return unguarded
+    wait_budget, workspace = attempt.context.wait_budget, attempt.candidate_key.key.workspace_id
+    if not unguarded:
+        try:
+            with wait_budget.charge_wait(only_on_error=True):
+                timeout = wait_budget.attempt_timeout(_EMERGENCY_STEP_SECONDS)
+                attempt.missing_restrictions |= read_possibly_missing(
+                    attempt, workspace, attempt.attachments, timeout
+                )
+        except ServiceError as error:
+            log.warning("target %s: %s", attempt.snapshot.target.name, error)
+        else:
+            return False
+    attempt.missing_restrictions |= LISTED_RESTRICTIONS  # the repair narrows them down
+    return True
 
 
 def _find_existing_predecessor(attempt: ActionAttempt) -> TrackedKey | None:
@@ -153,7 +208,7 @@ def _read_guardrail_policies(
     *,
     emergency: bool = False,
 ) -> dict[str, frozenset[Attachment]]:
-    """Read the old key's guardrail policies, and warn about those that cannot be copied.
+    """Read the old key's guardrail policies, and add its opt-outs to the missing restrictions.
 
     In an `emergency`, forbidden policies are not checked against the served key's budget.
 
@@ -186,15 +241,9 @@ def _read_guardrail_policies(
             report_not_inherited(
                 attempt,
                 "The management key may not read guardrail policies, so the new key lacks any that "
-                "the old key has. Compare them in OpenRouter's console, and give the management key "
-                "write permission for guardrails.",
+                f"the old key has: {POLICY_PERMISSION_ADVICE}.",
             )
-    if lookup.opted_out:
-        report_not_inherited(
-            attempt,
-            f"The old key is opted out of {describe_opt_outs(lookup.opted_out)}, which OpenRouter's "
-            "API cannot copy. Opt the new key out in OpenRouter's console.",
-        )
+    attempt.missing_restrictions |= to_opt_outs(lookup.opted_out)
     is_unguarded = isinstance(old_key, ServedKey) and old_key.unguarded
     previous_key = attempt.snapshot.ledger.find_last_retired_key() if is_unguarded else None
     return {
@@ -238,12 +287,15 @@ def _has_guardrail_budget(attempt: ActionAttempt) -> bool:
     return caller is not None and caller.has_guardrail_budget
 
 
-def _get_recorded_attachments(attempt: ActionAttempt) -> Attachments:
-    """Return the next key's attachments from the ledger and the cache, without any request."""
+def _get_recorded_attachments(
+    attempt: ActionAttempt, listed: Iterable[Attachment] = ()
+) -> Attachments:
+    """Return the next key's attachments from `listed`, the cache and the ledger, in that order."""
     snapshot, old_key = attempt.snapshot, find_attachment_source(attempt.snapshot)
     if old_key is None:
         return compute_next_key_attachments(snapshot)
     known = merge_attachments(snapshot.attachments.get(old_key.hash, ()), old_key.attached)
+    known = merge_attachments(listed, known)
     return compute_next_key_attachments(replace(snapshot, attachments={old_key.hash: known}))
 
 
@@ -343,31 +395,60 @@ def _inherit_best_effort(attempt: ActionAttempt) -> bool:
 
     Returns whether a read failed, so that some attachments may be missing.
 
-    After a failed read, or without an existing old key, the attempt keeps what is known so far, at
-    least from the ledger and the cache.
+    After a failed read, the attempt keeps what is known so far, at least from the ledger and the
+    cache.
     """
     clock, wait_budget = attempt.context.clock, attempt.context.wait_budget
     attempt.attachments = _get_recorded_attachments(attempt)
-    if (old_key := _find_existing_predecessor(attempt)) is None:
+    if find_attachment_source(attempt.snapshot) is None:
         return False
     timeout = wait_budget.attempt_timeout(_EMERGENCY_STEP_SECONDS)
     deadline = clock.monotonic() + timeout
+
+    def remaining() -> float:
+        return max(_MIN_TIMEOUT_SECONDS, deadline - clock.monotonic())
+
     try:
         with wait_budget.charge_wait(only_on_error=True):
+            if (old_key := _find_existing_predecessor(attempt)) is None:
+                attempt.attachments = _read_deleted_key_attachments(attempt, timeout)
+                return False
             listings = _read_attachment_listings(attempt, old_key, timeout, emergency=True)
             # If no time is left for the policies, the key still gets what the listings show.
             attempt.attachments = _compute_new_key_attachments(
                 attempt, listings, {old_key.hash: filter_policies(old_key.attached)}
             )
-            remaining = max(_MIN_TIMEOUT_SECONDS, deadline - clock.monotonic())
             policies_by_key = _read_guardrail_policies(
-                attempt, old_key, listings, remaining, emergency=True
+                attempt, old_key, listings, remaining(), emergency=True
             )
+            attempt.attachments = _compute_new_key_attachments(attempt, listings, policies_by_key)
+            # The key of a rollback may have the same opt-outs already.
+            restored = attempt.snapshot.ledger.find_retiring_key(attempt.candidate_key.key.hash)
+            if restored is not None and attempt.missing_restrictions:
+                attempt.missing_restrictions -= _read_opt_outs(attempt, restored, remaining())
     except ServiceError as error:
         log.warning("target %s: %s", attempt.snapshot.target.name, error)
         return True
-    attempt.attachments = _compute_new_key_attachments(attempt, listings, policies_by_key)
     return False
+
+
+def _read_opt_outs(
+    attempt: ActionAttempt, key: TrackedKey, timeout: float
+) -> frozenset[Restriction]:
+    """Look up a key's opt-outs. Raises `ServiceError` if that fails."""
+    listings = read_attachment_listings(attempt.context, key.workspace, timeout)
+    attached = get_key_attachments(listings, key.hash)
+    return to_opt_outs(read_key_policies(attempt.context, key, attached, timeout).opted_out)
+
+
+def _find_lost_opt_outs(attempt: ActionAttempt, served: ServedKey) -> frozenset[Restriction]:
+    """Return the opt-outs that only the served key's predecessor has, from the cached lookups."""
+    old_key, cache = attempt.snapshot.ledger.find_last_retired_key(), attempt.context.fleet.policies
+    old = cache.get_lookup(old_key.hash) if old_key is not None else None
+    new = cache.get_lookup(served.hash)
+    if old is None or new is None:
+        return frozenset()
+    return to_opt_outs(old.opted_out - new.opted_out - {policy.kind for policy in new.own_policies})
 
 
 def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
@@ -449,9 +530,16 @@ def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
         current = to_attach | (current - to_detach)
         # Update the cache directly, because OpenRouter's listings may lag behind.
         update_cached_attachments(context, served, current)
+        missing = narrow_missing_restrictions(
+            attempt, served.workspace, current, _READ_TIMEOUT_SECONDS
+        )
     except ServiceError as error:
         retry_after = error.retry_after
         raise ActionFailedError(Reason.UNGUARDED, str(error), retry_after=retry_after) from None
+    if served.unguarded:  # the emergency may have been unable to read the old key's opt-outs
+        missing |= _find_lost_opt_outs(attempt, served)
+    if missing != get_missing_restrictions(ledger):
+        attempt.edit_ledger(RecordMissingRestrictions(missing))
     # Record what the key was given, so that it is not attached again if an operator removes it.
     known = merge_attachments(current, {*served.attached} - to_detach)
     attempt.edit_ledger(

@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 
 from rotator.core.keys.attachments import Attachment
 from rotator.core.keys.interning import EMPTY_MAPPING, intern_value
+from rotator.core.keys.restrictions import Restriction
 from rotator.core.ledger.codec import encode_ledger
 from rotator.core.ledger.edits import (
     AcquireClaim,
@@ -143,6 +144,7 @@ class ActionAttempt:
         written_secret: the secret version that this attempt wrote, or None.
         changed_keys: hashes of the keys that this attempt changed, or tried to, at OpenRouter.
         attachments: the guardrail, policies and allowlists that the candidate gets or may have.
+        missing_restrictions: the restrictions of the old key that the candidate may lack for good.
         may_be_served: whether the response to a publish was lost, so that applications may have
             read the candidate.
         error: why the action stopped, or None.
@@ -162,6 +164,7 @@ class ActionAttempt:
     written_secret: ObservedSecret | None = None
     changed_keys: tuple[str, ...] = ()
     attachments: tuple[Attachment, ...] = ()
+    missing_restrictions: frozenset[Restriction] = frozenset()
     may_be_served: bool = False
     error: ActionFailedError | None = None
     recorded_failure: FailureRecord | None = None

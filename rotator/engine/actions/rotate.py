@@ -33,7 +33,12 @@ from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
 from rotator.core.rules.attachment_inheritance import resolve_configured_guardrail
 from rotator.core.rules.desired_state import is_compromised
 from rotator.core.target import SecretRef
-from rotator.engine.actions.attach import attach_best_effort, attach_key, read_inherited_attachments
+from rotator.engine.actions.attach import (
+    attach_best_effort,
+    attach_key,
+    note_lost_predecessor,
+    read_inherited_attachments,
+)
 from rotator.engine.actions.attempt import (
     ActionAttempt,
     ActionFailedError,
@@ -41,6 +46,7 @@ from rotator.engine.actions.attempt import (
     iter_retry_delays,
 )
 from rotator.engine.actions.create import CREATOR_ADVICE, create_key, report_lost_settings
+from rotator.engine.actions.restrictions import find_unknown_limit, record_missing_restrictions
 from rotator.engine.actions.retire import abort_on_conflicting_claim
 from rotator.engine.observation.observe import (
     build_observed_secret,
@@ -99,7 +105,10 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
         unguarded = attach_best_effort(attempt)
     else:
         _attach_new_key(attempt)
+    unguarded = note_lost_predecessor(attempt, unguarded=unguarded)
     _verify_key(attempt)
+    attempt.missing_restrictions |= find_unknown_limit(attempt, action.new_key)
+    record_missing_restrictions(attempt)
     # Publish before recording. The promotion starts the old key's grace period, which must not run
     # while applications can still read only the old key.
     snapshot, candidate = _publish_key(attempt), attempt.candidate_key
@@ -133,6 +142,7 @@ def execute_rollback(attempt: ActionAttempt, action: RollBackKey) -> None:
         _enable_previous_key(attempt)
     unguarded = attach_best_effort(attempt)
     _verify_key(attempt)
+    record_missing_restrictions(attempt)
     snapshot, key = _publish_key(attempt), attempt.candidate_key.key
     entry = snapshot.ledger.find_retiring_key(key.hash)
     # The planner rolls back only to a retiring key.

@@ -25,6 +25,7 @@ from rotator.core.rules.conditions import ATTACHMENT_REPAIR_PERIOD
 from rotator.engine.context import Context
 from rotator.engine.fleet.attachment_cache import AttachmentListing, ListingScope
 from rotator.engine.observation.policies import (
+    POLICY_PERMISSION_ADVICE,
     get_cached_policies,
     needs_policy_lookup,
     read_key_policies,
@@ -246,7 +247,6 @@ def describe_missing_permissions(context: Context) -> str | None:
     rejections = [
         listing.rejection for listing in listings.values() if listing.rejection is not None
     ]
-    rejections += context.fleet.policies.permission_errors()
     for kind in {*LISTABLE_KINDS} - {kind for kind, _ in listings}:
         try:
             context.issuer.attached(kind, None, _SHORT_TIMEOUT_SECONDS, glance=True)
@@ -255,7 +255,10 @@ def describe_missing_permissions(context: Context) -> str | None:
         except ServiceError:
             break  # OpenRouter is failing, so each further probe would only add a timeout
     if not any(rejection.status == 403 for rejection in rejections):
-        return None
+        if not context.fleet.policies.permission_errors():
+            return None
+        problem = "The management key may not read guardrail policies, so new keys inherit none"
+        return f"{problem}: {POLICY_PERMISSION_ADVICE}"
     return (
         "The management key lacks a permission, so new keys may not inherit guardrails or "
         "allowlists: at OpenRouter, allow it to read and write guardrails (including policies), "

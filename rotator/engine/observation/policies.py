@@ -9,13 +9,17 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import replace
 
-from rotator.core.keys.attachments import Attachment, filter_policies
-from rotator.core.keys.guardrail_policies import exclude_mirrored_policies, find_policy_types_in_use
+from rotator.core.keys.attachments import Attachment, AttachmentKind, filter_policies
+from rotator.core.keys.guardrail_policies import (
+    PolicyAssignment,
+    exclude_mirrored_policies,
+    find_policy_types_in_use,
+)
 from rotator.core.ledger.model import Ledger, TrackedKey
 from rotator.core.rules.conditions import ATTACHMENT_REPAIR_PERIOD
 from rotator.engine.context import Context
 from rotator.engine.fleet.policy_cache import KeyPolicies, WorkspacePolicies
-from rotator.errors import RejectedError, ServiceError, TransientError
+from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
 
 _LISTING_TTL_SECONDS = 60.0
 """How long the policies of a workspace are cached."""
@@ -24,6 +28,13 @@ _SHORT_TIMEOUT_SECONDS = 3.0
 """The timeout for listing a workspace that had no policies the last time."""
 
 _MIN_TIMEOUT_SECONDS = 0.1
+
+POLICY_PERMISSION_ADVICE = (
+    "if OpenRouter's console shows guardrail policies for your account, give the management key "
+    "write permission for guardrails; otherwise, as may be the case for a personal account, "
+    "there is nothing to do"
+)
+"""The next step after a 403 for policies alone, which does not say whether the account has any."""
 
 
 def read_workspace_policies(
@@ -100,22 +111,24 @@ def read_key_policies(
     clock = context.clock
     deadline = clock.monotonic() + timeout
     listing = read_workspace_policies(context, key.workspace, timeout)
-    kinds = find_policy_types_in_use(listing.summaries) | {
-        policy.kind for policy in filter_policies(key.attached)
-    }
+    recorded_kinds = {policy.kind for policy in filter_policies(key.attached)}
+    kinds = find_policy_types_in_use(listing.summaries) | recorded_kinds
+    assumed_kinds = {summary.policy.kind for summary in listing.summaries if summary.is_assumed}
     if not kinds:
         context.fleet.policies.evict_lookup(key.hash)
         return KeyPolicies(listing.read_at, permission_error=listing.permission_error)
+
+    def read_assignment(kind: AttachmentKind) -> PolicyAssignment:
+        remaining = max(_MIN_TIMEOUT_SECONDS, deadline - clock.monotonic())
+        try:
+            return context.issuer.policy_assignment(key.hash, kind, key.workspace, remaining)
+        except (RejectedError, UnauthorizedError):
+            if kind in assumed_kinds - recorded_kinds:
+                return PolicyAssignment()  # the account has no access to this type
+            raise
+
     try:
-        assignments = {
-            kind: context.issuer.policy_assignment(
-                key.hash,
-                kind,
-                key.workspace,
-                max(_MIN_TIMEOUT_SECONDS, deadline - clock.monotonic()),
-            )
-            for kind in sorted(kinds)
-        }
+        assignments = {kind: read_assignment(kind) for kind in sorted(kinds)}
     except RejectedError as error:
         if error.status != 403:
             raise

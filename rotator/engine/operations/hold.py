@@ -5,7 +5,8 @@ from __future__ import annotations
 from datetime import datetime
 
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import Hold
+from rotator.core.ledger.model import Hold, Ledger
+from rotator.core.ledger.restriction_notes import ACKNOWLEDGE_RESTRICTIONS
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
 from rotator.core.target import AccessState
@@ -15,6 +16,15 @@ from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.loop import CLAIM_POLL_SECONDS
 from rotator.engine.operations.operation import Operation
 from rotator.engine.reconcile import reconcile
+
+
+class _ReleaseAndAcknowledge:
+    """Release the hold and acknowledge the notes about restrictions, in one write."""
+
+    audit_name = edits.RELEASE_HOLD.audit_name
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        return ACKNOWLEDGE_RESTRICTIONS.apply(edits.RELEASE_HOLD.apply(ledger))
 
 
 def place_hold(operation: Operation, why: str, until: datetime | None = None) -> Outcome:
@@ -49,7 +59,9 @@ def place_hold(operation: Operation, why: str, until: datetime | None = None) ->
         operation.sleep(CLAIM_POLL_SECONDS)
 
 
-def release_hold(operation: Operation, *, apply_settings: bool = False) -> Outcome:
+def release_hold(
+    operation: Operation, *, apply_settings: bool = False, acknowledge: bool = True
+) -> Outcome:
     """End a hold, clear past failures, and reconcile the target once.
 
     After that single reconcile, the outcome is `DONE` even if the reconcile failed. If the
@@ -58,6 +70,7 @@ def release_hold(operation: Operation, *, apply_settings: bool = False) -> Outco
     Args:
         apply_settings: keep reconciling until the customer's keys match its settings. This is
             always done for a customer that is not active.
+        acknowledge: also forget the restrictions that rotator could not copy.
 
     Raises:
         RejectedError: the target's ledger is unusable.
@@ -65,7 +78,7 @@ def release_hold(operation: Operation, *, apply_settings: bool = False) -> Outco
     """
     context, target = operation.context, operation.target
     operation.audit("release")
-    edit_ledger(context, target, edits.RELEASE_HOLD)
+    edit_ledger(context, target, _ReleaseAndAcknowledge() if acknowledge else edits.RELEASE_HOLD)
     if apply_settings or target.access is not AccessState.ACTIVE:
         return apply_customer_settings(operation)
     reconcile(context, target)

@@ -10,6 +10,7 @@ from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.planner.delivery_report import build_delivery_report, describe_delivery_failure
 from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
+from rotator.core.rules.restrictions import check_missing_restrictions
 from rotator.engine.observation.known_files import inspect_known_files
 from rotator.engine.observation.observe import extract_key
 from rotator.engine.operations.operation import Operation
@@ -69,6 +70,8 @@ def confirm_published(
     delivery, detail = report_delivery(operation, report)
     if served.unguarded:
         detail = f"{detail} {Reason.UNGUARDED.meaning}".strip()
+    if missing := check_missing_restrictions(ledger, target.name):
+        detail = f"{detail} {missing.sentence}".strip()
     detail = " ".join((detail, *context.fleet.inheritance.pop_warnings(target.name))).strip()
     previous = ledger.find_retiring_key(old_hash or "")
     has_grace = previous is not None and previous.removal is RemovalMode.AFTER_GRACE

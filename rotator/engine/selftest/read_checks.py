@@ -66,7 +66,8 @@ def check_policies(run: SelftestRun) -> Iterator[AssumptionResult]:
         "guardrail policies can be listed" if summaries else "the workspace has no policies"
     )
     check = SelftestCheck.POLICY_ASSIGNMENT
-    kinds = find_policy_types_in_use(summaries)
+    # A rotation tolerates a rejected read of a type that is only assumed to be in use.
+    kinds = find_policy_types_in_use(summary for summary in summaries if not summary.is_assumed)
 
     def read_assignment(kind: AttachmentKind, reader: AccountReader) -> None:
         reader.policy_assignment(key.hash, kind, run.workspace, _TIMEOUT_SECONDS)

@@ -34,7 +34,7 @@ def check_inheritance(
 
 
 def _check_opt_outs(fleet: Fleet, ledgers: dict[str, Ledger]) -> Iterator[CheckResult]:
-    """Warn about policy opt-outs that the last rotation has lost, or that the next will lose.
+    """Warn about policy opt-outs that the last rotation has lost, or that will hold the next one.
 
     With many targets, also yields a passing result that says that not all of them were checked.
     """
@@ -51,11 +51,11 @@ def _check_opt_outs(fleet: Fleet, ledgers: dict[str, Ledger]) -> Iterator[CheckR
         if lost := opted_out(ledger.find_last_retired_key()) - served:
             has_lost[lost].append(name)
     hint = (
-        "OpenRouter has no API for opt-outs: repeat them in its console after each rotation, or "
-        "assign the key a policy of its own, which new keys inherit"
+        "rotator cannot copy opt-outs: in OpenRouter's console, assign the key a policy of its own, "
+        "which new keys inherit"
     )
     for kinds, names in will_lose.items():
-        detail = f"{format_names(names)}: the key is opted out of {describe_opt_outs(kinds)}, but the next key will not be"
+        detail = f"{format_names(names)}: the key is opted out of {describe_opt_outs(kinds)}, but the next key would not be, so it is not rotated on schedule"
         yield CheckResult("policies", True, detail, hint, warning=True)
     for kinds, names in has_lost.items():
         detail = f"{format_names(names)}: the old key was opted out of {describe_opt_outs(kinds)}, but the served key is not"

@@ -56,8 +56,52 @@ def test_an_opt_out_is_reported_before_during_and_after_a_rotation(stand: Stand)
     account.opt_out(account.add_policy("budget", default=True), old)
     output(stand, "run", "--once")
     assert "opted out of the default budget policy, but the next key" in output(stand, "check")
-    assert "opted out of the default budget policy" in output(stand, "rotate", "app")
+    assert "an opt-out from the default budget policy" in output(stand, "rotate", "app")
     assert "but the served key is not" in output(stand, "check")
+    assert "`rotator release app`" in output(stand, "status", code=3)
+    output(stand, "release", "app")
+    output(stand, "status")
+
+
+def test_an_opt_out_holds_rotate_all_until_the_key_has_a_policy_instead(stand: Stand) -> None:
+    account, old = stand.sandbox.account, adopt(stand)
+    account.opt_out(account.add_policy("budget", default=True), old)
+    assert "assign the key a policy of its own" in output(stand, "rotate", "--all", code=3)
+    policy = account.add_policy("budget", old)
+    output(stand, "release", "app")
+    output(stand, "rotate", "--all")
+    assert account.policies_of(newest(stand)["hash"]) == {"budget": policy}
+
+
+def test_a_deleted_key_passes_on_its_allowlist_and_the_rest_is_reported(stand: Stand) -> None:
+    account, old = stand.sandbox.account, adopt(stand)
+    account.add_guardrail(old)
+    account.add_policy("moderation", old)
+    provider_key = account.add_list("/byok", old)
+    output(stand, "run", "--once")
+    account.set_deleted(old)
+    assert "it needs: a guardrail, a moderation policy." in output(stand, "run", "--once", code=3)
+    assert provider_key in output(stand, "status", "app", code=3)
+
+
+def test_a_key_that_was_deleted_while_no_ledger_knew_it_may_have_had_a_limit(stand: Stand) -> None:
+    stand.sandbox.account.set_deleted(adopt(stand, limit=20))
+    assert "whether it needs: a limit." in output(stand, "rotate", "app", "--overwrite-foreign")
+    output(stand, "status", code=3)
+
+
+@pytest.mark.parametrize(("status", "has_policy"), [(401, False), (500, False), (500, True)])
+def test_a_failure_of_the_beta_listing_alone_neither_blocks_nor_loses_a_policy(
+    stand: Stand, instant_sleep, status: int, has_policy: bool
+) -> None:
+    account, old = stand.sandbox.account, adopt(stand)
+    account.rate_limit_policies_available = has_policy
+    policies = {"rate_limit": account.add_policy("rate_limit", old)} if has_policy else {}
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, status=status, path="*/capacity", count=None)
+    )
+    output(stand, "rotate", "app")
+    assert account.policies_of(newest(stand)["hash"]) == policies
 
 
 @pytest.mark.parametrize("available", [True, False])
@@ -141,4 +185,6 @@ def test_check_warns_of_a_log_destination_that_filters_by_key_name(stand: Stand)
 def test_a_rotation_says_so_if_it_may_read_guardrails_but_not_policies(stand):
     stand.sandbox.account.add_policy("model_availability", adopt(stand), allowed_models=["a/b"])
     stand.sandbox.account.withheld.add("/guardrails/policies")
-    assert "may not read guardrail policies" in output(stand, "rotate", "app")
+    for printed in (output(stand, "rotate", "app"), output(stand, "check")):
+        assert "may not read guardrail policies" in printed
+        assert "for a personal account, there is nothing to do" in printed

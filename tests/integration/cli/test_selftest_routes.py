@@ -51,6 +51,7 @@ def call_every_method(stand: Stand, issuer: OpenRouterIssuer) -> None:
         "credit": [()],
         "attached": [(place.kind, None, 60) for place in places],
         "read_allowlist": [(allowlist, 60) for allowlist in allowlists],
+        "count_guardrail_assignments": [(60,)],
         "attach": [(new, place, 60) for place in places],
         "detach": [(new, place, old, 60) for place in places],
         "list_policies": [(workspace, 60)],

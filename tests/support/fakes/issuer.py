@@ -147,6 +147,7 @@ class FakeAccount:
             by_key = {
                 key: frozenset({Attachment(kind, guardrail_id)})
                 for key, guardrail_id in self.guardrails.items()
+                if key in self.keys
             }
         return {
             key: frozenset(attachment for attachment in attachments if attachment.kind is kind)
@@ -201,6 +202,7 @@ class FakeAccount:
                 mirrored_guardrails=frozenset(
                     name for name, own in self.mirrors.items() if policy in own
                 ),
+                is_default=not keys and policy.kind in self.opted_out,
             )
             for policy, keys in self.policies.items()
         )
@@ -381,6 +383,9 @@ class FakeIssuer:
     ) -> None:
         effect = lambda: self.account.detach(key_hash, attachment, new)  # noqa: E731
         self._attachments("detach", effect, seconds, is_write=True)
+
+    def count_guardrail_assignments(self, seconds: float) -> int:
+        return self._attachments("guardrails", lambda: len(self.account.guardrails), seconds)
 
     def list_policies(self, workspace: str | None, seconds: float) -> tuple[PolicySummary, ...]:
         del workspace

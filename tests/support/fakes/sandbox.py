@@ -119,6 +119,10 @@ class SandboxIssuer:
     ) -> None:
         raise AssertionError("no key of this account is on a list")
 
+    def count_guardrail_assignments(self, seconds: float) -> int:
+        del seconds
+        return self.account.list_assignments(self._authorization, {"limit": 1})["total_count"]
+
     def list_policies(self, workspace: str | None, seconds: float) -> tuple[PolicySummary, ...]:
         del workspace, seconds
         return ()

@@ -1,0 +1,64 @@
+"""The rule that a replacement has its predecessor's restrictions, for those that are not copied.
+
+A routine rotation is held. Any other replacement proceeds, and the target then needs attention.
+`rotator release` ends both conditions.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from rotator.core.keys.restrictions import describe_restrictions
+from rotator.core.ledger.model import Ledger
+from rotator.core.ledger.restriction_notes import (
+    get_blocking_restrictions,
+    get_missing_restrictions,
+)
+from rotator.core.model.actions import Finding
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.reasons import SCHEDULED_REASONS, Reason
+
+_RECOVERY_PERIOD = timedelta(days=1)
+"""For how long after `rotator adopt --all` a new ledger may stand for one that was lost."""
+
+
+def may_have_lost_predecessor(snapshot: Snapshot) -> bool:
+    """Return whether a key listing may reveal an earlier key to a command that sees none.
+
+    Customers are left out, because an import would list the account's keys for each of them.
+    """
+    adopted_until, request = snapshot.identity.adopted_until, snapshot.request
+    if adopted_until is None or request is None or request.compromised or snapshot.target.group:
+        return False
+    return snapshot.ledger.first_seen - adopted_until < _RECOVERY_PERIOD
+
+
+def is_routine_rotation(snapshot: Snapshot, reason: Reason) -> bool:
+    """Return whether a rotation can wait: it is scheduled, or is part of `rotate --all`."""
+    is_named = snapshot.request is not None and snapshot.request.names_target
+    return reason in SCHEDULED_REASONS or (reason is Reason.REQUESTED and not is_named)
+
+
+def check_blocking_restrictions(snapshot: Snapshot) -> Finding | None:
+    """Return a finding if the served key has a restriction that a new key would lack."""
+    ledger, name = snapshot.ledger, snapshot.target.name
+    if ledger.served is None or not (blocking := get_blocking_restrictions(ledger)):
+        return None
+    detail = (
+        f"It has {describe_restrictions(blocking)}. In OpenRouter's console, assign the key a "
+        f"policy of its own instead, then run `rotator release {name}`. Or run "
+        f"`rotator rotate {name}`, and opt the new key out immediately."
+    )
+    return Finding(Reason.NOT_COPYABLE, detail, ledger.served.hash)
+
+
+def check_missing_restrictions(ledger: Ledger, name: str) -> Finding | None:
+    """Return a finding if a replacement may lack restrictions, unless the target is inactive."""
+    missing = get_missing_restrictions(ledger)
+    if not missing or ledger.served is None or ledger.is_suspended_or_ended():
+        return None
+    detail = (
+        f"Check whether it needs: {describe_restrictions(missing)}. Correct the key in "
+        f"OpenRouter's console, then run `rotator release {name}`."
+    )
+    return Finding(Reason.RESTRICTIONS_MISSING, detail, ledger.served.hash)

@@ -1,0 +1,134 @@
+"""Finds and records the restrictions that a new key cannot inherit.
+
+There are two causes: the old key is opted out of a default policy, or the old key cannot be read.
+rotator does not copy an opt-out, because the API writes one only by replacing the whole policy,
+without check-and-set, which could undo another change to a policy of the whole workspace.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from itertools import chain
+
+from rotator.core.keys.attachments import Attachment, AttachmentKind, filter_guardrails
+from rotator.core.keys.model import NewKeySpec
+from rotator.core.keys.restrictions import LISTED_RESTRICTIONS, Restriction, find_possibly_missing
+from rotator.core.ledger.restriction_notes import (
+    RecordBlockingRestrictions,
+    RecordMissingRestrictions,
+    get_missing_restrictions,
+)
+from rotator.core.planner.rotation import find_predecessor
+from rotator.core.reasons import Reason
+from rotator.core.rules.restrictions import is_routine_rotation
+from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.observation.attachments import read_attachment_listings
+from rotator.engine.observation.policies import read_workspace_policies
+from rotator.secret import API_KEY_PATTERN
+
+_MIN_TIMEOUT_SECONDS = 0.1
+
+
+def hold_routine_rotation(attempt: ActionAttempt, opt_outs: frozenset[Restriction]) -> None:
+    """Stop a rotation that can wait, if it would lose the served key's opt-outs.
+
+    Raises:
+        ActionFailedError: the rotation is held. The next plan reports that.
+    """
+    snapshot, served = attempt.snapshot, attempt.snapshot.ledger.served
+    if opt_outs and served is not None and is_routine_rotation(snapshot, attempt.reason):
+        attempt.edit_ledger(RecordBlockingRestrictions(served.hash, opt_outs))
+        raise ActionFailedError(Reason.READ_STALE, is_expected=True)
+
+
+def is_predecessor_lost(attempt: ActionAttempt) -> bool:
+    """Return whether the target had a key before, whose restrictions can no longer be read.
+
+    An orphan is only the newest key that a lost ledger has left, and may not have been served last.
+    """
+    snapshot = attempt.snapshot
+    predecessor = find_predecessor(snapshot)
+    if predecessor is None:
+        return _overwrites_unknown_key(attempt) or any(
+            key.attached for key in snapshot.ledger.deleted[-1:]
+        )
+    lookup, entry = (
+        snapshot.find_lookup(predecessor.hash),
+        snapshot.ledger.find_retiring_key(predecessor.hash),
+    )
+    is_orphan = entry is not None and entry.why is Reason.ORPHANED
+    return is_orphan or (lookup is not None and lookup.key is None)
+
+
+def find_unknown_limit(attempt: ActionAttempt, spec: NewKeySpec) -> frozenset[Restriction]:
+    """Return `LIMIT` if a key without a limit replaces one of which no ledger has a record."""
+    is_unknown = find_predecessor(attempt.snapshot) is None and _overwrites_unknown_key(attempt)
+    return frozenset({Restriction.LIMIT} if is_unknown and spec.limit is None else ())
+
+
+def _overwrites_unknown_key(attempt: ActionAttempt) -> bool:
+    """Return whether the field has a key that the account lacks, for example a deleted one."""
+    foreign, value = attempt.snapshot.ledger.foreign, attempt.observation.secret_value
+    if foreign is None or foreign.manages or value is None:
+        return False
+    return API_KEY_PATTERN.fullmatch(value.reveal()) is not None
+
+
+def read_possibly_missing(
+    attempt: ActionAttempt, workspace: str | None, attached: Collection[Attachment], timeout: float
+) -> frozenset[Restriction]:
+    """Return the restrictions that a workspace uses, and that a key with `attached` lacks.
+
+    A kind that the management key may not read counts as unused.
+
+    Raises:
+        ServiceError: a listing failed.
+    """
+    context = attempt.context
+    deadline = context.clock.monotonic() + timeout
+
+    def remaining() -> float:
+        return max(_MIN_TIMEOUT_SECONDS, deadline - context.clock.monotonic())
+
+    listings = read_attachment_listings(context, workspace, timeout)
+    listed = {
+        attachment
+        for listing in listings.values()
+        for attachment in chain.from_iterable(listing.by_key.values())
+    }
+    policies = read_workspace_policies(context, workspace, remaining()).summaries
+    missing = find_possibly_missing(attached, listed, policies)
+    # If the deleted key was the only one with a guardrail, only the listing's total shows that.
+    is_undecided = not filter_guardrails({*attached, *listed})
+    is_readable = listings[AttachmentKind.GUARDRAIL].rejection is None
+    if is_undecided and is_readable and context.issuer.count_guardrail_assignments(remaining()):
+        missing |= {Restriction.GUARDRAIL}
+    return missing
+
+
+def record_missing_restrictions(attempt: ActionAttempt) -> None:
+    """Add the restrictions that the candidate may lack to those that await acknowledgment.
+
+    Call this before the publish, so that a crash cannot leave the key served and unreported.
+    """
+    if attempt.missing_restrictions:
+        recorded = get_missing_restrictions(attempt.snapshot.ledger)
+        attempt.edit_ledger(RecordMissingRestrictions(recorded | attempt.missing_restrictions))
+
+
+def narrow_missing_restrictions(
+    attempt: ActionAttempt, workspace: str | None, attached: Collection[Attachment], timeout: float
+) -> frozenset[Restriction]:
+    """Return the recorded restrictions without those that the served key cannot be missing.
+
+    An emergency that could not read the listings has recorded all of them.
+
+    Raises:
+        ServiceError: a listing failed.
+    """
+    recorded = get_missing_restrictions(attempt.snapshot.ledger)
+    if not recorded >= LISTED_RESTRICTIONS:
+        return recorded
+    return recorded - LISTED_RESTRICTIONS | read_possibly_missing(
+        attempt, workspace, attached, timeout
+    )

@@ -1,0 +1,111 @@
+"""A restriction that cannot be copied holds a routine rotation, and is reported after any other."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from rotator.core.keys.restrictions import Restriction
+from rotator.core.ledger.codec import encode_ledger
+from rotator.core.ledger.model import MAX_ABANDONED_NONCES
+from rotator.core.ledger.restriction_notes import get_missing_restrictions
+from rotator.core.model.request import OperatorRequest, RollbackSelection
+from rotator.core.reasons import Reason
+from tests.support.fakes.faults import Kind, nth
+from tests.unit.engine.actions.test_attachments import (
+    GUARDRAIL,
+    HOUR,
+    READS,
+    adopted_harness,
+    attention_findings,
+    fail_calls,
+    run_emergency,
+    served_hash,
+)
+from tests.unit.engine.actions.test_guardrail_policies import BUDGET, recover
+from tests.unit.engine.harness import EngineHarness
+
+ROTATE_BY_NAME = OperatorRequest(names_target=True)
+
+
+def opted_out_harness() -> EngineHarness:
+    harness = adopted_harness()
+    harness.account.policies[BUDGET] = frozenset()
+    harness.account.opted_out[BUDGET.kind] = {served_hash(harness)}
+    return harness
+
+
+def delete_served_key(harness: EngineHarness) -> None:
+    harness.exempt_keys.add(gone := served_hash(harness))
+    del harness.account.keys[gone]
+
+
+def missing(harness: EngineHarness) -> set[Restriction]:
+    return set(get_missing_restrictions(harness.ledger()))
+
+
+def test_an_opt_out_holds_a_scheduled_rotation_but_not_the_replacement_of_a_deleted_key() -> None:
+    harness = opted_out_harness()
+    old = served_hash(harness)
+    harness.clock.advance(harness.targets[0].policy.every * 2)
+    harness.run()
+    assert (served_hash(harness), harness.account.minted) == (old, 1)
+    assert Reason.NOT_COPYABLE in attention_findings(harness)
+    delete_served_key(harness)
+    harness.run(full=True)
+    assert served_hash(harness) != old
+    assert attention_findings(harness) == {Reason.RESTRICTIONS_MISSING}
+    assert missing(harness) == {Restriction.BUDGET_OPT_OUT}
+
+
+@pytest.mark.parametrize("trouble", ["none", "outage", "crash"])
+def test_an_opt_out_that_an_emergency_loses_stays_reported(trouble: str) -> None:
+    harness = opted_out_harness()
+    if trouble == "outage":
+        fail_calls(harness, *READS)
+    elif trouble == "crash":
+        harness.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
+    run_emergency(harness)
+    recover(harness)
+    harness.run(request=ROTATE_BY_NAME)
+    assert attention_findings(harness) == {Reason.RESTRICTIONS_MISSING}
+    assert missing(harness) == {Restriction.BUDGET_OPT_OUT}
+
+
+@pytest.mark.parametrize("old_key_opted_out", [True, False])
+def test_a_rollback_reports_an_opt_out_only_if_the_old_key_lacks_it(old_key_opted_out) -> None:
+    harness = adopted_harness()
+    old = served_hash(harness)
+    harness.run(request=ROTATE_BY_NAME)
+    harness.account.policies[BUDGET] = frozenset()
+    opted_out = {served_hash(harness), *([old] if old_key_opted_out else [])}
+    harness.account.opted_out[BUDGET.kind] = opted_out
+    harness.process.boot()
+    harness.run(request=OperatorRequest(rollback=RollbackSelection(old)))
+    assert served_hash(harness) == old
+    assert bool(missing(harness)) is not old_key_opted_out
+
+
+@pytest.mark.parametrize("outage", [False, True])
+@pytest.mark.parametrize("attached", [(), (BUDGET,), (GUARDRAIL,)])
+def test_a_deleted_key_is_reported_only_with_restrictions_that_its_workspace_has(attached, outage):
+    harness = adopted_harness(*attached)
+    delete_served_key(harness)
+    fail_calls(harness, *(READS if outage else ()))
+    harness.run(full=True)
+    assert harness.account.minted == 2
+    harness.faults.choose = lambda *_: None
+    harness.run_for(HOUR)
+    assert missing(harness) == {Restriction(item.kind) for item in attached}
+    assert bool(attention_findings(harness)) is bool(attached)
+
+
+def test_the_notes_need_no_new_field_and_outlast_abandoned_attempts() -> None:
+    harness = opted_out_harness()
+    run_emergency(harness)
+    ledger = harness.ledger()
+    assert encode_ledger(ledger).keys() == encode_ledger(replace(ledger, abandoned=())).keys()
+    for number in range(MAX_ABANDONED_NONCES + 1):
+        ledger = ledger.with_abandoned_nonce(str(number))
+    assert get_missing_restrictions(ledger) == {Restriction.BUDGET_OPT_OUT}
