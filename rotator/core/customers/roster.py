@@ -32,7 +32,7 @@ ROSTER_SCHEMA_VERSION = 1
 _RESETS_STORED_AS_PERIOD = (NEVER_RESETS, INHERIT_RESET)
 LIST_FULL_MESSAGE = (
     f"the customer list is full, at {MAX_SECRET_ENTRIES:,} customers or "
-    f"{MAX_SECRET_BYTES // 1024:,} KiB, which is about 9,000 customers with short ids: add another "
+    f"{MAX_SECRET_BYTES // 1024:,} KiB, which usually holds 9,000 customers or more: add another "
     "secret to the group's `members`, and put new customers there"
 )
 _STOP_RESERVE_BYTES = 32 * 1024
