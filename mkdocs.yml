@@ -11,11 +11,11 @@ nav:
       - Quickstart with Vault: quickstart-vault.md
       - Self-test: selftest.md
   - How-to guides:
+      - Use the key in your application: applications.md
       - Run on a schedule: schedule.md
       - Install with systemd or cron: install-systemd.md
       - Install in a container: install-container.md
       - Install on Kubernetes: install-kubernetes.md
-      - Use the key in your application: applications.md
       - Read keys from Vault: consumers.md
       - Deliver keys under the hardened service: delivery.md
       - Revoke a leaked key: leaked-key.md

@@ -52,7 +52,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
     With the NAME of a target, show its details: full key hashes, what each old key is waiting for,
     the cause of any failure, and the time of the next retry.
 
-    The command changes nothing and reads no key values. It reads rotator's stored state, and asks
+    The command changes no key. It reads rotator's stored state and the targets' files, and asks
     OpenRouter which keys work. `rotator docs operations` explains the columns.
 
     \b

@@ -27,13 +27,15 @@ def test_run_once_keeps_an_old_key_until_its_spending_stops(stand):
     def run_from_cron():
         stand.times.shift += CRON_INTERVAL
         result = stand.call("run", "--once")
-        assert result.exit_code == 0, result.output
+        assert result.exit_code in (0, 3), result.output  # 3 once the use is late
 
     for _ in range(8):  # four hours, which is well past the grace period
         account.spend(old, 0.01)
         run_from_cron()
         assert account.works(old)
 
+    assert stand.document("status", code=3)["targets"][0]["findings"][0]["reason"] == "not_switched"
+    account.spend(stand.served("app"), 0.01)  # the application switches
     for _ in range(4):  # late spending requires the grace period plus `quiet_for` again
         run_from_cron()
     assert not account.works(old)
