@@ -413,6 +413,7 @@ def create_runtime(
             read_only=mode in READ_ONLY_COMMANDS,
             reference_time=lambda: issuer.current_time(),  # noqa: PLW0108 - it is created below
             is_customer_list=customers.is_list_path,
+            is_configured=fleet.index.has_secret_path,
         )
     )
     resolver = SecretResolver(os.environ, stores.read_reference)

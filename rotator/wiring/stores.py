@@ -93,6 +93,7 @@ def open_embedded_stores(
     read_only: bool,
     reference_time: Callable[[], datetime | None],
     is_customer_list: Callable[[str], bool],
+    is_configured: Callable[[str], bool],
 ) -> Stores:
     """Create the stores in a directory, without opening a file.
 
@@ -100,6 +101,7 @@ def open_embedded_stores(
         read_only: whether the command changes nothing, and so must not create a missing store.
         reference_time: returns OpenRouter's current time, if it is known.
         is_customer_list: returns whether a path is that of a customer list, which gets no file.
+        is_configured: returns whether a target uses a path, so that its deleted file is restored.
     """
     from rotator.adapters.embedded.clock import read_store_time
     from rotator.adapters.embedded.database import Database
@@ -114,7 +116,9 @@ def open_embedded_stores(
     )
     now = partial(read_store_time, clock, reference_time)
     return Stores(
-        EmbeddedSecretStore(database, now, clock, lambda path: not is_customer_list(path)),
+        EmbeddedSecretStore(
+            database, now, clock, lambda path: not is_customer_list(path), is_configured
+        ),
         EmbeddedLedgerStore(database, now),
         database=database,
     )

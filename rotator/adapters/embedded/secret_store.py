@@ -68,6 +68,7 @@ class EmbeddedSecretStore:
         now: Callable[[], datetime],
         clock: Clock,
         has_file: Callable[[str], bool] = lambda _: True,
+        is_configured: Callable[[str], bool] = lambda _: True,
     ) -> None:
         """Use a database and its directory.
 
@@ -76,12 +77,15 @@ class EmbeddedSecretStore:
             clock: this machine's clock, which the timestamps of files follow.
             has_file: takes a secret's path, and returns whether applications read that secret.
                 Customer lists exist only in the database.
+            is_configured: takes a secret's path, and returns whether a target uses that secret.
+                The deleted file of any other secret stays deleted.
         """
         self._database = database
         self._directory = database.directory
         self._versions = Versions("secret", now)
         self._clock = clock
         self._has_file = has_file
+        self._is_configured = is_configured
 
     def locate_file(self, path: str) -> Path:
         """Return the file from which applications read a secret.
@@ -179,6 +183,8 @@ class EmbeddedSecretStore:
             return self._import_edit(connection, path, file, expected)
         if expected is None:
             return None
+        if file is None and expected.replaces is None and not self._is_configured(path):
+            return expected.content  # The file of a removed target was deleted on purpose.
         if file is None or file.data != expected.content:  # It was deleted, or is outdated.
             self._directory.install(f"{path}{FILE_SUFFIX}", expected.content)
         if expected.replaces is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import sqlite3
 import stat
 from collections.abc import Collection, Iterable, Iterator
@@ -28,8 +29,13 @@ class MovingStore:
         self, directory: Path, timeout: float, clock: Clock, customer_lists: Collection[str]
     ) -> None:
         self.database = Database(directory, timeout=timeout, may_create=False, allow_moved=True)
+        self._configured_paths = frozenset[str]()
         self.secrets = EmbeddedSecretStore(
-            self.database, clock.now, clock, lambda path: path not in customer_lists
+            self.database,
+            clock.now,
+            clock,
+            has_file=lambda path: path not in customer_lists,
+            is_configured=lambda path: path in self._configured_paths,
         )
         self.ledgers = EmbeddedLedgerStore(self.database, clock.now)
         self._timeout = timeout
@@ -49,20 +55,26 @@ class MovingStore:
     def import_edits(self, configured_paths: Iterable[str]) -> None:
         """Make the database agree with the files, which an operator may have created or edited.
 
-        Covers the secrets in the database and `configured_paths`. Also restores a deleted or
-        outdated file from the database.
+        Covers the secrets in the database and `configured_paths`. Also restores an outdated file
+        from the database, and a deleted file if its path is configured.
         """
-        for path in {*self.secrets.list_paths(), *configured_paths}:
+        self._configured_paths = frozenset(configured_paths)
+        for path in {*self.secrets.list_paths(), *self._configured_paths}:
             self.secrets.metadata(path)
 
     def list_files(self) -> dict[str, bytes]:
         """Return the content of each secret's file, by its name in the store's directory.
 
-        The content is what the database expects in each file. The files themselves are not read.
+        The content is what the database expects in each file. The files themselves are not read,
+        but a file that stays deleted is left out.
         """
         with self.database.reading(_OPERATION) as connection:
             rows = connection.execute("SELECT path, content FROM files ORDER BY path")
-            return {f"{path}{FILE_SUFFIX}": content for path, content in rows}
+            return {
+                f"{path}{FILE_SUFFIX}": content
+                for path, content in rows
+                if path in self._configured_paths or os.path.lexists(self.secrets.locate_file(path))
+            }
 
     def list_shared_files(self) -> tuple[Path, ...]:
         """Return the secrets' files that users other than their owner may read."""

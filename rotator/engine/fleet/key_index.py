@@ -81,6 +81,11 @@ class KeyIndex:
         with self._lock:
             return self._targets.get(name)
 
+    def has_secret_path(self, path: str) -> bool:
+        """Return whether a configured target uses a field of the secret at this path."""
+        with self._lock:
+            return any(secret.path == path for secret in self._target_by_secret)
+
     def find_targets(self, names: Iterable[str]) -> tuple[Target, ...]:
         """Return the configured targets with these names, sorted by name. Others are skipped."""
         with self._lock:

@@ -232,6 +232,7 @@ def open_store(
         read_only=read_only,
         reference_time=lambda: None,
         is_customer_list=lambda _: False,
+        is_configured=lambda _: False,
     )
     assert stores.database is not None
     assert isinstance(stores.secrets, EmbeddedSecretStore)
