@@ -20,10 +20,10 @@ from rotator.core.ledger.model import Ledger
 from rotator.engine.observation import observe
 from tests.simulation.run import Simulation
 from tests.simulation.scenario import (
-    CELLS,
-    CONDITIONS,
+    ALL_CELLS,
+    ALL_CONDITIONS,
+    ALL_STEPS,
     FAULTS,
-    STEPS,
     Scenario,
     generate_scenario,
     is_applicable,
@@ -122,8 +122,8 @@ class Totals:
 
     def empty_cells(self) -> list[str]:
         """Return the cells of the coverage table and the conditions that never occurred."""
-        cells = [f"{step}: {fault}" for step, fault in CELLS if not self.hits[step, fault]]
-        return cells + [name for _, name in CONDITIONS if not self.conditions[name]]
+        cells = [f"{step}: {fault}" for step, fault in ALL_CELLS if not self.hits[step, fault]]
+        return cells + [name for _, name in ALL_CONDITIONS if not self.conditions[name]]
 
     def passed(self) -> bool:
         """Return whether no seed failed and, in a large campaign, the coverage is complete."""
@@ -280,7 +280,7 @@ def format_summary(totals: Totals) -> str:
         *coverage_table(totals.hits),
         "",
         "degradations (affected calls), operator actions and clock changes:",
-        *_columns([f"{name:22}{totals.conditions[name]:7}" for _, name in CONDITIONS]),
+        *_columns([f"{name:22}{totals.conditions[name]:7}" for _, name in ALL_CONDITIONS]),
         "",
         "runs by number of replicas:",
         *_columns([f"{fleet:22}{runs:7}" for fleet, runs in sorted(totals.fleets.items())]),
@@ -294,15 +294,15 @@ def format_summary(totals: Totals) -> str:
 def _format_empty_cells(empty: list[str]) -> str:
     """Return the names of the empty cells, or only their number if there are too many."""
     if len(empty) > MAX_LISTED_CELLS:
-        return f"{len(empty)} of {len(CELLS) + len(CONDITIONS)}"
+        return f"{len(empty)} of {len(ALL_CELLS) + len(ALL_CONDITIONS)}"
     return ", ".join(empty) or "none"
 
 
 def coverage_table(hits: Counter[tuple[str, str]]) -> list[str]:
     """Return the coverage table: a row for each step, with "-" where a fault does not apply."""
-    width = max(map(len, STEPS))
+    width = max(map(len, ALL_STEPS))
     lines = [" " * width + " " + " ".join(f"{fault[:6]:>6}" for fault in FAULTS)]
-    for step in STEPS:
+    for step in ALL_STEPS:
         cells = (str(hits[step, fault]) if is_applicable(step, fault) else "-" for fault in FAULTS)
         lines.append(f"{step:{width}} " + " ".join(f"{cell:>6}" for cell in cells))
     return lines

@@ -26,6 +26,8 @@ exempts exactly these consequences, and nothing else:
 * A new key's limit is too high, because applications spent more after the lookup that determined
   it, or because a key was pasted too late for the ledger to record it before the create was sent.
   That create may take effect much later, but its key is never published over the pasted key.
+
+The invariants of delivery are in `tests.unit.engine.delivery_invariants`.
 """
 
 from __future__ import annotations
@@ -62,6 +64,7 @@ from tests.support.fakes.issuer import FakeAccount
 from tests.support.fakes.vault import FakeLedgers, FakeVault, StoredVersion
 from tests.unit.engine.invariants import (
     FIELD,
+    MAX_READ_AGE,
     BrokenInvariantError,
     InvariantChecker,
     extract_key,
@@ -105,8 +108,6 @@ class Sent:
 _ON_REQUEST = frozenset({Reason.REQUESTED, Reason.COMPROMISED, Reason.OVERWRITE_FOREIGN})
 _SCHEDULED = frozenset({Reason.EVERY, Reason.CRON, Reason.MAX_AGE})
 _LATE = timedelta(minutes=1)
-_MAX_READ_AGE = timedelta(seconds=22)
-"""The maximum age of the read before a removal: ten seconds, staleness and two slow calls."""
 
 _MAX_LOOKUP_AGE = timedelta(seconds=20)
 """The maximum age of the key lookup before a delete, including the duration of the calls."""
@@ -328,6 +329,7 @@ class SimulationChecker(InvariantChecker):
         """Record that an operator is about to change a ledger, and remember its current claim."""
         now = self.account.now()
         self._ledger_changed_at[name] = now
+        self.on_ledger_change(name)
         versions = self.vault.paths.get(f"{FakeLedgers.prefix}targets/{name}")
         claim = (versions[-1].data or {}).get("claim") if versions else None
         if versions and isinstance(claim, dict):
@@ -565,7 +567,7 @@ class SimulationChecker(InvariantChecker):
         read_at = self.sent.read_at if self.sent is not None else None
         if read_at is None or last is None or last <= read_at:
             return False
-        if self.sent is not None and self.sent.at - read_at > _MAX_READ_AGE:
+        if self.sent is not None and self.sent.at - read_at > MAX_READ_AGE:
             return False
         if self.put_at[key_hash] <= read_at or key_hash not in self.put_by_operator:
             return False

@@ -19,7 +19,8 @@ from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.ports import MintedKey
-from tests.simulation.scenario import Injection, random_policy
+from tests.simulation import deliveries
+from tests.simulation.scenario import DELIVERY_ACTIONS, Injection, random_policy
 from tests.support.fakes.vault import FakeLedgers
 from tests.unit.engine.invariants import FIELD
 
@@ -55,6 +56,8 @@ def perform(sim: Simulation, injection: Injection) -> bool:
     if injection.name in COMMANDS and target not in sim.targets:
         return False  # commands reject a target that is not configured
     match injection.name:
+        case name if name in DELIVERY_ACTIONS:
+            return deliveries.perform(sim, injection, target, rng)
         case "kill":
             _kill(sim.replicas[injection.replica], injection.seconds)
         case "suspend":
@@ -488,6 +491,7 @@ def resolve_findings(sim: Simulation) -> None:
             continue
         if ledger is None:
             continue
+        deliveries.repair_unknown_keys(sim, target)
         if ledger.hold is not None:
             _command(sim, target, "release")
         if ledger.unexplained:  # an older ledger was restored

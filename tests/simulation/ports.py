@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from rotator.core.keys.model import IssuedKey, KeySelfInfo, NewKeySpec, SpendCounters
 from rotator.errors import (
     AuditUnavailableError,
+    CheckAndSetConflictError,
     RejectedError,
     RotatorError,
     TransientError,
@@ -36,6 +37,7 @@ T = TypeVar("T")
 
 REMOVALS = ("openrouter.disable", "openrouter.delete")
 STALE_BY = timedelta(seconds=4)
+SLOW_HOOK_SECONDS = 240.0
 
 _AS_KINDS = {"malformed": Kind.ANSWER_LOST, "cut": Kind.NO_EFFECT_LOST}
 """To a write, an unparsable response is a lost one: it is read back, or its outcome is unknown."""
@@ -55,6 +57,7 @@ class SimulatedFaults(Faults):
         self.sim = sim
         self.process = process
         self.boot = boot
+        self.holder = process.holder
         self.next_kind: Kind | None = None
         self.extra_fault: str | None = None
         self.choose = lambda *_: self.next_kind
@@ -69,6 +72,26 @@ class SimulatedFaults(Faults):
         is_write: bool,
         read_back: Callable[[], tuple[T] | None] = lambda: None,
     ) -> T:
+        try:
+            return self._call(service, name, effect, is_write=is_write, read_back=read_back)
+        except CheckAndSetConflictError:
+            raise  # losing a race is no fault
+        except (RotatorError, ProcessDeath):
+            self._record_disturbance()
+            raise
+
+    def _record_disturbance(self) -> None:
+        self.sim.delivery.disturbed_at[self.holder] = self.now()
+
+    def _call(
+        self,
+        service: str,
+        name: str,
+        effect: Callable[[], T],
+        *,
+        is_write: bool,
+        read_back: Callable[[], tuple[T] | None],
+    ) -> T:
         sim, process = self.sim, self.process
         label = f"{service}.{name}"
         sim.checker.before_call(process.holder, service, name)
@@ -82,6 +105,12 @@ class SimulatedFaults(Faults):
             self.next_kind = _AS_KINDS.get(fault) if is_write else None
         elif fault is not None:
             self.next_kind = Kind(fault)
+        is_slow_step = fault == Kind.SLOW and service in ("files", "hook") and is_write
+        if (fault is not None and not is_slow_step) or sim.is_degraded("stale_reads"):
+            self._record_disturbance()
+        if service == "hook" and sim.is_degraded("hooks_slow"):
+            sim.count_affected_call("hooks_slow")
+            sim.scheduler.wait(SLOW_HOOK_SECONDS)
 
         def execute() -> T:
             if self.extra_fault is not None:
@@ -198,6 +227,10 @@ def _degradation_error(
         return AuditUnavailableError(f"{name}: disk full") if degradation == "audit_down" else None
     if service == "vault":
         return _vault_degradation_error(degradation, name, is_write=is_write)
+    if service in ("files", "hook"):
+        failing = "hooks_fail" if service == "hook" else "files_read_only"
+        is_affected = is_write and degradation == failing
+        return TransientError(service, name, "failed") if is_affected else None
     uses_management_key = name != "whoami"
     match degradation:
         case "401" if uses_management_key:

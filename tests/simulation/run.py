@@ -18,6 +18,7 @@ from typing import cast
 
 from rotator.core.keys.marker import parse_marker
 from rotator.core.ledger.model import FailureRecord
+from rotator.core.model.outcome import Outcome
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import PlannerSettings, ProcessIdentity, Snapshot
 from rotator.core.reasons import Reason
@@ -26,6 +27,7 @@ from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
 from rotator.engine.observation.key_watch import observe_with_listing, poll_key_listing
+from rotator.engine.observation.known_files import have_files_changed
 from rotator.engine.observation.secret_watch import SecretChangeDetector
 from rotator.engine.operations.emergency import stop_leak
 from rotator.engine.operations.operation import Operation
@@ -37,7 +39,7 @@ from rotator.engine.usage import update_usage
 from rotator.errors import AuditUnavailableError, RotatorError, ServiceError, UnauthorizedError
 from rotator.events import Phase, Result
 from rotator.ports import UnsettledIntent
-from tests.simulation import operator_actions
+from tests.simulation import deliveries, operator_actions
 from tests.simulation.invariants import COMMAND_TIMEOUT_SECONDS, OTHER, SimulationChecker
 from tests.simulation.ports import (
     SimulatedAccount,
@@ -48,10 +50,12 @@ from tests.simulation.ports import (
 )
 from tests.simulation.scenario import Injection, Scenario
 from tests.simulation.scheduler import Scheduler, SkewedClock
+from tests.support.fakes.applications import FakeApplications
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.faults import Kind, ProcessDeath
 from tests.support.fakes.vault import FakeLedgers, FakeVault
-from tests.unit.engine.invariants import BrokenInvariantError
+from tests.unit.engine.delivery_invariants import DeliveryChecker, format_file
+from tests.unit.engine.invariants import FIELD, BrokenInvariantError
 
 INSTALLATION = "00112233445566aa"
 HEARTBEAT = 15.0
@@ -119,6 +123,12 @@ class Process:
             refresh_target=self.current,
             fleet=Fleet.for_targets(self.targets),
         )
+        if sim.scenario.hooks:
+            self.context = sim.delivery.connect(self.context, faults, self.has_target)
+
+    def has_target(self, name: str) -> bool:
+        """Return whether the loaded configuration has a target."""
+        return any(target.name == name for target in self.targets)
 
     def load_config(self) -> None:
         """Load the current configuration."""
@@ -292,8 +302,10 @@ class Replica(Process):
                 )
 
     def _changed_secrets(self) -> Iterator[str]:
-        """Yield the names of targets whose secrets were written by another client."""
+        """Yield the names of targets whose secrets or files were written by another client."""
         for snapshot in tuple(self.snapshots.values()):
+            if snapshot.target.files and have_files_changed(self.context, snapshot):
+                yield snapshot.target.name
             with contextlib.suppress(ServiceError):
                 yield from self.secrets.find_changed_targets(
                     self.context, snapshot.target.secret.path, [snapshot]
@@ -338,6 +350,8 @@ class Simulation:
             caches=scenario.caches,
         )
         self.scheduler.late.after_each = self.checker.check
+        self.applications = FakeApplications(scenario.hooks)
+        self.delivery = DeliveryChecker(self.checker, self.applications)
         self.counts: Counter[str] = Counter()
         self.calls = 0
         self.hits: Counter[tuple[str, str]] = Counter()
@@ -359,7 +373,19 @@ class Simulation:
         self.account.on_make = self._with_degradations(self.account.on_make)
         with self.checker.operator_action():
             self.checker.console_keys.add(operator_actions.console_key(self).key.hash)
+            for target in scenario.targets:
+                self._import_key(target)
         self.replicas = [Replica(self, number, skew) for number, skew in enumerate(scenario.skews)]
+
+    def _import_key(self, target: Target) -> None:
+        """Give a target with `files` its application's existing key, as `rotator add` does."""
+        if not target.files:
+            return
+        minted = operator_actions.console_key(self)
+        self.vault.put(target.secret.path, {OTHER: "stays", FIELD: minted.secret.reveal()})
+        self.applications.pushed[target.name] = minted.key.hash
+        for path in target.files:
+            self.applications.write(path, format_file(minted.secret.reveal()))
 
     def adopt_all(self) -> None:
         """Simulate an operator who adopts all existing keys, including untracked ones."""
@@ -433,6 +459,8 @@ class Simulation:
         if last is None or last.phase is not Phase.INTENT:
             return label
         detail = last.name if label == "vault.write" else getattr(last, "change", "")
+        if last.op.endswith("/delivery"):  # the change is the name of the target's delivery record
+            detail = "delivery"
         return f"{label} ({detail})"
 
     def inject_condition(self, injection: Injection) -> None:
@@ -543,10 +571,18 @@ class Simulation:
 
     # Commands.
 
-    def command(self, target: Target, work: Callable[[Operation], object]) -> Process:
-        """Run an operator's command in a new process, concurrently with the replicas."""
+    def command(
+        self,
+        target: Target,
+        work: Callable[[Operation], object],
+        file: frozenset[str] | None = None,
+    ) -> Process:
+        """Run an operator's command in a new process, concurrently with the replicas.
+
+        `file` names the targets in the command's configuration, if it does not have all.
+        """
         self._commands += 1
-        process = Process(self, f"operator{self._commands}")
+        process = Process(self, f"operator{self._commands}", file=file)
 
         def run() -> None:
             command = Operation.start(
@@ -565,7 +601,8 @@ class Simulation:
         """Run the rotate command for one target."""
         request = OperatorRequest(compromised=compromised, overwrite_foreign=foreign)
         self.checker.rotation_requests[target.name] += 1
-        process = self.command(target, lambda command: rotate_key(command, request))
+        start = self._start_emergency if compromised else self.command
+        process = start(target, lambda command: rotate_key(command, request))
         if compromised:
             self.checker.emergencies[process.holder] = frozenset(self.checker.keys_of(target.name))
 
@@ -573,8 +610,14 @@ class Simulation:
         """Run the leak response for one key."""
         self.checker.rotation_requests[target.name] += 1
         self.checker.record_leak(target.name)
-        process = self.command(target, lambda command: stop_leak(command, key))
+        process = self._start_emergency(target, lambda command: stop_leak(command, key))
         self.checker.emergencies[process.holder] = frozenset({key})
+
+    def _start_emergency(self, target: Target, work: Callable[[Operation], Outcome]) -> Process:
+        """Run an emergency's command, which delivers the new keys at its end."""
+        return self.command(
+            target, lambda command: deliveries.deliver_after_emergency(self, command, work(command))
+        )
 
     # The run.
 
@@ -597,12 +640,18 @@ class Simulation:
         self._pending.clear()
         self.degradations.clear()
         self.account.rejected_keys.clear()
+        self.applications.unreadable.clear()
+        self.applications.on_restart = lambda _: None
         if len(self.targets) < len(self.scenario.targets):
             self.configure(tuple(self.checker.all_targets.values()))
         for replica in self.replicas:
             replica.clock.skew = replica.usual_skew
             replica.reconcile_all_soon()
         self.checker.check()
+
+    def _why_not_delivered(self, name: str) -> str | None:
+        is_active = self.checker.all_targets[name].access is AccessState.ACTIVE
+        return self.delivery.why_not_delivered(name) if is_active and self.scenario.hooks else None
 
     def _converge(self) -> None:
         """Run until every target has converged, with an operator stepping in every six hours."""
@@ -620,6 +669,7 @@ class Simulation:
             self.scheduler.run(3600.0)
             pending = {
                 name: self.checker.why_not_converged(name, stopped, leftover)
+                or self._why_not_delivered(name)
                 for name in self.checker.all_targets
             }
             self.max_reconciles = max((self.reconciles - before).values(), default=0)

@@ -7,10 +7,10 @@ Changing them, or the order of random draws, changes what existing seeds reprodu
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, timedelta
-from typing import Literal
+from typing import Any, Literal
 from zoneinfo import ZoneInfo
 
 from rotator.core.target import (
@@ -18,6 +18,7 @@ from rotator.core.target import (
     DeadlineAction,
     DrainEvidence,
     DrainPolicy,
+    HookInfo,
     KeySettings,
     OnDisabledAction,
     RotationPolicy,
@@ -25,6 +26,7 @@ from rotator.core.target import (
     SecretRef,
     Target,
 )
+from tests.support.fakes.applications import BEFORE_DISABLE, PUSH, RESTART
 from tests.support.fakes.faults import Kind
 from tests.unit.engine.invariants import FIELD
 
@@ -68,6 +70,18 @@ STEPS = {
 Writes are distinguished by what they write. Consecutive seeds aim at consecutive cells.
 """
 
+DELIVERY_STEPS = {
+    "files.inspect": 60,
+    "files.replace": 3,
+    "hook.restart": 3,
+    "hook.push": 3,
+    "hook.before_disable": 2,
+    "vault.write_ledger (announced)": 3,
+    "vault.write_ledger (deliver_again)": 1,
+    "vault.write_ledger (delivery)": 2,
+}
+"""The further rows of the coverage table, which only runs with `files` or hooks reach."""
+
 RARE_STEPS = tuple(step for step, frequency in STEPS.items() if frequency <= 9)
 """The infrequent steps, which are those where a fault can do the most damage."""
 
@@ -99,6 +113,9 @@ FAULTS = (*map(str, Kind), *EXTRA_FAULTS)
 _ERRORS = frozenset(map(str, (Kind.LIMITED, Kind.REFUSED, Kind.FORBIDDEN, Kind.UNAUTHORISED)))
 _UNKNOWNS = frozenset(map(str, (Kind.UNSETTLED, Kind.NO_EFFECT_LOST)))
 _DELAYS = frozenset(map(str, (Kind.LATE, Kind.VERY_LATE)))
+_LOCAL_FAULTS = frozenset(
+    map(str, (Kind.DIE_BEFORE, Kind.DIE_AFTER, Kind.ERROR, Kind.SLOW, Kind.SLOW_AFTER))
+)
 _EXTRA_FAULT_CALLS = {
     "daily": "openrouter.",
     "stale": "openrouter.get openrouter.list vault.read vault.metadata vault.read_ledger",
@@ -113,19 +130,26 @@ def is_applicable(step: str, fault: str) -> bool:
     call = step.split(" ", maxsplit=1)[0]
     if call == "audit.append":
         return fault not in _ERRORS | _DELAYS | {*EXTRA_FAULTS} | {Kind.UNSETTLED}
+    if call.startswith(("files.", "hook.")):  # their adapters report all errors alike
+        is_lost = fault == Kind.ANSWER_LOST and call != "files.inspect"
+        return fault in _LOCAL_FAULTS or is_lost or (fault in _DELAYS and call.startswith("hook."))
     if fault in _DELAYS:
         return call in WRITE_CALLS
     if call not in WRITE_CALLS and fault in _UNKNOWNS:
         return False
     if fault == "daily":
         return call.startswith("openrouter.")
-    if step.endswith("(create)") and fault == "conflict":  # no ledger exists yet to rewrite
+    if step.endswith(("(create)", "(delivery)")) and fault == "conflict":  # no ledger to rewrite
         return False
     return call in _EXTRA_FAULT_CALLS[fault].split() if fault in _EXTRA_FAULT_CALLS else True
 
 
 CELLS = tuple((step, fault) for step in STEPS for fault in FAULTS if is_applicable(step, fault))
 """The cells of the coverage table."""
+
+DELIVERY_CELLS = tuple(
+    (step, fault) for step in DELIVERY_STEPS for fault in FAULTS if is_applicable(step, fault)
+)
 
 PREREQUISITES: dict[str, tuple[tuple[Literal["fault", "weather", "hand"], str, str], ...]] = {
     "openrouter.enable": (("hand", "paste_back", "vault.write_ledger (disabled)"),),
@@ -148,6 +172,8 @@ PREREQUISITES: dict[str, tuple[tuple[Literal["fault", "weather", "hand"], str, s
         ("hand", "retire", "openrouter.disable"),
         ("hand", "retire", "vault.write_ledger (disabled)"),
     ),
+    "vault.write_ledger (deliver_again)": (("hand", "deliver", "openrouter.disable"),),
+    "vault.write_ledger (delivery)": (("fault", Kind.ERROR, "hook.restart"),),
     "vault.write_ledger (paused)": (("hand", "suspend_target", "vault.write_ledger (claim)"),),
 }
 """For steps that a fault-free run never reaches, the injections that lead to them."""
@@ -299,6 +325,40 @@ CONDITIONS = (
 )
 """All injections other than single-call faults. Consecutive seeds include consecutive entries."""
 
+DELIVERY_DEGRADATIONS = ("hooks_fail", "hooks_slow", "files_read_only")
+
+DELIVERY_ACTIONS = (
+    "deliver",
+    "run_without_target",
+    "deploy_old_key",
+    "deploy_on_restart",
+    "hide_file",
+)
+"""The actions that `tests.simulation.deliveries` implements."""
+
+DELIVERY_CONDITIONS = (
+    *(("weather", name) for name in DELIVERY_DEGRADATIONS),
+    *(("hand", name) for name in DELIVERY_ACTIONS),
+)
+
+_RIVAL_ACTIONS = ("rotate", "rollback", "leaked", "compromised", "paste_back", "deliver", "kill")
+"""The actions that can overtake a delivery."""
+
+_SETUPS = (
+    (1, ()),
+    (1, (RESTART,)),
+    (2, (RESTART,)),
+    (0, (PUSH,)),
+    (0, (PUSH, RESTART)),
+    (1, (PUSH, RESTART)),
+    (2, (RESTART, PUSH)),
+)
+"""The ways to deliver a target's key: the number of its files, and its `published` hooks."""
+
+ALL_STEPS = STEPS | DELIVERY_STEPS
+ALL_CELLS = CELLS + DELIVERY_CELLS
+ALL_CONDITIONS = CONDITIONS + DELIVERY_CONDITIONS
+
 DURATIONS = (3, 5, 30, 120, 200, 240, 290, 310, 600, 1800, 3600, 18000)
 _PERMANENT = (0, 0, 0, 0)
 """A duration of 0 means permanent. It is repeated to make it more likely to be drawn."""
@@ -366,6 +426,7 @@ class Scenario:
         claim_timeout: how long a claim is valid.
         duration: the seconds during which faults are injected.
         injections: the faults, degradations, operator actions and clock changes.
+        hooks: each target's hooks, by its name.
     """
 
     seed: int
@@ -378,6 +439,7 @@ class Scenario:
     claim_timeout: timedelta
     duration: float
     injections: tuple[Injection, ...]
+    hooks: Mapping[str, tuple[HookInfo, ...]] = field(default_factory=dict)
 
     @property
     def last_used_is_frozen(self) -> bool:
@@ -415,7 +477,7 @@ def generate_scenario(seed: int) -> Scenario:
         files = random.Random(f"{seed}/files").choice((files, _two_files(count, replicas)))
     resync = rng.choice((3600.0, 7200.0, 10800.0))
     timeout = timedelta(seconds=rng.choice((120, 300)))
-    return Scenario(
+    scenario = Scenario(
         seed,
         start,
         tuple(targets),
@@ -426,6 +488,62 @@ def generate_scenario(seed: int) -> Scenario:
         timeout,
         duration,
         tuple(injections),
+    )
+    return _add_delivery(scenario) if has_delivery(seed) else scenario
+
+
+def has_delivery(seed: int) -> bool:
+    """Return whether a seed's targets have `files` or hooks. Three of seven seeds do."""
+    return seed % 7 in (2, 3, 4)
+
+
+def _has_step(setup: tuple[int, tuple[HookInfo, ...]], step: str) -> bool:
+    """Return whether a target with one of `_SETUPS` reaches one of `DELIVERY_STEPS`."""
+    file_count, hooks = setup
+    if step == "hook.push":
+        return PUSH in hooks
+    if step in ("hook.restart", "vault.write_ledger (delivery)"):
+        return RESTART in hooks
+    return file_count > 0 or not step.startswith("files.")
+
+
+def _add_delivery(scenario: Scenario) -> Scenario:
+    """Return the scenario with files and hooks, and with injections that aim at their steps."""
+    rng = random.Random(f"{scenario.seed}/delivery")
+    aimed, fault = DELIVERY_CELLS[scenario.seed % len(DELIVERY_CELLS)]
+    targets = []
+    hooks = {}
+    for target in scenario.targets:
+        # The first target must reach the step that the seed aims at.
+        setups = [setup for setup in _SETUPS if targets or _has_step(setup, aimed)]
+        file_count, published = rng.choice(setups)
+        files = tuple(f"/{target.name}/{number}.env" for number in range(file_count))
+        targets.append(replace(target, files=files))
+        has_check = aimed == "hook.before_disable" or rng.random() < 0.2
+        hooks[target.name] = (*published, BEFORE_DISABLE) if has_check else published
+    injections = _fault(rng, aimed, fault, rng.randint(1, DELIVERY_STEPS[aimed]))
+    points = (*DELIVERY_STEPS, "openrouter.disable", "vault.write_ledger (promote)")
+
+    def add(category: Any, name: str, step: str, number: int) -> None:
+        target = rng.randrange(len(targets))
+        seconds = rng.choice(DURATIONS[2:])
+        injections.append(Injection(category, name, step, number, seconds, target))
+
+    for category, name in rng.choices(DELIVERY_CONDITIONS, k=rng.choice((1, 2, 4))):
+        step = rng.choice(points)
+        add(category, name, step, rng.randint(1, ALL_STEPS[step]))
+    for name in rng.choices(_RIVAL_ACTIONS, k=rng.choice((0, 1, 2))):
+        # A rival acts during a step, which is usually slow enough to be overtaken.
+        step = rng.choice(("files.replace", "hook.restart", "hook.push"))
+        number = rng.randint(1, DELIVERY_STEPS[step])
+        add("hand", name, step, number)
+        if rng.random() < 0.7:
+            add("fault", Kind.SLOW, step, number)
+    return replace(
+        scenario,
+        targets=tuple(targets),
+        hooks=hooks,
+        injections=(*scenario.injections, *injections),
     )
 
 

@@ -16,7 +16,7 @@ from rotator.core.planner import plan as planning
 from rotator.core.target import KeySettings
 from rotator.events import KeyCreate, Result
 from tests.simulation.campaign import FULL_COVERAGE_SEEDS, Totals, run, run_scenario
-from tests.simulation.scenario import CELLS, CONDITIONS, Injection, generate_scenario
+from tests.simulation.scenario import ALL_CELLS, ALL_CONDITIONS, Injection, generate_scenario
 from tests.support.paths import ROOT
 from tests.support.tiers import FULL
 from tests.unit.engine.invariants import BrokenInvariantError
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.slow
 SEEDS = 1000 if FULL else 40
 
 MAX_EMPTY_CELLS = 25
-"""How many of the roughly 570 combinations of step and fault 1,000 runs may miss by chance."""
+"""How many of the roughly 700 combinations of step and fault 1,000 runs may miss by chance."""
 
 DIGESTS = """
 import logging
@@ -63,8 +63,8 @@ def test_a_thousand_runs_inject_nearly_every_fault_at_every_step(totals: Totals)
 
 def test_a_campaign_fails_if_a_seed_failed_or_enough_seeds_left_a_cell_empty() -> None:
     full = Totals(seeds=FULL_COVERAGE_SEEDS)
-    full.hits.update(CELLS)
-    full.conditions.update(what for _, what in CONDITIONS)
+    full.hits.update(ALL_CELLS)
+    full.conditions.update(what for _, what in ALL_CONDITIONS)
     assert full.passed()
     full.failures.append("seed 7: an invariant was violated")
     assert not full.passed()
