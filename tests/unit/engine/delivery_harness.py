@@ -50,7 +50,7 @@ class DeliveryHarness(EngineHarness):
     def set_up_applications(self) -> None:
         self.applications = FakeApplications({"app": self.hooks})
         self.delivery = DeliveryChecker(self.checker, self.applications)
-        minted = self.account.make(NewKeySpec("made by hand", limit=50.0, limit_reset="daily"))
+        minted = self.account.make(NewKeySpec("imported", limit=50.0, limit_reset="daily"))
         self.imported_key = minted.secret.reveal()
         self.vault.put(PATH, {"OTHER": "stays", FIELD: self.imported_key})
         self.applications.pushed["app"] = minted.key.hash
