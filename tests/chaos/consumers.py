@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from rotator.sandbox.consumers import ConsumerFleet, ConsumerTarget, Report
+from tests.chaos.applications import APPLICATION_TARGETS, APPLICATIONS_FOLDER, Application
 from tests.chaos.env_files import read_env_file
 
 READ_TIMEOUT = 1.0
@@ -49,11 +50,27 @@ class FileConsumerFleet(ConsumerFleet):
 
     A file is replaced atomically and has no outages. So a read that finds no key drops the cached
     key, and fails the next call, as it would for an application that starts at that moment.
+
+    The consumers of `APPLICATION_TARGETS` never read the store. They keep the key from their own
+    file until their hook restarts them.
+
+    Attributes:
+        loaded: by target, the application's number of restarts and the key that it then loaded.
     """
 
     store: Path
+    loaded: dict[str, tuple[int, str | None]]
+
+    def _load_after_restart(self, name: str) -> str:
+        application = Application(self.store.parent / APPLICATIONS_FOLDER, name)
+        restarts = application.count_restarts()
+        if name not in self.loaded or self.loaded[name][0] != restarts:
+            self.loaded[name] = (restarts, application.read_key())
+        return self.loaded[name][1] or "the file is damaged"
 
     def _read(self, vault: object, target: ConsumerTarget) -> str | None:
+        if target.name in APPLICATION_TARGETS:
+            return self._load_after_restart(target.name)
         try:
             key = read_env_file(self.store, target.mount, target.path).get(target.field)
         except OSError:
@@ -161,6 +178,7 @@ def main() -> None:
     )
     if store is not None:
         fleet.store = Path(store)
+        fleet.loaded = {}
     input_closed = threading.Event()
 
     def wait_for_end_of_input() -> None:

@@ -10,11 +10,12 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
+from tests.chaos.applications import APPLICATION_TARGETS, APPLICATIONS_FOLDER, Application
 from tests.chaos.env_files import read_env_file
 from tests.e2e.harness import MOUNT, Installation
 
 STORE_FOLDER = "store"
-"""The store's directory in the evidence. It is the only place that may contain keys."""
+"""The store's directory in the evidence. Only it and the applications may contain keys."""
 
 
 @contextmanager
@@ -35,9 +36,20 @@ class EmbeddedInstallation(Installation):
     def store(self) -> Path:
         return self.folder.parent / STORE_FOLDER
 
+    @property
+    def applications(self) -> list[Application]:
+        """The applications that read their key from their own file instead of the store."""
+        folder = self.folder.parent / APPLICATIONS_FOLDER
+        return [Application(folder, name) for name in APPLICATION_TARGETS]
+
     def configuration(self, **policy: str) -> str:
         table = f'[store]\npath = "{self.store}"\ntimeout = "{self.timeout}"\n'
-        return re.sub(r"(?ms)^\[vault\]\n.*?(?=^\[)", table, super().configuration(**policy))
+        text = re.sub(r"(?ms)^\[vault\]\n.*?(?=^\[)", table, super().configuration(**policy))
+        for application in self.applications:
+            name = f'name = "{application.name}"\n'
+            text = text.replace(name, f'{name}files = ["{application.file}"]\n')
+            text += application.format_hook()
+        return text
 
     def ledger(self, target: str) -> dict[str, Any] | None:
         with connect(self.store, "ro") as connection:

@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
+from tests.chaos.applications import Application
 from tests.chaos.consumers import ConsumerOptions, Consumers
 from tests.chaos.embedded import STORE_FOLDER, EmbeddedInstallation
 from tests.chaos.tcp_proxy import TcpProxy
@@ -20,6 +21,7 @@ from tests.compatibility.history import Release
 from tests.e2e.harness import (
     FIELD,
     Installation,
+    JsonClient,
     RotatorProcess,
     SandboxProcess,
     UnexpectedStatusError,
@@ -147,6 +149,8 @@ class Testbed:
         recorders: the interceptor of each service's HTTP proxy.
         hosts: the same installation on three machines. On `shared`, several processes write one
             audit file, while `a` and `b` each have their own. An earlier release runs on `b`.
+        applications: those that have their own file. They exist only on the embedded store.
+        imported_keys: the hashes of the keys that these applications had before rotator.
         consumers, watcher: these run once `start_consumers` has been called.
     """
 
@@ -172,6 +176,8 @@ class Testbed:
             self.cluster = VaultCluster(vault, folder, nodes)
         self.recorders = {"openrouter": SecretRecorder(), "vault": SecretRecorder()}
         self.hosts: dict[str, Installation] = {}
+        self.applications: list[Application] = []
+        self.imported_keys: set[str] = set()
 
     def __enter__(self) -> Self:
         try:
@@ -209,7 +215,22 @@ class Testbed:
             shared.write("chaos/customers", {name: {} for name in names})
         for target in self.targets:
             shared.write(shared.path_of(target), {OTHER_FIELD: f"of {target}"})
+        if isinstance(shared, EmbeddedInstallation):
+            self.applications = shared.applications
+        for application in self.applications:
+            self._import_key(application)
         self.watcher = RetryingWatcher(shared, pause=1.5)
+
+    def _import_key(self, application: Application) -> None:
+        """Give an application a key, and copy the key into the store, as `rotator add` does."""
+        authorization = {"Authorization": f"Bearer {self.sandbox.management_key}"}
+        with contextlib.closing(JsonClient(self.sandbox.url, authorization)) as client:
+            _, created = client.call("POST", "/keys", {"name": "made by hand"})
+        self.credentials.add(created["key"])
+        self.imported_keys.add(created["data"]["hash"])
+        application.install(created["key"])
+        fields = {OTHER_FIELD: f"of {application.name}", FIELD: created["key"]}
+        self.installation.write(self.installation.path_of(application.name), fields)
 
     def _start_vault(self) -> str:
         """Start Vault and its proxies, and return the address that rotator uses."""
@@ -286,8 +307,9 @@ class Testbed:
         self._stack.callback(self.watcher.stop.set)
 
     def stats(self) -> Counter[str]:
-        """Return the counts of rotations, consumer calls and orphan checks so far."""
-        return Counter(
+        """Return the counts of rotations, consumer calls, orphan checks and restarts so far."""
+        restarts = Counter(restarts=sum(map(Application.count_restarts, self.applications)))
+        return restarts + Counter(
             {
                 "rotations": self.watcher.rotations,
                 "consumer calls": self.consumers.calls,

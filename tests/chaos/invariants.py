@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import subprocess
 from collections import Counter
@@ -9,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
+from tests.chaos.applications import APPLICATIONS_FOLDER
 from tests.chaos.harness import Testbed
 from tests.e2e.echo_servers import fragments
 from tests.e2e.harness import RotatorProcess, eventually, verify_audit_files
@@ -107,13 +109,25 @@ def check_keys_accounted_for(testbed: Testbed) -> tuple[list[str], Counter[str]]
         count[state] += 1
         if state == "left" or (state == "served" and not key.usable):
             problems.append(f"{key.name} {key.hash[:12]}: {state}, disabled: {key.disabled}")
-        if key.name not in intended_names:
+        if key.name not in intended_names and key.hash not in testbed.imported_keys:
             problems.append(f"{key.name} {key.hash[:12]}: no intent in the audit trail")
         if key.hash not in outcomes:
             problems.append(f"{key.name} {key.hash[:12]}: no outcome in the audit trail")
         elif state == "deleted" and not outcomes[key.hash] & {"key.delete", "step.settled"}:
             problems.append(f"{key.name} {key.hash[:12]}: its deletion is not in the audit trail")
     return problems, count
+
+
+def check_application_files(testbed: Testbed) -> list[str]:
+    """Check that each application's file has the served key, and that nothing else has changed."""
+    problems = []
+    for application in testbed.applications:
+        key = application.read_key()
+        if key is None:
+            problems.append(f"{application.file} is damaged")
+        elif hashlib.sha256(key.encode()).hexdigest() != testbed.served(application.name):
+            problems.append(f"{application.file} lacks the served key")
+    return problems
 
 
 def count_publishes(testbed: Testbed) -> int:
@@ -127,7 +141,7 @@ def count_publishes(testbed: Testbed) -> int:
 
 
 def secrets_in_files(testbed: Testbed) -> tuple[list[str], int]:
-    """Return the files outside the store with a fragment of any secret, and the number of secrets."""
+    """Return the files that must have no secret but have a fragment, and the number of secrets."""
     known = set(testbed.credentials)
     for recorder in testbed.recorders.values():
         known |= recorder.secrets
@@ -137,7 +151,9 @@ def secrets_in_files(testbed: Testbed) -> tuple[list[str], int]:
     )
     leaks = find_secrets(testbed.folder, known)
     if testbed.store is not None:
-        leaks = [leak for leak in leaks if not leak.startswith(f"a secret in {testbed.store}/")]
+        folders = (testbed.store, testbed.folder / APPLICATIONS_FOLDER)
+        allowed = tuple(f"a secret in {folder}/" for folder in folders)
+        leaks = [leak for leak in leaks if not leak.startswith(allowed)]
     return leaks, len(known)
 
 

@@ -34,6 +34,7 @@ class ChaosOptions:
         release: an earlier release that runs concurrently or in turns with this version. No faults
             are injected into the services in that case.
         embedded: whether to use the embedded store instead of Vault, with two daemons at a time.
+            Some applications then have their own file and a restart hook.
         targets: the number of targets.
     """
 
@@ -52,7 +53,7 @@ class ChaosOptions:
         """
         minutes = self.seconds / 60
         if self.embedded:
-            disturbed = {"kills": 17 * minutes, "database locked": minutes}
+            disturbed = {"kills": 17 * minutes, "database locked": minutes, "restarts": minutes}
         elif self.release is None:
             disturbed = {
                 "kills": 17 * minutes,
@@ -219,7 +220,7 @@ def _check_invariants(testbed: Testbed, outcome: Outcome) -> None:
     key_problems, states = invariants.check_keys_accounted_for(testbed)
     audit_problems, lines = invariants.check_audit_trail(testbed)
     leaks, secrets = invariants.secrets_in_files(testbed)
-    problems += key_problems + audit_problems + leaks
+    problems += key_problems + audit_problems + leaks + invariants.check_application_files(testbed)
     stats |= testbed.stats() | {
         "publishes in the audit trail": invariants.count_publishes(testbed),
         "keys created": sum(states.values()),
