@@ -23,7 +23,11 @@ from rotator.core.target import HookEvent, HookInfo
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
 from rotator.engine.actions.hooks import run_hook
 from rotator.engine.context import log
-from rotator.engine.observation.known_files import inspect_known_files
+from rotator.engine.observation.known_files import (
+    have_files_changed,
+    inspect_known_files,
+    read_optional_record,
+)
 from rotator.engine.observation.observe import extract_key
 from rotator.engine.storage.audit import run_audited
 from rotator.engine.storage.delivery_records import update_delivery_record
@@ -38,6 +42,9 @@ _MAX_LOCK_WAIT_SECONDS = 600.0
 """Longer than a usual hook's timeout, so that only a hung process is not waited for."""
 
 _WRITER_ADVICE = "Correct the application or the deployment that writes it there."
+
+_OVERWRITTEN = "overwritten "
+"""Starts the `publication` that an overtaken delivery stores, to restart deliveries in progress."""
 
 _INCOMPLETE_CONFIG = (
     "Invalid parts of the configuration were skipped, and may include a hook: run `rotator check`."
@@ -83,6 +90,9 @@ class _Delivery:
 
     def run(self) -> None:
         """Run the remaining steps, and record either the delivery or how far it got."""
+        # The files were read before the key was published, and another delivery may have run since.
+        if have_files_changed(self._context, self._attempt.snapshot):
+            raise ActionFailedError(Reason.READ_STALE, is_expected=True)
         if self._action.progress.files:
             # Stored before a file is repaired, so that a crash cannot skip the hooks that follow.
             self._save_progress(self._progress)
@@ -147,6 +157,7 @@ class _Delivery:
 
     def _record_result(self) -> None:
         """Record the delivery, or else store its progress and raise `ActionFailedError`."""
+        self._require_not_overwritten()
         self._check_files()
         if not self._context.is_config_complete:
             self._problems.append(_INCOMPLETE_CONFIG)
@@ -260,7 +271,7 @@ class _Delivery:
                 return
             if not (self._has_pushed or self._is_key_left_in_file()):
                 break
-            self._save_progress(DeliveryProgress(), force=True)
+            self._save_progress(DeliveryProgress(_OVERWRITTEN + self._context.new_id()))
             try:
                 attempt.edit_ledger(edits.RepeatDelivery())
             except ActionFailedError:
@@ -268,15 +279,30 @@ class _Delivery:
             break
         raise ActionFailedError(Reason.CONFLICT, "another key is served", is_expected=True)
 
+    def _require_not_overwritten(self) -> None:
+        """Check that no overtaken delivery has put its key over this one in the meantime.
+
+        The ledger cannot show that, because this delivery is pending anyway. The record is read
+        after the ledger and written before it, so a later report conflicts with our ledger write.
+
+        Raises:
+            ActionFailedError: the delivery must start again.
+        """
+        snapshot = self._attempt.snapshot
+        progress = read_optional_record(self._context, snapshot.target).progress
+        is_new = progress != snapshot.delivery_record.progress
+        if is_new and progress.publication.startswith(_OVERWRITTEN):
+            raise ActionFailedError(Reason.CONFLICT, "an earlier key arrived", is_expected=True)
+
     def _is_key_left_in_file(self) -> bool:
         """Return whether a file that this delivery had to update has its key, or is unreadable."""
         files = (self._context.files.inspect(change.path) for change in self._action.replacements)
         return any(file.problem or self._served.value_sha256 in file.digests for file in files)
 
-    def _save_progress(self, progress: DeliveryProgress, *, force: bool = False) -> None:
-        """Store the progress, unless the snapshot shows that it is stored and `force` is unset."""
+    def _save_progress(self, progress: DeliveryProgress) -> None:
+        """Store the progress, unless the snapshot shows that it is stored."""
         observation = self._attempt.observation
-        if force or progress != observation.snapshot.delivery_record.progress:
+        if progress != observation.snapshot.delivery_record.progress:
             record = update_delivery_record(
                 self._context,
                 observation.snapshot.target.name,

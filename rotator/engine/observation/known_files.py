@@ -28,7 +28,7 @@ def observe_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
     ledger = snapshot.observed_ledger.ledger
     has_known_files = snapshot.delivers_key or bool(target.imported_from)
     if ledger is not None and (has_known_files or _may_disable_routinely(snapshot)):
-        snapshot = replace(snapshot, delivery_record=_read_record(context, target))
+        snapshot = replace(snapshot, delivery_record=read_optional_record(context, target))
     return inspect_known_files(context, snapshot)
 
 
@@ -61,7 +61,9 @@ def inspect_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
     peer_files = tuple(
         file
         for peer in peers.values()
-        for file in _inspect(context, peer if peer.is_configured else _read_record(context, peer))
+        for file in _inspect(
+            context, peer if peer.is_configured else read_optional_record(context, peer)
+        )
     )
     if (files, peer_files) == (snapshot.files, snapshot.peer_files):
         return snapshot
@@ -125,7 +127,7 @@ def _inspect(context: Context, settings: Target | DeliveryRecord) -> tuple[Obser
     )
 
 
-def _read_record(context: Context, target: Target) -> DeliveryRecord:
+def read_optional_record(context: Context, target: Target) -> DeliveryRecord:
     """Return a target's record. It is empty for a customer, and if a Vault policy forbids it."""
     if not target.is_customer:
         with suppress(RejectedError):  # the first release's policy does not cover the document

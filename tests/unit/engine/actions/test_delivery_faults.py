@@ -5,8 +5,12 @@ from __future__ import annotations
 from datetime import timedelta
 
 import pytest
+from greenlet import getcurrent, greenlet
 
-from tests.support.fakes.applications import RESTART, hash_key
+from rotator.core.model.request import OperatorRequest
+from rotator.engine.operations.rollback import roll_back_key
+from rotator.engine.operations.rotate import rotate_key
+from tests.support.fakes.applications import PUSH, RESTART, hash_key
 from tests.support.fakes.faults import Kind
 from tests.unit.engine.delivery_harness import (
     FILES,
@@ -16,6 +20,7 @@ from tests.unit.engine.delivery_harness import (
     rotate,
 )
 from tests.unit.engine.faults import HOUR, intercept_calls, later
+from tests.unit.engine.harness import operation
 
 
 def started(**settings) -> DeliveryHarness:
@@ -46,6 +51,50 @@ def test_a_file_update_that_a_rollback_overtakes_is_undone() -> None:
     assert {harness.applications.keys_in(path) for path in FILES} == {
         frozenset({harness.served_hash()})
     }
+
+
+def pause_at(harness: DeliveryHarness, is_due) -> greenlet:
+    """Run a rival until `is_due(its calls)`. Switch to the result to run it until that holds again."""
+    rival = harness.start_process()
+    main = getcurrent()
+
+    def intercept(*call):
+        if is_due(rival.faults.calls):
+            main.switch()
+        return call[-1]()
+
+    rival.faults.intercept = intercept
+    paused = greenlet(rival.run)
+    paused.switch()
+    return paused
+
+
+def test_a_rollback_updates_a_file_that_got_the_new_key_while_the_rollback_began() -> None:
+    harness = started(hooks=())
+    delivery = pause_at(
+        harness, lambda calls: calls[-1] == "files.replace" and calls.count("files.replace") == 1
+    )
+    before_first(harness, "openrouter.whoami", lambda _: delivery.switch())
+    roll_back_key(operation(harness.context, harness.targets[0]), None)
+    assert delivery.dead
+    assert {harness.applications.keys_in(path) for path in FILES} == {
+        frozenset({hash_key(harness.imported_key)})
+    }
+
+
+def test_a_push_is_repeated_if_an_earlier_push_lands_before_the_delivery_is_recorded() -> None:
+    harness = started(hooks=(PUSH, RESTART))
+    pauses = [
+        lambda calls: calls[-1] == "hook.push",
+        # The rival has noticed that it was overtaken, and is about to observe the target again.
+        lambda calls: calls[-3:] == ["vault.write_ledger", "audit.append", "vault.read_ledger"],
+    ]
+    delivery = pause_at(harness, lambda calls: pauses and pauses[0](calls) and pauses.pop(0))
+    before_first(harness, "hook.restart", lambda _: delivery.switch())
+    rotate_key(operation(harness.context, harness.targets[0]), OperatorRequest())
+    assert not pauses
+    delivery.switch()
+    assert harness.applications.pushed["app"] == harness.served_hash()
 
 
 def test_a_restart_that_a_rotation_overtakes_is_not_repeated() -> None:
