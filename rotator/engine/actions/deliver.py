@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from rotator.core.formatting import format_names
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import ServedKey
+from rotator.core.ledger.model import Ledger, ServedKey
 from rotator.core.model.actions import DeliverKey, KeyReplacement
 from rotator.core.model.application_files import DeliveryProgress
 from rotator.core.planner.delivery import schedule_repair
@@ -135,7 +135,8 @@ class _Delivery:
         The lock is added to `held_locks`. After a long wait, the hooks run without the lock.
 
         Raises:
-            ActionFailedError: another process has finished this delivery.
+            ActionFailedError: another process has finished this delivery, or its key is no longer
+                served or has leaked.
         """
         context = self._context
         snapshot = self._attempt.snapshot
@@ -150,9 +151,9 @@ class _Delivery:
             context.clock.sleep(_LOCK_POLL_SECONDS)
         if lock is not None:
             held_locks.enter_context(lock)
-        ledger = self._attempt.read_current_ledger().ledger
+        ledger = self._require_deliverable_key()
         # A file that this attempt changed may have been changed after the other process's restart.
-        if ledger is not None and not ledger.is_delivery_pending and not self._action.replacements:
+        if not ledger.is_delivery_pending and not self._action.replacements:
             raise ActionFailedError(Reason.CONFLICT, "already delivered", is_expected=True)
 
     def _record_result(self) -> None:
@@ -242,13 +243,27 @@ class _Delivery:
         secret = self._attempt.snapshot.target.secret
         key = extract_key(self._context.secrets.read(secret.path).fields, secret)
         # The ledger is read last, because an emergency marks a key before it replaces the key.
-        ledger = self._attempt.read_current_ledger().ledger
-        served = ledger.served if ledger is not None else None
-        is_served = served is not None and served.hash == self._served.hash
-        is_leaked = served is not None and served.compromised
-        if key is None or key.sha256() != self._served.value_sha256 or not is_served or is_leaked:
+        self._require_deliverable_key()
+        if key is None or key.sha256() != self._served.value_sha256:
             raise ActionFailedError(Reason.READ_STALE, is_expected=True)
         return key
+
+    def _require_deliverable_key(self) -> Ledger:
+        """Read the ledger again, and return it if the key is still served and has not leaked.
+
+        Raises:
+            ActionFailedError: the key must no longer be delivered.
+        """
+        ledger = self._attempt.read_current_ledger().ledger
+        served = ledger.served if ledger is not None else None
+        if (
+            ledger is None
+            or served is None
+            or served.hash != self._served.hash
+            or served.compromised
+        ):
+            raise ActionFailedError(Reason.READ_STALE, is_expected=True)
+        return ledger
 
     def _require_same_served_key(self) -> None:
         """Continue with the current ledger, so that a change during a hook does not repeat it.

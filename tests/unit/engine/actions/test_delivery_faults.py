@@ -16,6 +16,7 @@ from tests.unit.engine.delivery_harness import (
     FILES,
     DeliveryHarness,
     deploy_imported_key,
+    report_leak,
     roll_back,
     rotate,
 )
@@ -102,6 +103,18 @@ def test_a_restart_that_a_rotation_overtakes_is_not_repeated() -> None:
     before_first(harness, "hook.restart", rotate)
     harness.run()
     assert harness.faults.calls.count("hook.restart") == 1
+
+
+def test_no_restart_follows_if_the_key_leaked_while_its_files_were_updated() -> None:
+    harness = started(hooks=(RESTART,))
+    harness.faults.before_each = lambda service, name, _: (
+        (service, name) == ("files", "replace")
+        and harness.faults.calls.count("files.replace") == 1
+        and report_leak(harness)
+    )
+    harness.run()
+    assert harness.exempt_keys
+    assert "hook.restart" not in harness.faults.calls
 
 
 def test_an_interrupt_during_an_overtaken_delivery_ends_the_process() -> None:
