@@ -125,7 +125,7 @@ def restore(session: CliSession, file: str, *, yes: bool) -> int:
         raise click.UsageError("standard input is a terminal: redirect it, or name a file")
 
     def confirm(plan: RestorePlan) -> bool:
-        print_restore_plan(plan)
+        print_restore_plan(config, plan)
         return is_confirmed(
             "Is the original store out of use, so that this is not a copy?", yes=yes
         )

@@ -17,7 +17,7 @@ _MAX_NAMES = 10
 """For lists that only inform. A list that needs a decision names every target."""
 
 
-def print_restore_plan(plan: RestorePlan) -> None:
+def print_restore_plan(config: Config, plan: RestorePlan) -> None:
     """Print what a restore does, before it asks for confirmation."""
     echo(f"This restores the store in {plan.store}:")
     lines = (
@@ -33,6 +33,11 @@ def print_restore_plan(plan: RestorePlan) -> None:
     )
     for line in lines:
         echo(f"- {line}")
+    if config.groups:
+        echo(
+            "- Customer lists return to the time of the backup, so a customer who was resumed "
+            "since then is stopped again."
+        )
 
 
 def print_restore_result(config: Config, result: RestoreResult) -> int:
@@ -49,7 +54,10 @@ def print_restore_result(config: Config, result: RestoreResult) -> int:
         return exit_codes.FAILURE
     code = _print_problems(result, result.run)
     if code == exit_codes.DONE:
-        echo("Rotation continues with the next scheduled run. If you use the daemon, start it.")
+        echo(
+            "Rotation continues with the next scheduled run. If this machine has no schedule, run "
+            "`rotator service install`, or start the daemon."
+        )
     return exit_codes.most_severe(code, exit_codes.ATTENTION if decisions else exit_codes.DONE)
 
 

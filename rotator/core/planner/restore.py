@@ -281,12 +281,23 @@ def rebuild_ledger(
         ledger = replace(ledger, whole_life=False)
     ledger = _record_deleted_keys(target, mark_disabled_keys(ledger, evidence.keys, now))
     if decision.action is RestoreAction.WAIT and snapshot.target.is_customer:
-        ledger = edits.SetDeactivation(
-            Deactivation(Reason.SUSPENDED, now, operator, locked=True)
-        ).apply(ledger)
+        ledger = suspend_with_lock(ledger, operator, now)
     elif decision.action is RestoreAction.WAIT:
         ledger = replace(ledger, hold=Hold(Reason.HELD, _HOLD_EXPLANATION, operator, now))
     return replace(ledger, announced=_choose_announced_key(target, decision, served))
+
+
+def suspend_with_lock(ledger: Ledger, operator: str, now: datetime) -> Ledger:
+    """Return a customer's ledger with a suspension that only an operator can end."""
+    suspension = Deactivation(Reason.SUSPENDED, now, operator, locked=True)
+    return edits.SetDeactivation(suspension).apply(ledger)
+
+
+def has_lost_access(ledger: Ledger, keys: Iterable[IssuedKey], now: datetime) -> bool:
+    """Return whether a ledger grants access, although none of the target's existing keys works."""
+    is_stopped = ledger.paused is not None and ledger.paused.why is not Reason.OVER_LIMIT
+    has_access = any(find_invalid_reason(key, now) is None for key in keys)
+    return ledger.served is not None and not is_stopped and not has_access
 
 
 def mark_disabled_keys(ledger: Ledger, keys: Mapping[str, IssuedKey], now: datetime) -> Ledger:

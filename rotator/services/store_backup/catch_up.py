@@ -23,8 +23,10 @@ from rotator.core.planner.restore import (
     RestoreDecision,
     RestoreEvidence,
     decide_restore,
+    has_lost_access,
     mark_disabled_keys,
     rebuild_ledger,
+    suspend_with_lock,
 )
 from rotator.core.reasons import Reason
 from rotator.core.target import AccessState, Target, parse_customer_ref
@@ -155,10 +157,9 @@ class _CatchUp:
             self._context.secrets, dict.fromkeys(target.secret.path for target in targets)
         )
         self._report.damaged_files.update(surviving.damaged)
-        for name in self._ledgers.keys() - {target.name for target in targets}:
-            ledger, now = self._ledgers[name], self._context.clock.now()
-            keys = self._find_existing(self._list_tracked(name))
-            self._write_ledger(name, mark_disabled_keys(ledger, keys, now))
+        fields = {target.secret for target in targets}
+        for name in sorted(self._ledgers.keys() - {target.name for target in targets}):
+            self._update_unconfigured(name, is_superseded=self._ledgers[name].secret in fields)
         for target in targets:
             self._update_target(target, surviving)
         tracked = {key for name in self._ledgers for key in self._list_tracked(name)}
@@ -168,6 +169,24 @@ class _CatchUp:
             if name not in self._targets and any(map(self._works, set(hashes) - tracked))
         ]
         return self._report
+
+    def _update_unconfigured(self, name: str, *, is_superseded: bool) -> None:
+        """Update the ledger of a target that this configuration lacks.
+
+        The configuration may have been lost with the store. When a group is configured again, its
+        restored list must not give a key to a customer who has ended since.
+
+        Args:
+            is_superseded: whether another target has the field, as after a change of the group.
+        """
+        now = self._context.clock.now()
+        keys = self._find_existing((*self._list_tracked(name), *self._marked.get(name, ())))
+        ledger = mark_disabled_keys(self._ledgers[name], keys, now)
+        is_customer = parse_customer_ref(name) is not None
+        if is_customer and not is_superseded and has_lost_access(ledger, keys.values(), now):
+            ledger = suspend_with_lock(ledger, current_operator(), now)
+            self._report.waiting.append(name)
+        self._write_ledger(name, ledger)
 
     def _list_tracked(self, name: str) -> tuple[str, ...]:
         """Return the hashes of the keys in a target's ledger."""

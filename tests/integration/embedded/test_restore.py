@@ -121,8 +121,10 @@ def test_one_command_restores_a_store_that_was_lost_after_further_rotations(scen
     in_use = [stand.value(name) for name in names]
     assert len(scenario.existing()) == 2 * count, "the keys in the backup are deleted"
 
-    assert "Issued a new key" in scenario.restore()
+    output = scenario.restore()
 
+    assert "Issued a new key" in output
+    assert "`rotator service install`" in output, "a new machine has no schedule"
     assert all(stand.works(key) for key in (*in_use, *map(stand.value, names)))
     scenario.assert_no_orphans()
     assert (stand.store / ".gitignore").exists()
@@ -307,6 +309,7 @@ def test_no_customer_gets_revoked_access_back(scenario, lose):
     output = scenario.restore(lose=lose, code=3)
 
     for sentence in (
+        "a customer who was resumed since then is stopped again",
         "Customer lists with their plans and limits",
         "`rotator customer end NAME`: customers/ended, customers/suspended ",
         "`rotator customer resume NAME`: customers/banned ",
@@ -330,6 +333,25 @@ def test_no_customer_gets_revoked_access_back(scenario, lose):
     assert not any(map(stand.sandbox.account.works, revoked))
     scenario.run_after(0)
     scenario.assert_no_orphans()
+
+
+@pytest.mark.parametrize("days", [(), pytest.param((8, 0), marks=pytest.mark.full)])
+def test_an_ended_customer_gets_no_key_if_the_group_is_configured_after_the_restore(scenario, days):
+    stand = scenario.stand
+    stand.write(more=GROUP)
+    scenario.run("customer add active ended")
+    scenario.back_up()
+    scenario.run("customer end ended --yes")
+    scenario.run_after(*days)
+    stand.write()  # as after the loss of the configuration
+    output = scenario.restore(code=3)
+    stand.write(more=GROUP)
+    scenario.run_after(0)
+    assert not scenario.working("customers/ended")
+    assert scenario.working("customers/active")
+    assert "`rotator customer end NAME`: customers/ended " in f"{output} "
+    scenario.run("customer resume ended")
+    assert stand.works(stand.value("customers/ended"))
 
 
 @pytest.mark.full
