@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
 from importlib.util import find_spec
+from itertools import chain
 
 from rotator.adapters.audit.writer import find_audit_file_problem, is_disk_full
 from rotator.adapters.embedded.database import Database
@@ -22,11 +23,13 @@ from rotator.core.keys.model import KeySelfInfo
 from rotator.core.model.liveness import NOT_STARTED_MESSAGE
 from rotator.core.model.snapshot import MAX_CLOCK_SKEW
 from rotator.core.reasons import Reason
+from rotator.engine.context import ledger_document_name
 from rotator.engine.observation.attachments import (
     describe_missing_permissions,
     find_full_allowlists,
 )
 from rotator.engine.observation.key_listing import AccountListing
+from rotator.engine.observation.observe import parse_ledger_record
 from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
 from rotator.engine.spend_monitor import read_credit
 from rotator.engine.storage.liveness import read_last_run
@@ -545,11 +548,24 @@ def _check_last_run(runtime: Runtime) -> Iterator[CheckResult]:
     if (last_run := read_last_run(runtime.ledgers, runtime.config.rules)) is None:
         return
     record, message = last_run
-    is_new = message == NOT_STARTED_MESSAGE
+    is_new = message == NOT_STARTED_MESSAGE or (record is None and _has_only_imported_keys(runtime))
     if record is None:
         message = add_schedule_advice(runtime.config.source, message)
     detail, _, hint = message.removeprefix("rotator ").removeprefix("last ran ").partition(": ")
     yield CheckResult("last run", True, detail, hint, warning=bool(hint) and not is_new)
+
+
+def _has_only_imported_keys(runtime: Runtime) -> bool:
+    """Return whether rotator has neither created nor retired a key yet, as after `rotator add`."""
+    try:
+        for target in chain(runtime.config.targets, runtime.customers.targets()):
+            record = runtime.ledgers.read(ledger_document_name(target.name))
+            ledger = parse_ledger_record(record).ledger
+            if ledger and (ledger.retiring or (ledger.served and ledger.served.minted_by_us)):
+                return False
+    except ServiceError:  # The check of the targets reports the error.
+        return False
+    return True
 
 
 def _check_targets(

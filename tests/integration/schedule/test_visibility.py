@@ -50,6 +50,8 @@ def test_add_names_the_command_until_a_schedule_is_installed(embedded, machine) 
     file = embedded.folder / "app.env"
     file.write_text(f"OPENROUTER_API_KEY={embedded.make_key()}\n")
     assert "service install" in embedded.call("add", str(file), "--yes").stdout
+    check = embedded.call("check", "--strict")
+    assert (check.exit_code, ADVICE in check.stdout) == (0, True), check.output
     embedded.call("service", "install", "--yes")
     repeated = embedded.call("add", str(file), "--yes")
     assert (repeated.exit_code, "service install" in repeated.stdout) == (0, False)
