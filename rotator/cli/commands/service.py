@@ -72,7 +72,10 @@ def install(session: CliSession, *, yes: bool) -> int:
         return exit_codes.FAILURE
     if result.key_file is not None:
         echo(f"Saved the management key in {result.key_file}.")
-    echo("Verified that rotator works in the scheduler's environment.")
+    if result.passed_every_check:
+        echo("Verified that rotator works in the scheduler's environment.")
+    else:
+        echo("rotator starts in the scheduler's environment, but has the problems below.")
     echo(f"{'Updated' if result.is_update else 'Installed'} the schedule: a run every 15 minutes.")
     echo(result.log)
     for warning in result.warnings:

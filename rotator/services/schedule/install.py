@@ -69,12 +69,14 @@ class InstallResult:
 
     Attributes:
         key_file: where the management key was saved, or None if it did not have to be.
+        passed_every_check: whether the verification found no problem at all.
         log: a sentence that says where the runs' warnings and errors go.
         warnings: the problems that remain.
     """
 
     is_update: bool
     key_file: Path | None
+    passed_every_check: bool
     log: str
     warnings: tuple[str, ...]
 
@@ -145,6 +147,7 @@ def install_schedule(
     return InstallResult(
         bool(earlier),
         key_file,
+        not problems,
         scheduler.describe_log(job),
         (*problems, *scheduler.find_warnings()),
     )

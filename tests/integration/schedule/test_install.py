@@ -42,6 +42,7 @@ def test_a_schedule_is_shown_installed_updated_and_removed(embedded, machine, sc
     assert not list(machine.home.iterdir())
 
     output = call(embedded, *INSTALL)
+    assert "Verified that rotator works" in output
     assert "Installed the schedule" in output
     installed = machine.entries()
     new_lines = {*"".join(installed.values()).splitlines()} - {*before["crontab"].splitlines()}
@@ -125,6 +126,7 @@ def test_problems_that_do_not_stop_a_run_are_warnings(embedded, machine) -> None
     output = call(embedded, *INSTALL, SLACK_URL="json://127.0.0.1:1")
     assert "notify.to.1: a scheduled run does not have the variable SLACK_URL" in output
     assert "in a scheduled run: hook: restart-app: not in the PATH" in output
+    assert "Verified that rotator works" not in output
     assert "no cron daemon is running" in output
     assert "is in a cache" in output
     assert b"run --once" in machine.crontab
