@@ -11,6 +11,7 @@ import errno
 import fcntl
 import os
 import re
+import shlex
 import subprocess
 import threading
 from collections.abc import Callable
@@ -99,7 +100,8 @@ def describe_git_risk(path: str | Path, state: GitState) -> str:
         GitState.SAFE: "",
         GitState.TRACKED: (
             f"git tracks {path}, so the next commit can publish its key: remove the file from the "
-            "index with `git rm --cached`, and add it to .gitignore"
+            f"index with `git rm --cached {shlex.quote(Path(path).name)}` in its directory, and add "
+            "it to .gitignore"
         ),
         GitState.NOT_IGNORED: (
             f"git does not ignore {path}, so its key can be committed: add the file to .gitignore"

@@ -409,22 +409,21 @@ def report_error(error: RotatorError) -> int:
 )
 @click.pass_context
 def cli(ctx: click.Context, path: Path, log_level: str | None) -> None:
-    """Rotate OpenRouter API keys on a schedule, and publish them in Vault or files.
+    """Rotate OpenRouter API keys, and deliver each new key to its application.
 
-    Applications read their key from a field of a secret, in Vault or in a .env file. Each field
-    that rotator manages is called a target, and the key that is currently in the field is its
-    served key. After a rotation, the old key keeps working for a grace period. Once it is no longer
-    used, rotator disables it and later deletes it.
+    Each key that rotator manages is called a target, and the key that applications currently get is
+    its served key. rotator keeps it in Vault or in a local store, and can write it to an
+    application's own file. After a rotation, the old key keeps working for a grace period. Once it
+    is no longer used, rotator disables it and later deletes it.
 
     Run `rotator help COMMAND` for the details of a command.
 
     \b
     Examples:
-      rotator init                 # write a first configuration
-      rotator check                # verify the setup
-      rotator plan                 # preview what rotator will do
-      rotator run                  # start the daemon in the foreground
-      rotator rotate billing-api   # replace one target's key now
+      rotator add ~/billing/.env --restart 'docker compose up -d'
+      rotator service install      # rotate keys on a schedule
+      rotator status               # show each key and any problem
+      rotator leaked               # replace and revoke a leaked key
 
     \b
     Exit codes:

@@ -330,7 +330,7 @@ def test_the_status_after_a_rotation_shows_the_new_key_s_hash(stand: Stand) -> N
 # --- examples in the command reference, which is generated from `--help` -------------------------
 
 NOT_RUN_HERE = re.compile(
-    r"rotator (--config \S+ )?(init|demo|sandbox|selftest|leaked|notify|service|store move-to-vault)\b"
+    r"rotator (--config \S+ )?(add|deliver|init|demo|sandbox|selftest|leaked|notify|service|store move-to-vault)\b"
     r"|rotator generate (systemd|wrapper)|rotator run *(#|$)|^eval |^kubectl "
 )
 """Commands that need a dialog, a daemon or a system installation. Other tests run variants."""

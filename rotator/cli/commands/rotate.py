@@ -231,7 +231,9 @@ def _print_outcome(config: Config, printed_details: dict[str, str], outcome: Out
         keys = ", ".join(map(short_hash, outcome.keys))
         disabled = f"; {pluralize(len(outcome.keys), 'old key')} disabled: {keys}" if keys else ""
         echo(f"{outcome.name}: {format_replacement(outcome)}{disabled}")
-        if (file := locate_target_file(config, outcome.name)) is not None:
+        # The delivery names the application's own files, which matter more than the store's.
+        has_files = any(target.files for target in config.targets if target.name == outcome.name)
+        if not has_files and (file := locate_target_file(config, outcome.name)) is not None:
             echo(f"  the new key is in {file}", wrap=False)
     if outcome.detail:
         warn(f"{outcome.name}: {outcome.detail}")

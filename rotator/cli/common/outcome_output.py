@@ -13,6 +13,8 @@ from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.target import parse_customer_ref
 from rotator.services.operation_runner import OperationResults
 
+_NEW_KEY_RESULTS = (ResultCode.ROTATED, ResultCode.ROLLED_BACK)
+
 
 def print_single_outcome(
     results: OperationResults, *success_lines: str, json_fields: Mapping[str, Any] | None = None
@@ -49,6 +51,8 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
         if delivery is not None:
             for path in delivery.files:
                 echo(f"{outcome.name}: {path} has the served key", wrap=False)
+            if delivery.was_restarted and outcome.verdict in _NEW_KEY_RESULTS:
+                echo(f"{outcome.name}: its hooks succeeded")
             if delivery.was_pushed:
                 echo(f"{outcome.name}: the push hook received the served key")
             warn_about_files([outcome])

@@ -171,7 +171,7 @@ def _format_retiring_key(status: TargetStatus, retiring: RetiringKeyStatus, now:
     until = ""
     if progress.until is not None and progress.until > now:
         until = f", until {_format_time(status, progress.until, now)}"
-    last_use = " No use is recorded."
+    last_use = " No use is recorded." if key.disabled_at is None else ""  # not polled any more
     if key.last_used_at is not None:
         last_use = f" Last used {format_time_ago(key.last_used_at, now)}"
         in_use_note = ": an application still uses it, and must reload its key"

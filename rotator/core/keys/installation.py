@@ -116,11 +116,16 @@ def create_installation(
             whether the state was lost or the keys belong to another installation.
     """
     if count := sum(count_valid_keys_by_installation(keys, config.instance, now).values()):
+        restore = (
+            " If you have a backup, run `rotator store restore FILE` instead."
+            if config.store_table == "[store]"
+            else ""
+        )
         raise OperatorActionRequiredError(
             f"No state was found at {config.state_path}, but the account has {count} working "
             f'key{"s" if count > 1 else ""} of the instance "{config.instance}". If the state was '
-            "lost or moved, run `rotator adopt --all`. If this is another installation, give it an "
-            "`instance` of its own"
+            f"lost or moved, run `rotator adopt --all`.{restore} If this is another installation, "
+            "give it an `instance` of its own"
         )
     return Installation(new_id, config.instance)
 

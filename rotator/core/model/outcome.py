@@ -40,6 +40,7 @@ class DeliveryReport:
     Attributes:
         files: the paths in the target's `files` that have the served key.
         was_pushed: whether a push hook has received the key.
+        was_restarted: whether the target has `files`, and its hooks have succeeded for the key.
         has_hooks: whether the target has `published` hooks. Without them, a restart is left to the
             operator.
         has_failed: whether the target has `files` or a push hook, and the key was not delivered.
@@ -49,6 +50,7 @@ class DeliveryReport:
 
     files: tuple[str, ...] = ()
     was_pushed: bool = False
+    was_restarted: bool = False
     has_hooks: bool = False
     has_failed: bool = False
     warnings: tuple[str, ...] = ()

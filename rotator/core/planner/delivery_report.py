@@ -23,10 +23,12 @@ def build_delivery_report(snapshot: Snapshot) -> DeliveryReport:
     """Return the report for a target that has a served key, from freshly read files."""
     ledger = snapshot.ledger
     outdated = _list_outdated_files(snapshot)
+    has_hooks = bool(snapshot.select_hooks(HookEvent.PUBLISHED))
     return DeliveryReport(
         files=tuple(path for path in snapshot.target.files if path not in outdated),
         was_pushed=not ledger.is_delivery_pending and any(hook.is_push for hook in snapshot.hooks),
-        has_hooks=bool(snapshot.select_hooks(HookEvent.PUBLISHED)),
+        was_restarted=has_hooks and bool(snapshot.target.files) and not ledger.is_delivery_pending,
+        has_hooks=has_hooks,
         has_failed=bool(outdated) or (snapshot.delivers_key and ledger.is_delivery_pending),
         warnings=tuple(
             warning for file in snapshot.files for warning in _describe_old_keys(snapshot, file)

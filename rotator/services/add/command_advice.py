@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from fnmatch import fnmatchcase
+from shutil import which
 
 from rotator.adapters.hooks import INHERITED_ENV_VARS
 
@@ -35,6 +36,10 @@ _VARIABLES_BY_PROGRAM: Mapping[str, tuple[str, ...]] = {
 }
 """The variables that tell a program where to connect and how to log in, as glob patterns."""
 
+_SHELL_WORDS = frozenset(
+    {".", "case", "cd", "command", "eval", "exec", "exit", "export", "for", "if", "read", "set"}
+    | {"trap", "ulimit", "umask", "unset", "until", "while"}
+)
 _SET_BY_SHELL = frozenset({"PWD", "OLDPWD", "IFS", "PPID"})
 _COMMAND_SEPARATOR = re.compile(r"[;&|\n()]")
 _VARIABLE_REFERENCE = re.compile(r"(?<!\\)\$\{?([A-Za-z_][A-Za-z0-9_]*)")
@@ -59,14 +64,22 @@ def list_restart_warnings(command: str) -> Iterator[str]:
             )
         elif keeps_containers:
             yield (
-                "`docker compose up -d` does nothing if only a mounted file has changed. If the "
-                "application reads the file through a mount, add --force-recreate"
+                "`docker compose up -d` does nothing if only a mounted file has changed, and "
+                "with Podman also if only an `env_file` has. In those cases, add --force-recreate"
             )
         elif "pm2" in words and {"restart", "reload"} & words and "--update-env" not in words:
             yield (
                 "pm2 keeps the old environment when it restarts an application. Unless the "
                 "application reads the file itself, add --update-env"
             )
+
+
+def find_missing_program(command: str, path: str) -> str | None:
+    """Return the program that a command starts with, if it is neither in `path` nor in the shell."""
+    first_word = re.match(r"\s*([\w.-]+)(?:\s|$)", command)
+    if first_word is None or first_word[1] in _SHELL_WORDS:
+        return None
+    return None if which(first_word[1], path=path) else first_word[1]
 
 
 def list_missing_variables(command: str, environ: Mapping[str, str]) -> list[str]:

@@ -17,7 +17,11 @@ from rotator.config.targets import HookTable
 from rotator.core.formatting import format_names
 from rotator.core.keys.model import IssuedKey
 from rotator.core.target import HookEvent, SecretRef
-from rotator.services.add.command_advice import list_missing_variables, list_restart_warnings
+from rotator.services.add.command_advice import (
+    find_missing_program,
+    list_missing_variables,
+    list_restart_warnings,
+)
 from rotator.services.add.key_files import KeyFile, find_same_file
 from rotator.services.add.model import (
     AddPlan,
@@ -65,6 +69,8 @@ def plan_add(given: PlanInput) -> AddPlan:
     )
     warnings += list_restart_warnings(request.restart or "")
     command = request.push or request.restart
+    if program := find_missing_program(command or "", given.environ.get("PATH", os.defpath)):
+        warnings.append(f"{program} is not in your PATH, so the command will fail: check its name")
     if command is not None and (variables := list_missing_variables(command, given.environ)):
         warnings.append(
             f"hooks do not inherit your environment, so the command will lack "

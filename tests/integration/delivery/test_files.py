@@ -31,7 +31,7 @@ def test_a_rotation_a_rollback_a_leak_and_an_adoption_each_restart_with_the_serv
         assert app.stand.works(app.key(loaded))
         assert app.take_log() == ["restart"]
 
-    assert f"{app.env} has the served key" in app.run("rotate", NAME)
+    assert f"{app.env} has the served key {NAME}: its hooks succeeded" in app.run("rotate", NAME)
     assert app.key() != app.first
     assert_delivered()
     app.run("rollback", NAME)

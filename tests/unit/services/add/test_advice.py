@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.services.add.command_advice import list_missing_variables, list_restart_warnings
+from rotator.services.add.command_advice import (
+    find_missing_program,
+    list_missing_variables,
+    list_restart_warnings,
+)
 from rotator.services.add.key_files import read_key_files
 from rotator.services.add.naming import suggest_name
 
@@ -94,3 +98,11 @@ def test_restart_commands_that_may_keep_the_old_key_get_a_warning(command, advic
 def test_only_variables_that_the_command_may_need_are_named(command, missing):
     names = ("GH_TOKEN", "DOCKER_HOST", "PM2_HOME", "STACK", "HOME", "PWD", "EDITOR")
     assert list_missing_variables(command, dict.fromkeys(names, "set")) == missing
+
+
+@pytest.mark.parametrize(
+    ("command", "missing"),
+    [("pm3 restart app", "pm3"), ("sh restart", None), ("cd app && make", None), ("A=1 pm3", None)],
+)
+def test_a_mistyped_program_is_noticed(command, missing):
+    assert find_missing_program(command, "/usr/bin:/bin") == missing
