@@ -32,6 +32,8 @@ class DrainScenario:
         harness.clock.advance(timedelta(seconds=2))  # so that a run after one day is past the grace
         self.published = harness.clock.now()
         assert harness.served_hash() != self.old
+        # Another application has switched. Otherwise, late use would keep the old key enabled.
+        harness.account.use(harness.served_hash())
 
     def _charge(self):
         while self.requests and self.published + self.requests[0] <= self.harness.clock.now():
@@ -138,5 +140,6 @@ def test_a_key_that_was_replaced_manually_is_kept_while_it_spends():
     )
     drain.run_until(3 * DAY, cron=DAY)
     assert not drain.is_disabled
+    harness.account.use(harness.served_hash())
     drain.run_until(5 * DAY, cron=DAY)
     assert drain.is_disabled
