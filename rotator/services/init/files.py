@@ -80,6 +80,9 @@ def save_private_file(name: str, secret: Secret) -> Path:
             continue
         with open(descriptor, "w", encoding="utf-8") as stream:  # noqa: PTH123 - a descriptor has no path
             stream.write(secret.reveal() + "\n")
+            # The configuration is about to refer to this file, which may be the only copy.
+            stream.flush()
+            os.fsync(descriptor)
         return file
     raise AssertionError
 
