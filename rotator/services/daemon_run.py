@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import cache, partial
 
@@ -13,8 +14,10 @@ from rotator.config import Config
 from rotator.daemon.loop import Daemon
 from rotator.daemon.notifications import NotificationLoop
 from rotator.daemon.supervisor import SignalQueue, supervise
+from rotator.errors import AuditUnavailableError
 from rotator.secret import Secret
 from rotator.services.connection import Caller, open_runtime
+from rotator.services.run_failures import report_audit_failure
 from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.server import serve
 from rotator.wiring import Runtime
@@ -41,7 +44,8 @@ def run_daemon(loader: ConfigLoader, caller: Caller) -> None:
     """Run the daemon until SIGTERM or SIGINT. Must be called in the main thread.
 
     Raises:
-        ConfigurationError, AuditUnavailableError: as `open_runtime`.
+        ConfigurationError, AuditUnavailableError: as `open_runtime`. The latter is sent as a
+            notification as well.
     """
     stop = threading.Event()
     # Catch signals before anything else, because an uncaught SIGHUP or SIGUSR1 ends the process.
@@ -51,7 +55,12 @@ def run_daemon(loader: ConfigLoader, caller: Caller) -> None:
         for warning in config.warnings:
             _log.warning("%s", warning)
         caller = replace(caller, should_stop=stop.is_set, warn=partial(_log.warning, "%s"))
-        with open_runtime(config, "run", caller) as runtime:
+        with ExitStack() as stack:
+            try:
+                runtime = stack.enter_context(open_runtime(config, "run", caller))
+            except AuditUnavailableError as error:
+                report_audit_failure(config, caller, error, is_daemon=True)
+                raise
             recorder = AuditRecorder(runtime.audit, runtime.clock)
             daemon = Daemon(
                 runtime, stop, load=loader.reload, loaded=loader.on_reload, audit=recorder

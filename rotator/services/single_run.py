@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack, nullcontext, suppress
-from dataclasses import dataclass, replace
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 
 from rotator.config import Config
 from rotator.core.ledger.model import FailureRecord
 from rotator.core.model.actions import Action, summarize_actions
 from rotator.core.planner.status import TargetStatus
 from rotator.daemon.notifications import (
-    notify_audit_unavailable,
     notify_operator_action_required,
     notify_run_result,
 )
@@ -24,13 +23,12 @@ from rotator.engine.storage.liveness import write_liveness
 from rotator.errors import (
     AuditUnavailableError,
     OperatorActionRequiredError,
-    RotatorError,
     ServiceError,
     TransientError,
 )
 from rotator.services.connection import Caller, open_runtime
+from rotator.services.run_failures import report_audit_failure, report_store_failure
 from rotator.wiring import Runtime
-from rotator.wiring.runtime import ReadOnlyAuditSink
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +89,8 @@ def reconcile_all_once(config: Config, caller: Caller) -> SingleRunResult | RunN
         OperatorActionRequiredError: an operator must decide which installation owns the account's
             keys. A notification is sent as well.
         AuditUnavailableError: the audit trail cannot be written. A notification is sent as well.
-        ConfigurationError, ServiceError: the run as a whole failed.
+        ConfigurationError, ServiceError: the run as a whole failed. An error of the store is sent
+            as a notification as well.
     """
     with ExitStack() as stack:
         runtime = None
@@ -99,29 +98,12 @@ def reconcile_all_once(config: Config, caller: Caller) -> SingleRunResult | RunN
             runtime = stack.enter_context(open_runtime(config, "run --once", caller))
             return _start_and_reconcile(runtime, caller)
         except AuditUnavailableError as error:
-            _notify_audit_failure(config, caller, runtime, error)
+            report_audit_failure(config, caller, error, runtime)
             raise
-
-
-def _notify_audit_failure(
-    config: Config, caller: Caller, runtime: Runtime | None, error: AuditUnavailableError
-) -> None:
-    """Send a notification about the audit trail. A failure only warns, so that `error` is reported.
-
-    `runtime` is None if the audit file could not be opened. A read-only runtime is used then,
-    because it needs no audit trail.
-    """
-    if config.notify is None:
-        return
-    try:
-        with nullcontext(runtime) if runtime else open_runtime(config, "status", caller) as sender:
-            assert sender.notifier is not None
-            context = sender.context(asks=False)
-            if runtime is None:  # log the real cause, because the operator ran no read-only command
-                context = replace(context, audit=ReadOnlyAuditSink(str(error)))
-            notify_audit_unavailable(sender.notifier, context, error)
-    except RotatorError as failure:
-        caller.warn(f"failed to send a notification about the audit trail: {failure}")
+        except ServiceError as error:
+            if runtime is not None:
+                report_store_failure(runtime, caller, error)
+            raise
 
 
 def _start_and_reconcile(runtime: Runtime, caller: Caller) -> SingleRunResult | RunNotStarted:
@@ -135,13 +117,9 @@ def _start_and_reconcile(runtime: Runtime, caller: Caller) -> SingleRunResult | 
             )
         raise
     except TransientError as error:
+        report_store_failure(runtime, caller, error)
         return RunNotStarted(error)
-    try:
-        runtime.audit_start(context)
-    except AuditUnavailableError:
-        # The liveness record needs no audit event, so `status` can still report this failure.
-        write_liveness(context, rules_digest=runtime.config.rules, is_daemon=False)
-        raise
+    runtime.audit_start(context)
     return _reconcile_and_notify(runtime, context, caller)
 
 

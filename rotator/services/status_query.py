@@ -174,6 +174,11 @@ class StatusReport:
         retry_at = max((failure.next_try for failure in throttled), default=self.now)
         return retry_at if retry_at > self.now else None
 
+    def is_audit_failing(self) -> bool:
+        """Return whether the last run could not write its audit trail, and so changed no key."""
+        last_run, _ = self.last_run or (None, "")
+        return last_run is not None and not last_run.can_write_audit
+
     def is_credit_exhausted(self) -> bool:
         """Return whether credits are exhausted, or False if the balance is unknown."""
         return self.credit is not None and self.credit.is_exhausted

@@ -87,7 +87,9 @@ class ReadOnlyAuditSink:
 
     def check(self) -> None:
         """Always raise `AuditUnavailableError`, because no audit trail is open."""
-        raise AuditUnavailableError("a read-only command does not open the audit trail")
+        raise AuditUnavailableError(
+            self._cause or "a read-only command does not open the audit trail"
+        )
 
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
         """Return no intents, so that a read-only command never tries to close any."""
@@ -167,18 +169,20 @@ class Runtime:
         any other command creates the record.
 
         Args:
-            asks: if False, a command that is not read-only gets the placeholder without reading the
-                store. This is for callers that must work while the store is unavailable or the
-                ownership of the keys is unresolved, such as `rotator adopt --all`.
+            asks: if False, the command gets the placeholder without reading the store. This is for
+                callers that must work while the store is unavailable or the ownership of the keys
+                is unresolved, such as `rotator adopt --all`.
 
         Raises:
             OperatorActionRequiredError: an operator must decide which installation owns the keys.
             ServiceError: the installation record cannot be read or created.
         """
+        if not asks:
+            return self._build_context(PLACEHOLDER_INSTALLATION)
         if self.mode in READ_ONLY_COMMANDS:
             installation, question = preview_installation(self.ledgers, self.installation_config())
             return replace(self._build_context(installation), operator_question=question)
-        return self._build_context(self._open_installation() if asks else PLACEHOLDER_INSTALLATION)
+        return self._build_context(self._open_installation())
 
     def _open_installation(self) -> Installation:
         """Return the installation, creating its record if necessary.

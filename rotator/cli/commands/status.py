@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
@@ -85,6 +86,8 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
         print_global_warnings(report)
         if names:
             _print_named_targets(config, report)
+            if report.is_audit_failing():
+                print_last_run(config, report)
         else:
             if report.rows or not report.groups:
                 _print_status_table(report.rows, report.now, show_all=everything)
@@ -96,7 +99,8 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
                 echo(f"{warning_count}: run `rotator check --offline` for details")
             print_last_run(config, report)
         report_row_errors(report.rows)
-    return status_exit_code(report)
+    code = status_exit_code(report)
+    return exit_codes.ATTENTION if code == exit_codes.DONE and report.is_audit_failing() else code
 
 
 def _print_named_targets(config: Config, report: StatusReport) -> None:

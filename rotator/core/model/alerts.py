@@ -16,6 +16,7 @@ from rotator.core.formatting import format_exact_money, format_money
 from rotator.core.ledger.model import FailureRecord, LimitWarning
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import Reason
+from rotator.errors import STORE, VAULT
 
 SentAlerts = Mapping[str, Mapping[str, datetime]]
 """When each alert was sent, by subject and then by the alert's name."""
@@ -45,6 +46,11 @@ class AlertSet:
     resolved_message: str = ""
 
 
+def is_store_failure(failure: FailureRecord) -> bool:
+    """Return whether a call to the store failed. Only the detail of a failure names the service."""
+    return failure.detail.startswith((f"{STORE}: ", f"{VAULT}: "))
+
+
 def build_target_alerts(
     findings: Iterable[Finding],
     failure: FailureRecord | None,
@@ -56,13 +62,16 @@ def build_target_alerts(
 
     Args:
         findings: the findings that require an operator to act. Each is an alert.
-        failure: the current failure. It becomes an alert after an hour.
+        failure: the current failure. It becomes an alert after an hour, or immediately if the store
+            rejects the target's secret, because waiting does not fix that.
         limit_warning: the latest warning that spending approaches the limit.
         consumer_impact: a sentence on whether applications have a working key during the failure.
     """
     for finding in findings:
         yield f"{finding.reason} {(finding.key or '')[:12]}".strip(), finding.sentence
-    if failure is not None and now - failure.since > _FAILURE_ALERT_DELAY:
+    if failure is not None and failure.reason is Reason.REFUSED and is_store_failure(failure):
+        yield "failing", f"rotator cannot use its secret: {failure.detail}. {consumer_impact}"
+    elif failure is not None and now - failure.since > _FAILURE_ALERT_DELAY:
         # A hook's error is the same for all targets. Other details name the target, and would keep
         # equal alerts from being grouped.
         detail = (

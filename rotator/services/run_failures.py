@@ -1,0 +1,80 @@
+"""Reports a failure that ends the daemon or a single run, because nobody watches their output."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from dataclasses import replace
+from datetime import timedelta
+
+from rotator.config import Config
+from rotator.daemon.notifications import notify_audit_unavailable, notify_store_unavailable
+from rotator.engine.context import Context
+from rotator.engine.storage.liveness import read_last_run, write_liveness
+from rotator.errors import AuditUnavailableError, RotatorError, ServiceError
+from rotator.services.connection import Caller, open_runtime
+from rotator.wiring import Runtime
+from rotator.wiring.runtime import ReadOnlyAuditSink
+
+_RESTART_REPORT_INTERVAL = timedelta(hours=1)
+"""A supervisor restarts a failed daemon every few seconds, and each start fails in the same way."""
+
+
+def report_audit_failure(
+    config: Config,
+    caller: Caller,
+    error: AuditUnavailableError,
+    runtime: Runtime | None = None,
+    *,
+    is_daemon: bool = False,
+) -> None:
+    """Send a notification about the audit trail, and leave a liveness record for `status`.
+
+    A failure only warns, so that the caller goes on to report `error`.
+
+    Args:
+        runtime: None if the audit file could not be opened. A read-only runtime is used then,
+            because it needs no audit trail.
+    """
+    with (
+        _warning_on_failure(caller),
+        nullcontext(runtime) if runtime else open_runtime(config, "status", caller) as sender,
+    ):
+        # The sink gives the real cause, also if the trail has recovered or was never opened.
+        context = replace(sender.context(asks=False), audit=ReadOnlyAuditSink(str(error)))
+        if is_daemon and _was_reported_recently(context):
+            return
+        last_run, _ = read_last_run(context.ledgers, "") or (None, "")
+        # The record of a working daemon must stay, because `uninstall` and a move rely on it.
+        if last_run is None or not last_run.is_daemon_running(context.clock.now()):
+            write_liveness(context, rules_digest=config.rules, is_daemon=False)
+        if sender.notifier is not None:
+            notify_audit_unavailable(sender.notifier, context, error)
+
+
+def report_store_failure(runtime: Runtime, caller: Caller, error: ServiceError) -> None:
+    """Send a notification if `error` comes from the store. A failure only warns."""
+    if runtime.notifier is not None and error.is_store_error:
+        with _warning_on_failure(caller):
+            notify_store_unavailable(
+                runtime.notifier, runtime.context(asks=False), runtime.config.backend.title, error
+            )
+
+
+def _was_reported_recently(context: Context) -> bool:
+    """Return whether the liveness record shows that this host has just reported its audit trail."""
+    last_run, _ = read_last_run(context.ledgers, "") or (None, "")
+    return (
+        last_run is not None
+        and not last_run.can_write_audit
+        and last_run.host == context.identity.host
+        and abs(context.clock.now() - last_run.at) < _RESTART_REPORT_INTERVAL
+    )
+
+
+@contextmanager
+def _warning_on_failure(caller: Caller) -> Iterator[None]:
+    try:
+        yield
+    except RotatorError as failure:
+        caller.warn(f"failed to send a notification about this run: {failure}")
