@@ -18,6 +18,7 @@ from rotator.engine.observation.known_files import have_files_changed
 from rotator.engine.observation.secret_watch import SecretChangeDetector
 from rotator.engine.storage import usage_reports
 from rotator.engine.storage.documents import refresh_expiring_documents
+from rotator.engine.storage.incidents import read_incidents
 from rotator.engine.storage.ledger_changes import is_snapshot_outdated, read_ledger_changes
 from rotator.errors import ServiceError
 
@@ -67,6 +68,16 @@ class SecretWatchJob(BackgroundJob):
             if have_files_changed(context, snapshot):
                 self._reconciler.enqueue(snapshot.target.name)
 
+    def _queue_restored_files(self, context: Context) -> None:
+        """Queue the targets whose files the embedded store has restored, to audit the repairs."""
+        if self._state.config.store is None:
+            return
+        incidents = read_incidents(context.ledgers) or ()
+        paths = {incident.secret for incident in incidents if not incident.target}
+        for target in self._state.registry.targets():
+            if target.secret.path in paths:
+                self._reconciler.enqueue(target.name)
+
     def _queue_changed_ledgers(self, context: Context) -> None:
         """Queue the targets whose ledgers a command has changed, for example by placing a hold.
 
@@ -99,6 +110,7 @@ class SecretWatchJob(BackgroundJob):
             return
         refresh_shared_documents(context, state.config.groups)
         self._queue_changed_files(context)
+        self._queue_restored_files(context)
         self._queue_changed_ledgers(context)
         names_by_path: dict[str, list[str]] = defaultdict(list)
         for target in state.registry.targets():

@@ -13,6 +13,7 @@ from rotator.core.formatting import format_names
 from rotator.core.keys.attachments import Attachment
 from rotator.core.keys.model import find_invalid_reason
 from rotator.core.model.actions import NeedKeyLookup, NeedSecretValue, Plan, UpdateLedger
+from rotator.core.model.incidents import Incident
 from rotator.core.model.liveness import LastRun
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
@@ -21,6 +22,7 @@ from rotator.core.planner.plan import plan_target, preview_ledger_update
 from rotator.core.planner.status import TargetStatus, build_target_status
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.attachment_inheritance import compute_next_key_attachments
+from rotator.core.rules.known_files import is_known_invalid
 from rotator.core.spending.credit import CreditBalance
 from rotator.core.target import AccessState, Target, parse_customer_ref
 from rotator.engine.context import Context
@@ -32,6 +34,7 @@ from rotator.engine.observation.key_listing import AccountListing, list_account_
 from rotator.engine.observation.key_watch import update_dead_keys
 from rotator.engine.observation.observe import (
     Observation,
+    extract_key,
     observe,
     read_secret_value,
     satisfy_needs,
@@ -39,6 +42,7 @@ from rotator.engine.observation.observe import (
 )
 from rotator.engine.observation.resolve_plan import resolve_plan
 from rotator.engine.spend_monitor import find_current_spend_anomalies, read_credit
+from rotator.engine.storage.incidents import read_incidents
 from rotator.engine.storage.liveness import read_last_run
 from rotator.engine.storage.usage_reports import load_usage
 from rotator.engine.storage.write_quota import check_write_quota
@@ -147,6 +151,7 @@ class StatusReport:
         attachment_error: why the keys' attachments are unknown, or None.
         spend_anomalies: by target name, a message about unusually high spending.
         customers_at_limit: customers who have no row and have reached their spending limit.
+        incidents: the recent problems that rotator has repaired, the oldest first.
     """
 
     rows: list[StatusRow]
@@ -164,6 +169,7 @@ class StatusReport:
     attachment_error: str | None = None
     spend_anomalies: Mapping[str, str] = field(default_factory=dict)
     customers_at_limit: tuple[str, ...] = ()
+    incidents: tuple[Incident, ...] = ()
 
     def throttled_until(self) -> datetime | None:
         """Return when the last target that got an HTTP 429 will retry, or None if none waits."""
@@ -208,6 +214,13 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
             rotation=request.rotation,
         )
         status = replace(status, quota_warning=quota, last_run=liveness)
+        if not request.preview:
+            incidents = (
+                incident
+                for incident in read_incidents(runtime.ledgers) or ()
+                if not names or any(incident.concerns(row.target) for row in status.rows)
+            )
+            status = replace(status, incidents=tuple(incidents))
         if not names:
             status = _add_account_warnings(runtime.context(), status)
         if status.openrouter_error is None:
@@ -309,7 +322,10 @@ def observe_targets(
             )
             if not lookup_errors and (
                 (preview and ledger is None)
-                or (read_changed_secrets and has_changed)
+                or (
+                    has_changed
+                    and (read_changed_secrets or _has_invalid_old_key(context, observation))
+                )
                 or observation.snapshot.request is not None
             ):
                 observation.snapshot = replace(observation.snapshot, may_read_values=True)
@@ -381,6 +397,23 @@ def observe_targets(
         not is_complete,
         listing,
         attachment_error=attachment_error,
+    )
+
+
+def _has_invalid_old_key(context: Context, observation: Observation) -> bool:
+    """Return whether an old key that no longer works was written into a file of the embedded store.
+
+    That store has read the file anyway. With Vault, `status` needs no permission to read values, so
+    the result is False.
+    """
+    snapshot = observation.snapshot
+    secret = snapshot.target.secret
+    if snapshot.settings.uses_vault:
+        return False
+    key = extract_key(context.secrets.read(secret.path).fields, secret)
+    return key is not None and any(
+        entry.value_sha256 == key.sha256() and is_known_invalid(snapshot, entry)
+        for entry in (*snapshot.ledger.retiring, *snapshot.ledger.deleted)
     )
 
 

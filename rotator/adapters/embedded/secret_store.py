@@ -25,6 +25,13 @@ from rotator.adapters.embedded.database import Database
 from rotator.adapters.embedded.errors import translate_os_error
 from rotator.adapters.embedded.files import FileContent
 from rotator.adapters.embedded.versions import Versions
+from rotator.core.model.incidents import (
+    INCIDENTS_DOCUMENT,
+    Incident,
+    add_incident,
+    decode_incidents,
+    encode_incidents,
+)
 from rotator.core.target import FILE_SUFFIX
 from rotator.env_file import (
     UnquotableValueError,
@@ -83,6 +90,7 @@ class EmbeddedSecretStore:
         self._database = database
         self._directory = database.directory
         self._versions = Versions("secret", now)
+        self._state_versions = Versions("state", now)
         self._clock = clock
         self._has_file = has_file
         self._is_configured = is_configured
@@ -187,9 +195,23 @@ class EmbeddedSecretStore:
             return expected.content  # The file of a removed target was deleted on purpose.
         if file is None or file.data != expected.content:  # It was deleted, or is outdated.
             self._directory.install(f"{path}{FILE_SUFFIX}", expected.content)
+        if file is None and expected.replaces != b"":  # Otherwise this is the file's first write.
+            self._record_restored_file(connection, path)
         if expected.replaces is not None:
             _write_expected_file(connection, path, _ExpectedFile(expected.content, None))
         return expected.content
+
+    def _record_restored_file(self, connection: sqlite3.Connection, path: str) -> None:
+        """Store an incident about a deleted file. The target's next reconcile audits it."""
+        record = self._state_versions.read(connection, INCIDENTS_DOCUMENT)
+        detail = (
+            f"{self.locate_file(path)} was missing, so rotator restored it. If you had given other "
+            "users access to that file, grant it again. Restart any application that started "
+            "without its key."
+        )
+        incident = Incident("", path, record.vault_time, detail)
+        document = encode_incidents(add_incident(decode_incidents(record.document), incident))
+        self._state_versions.append(connection, INCIDENTS_DOCUMENT, document, record.version)
 
     def _import_edit(
         self,

@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import complete_target, pass_session, resolve_names, terminal_caller
@@ -27,11 +26,21 @@ from rotator.cli.common.status_format import (
 from rotator.cli.common.target_format import print_details, target_to_json
 from rotator.cli.output import echo, is_terminal, print_json, print_table
 from rotator.config import Config
-from rotator.core.formatting import format_age, format_names, format_time_until, pluralize
+from rotator.core.formatting import (
+    format_age,
+    format_names,
+    format_time_ago,
+    format_time_until,
+    format_timestamp,
+    pluralize,
+)
+from rotator.core.model.incidents import Incident
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.drain import RetirementStage
 from rotator.services.history import read_recent_entries
 from rotator.services.status_query import StatusReport, StatusRequest, StatusRow, query_status
+
+_MAX_INCIDENT_LINES = 5
 
 _STAGE_MEANINGS = {
     RetirementStage.GRACE: "still works while applications switch",
@@ -80,6 +89,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
                 **status_report_to_json(report, _row_to_json),
                 "last_run": last_run and last_run.to_json(),
                 "credit": credit,
+                "incidents": [_incident_to_json(incident) for incident in report.incidents],
             }
         )
     else:
@@ -98,9 +108,9 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
                 warning_count = pluralize(len(config.warnings), "configuration warning")
                 echo(f"{warning_count}: run `rotator check --offline` for details")
             print_last_run(config, report)
+        _print_incidents(report, show_all=everything)
         report_row_errors(report.rows)
-    code = status_exit_code(report)
-    return exit_codes.ATTENTION if code == exit_codes.DONE and report.is_audit_failing() else code
+    return status_exit_code(report)
 
 
 def _print_named_targets(config: Config, report: StatusReport) -> None:
@@ -116,6 +126,26 @@ def _print_named_targets(config: Config, report: StatusReport) -> None:
             report.customer_settings.get(name),
             config.locate_file(view.target.secret.path),
         )
+
+
+def _print_incidents(report: StatusReport, *, show_all: bool) -> None:
+    """Print the latest problems that rotator has repaired."""
+    shown = report.incidents if show_all else report.incidents[-_MAX_INCIDENT_LINES:]
+    if not shown:
+        return
+    echo()
+    hidden_count = len(report.incidents) - len(shown)
+    echo(f"Recent incidents{f' ({hidden_count} not shown, see --all)' if hidden_count else ''}:")
+    for incident in shown:
+        echo(f"{incident.subject}, {format_time_ago(incident.at, report.now)}: {incident.detail}")
+
+
+def _incident_to_json(incident: Incident) -> dict[str, Any]:
+    return {
+        "subject": incident.subject,
+        "at": format_timestamp(incident.at),
+        "detail": incident.detail,
+    }
 
 
 def _row_to_json(row: StatusRow) -> dict[str, Any]:

@@ -211,6 +211,8 @@ def status_report_to_json(
             before rotator changes any key
         attached_error: why rotator cannot read the
             [guardrails and allowlists](rotation.md#guardrails) of keys
+        incidents: [problems that rotator has repaired](notifications.md#incidents) in the last three
+            days. `subject` is a target's name, or the path of its secret
         last_run: when and where rotator last reported that it is running. `records` says whether
             that process can write its audit trail. `next_at` is when a daemon will report next, and
             equals `at` if the daemon has stopped. `rules` is a digest of the targets, groups and

@@ -289,6 +289,8 @@ def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
         cause = Reason.EXPIRED
     if cause is not None:
         detail = f"To replace the served key now, run `rotator rotate {target.name}`."
+        if (put_back := snapshot.ledger.put_back) is not None and put_back.hash == served.hash:
+            detail = f"It is an old key that was written back into {target.secret}. {detail}"
         yield Finding(cause, detail, served.hash)
 
 

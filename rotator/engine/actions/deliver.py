@@ -14,7 +14,7 @@ from dataclasses import replace
 from rotator.core.formatting import format_names
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Ledger, ServedKey
-from rotator.core.model.actions import DeliverKey, KeyReplacement
+from rotator.core.model.actions import DeliverKey, Finding, KeyReplacement
 from rotator.core.model.application_files import DeliveryProgress
 from rotator.core.planner.delivery import schedule_repair
 from rotator.core.reasons import Reason
@@ -31,6 +31,7 @@ from rotator.engine.observation.known_files import (
 from rotator.engine.observation.observe import extract_key
 from rotator.engine.storage.audit import run_audited
 from rotator.engine.storage.delivery_records import update_delivery_record
+from rotator.engine.storage.incidents import record_incident
 from rotator.errors import RotatorError, ServiceError, ShutdownRequestedError
 from rotator.events import FileUpdate
 from rotator.secret import Secret
@@ -110,7 +111,7 @@ class _Delivery:
             self._record_result()
 
     def _begin_repair(self) -> None:
-        """Make the delivery pending again, so that a crash cannot skip the hooks.
+        """Make the delivery pending again, so that a crash cannot skip the hooks, and report why.
 
         Raises:
             ActionFailedError: the last repair did not hold, so this one waits for a backoff.
@@ -121,8 +122,13 @@ class _Delivery:
         record = update_delivery_record(
             self._context, name, lambda stored: schedule_repair(stored, name, now)
         )
+        paths = format_names([change.path for change in self._action.replacements])
+        detail = (
+            f"An old key that no longer works was in {paths}, so the application's requests may "
+            f"have been rejected. {_WRITER_ADVICE}"
+        )
+        record_incident(self._context, self._attempt.snapshot, Finding(Reason.NOT_SWITCHED, detail))
         if record.repaired_at is not None and record.repaired_at > now:
-            paths = format_names([change.path for change in self._action.replacements])
             raise ActionFailedError(
                 Reason.HOOK_FAILED,
                 f"A key that no longer works keeps coming back in {paths}. {_WRITER_ADVICE}",

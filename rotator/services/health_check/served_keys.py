@@ -32,6 +32,7 @@ from rotator.services.health_check.upgrade import check_upgrade_effects
 from rotator.services.status_query import StatusReport, StatusRow
 
 _MAX_PROBED_WORKSPACES = 10
+_MAX_ACCOUNT_PROBES = 3
 _LOW_BUDGET_USD = 1.0
 """A smaller remaining budget gets a warning, because a single long completion can cost more."""
 _CHECK_NAME = "served keys"
@@ -65,7 +66,7 @@ def check_served_keys(
         detail = f"not checked: {report.openrouter_error.summary}"
         yield CheckResult(_CHECK_NAME, False, detail, suggest_fix(report.openrouter_error))
         return
-    if _is_wrong_account(report):
+    if _is_wrong_account(context, report):
         detail = "none of the served keys is in the management key's account"
         hint = "use a management key of the account that the keys belong to"
         yield CheckResult(_CHECK_NAME, False, detail, hint, attention=True)
@@ -145,14 +146,25 @@ def suggest_fix(error: ServiceError, setting: str = "the setting") -> str:
     return error.advice or (if_rejected if isinstance(error, RejectedError) else "try again later")
 
 
-def _is_wrong_account(report: StatusReport) -> bool:
-    """Return whether there are served keys, and the management key's account has none of them."""
-    served = [row.view.served.hash for row in report.rows if row.view.served is not None]
-    return (
-        bool(served)
-        and report.listing is not None
-        and not any(key_hash in report.listing.keys for key_hash in served)
-    )
+def _is_wrong_account(context: Context, report: StatusReport) -> bool:
+    """Return whether there are served keys, and they belong to another account.
+
+    A served key that was deleted is missing from the listing too, but OpenRouter rejects that key.
+    """
+    rows = [row for row in report.rows if row.view.served is not None]
+    if not rows or report.listing is None:
+        return False
+    ledgers = (row.view.ledger for row in rows if row.view.ledger is not None)
+    if any(
+        key.hash in report.listing.keys for ledger in ledgers for key in ledger.list_tracked_keys()
+    ):
+        return False
+    try:
+        return any(
+            _probe_served_key(context, row) is not None for row in rows[:_MAX_ACCOUNT_PROBES]
+        )
+    except ServiceError:
+        return True
 
 
 def _has_usable_key(row: StatusRow) -> bool:
@@ -208,6 +220,9 @@ def _find_key_problem(row: StatusRow) -> CheckResult | None:
         cause = (
             rejection.reason.meaning if rejection in row.plan.findings else status.consumer_impact
         )
+        put_back = status.ledger.put_back if status.ledger is not None else None
+        if put_back is not None and put_back.hash == rejection.key:
+            cause += f" It is an old key that was written back into {row.target.secret}."
         return CheckResult(_CHECK_NAME, False, f"{name}: {cause}", hint, attention=True)
     foreign = status.ledger.foreign if status.ledger is not None else None
     if foreign is not None and foreign.manages:

@@ -17,6 +17,7 @@ from rotator.core.customers.settings import Customer
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.ledger.codec import encode_ledger
 from rotator.core.ledger.model import Ledger
+from rotator.core.model.incidents import INCIDENTS_DOCUMENT
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.restore import (
     RestoreAction,
@@ -113,7 +114,9 @@ def catch_up(runtime: Runtime, staged: StagedStore) -> CatchUpReport:
     runtime.ledgers.remove(LIVENESS_DOCUMENT)  # It may say that a daemon is running.
     context, targets = runtime.load_targets(runtime.context())
     load_usage(context)
-    return _CatchUp(runtime, context, targets).run(staged)
+    report = _CatchUp(runtime, context, targets).run(staged)
+    runtime.ledgers.remove(INCIDENTS_DOCUMENT)  # It lists each staged file as a restored one.
+    return report
 
 
 class _CatchUp:

@@ -8,6 +8,7 @@ import pytest
 
 from rotator.adapters.embedded.database import Database
 from rotator.adapters.embedded.versions import Versions
+from rotator.core.model.incidents import INCIDENT_RETENTION
 from rotator.errors import STORE, TransientError
 from tests.integration.daemon.test_notifications import receiver  # noqa: F401 - a fixture
 from tests.support.stand import FIELD
@@ -54,10 +55,10 @@ def test_a_daemon_that_cannot_open_its_audit_file_says_so_once_for_many_restarts
         call(served, "run", code=1)
     assert str(served.audit) in only_message(inbox)
     for names in ((), ("billing-api",)):
-        assert "cannot write its audit trail" in call(served, "status", *names, code=3)
+        assert "cannot write its audit trail" in call(served, "status", *names)
     served.audit.rmdir()
     call(served, "run", "--once")
-    call(served, "status")
+    assert "cannot write" not in call(served, "status")
 
 
 @pytest.mark.parametrize("fails", ["open", "open and audit file", "write"])
@@ -90,3 +91,74 @@ def test_a_malformed_file_is_reported_by_the_first_single_run(served, inbox):
     assert cause in only_message(inbox)
     assert cause in audited(served)[0]["detail"]
     assert cause in call(served, "status", code=1)
+
+
+def write_back_deleted_key(stand):
+    old_key = stand.value()
+    revoke_served_key(stand)
+    stand.put(old_key)
+    assert "written back" in call(stand, "status", code=3)
+    output = call(stand, "check", code=3)
+    assert "written back" in output
+    assert "use a management key" not in output
+
+
+def write_deleted_key_into_application_file(stand):
+    file = stand.folder / "app.env"
+    content = stand.file().read_text()
+    file.write_text(content)
+    target = 'name = "billing-api"\n'
+    stand.path.write_text(stand.path.read_text().replace(target, f'{target}files = ["{file}"]\n'))
+    revoke_served_key(stand)
+    file.write_text(content)
+
+
+def revoke_served_key(stand):
+    """Have rotator replace and disable the served key, and delete it without a quarantine."""
+    key_hash = stand.served()
+    call(stand, "rotate", "billing-api")
+    call(stand, "retire", "billing-api")
+    stand.sandbox.account.delete_key(f"Bearer {stand.sandbox.management_key}", key_hash)
+
+
+def delete_served_key_at_openrouter(stand):
+    bearer = f"Bearer {stand.sandbox.management_key}"
+    stand.sandbox.account.delete_key(bearer, stand.served())
+    assert "use a management key" not in call(stand, "check", code=3)
+
+
+def delete_file_before_a_read_only_command(stand):
+    stand.file().unlink()
+    assert "was missing" in call(stand, "status")
+
+
+@pytest.mark.parametrize(
+    ("cause_incident", "words"),
+    [
+        (write_back_deleted_key, "was written back into"),
+        (write_deleted_key_into_application_file, "no longer works was in"),
+        (delete_served_key_at_openrouter, "rotator has replaced that key"),
+        (lambda stand: stand.file().write_text("DEBUG=0\n"), "The key was removed from"),
+        (delete_file_before_a_read_only_command, "billing-api.env was missing"),
+    ],
+)
+def test_a_repair_is_audited_sent_and_shown_once(served, inbox, cause_incident, words):
+    cause_incident(served)
+    for _ in range(2):
+        call(served, "run", "--once")
+    assert served.works(served.value())
+    assert only_message(inbox).startswith("billing-api: ")
+    assert words in only_message(inbox)
+    assert sum(words in event["detail"] for event in audited(served)) == 1
+    assert words in call(served, "status", "billing-api")
+    served.times.shift = INCIDENT_RETENTION
+    assert "Recent incidents" not in served.call("status").output
+
+
+def test_an_incident_is_reported_with_vault_and_its_least_privilege_policy(stand, inbox):
+    stand.environment["STAND_VAULT_TOKEN"] = stand.least_token()
+    start(stand, inbox)
+    delete_served_key_at_openrouter(stand)
+    call(stand, "run", "--once")
+    (incident,) = stand.document("status")["incidents"]
+    assert only_message(inbox) == f"{incident['subject']}: {incident['detail']}"

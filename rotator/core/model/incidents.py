@@ -1,0 +1,103 @@
+"""Incidents: problems that rotator has repaired, but that may have affected an application.
+
+A finding lasts as long as its condition does. An incident is over within one reconcile, so it is
+stored for some days. `status` and the notifications read it from there, whichever process made the
+repair. The list is a document of its own, because 0.5.0 rejects a ledger with an unknown field.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from rotator.core.target import Target
+
+INCIDENTS_DOCUMENT = "spend/incidents"
+"""Stored with the spending reports, because existing Vault policies allow writes there."""
+
+INCIDENT_RETENTION = timedelta(days=3)
+"""How long an incident is shown. This covers a weekend."""
+
+MAX_INCIDENTS = 100
+"""One mistake can affect thousands of customers. Only the latest incidents are kept."""
+
+
+@dataclass(frozen=True, slots=True)
+class Incident:
+    """One repaired problem.
+
+    Attributes:
+        target: the target's name, or "" until a reconcile has audited the incident. The embedded
+            store restores a file during any read, even for a command without an audit trail.
+        secret: the path of the target's secret.
+        at: when rotator noticed the problem, by the store's clock.
+        detail: what happened, and the next step.
+    """
+
+    target: str
+    secret: str
+    at: datetime
+    detail: str
+
+    @property
+    def subject(self) -> str:
+        """The target's name or, while that is unknown, the secret's path."""
+        return self.target or self.secret
+
+    @property
+    def alert_name(self) -> str:
+        """Identifies the notification. An incident that keeps recurring is sent once an hour."""
+        return f"{self.secret} {self.at:%Y-%m-%dT%H} {zlib.crc32(self.detail.encode()):08x}"
+
+    def concerns(self, target: Target) -> bool:
+        """Return whether the incident is about this target."""
+        return self.target == target.name if self.target else self.secret == target.secret.path
+
+
+def select_recent(incidents: Iterable[Incident], now: datetime) -> tuple[Incident, ...]:
+    """Return the incidents that are still shown."""
+    return tuple(incident for incident in incidents if now - incident.at < INCIDENT_RETENTION)
+
+
+def add_incident(incidents: Iterable[Incident], new: Incident) -> tuple[Incident, ...]:
+    """Return the recent incidents with another one, which replaces its earlier occurrence."""
+    others = (
+        incident
+        for incident in select_recent(incidents, new.at)
+        if (incident.secret, incident.detail) != (new.secret, new.detail)
+    )
+    return (*others, new)[-MAX_INCIDENTS:]
+
+
+def encode_incidents(incidents: Iterable[Incident]) -> dict[str, Any]:
+    """Return the JSON document in which incidents are stored."""
+    return {
+        "incidents": [
+            {
+                "target": incident.target,
+                "secret": incident.secret,
+                "at": incident.at.isoformat(timespec="seconds"),
+                "detail": incident.detail,
+            }
+            for incident in incidents
+        ]
+    }
+
+
+def decode_incidents(document: Mapping[str, Any] | None) -> tuple[Incident, ...]:
+    """Return the incidents in a document. A damaged one has none, and the next write replaces it."""
+    try:
+        return tuple(
+            Incident(
+                str(entry["target"]),
+                str(entry["secret"]),
+                datetime.fromisoformat(entry["at"]).astimezone(UTC),
+                str(entry["detail"]),
+            )
+            for entry in (document or {}).get("incidents", ())
+        )
+    except (ValueError, TypeError, KeyError, OverflowError):
+        return ()

@@ -1,0 +1,61 @@
+"""Recognizes the plans that respond to an incident, after which applications may need a restart."""
+
+from __future__ import annotations
+
+from rotator.core.ledger import edits
+from rotator.core.model.actions import Finding, Plan, RotateKey, UpdateLedger
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.reasons import Reason
+from rotator.core.target import AccessState
+
+_RESTART_ADVICE = "Restart any application that still uses that key."
+
+
+def find_incident(snapshot: Snapshot, plan: Plan) -> Finding | None:
+    """Return the incident to report once a plan's action has succeeded, or None.
+
+    The finding's detail is the whole message. A key that rotator has stopped on purpose, as for a
+    suspension, is no incident.
+    """
+    served = snapshot.served
+    if snapshot.access is not AccessState.ACTIVE or not snapshot.target.is_configured:
+        return None
+    match plan.action:
+        case UpdateLedger(edits.RecordSecretDrift(served=key)) if (
+            plan.reason is Reason.PUT_BACK and key is not None and key.has_removal_claim
+        ):
+            detail = (
+                f"The old key {key.hash[:12]}, which rotator had disabled or deleted, was written "
+                f"back into {snapshot.target.secret}. Correct the deployment that wrote it. "
+                f"{_RESTART_ADVICE}"
+            )
+            return Finding(Reason.PUT_BACK, detail, key.hash)
+        case RotateKey() if served is not None and _has_failed_unexpectedly(snapshot, plan.reason):
+            detail = (
+                f"{plan.reason.meaning} rotator has replaced that key, {served.hash[:12]}. "
+                f"{_RESTART_ADVICE}"
+            )
+            return Finding(plan.reason, detail, served.hash)
+        case RotateKey() if served is None and _was_key_removed(snapshot):
+            detail = (
+                f"The key was removed from {snapshot.target.secret}, so rotator has created a new "
+                "key. Restart any application that started without a key."
+            )
+            return Finding(Reason.WITHDRAWN, detail)
+    return None
+
+
+def _has_failed_unexpectedly(snapshot: Snapshot, reason: Reason) -> bool:
+    """Return whether the served key is replaced because it is invalid, and not by rotator's doing."""
+    is_disabled_here = reason is Reason.DISABLED and not snapshot.sibling_ledgers
+    is_invalid = is_disabled_here or reason in (Reason.GONE, Reason.EXPIRED)
+    return is_invalid and not snapshot.serves_removed_key()
+
+
+def _was_key_removed(snapshot: Snapshot) -> bool:
+    """Return whether another writer removed the served key. Only that sets `Ledger.vacant`."""
+    ledger = snapshot.observed_ledger.ledger
+    if ledger is None or ledger.vacant is None:
+        return False
+    last_retired = ledger.find_last_retired_key()
+    return last_retired is not None and last_retired.why is Reason.WITHDRAWN

@@ -1,0 +1,100 @@
+"""Audits, stores and reads incidents. A failure is only logged, so that it never delays a repair."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+from rotator.core.model.actions import Finding
+from rotator.core.model.incidents import (
+    INCIDENTS_DOCUMENT,
+    Incident,
+    add_incident,
+    decode_incidents,
+    encode_incidents,
+    select_recent,
+)
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.reasons import Reason
+from rotator.core.target import Target
+from rotator.engine.context import Context, log
+from rotator.engine.storage.audit import audit_attention
+from rotator.engine.storage.documents import write_document
+from rotator.errors import (
+    STORE,
+    AuditUnavailableError,
+    ServiceError,
+    ShutdownRequestedError,
+    TransientError,
+)
+from rotator.ports import LedgerStore
+
+_MAX_WRITE_ATTEMPTS = 10
+
+
+def read_incidents(ledgers: LedgerStore) -> tuple[Incident, ...] | None:
+    """Return the recent incidents, the oldest first, or None if they cannot be read."""
+    try:
+        record = ledgers.read(INCIDENTS_DOCUMENT)
+    except ServiceError as error:
+        log.debug("failed to read the incidents: %s", error)
+        return None
+    return select_recent(decode_incidents(record.document), record.vault_time)
+
+
+def record_incident(context: Context, snapshot: Snapshot, finding: Finding) -> None:
+    """Log and audit an incident, and store it for `status` and the notifications."""
+    target = snapshot.target
+    incident = Incident(target.name, target.secret.path, snapshot.vault_now, finding.detail)
+    with _logging_failure(target):
+        _audit(context, target, finding)
+        _update(context, lambda stored: add_incident(stored, incident))
+
+
+def audit_restored_file(context: Context, target: Target) -> None:
+    """Audit that the embedded store has restored a target's file, unless that is audited already."""
+    if not target.is_configured or context.locate_file(target.secret.path) is None:
+        return
+    pending = [
+        incident
+        for incident in read_incidents(context.ledgers) or ()
+        if not incident.target and incident.concerns(target)
+    ]
+    if not pending:
+        return
+    with _logging_failure(target):
+        for incident in pending:
+            _audit(context, target, Finding(Reason.SECRET_DELETED, incident.detail))
+        _update(
+            context,
+            lambda stored: tuple(
+                replace(incident, target=target.name) if incident in pending else incident
+                for incident in stored
+            ),
+        )
+
+
+def _audit(context: Context, target: Target, finding: Finding) -> None:
+    log.warning("target %s: %s", target.name, finding.detail, extra={"reason": finding.reason})
+    audit_attention(context, target.name, finding.detail, str(finding.reason), finding.key)
+
+
+def _update(
+    context: Context, change: Callable[[tuple[Incident, ...]], tuple[Incident, ...]]
+) -> None:
+    """Apply a change to the stored incidents, with check-and-set."""
+    for _ in range(_MAX_WRITE_ATTEMPTS):
+        record = context.ledgers.read(INCIDENTS_DOCUMENT)
+        document = encode_incidents(change(decode_incidents(record.document)))
+        if write_document(context, INCIDENTS_DOCUMENT, document, record.version, "incident"):
+            return
+    raise TransientError(STORE, f"write {INCIDENTS_DOCUMENT}", "other processes keep writing it")
+
+
+@contextmanager
+def _logging_failure(target: Target) -> Iterator[None]:
+    try:
+        yield
+    except (ServiceError, AuditUnavailableError, ShutdownRequestedError) as error:
+        log.warning("target %s: failed to record an incident: %s", target.name, error)
