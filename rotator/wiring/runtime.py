@@ -277,6 +277,7 @@ class Runtime:
             files=self.files,
             is_config_complete=not self.config.ignored,
             locate_file=self.config.locate_file,
+            check_write=self.secrets.check_write,
             fleet=self.fleet,
             wait_budget=self.wait_budget,
         )

@@ -19,6 +19,7 @@ MAX_FILE_BYTES = 4 * 1024 * 1024
 """Larger files are not read. This leaves room for the largest secret with its quoting."""
 
 _PRIVATE_DIRECTORY = 0o700
+_SHARED_DIRECTORY = 0o2750
 _PARENT_DIRECTORY = 0o755
 _PRIVATE_FILE = 0o600
 _SHARED_WITH_GROUP = stat.S_ISGID | stat.S_IRGRP
@@ -78,19 +79,11 @@ class StoreDirectory:
         is replaced.
         """
         with self._open_parent(name, create=True) as (parent, leaf):
-            staged = _staged_name(leaf)
-            with suppress(FileNotFoundError):
-                os.unlink(staged, dir_fd=parent)
-            try:
-                with open(_create_file(parent, staged), "wb") as file:
-                    _copy_read_access(parent, leaf, file.fileno())
-                    file.write(data)
-                    file.flush()
-                    os.fsync(file.fileno())
-            except OSError:
-                with suppress(OSError):
-                    os.unlink(staged, dir_fd=parent)
-                raise
+            _check_rename(parent, leaf)
+            with _create_staged_file(parent, leaf) as file:
+                file.write(data)
+                file.flush()
+                os.fsync(file.fileno())
 
     def install(self, name: str, data: bytes) -> None:
         """Replace a file atomically, with the staged file if that has the right content.
@@ -104,6 +97,21 @@ class StoreDirectory:
         with self._open_parent(name) as (parent, leaf):
             os.replace(_staged_name(leaf), leaf, src_dir_fd=parent, dst_dir_fd=parent)
             os.fsync(parent)
+
+    def check_replaceable(self, name: str) -> None:
+        """Raise the `OSError` that `install` would raise, without changing the file.
+
+        An empty file is staged and removed, so the caller must hold the database's write lock. For
+        a missing subdirectory, its first missing part is tried as a file instead.
+        """
+        try:
+            with self._open_parent(name) as (parent, leaf):
+                _check_rename(parent, leaf)
+                with _create_staged_file(parent, leaf):
+                    os.unlink(_staged_name(leaf), dir_fd=parent)
+        except FileNotFoundError:
+            if folder := name.rpartition("/")[0]:
+                self.check_replaceable(folder)
 
     def copy_from(self, source: BinaryIO, name: str) -> None:
         """Write a stream to a private file, in place of any earlier one. This is not atomic."""
@@ -146,7 +154,8 @@ class StoreDirectory:
             opened.callback(os.close, parent)
             for folder in folders:
                 if create:
-                    _create_directory(parent, folder)
+                    mode = _SHARED_DIRECTORY if _is_shared(parent) else _PRIVATE_DIRECTORY
+                    _create_directory(parent, folder, mode)
                 parent = os.open(folder, _OPEN_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
                 opened.callback(os.close, parent)
             yield parent, leaf
@@ -155,6 +164,67 @@ class StoreDirectory:
 def _staged_name(leaf: str) -> str:
     """Return the name of the hidden file that holds a file's next content."""
     return f".{leaf}.new"
+
+
+@contextmanager
+def _create_staged_file(parent: int, leaf: str) -> Iterator[BinaryIO]:
+    """Yield a file's empty successor, which has its readers. An `OSError` removes the successor."""
+    staged = _staged_name(leaf)
+    with suppress(FileNotFoundError):
+        os.unlink(staged, dir_fd=parent)
+    try:
+        with open(_create_file(parent, staged), "wb") as file:
+            _copy_read_access(parent, leaf, file.fileno())
+            yield file
+    except OSError:
+        with suppress(OSError):
+            os.unlink(staged, dir_fd=parent)
+        raise
+
+
+def _check_rename(parent: int, leaf: str) -> None:
+    """Raise `OSError` if no other file can be renamed to `leaf`, although it can be created."""
+    try:
+        current = os.open(leaf, _OPEN_FILE, dir_fd=parent)
+    except FileNotFoundError:
+        return
+    try:
+        owner = os.fstat(current).st_uid
+        is_mount_point = _read_mount_id(current) != _read_mount_id(parent)
+    finally:
+        os.close(current)
+    if is_mount_point:
+        cause = "it is mounted alone, so it cannot be replaced\nmount its directory instead"
+        raise OSError(errno.EBUSY, cause)
+    directory = os.fstat(parent)
+    if directory.st_mode & stat.S_ISVTX and os.geteuid() not in (0, owner, directory.st_uid):
+        cause = "its directory is sticky, and another user owns it\nmake rotator's user its owner"
+        raise OSError(errno.EINVAL, cause)
+
+
+def _read_mount_id(descriptor: int) -> str | None:
+    """Return the id of an open file's mount on Linux, or None. A bind mount keeps the device id."""
+    with suppress(OSError):
+        for line in Path(f"/proc/self/fdinfo/{descriptor}").read_text().splitlines():
+            if line.startswith("mnt_id:"):
+                return line
+    return None
+
+
+def _is_shared(directory: int) -> bool:
+    """Return whether an open directory is setgid and group-readable, which shares its content."""
+    return os.fstat(directory).st_mode & _SHARED_WITH_GROUP == _SHARED_WITH_GROUP
+
+
+def _restore_mode(parent: int, name: str, mode: int) -> None:
+    """Give a new directory the bits of its mode that the umask has removed."""
+    descriptor = os.open(name, _OPEN_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
+    try:
+        # Only if necessary, because this clears the setgid bit unless we are in the group.
+        if stat.S_IMODE(os.fstat(descriptor).st_mode) != mode:
+            os.fchmod(descriptor, mode)
+    finally:
+        os.close(descriptor)
 
 
 def _create_with_parents(path: Path, mode: int) -> None:
@@ -168,13 +238,15 @@ def _create_with_parents(path: Path, mode: int) -> None:
         os.close(parent)
 
 
-def _create_directory(parent: int, name: str, mode: int = _PRIVATE_DIRECTORY) -> None:
+def _create_directory(parent: int, name: str, mode: int) -> None:
     """Create a directory in the open directory `parent`, unless the name exists.
 
     If root creates it in another user's directory, that user becomes its owner.
     """
     with suppress(FileExistsError):
         os.mkdir(name, mode, dir_fd=parent)
+        if mode == _SHARED_DIRECTORY:
+            _restore_mode(parent, name, mode)
         if owner := _owner_to_inherit(parent):
             os.chown(name, *owner, dir_fd=parent, follow_symlinks=False)
         os.fsync(parent)
@@ -219,7 +291,7 @@ def _copy_read_access(parent: int, leaf: str, descriptor: int) -> None:
     try:
         current = os.open(leaf, _OPEN_FILE, dir_fd=parent)
     except FileNotFoundError:
-        if os.fstat(parent).st_mode & _SHARED_WITH_GROUP == _SHARED_WITH_GROUP:
+        if _is_shared(parent):
             os.fchmod(descriptor, _PRIVATE_FILE | stat.S_IRGRP)
         return
     try:

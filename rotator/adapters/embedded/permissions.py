@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import stat
 from pathlib import Path
@@ -63,6 +64,25 @@ def inspect_owner(directory: Path, file: Path) -> PermissionProblem | None:
             detail, shlex.join(("chown", f"--reference={directory}", str(path)))
         )
     return None
+
+
+def inspect_foreign_owner(file: Path) -> PermissionProblem | None:
+    """Return a problem if a rotation by this user would take a file away from its owner.
+
+    Only root can keep the owner. `inspect_owner` reports a file of root's.
+    """
+    try:
+        owner = file.lstat().st_uid
+    except OSError:
+        return None
+    if os.geteuid() in (0, owner) or owner == 0:
+        return None
+    detail = (
+        f"{file} belongs to user {owner}, and this user cannot keep that owner in a rotation, so "
+        "the application needs access through the file's group"
+    )
+    # The group is left alone, because it may be what gives the application access.
+    return PermissionProblem(detail, shlex.join(("chown", str(os.geteuid()), str(file))))
 
 
 def _read_mode(path: Path) -> int:

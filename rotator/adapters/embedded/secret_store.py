@@ -158,6 +158,11 @@ class EmbeddedSecretStore:
             raise OutcomeUnknownError(STORE, operation, f"{detail}\n{error.advice}") from None
         return written
 
+    def check_write(self, path: str) -> None:
+        """Raise the error with which `write` would fail to replace the file. Changes nothing."""
+        with self._writing(f"write {path}", path):
+            self._directory.check_replaceable(f"{path}{FILE_SUFFIX}")
+
     def _read(self, path: str, version: int | None) -> LedgerRecord:
         """Return a version's record (the current one for None), after syncing file and database.
 

@@ -100,6 +100,7 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
     # The claim stores the nonce that is part of the new key's name. After a crash or a lost
     # response, the nonce identifies the key in a listing.
     attempt.acquire_claim(action.claim, mark_compromised=action.mark_compromised)
+    _require_writable_secret(attempt)
     _create_new_key(attempt, action.new_key, emergency=emergency)
     if emergency:
         unguarded = attach_best_effort(attempt)
@@ -138,6 +139,7 @@ def execute_rollback(attempt: ActionAttempt, action: RollBackKey) -> None:
     attempt.acquire_claim(action.claim)
     # Our claim covers only this target. Another target may be removing the same key.
     abort_on_conflicting_claim(attempt, ClaimKind.DISABLE, ClaimKind.DELETE)
+    _require_writable_secret(attempt)
     if action.enable:
         _enable_previous_key(attempt)
     unguarded = attach_best_effort(attempt)
@@ -182,6 +184,31 @@ def _require_still_compromised(attempt: ActionAttempt) -> None:
             refresh_peer_ledgers(attempt.context, attempt.snapshot.target.name, served.hash)
         if not is_compromised(attempt.snapshot_with_current_peers(served.hash), served.hash):
             raise ActionFailedError(Reason.READ_STALE, is_expected=True)
+
+
+def _require_writable_secret(attempt: ActionAttempt) -> None:
+    """Stop before a key is created or enabled, if the store is bound to reject its publication.
+
+    This follows the claim, which also records that a key has leaked. Vault is asked only after it
+    has rejected a write, so that a routine rotation costs no extra request.
+
+    Raises:
+        ActionFailedError: the secret cannot be written, and the claim is released.
+    """
+    snapshot = attempt.snapshot
+    failure = snapshot.ledger.failure
+    if snapshot.settings.uses_vault and (failure is None or failure.reason is not Reason.REFUSED):
+        return
+    try:
+        attempt.context.check_write(snapshot.target.secret.path)
+    except RejectedError as error:
+        raise ActionFailedError(
+            Reason.REFUSED, str(error), closing_edit=edits.ReleaseClaim()
+        ) from None
+    except ServiceError as error:
+        raise ActionFailedError(
+            Reason.UNAVAILABLE, str(error), closing_edit=edits.ReleaseClaim()
+        ) from None
 
 
 def _create_new_key(attempt: ActionAttempt, spec: NewKeySpec, *, emergency: bool) -> None:

@@ -70,7 +70,7 @@ def check_store_permissions(database: Database) -> Iterator[CheckResult]:
 
 
 def check_secret_files(runtime: Runtime, database: Database) -> Iterator[CheckResult]:
-    """Check that the file of each target and customer is usable, and not readable by everybody.
+    """Check that this user can publish each secret's file, and that not everybody can read it.
 
     Also checks each file's owner. Only the first problems are reported individually. A file that
     everybody can read is a warning, and the other problems are failures. If there are files and no
@@ -82,6 +82,7 @@ def check_secret_files(runtime: Runtime, database: Database) -> Iterator[CheckRe
     for path in dict.fromkeys(target.secret.path for target in targets):
         try:
             runtime.secrets.metadata(path)  # This compares the file with the database.
+            runtime.secrets.check_write(path)
         except ServiceError as error:
             hint = suggest_fix(error, "the file")
             problems.append(CheckResult("store files", False, error.detail, hint))
@@ -91,6 +92,8 @@ def check_secret_files(runtime: Runtime, database: Database) -> Iterator[CheckRe
     for file in files:
         if problem := permissions.inspect_owner(database.directory.path, file):
             problems.append(_report(problem, ok=False))
+        if problem := permissions.inspect_foreign_owner(file):
+            problems.append(_report(problem, ok=True))
         if problem := permissions.inspect_file_mode(file):
             problems.append(_report(problem, ok=True))
     yield from _shorten(sorted(dict.fromkeys(problems), key=lambda result: result.ok))

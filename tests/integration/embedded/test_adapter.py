@@ -235,6 +235,25 @@ def test_the_group_of_a_setgid_directory_can_read_a_new_file(store):
     assert mode_of(store.file) == 0o640
 
 
+@pytest.mark.parametrize("umask", [0o022, 0o077])
+def test_the_group_of_a_setgid_directory_can_read_below_a_new_subdirectory(store, umask):
+    store.file.parent.chmod(0o2750)
+    previous = os.umask(umask)
+    try:
+        store.secrets.write("secret/customers/acme", SecretFields({"KEY": "first"}), 0)
+    finally:
+        os.umask(previous)
+    file = store.secrets.locate_file("secret/customers/acme")
+    assert (file.parent.stat().st_mode & 0o7777, mode_of(file)) == (0o2750, 0o640)
+
+
+def test_checking_a_write_leaves_nothing_behind(store):
+    before = sorted(store.directory.rglob("*"))
+    for path in (PATH, "secret/new", "other/new/name"):
+        store.secrets.check_write(path)
+    assert sorted(store.directory.rglob("*")) == before
+
+
 def test_an_access_control_list_survives_a_write(store):
     # What `setfacl -m u:1234:r` stores: entries for the owner, that user, group, mask and others.
     entries = [(1, 6, -1), (2, 4, 1234), (4, 0, -1), (16, 4, -1), (32, 0, -1)]

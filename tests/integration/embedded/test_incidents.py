@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import sqlite3
+import stat
 
 import pytest
 
+from rotator.adapters.embedded import files
 from rotator.adapters.embedded.database import Database
 from rotator.adapters.embedded.versions import Versions
 from rotator.core.model.incidents import INCIDENT_RETENTION
@@ -162,3 +166,52 @@ def test_an_incident_is_reported_with_vault_and_its_least_privilege_policy(stand
     call(stand, "run", "--once")
     (incident,) = stand.document("status")["incidents"]
     assert only_message(inbox) == f"{incident['subject']}: {incident['detail']}"
+
+
+def reject_group(*_):
+    raise OSError(errno.EINVAL, "its group 1234 cannot be kept")
+
+
+def mount_each_file_alone(descriptor):
+    return "file" if stat.S_ISREG(os.fstat(descriptor).st_mode) else "directory"
+
+
+@pytest.mark.parametrize(
+    ("function", "replacement", "cause"),
+    [  # The real causes need a second user, or the permission to mount.
+        ("_copy_read_access", reject_group, "group 1234 cannot be kept"),
+        ("_read_mount_id", mount_each_file_alone, "mounted alone"),
+    ],
+)
+def test_a_file_that_cannot_be_published_fails_the_check_and_costs_no_key(
+    served, inbox, monkeypatch, function, replacement, cause
+):
+    key = served.value()
+    with monkeypatch.context() as patch:
+        patch.setattr(files, function, replacement)
+        assert cause in call(served, "check", code=1)
+        assert cause in call(served, "rotate", "billing-api", "--compromised", "--yes", code=1)
+        call(served, "run", "--once", code=1)
+    assert (served.value(), len(served.issued())) == (key, 1)
+    assert f"{served.file()}: " in only_message(inbox)
+    assert cause in only_message(inbox)
+    assert "compromised" in call(served, "status", code=1)
+    call(served, "rotate", "billing-api")
+    assert served.value() != key
+
+
+def test_a_rotation_that_vault_has_rejected_creates_no_further_key(stand, inbox):
+    start(stand, inbox)
+    rules = {
+        "secret/data/rotator/*": {"create", "read", "update"},
+        "secret/metadata/*": {"read", "list"},
+        "secret/data/apps/billing-api": {"read"},
+        "sys/*": {"read", "update"},
+        "auth/*": {"read", "update"},
+    }
+    stand.sandbox.vault.add_policy("reader", rules)
+    token = stand.sandbox.vault.add_token(("reader",))
+    for _ in range(2):
+        assert stand.call("rotate", "billing-api", STAND_VAULT_TOKEN=token).exit_code == 1
+        assert len(stand.issued()) == 2
+    call(stand, "rotate", "billing-api")
