@@ -112,7 +112,7 @@ def test_a_compromised_key_pasted_back_is_immediately_replaced_by_the_key_it_dis
     assert ledger.served.hash == harness.served_hash() == second
     assert {entry.hash: entry.why for entry in ledger.retiring} == {old_hash: Reason.COMPROMISED}
     reasons = [event.reason for event in harness.trail.events(TargetAttention.name)]
-    assert reasons == [Reason.PUT_BACK_COMPROMISED]
+    assert reasons == [Reason.PUT_BACK_COMPROMISED, Reason.PUT_BACK]
     harness.run_for(timedelta(hours=9))
     assert _enabled(harness) == []
     harness.check_steady_state()
