@@ -16,7 +16,6 @@ from rotator.core.model.incidents import (
     select_recent,
 )
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.storage.audit import audit_attention
@@ -48,7 +47,7 @@ def record_incident(context: Context, snapshot: Snapshot, finding: Finding) -> N
     target = snapshot.target
     incident = Incident(target.name, target.secret.path, snapshot.vault_now, finding.detail)
     with _logging_failure(target):
-        _audit(context, target, finding)
+        _audit(context, target, finding.detail, str(finding.reason), finding.key)
         _update(context, lambda stored: add_incident(stored, incident))
 
 
@@ -65,7 +64,7 @@ def audit_restored_file(context: Context, target: Target) -> None:
         return
     with _logging_failure(target):
         for incident in pending:
-            _audit(context, target, Finding(Reason.SECRET_DELETED, incident.detail))
+            _audit(context, target, incident.detail)
         _update(
             context,
             lambda stored: tuple(
@@ -75,9 +74,11 @@ def audit_restored_file(context: Context, target: Target) -> None:
         )
 
 
-def _audit(context: Context, target: Target, finding: Finding) -> None:
-    log.warning("target %s: %s", target.name, finding.detail, extra={"reason": finding.reason})
-    audit_attention(context, target.name, finding.detail, str(finding.reason), finding.key)
+def _audit(
+    context: Context, target: Target, detail: str, reason: str | None = None, key: str | None = None
+) -> None:
+    log.warning("target %s: %s", target.name, detail, extra={"reason": reason} if reason else None)
+    audit_attention(context, target.name, detail, reason, key)
 
 
 def _update(

@@ -614,7 +614,8 @@ def test_a_deployment_that_replaces_all_fields_each_day_does_not_keep_old_keys_f
         harness.run_for(timedelta(minutes=1))
         assert harness.served_hash() is not None
     events = [event for _, event in harness.trail.lines if isinstance(event, TargetAttention)]
-    assert [event.reason for event in events] == [Reason.WITHDRAWN] * 5
+    # Each removal is audited when it is found, and again when it is repaired.
+    assert [event.reason for event in events] == [Reason.WITHDRAWN] * 10
     assert "vault kv patch" in events[0].detail
     assert first in harness.account.deleted
 
