@@ -87,9 +87,9 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
         print_json(
             {
                 **status_report_to_json(report, _row_to_json),
+                "incidents": [_incident_to_json(incident) for incident in report.incidents],
                 "last_run": last_run and last_run.to_json(),
                 "credit": credit,
-                "incidents": [_incident_to_json(incident) for incident in report.incidents],
             }
         )
     else:

@@ -125,6 +125,7 @@ def test_one_command_restores_a_store_that_was_lost_after_further_rotations(scen
 
     assert "Issued a new key" in output
     assert "`rotator service install`" in output, "a new machine has no schedule"
+    assert "was missing" not in stand.call("status").output, "a restore is no incident"
     assert all(stand.works(key) for key in (*in_use, *map(stand.value, names)))
     scenario.assert_no_orphans()
     assert (stand.store / ".gitignore").exists()
