@@ -46,6 +46,7 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
         with_details: whether to print each outcome's detail too, which has the cause of a failure.
     """
     without_hooks: list[str] = []
+    is_in_file = False
     for outcome in outcomes:
         delivery = outcome.delivery
         if delivery is not None:
@@ -59,13 +60,15 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
             is_new_key = outcome.verdict not in (ResultCode.ADOPTED, ResultCode.UNCHANGED)
             if is_new_key and not delivery.has_hooks and not parse_customer_ref(outcome.name):
                 without_hooks.append(outcome.name)
+                is_in_file |= delivery.is_in_file
         if with_details and outcome.detail:
             warn(f"{outcome.name}: {outcome.detail}")
-    if without_hooks:
-        warn(
-            f"no hook runs for {format_names(without_hooks)}: restart each application that reads "
-            "its key only at startup"
-        )
+    names = format_names(without_hooks) if without_hooks else ""
+    advice = "restart each application that reads its key only at startup"
+    if is_in_file:
+        warn(f"no hook runs for {names}: {advice}")
+    elif names:  # Applications usually poll Vault, and scripts expect a silent standard error.
+        print_terminal_hint(f"No hook runs for {names}: {advice}.")
 
 
 def warn_about_files(outcomes: Iterable[Outcome]) -> None:

@@ -43,6 +43,7 @@ class DeliveryReport:
         was_restarted: whether the target has `files`, and its hooks have succeeded for the key.
         has_hooks: whether the target has `published` hooks. Without them, a restart is left to the
             operator.
+        is_in_file: whether applications read the key from a file, which most do only at startup.
         has_failed: whether the target has `files` or a push hook, and the key was not delivered.
             The outcome's detail has the cause.
         warnings: sentences about known files that have an old key, or that git could commit.
@@ -52,6 +53,7 @@ class DeliveryReport:
     was_pushed: bool = False
     was_restarted: bool = False
     has_hooks: bool = False
+    is_in_file: bool = False
     has_failed: bool = False
     warnings: tuple[str, ...] = ()
 

@@ -25,6 +25,7 @@ from rotator.engine.operations.outcome import (
     confirm_published,
     failure_outcome,
     finding_outcome,
+    is_key_in_file,
 )
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.storage.delivery_records import update_delivery_record
@@ -82,7 +83,7 @@ def finish_emergency(operation: Operation, outcome: Outcome) -> Outcome:
     target = operation.target
     hooks = [hook for hook in context.hooks.find(target.name) if hook.on is HookEvent.PUBLISHED]
     if not (hooks or target.files or target.imported_from):
-        return replace(outcome, delivery=DeliveryReport())
+        return replace(outcome, delivery=DeliveryReport(is_in_file=is_key_in_file(operation)))
     context.wait_budget.refill()
     operation = replace(operation, context=replace(context, allow_newer_ledgers=True))
     try:

@@ -100,8 +100,16 @@ def report_delivery(
     snapshot = inspect_known_files(operation.context, report.snapshot)
     delivery = build_delivery_report(snapshot)
     exposures = filter(None, map(operation.context.files.describe_exposure, delivery.files))
-    delivery = replace(delivery, warnings=(*delivery.warnings, *exposures))
+    delivery = replace(
+        delivery, warnings=(*delivery.warnings, *exposures), is_in_file=is_key_in_file(operation)
+    )
     return delivery, describe_delivery_failure(snapshot)
+
+
+def is_key_in_file(operation: Operation) -> bool:
+    """Return whether the target's key is in one of its `files`, or in a file of the store."""
+    target = operation.target
+    return bool(target.files or operation.context.locate_file(target.secret.path))
 
 
 def failure_outcome(

@@ -336,7 +336,7 @@ def test_terminal_output_states_the_result_and_how_to_undo_it(stand: Stand) -> N
 
     day = r"\w+day, 20\d\d-\d\d-\d\d, \d\d:\d\d UTC"
     rotated = terminal_output("rotate", "billing-api")
-    assert "(version 2) rotator: no hook runs for billing-api: restart each" in rotated
+    assert "(version 2) No hook runs for billing-api: restart each" in rotated
     assert "The key is now served." in rotated
     assert re.search(f"The replaced key is not disabled before {day}, so that", rotated)
     assert "To undo this, run `rotator rollback billing-api`." in rotated

@@ -347,10 +347,7 @@ def test_unreadable_file_is_reported_but_does_not_keep_the_key(user, notificatio
     assert NOT_SWITCHED in notifications[-1]["message"]
     assert f"cannot read {user.env}" in user.run("status", code=3)
     assert user.account.works(user.hash)
-    assert "blocked" in user.wait(days=5, code=3)  # idle, but no newer key was ever used
-    new_key = user.stored()["billing"][FIELD]
-    user.account.spend(hashlib.sha256(new_key.encode()).hexdigest(), 0.01)
-    user.wait(hours=1)
+    user.wait(days=5)
     assert not user.account.works(user.hash)
     user.run("rotate", "billing")
     assert NOT_SWITCHED not in user.run("status"), "only the imported key can be in the file"
@@ -367,7 +364,10 @@ def test_use_is_reported_during_the_grace_period_without_the_file(user, notifica
         assert NOT_SWITCHED in notifications[-1]["message"]
         assert NOT_SWITCHED not in user.wait(days=2)
         assert user.account.works(user.hash)
-    user.wait(days=5)
+    assert "blocked" in user.wait(days=5, code=3)  # idle, but no newer key was ever used
+    new_key = user.stored()["billing"][FIELD]
+    user.account.spend(hashlib.sha256(new_key.encode()).hexdigest(), 0.01)
+    user.wait(hours=1)
     assert not user.account.works(user.hash)
 
 
