@@ -96,6 +96,8 @@ class StagedStore:
             name = f"{path}{FILE_SUFFIX}"
             with translating_os_errors(_OPERATION, self._store.path / name):
                 if (file := self._store.read(name)) is None:
+                    # As for a first write, so that creating the file is not reported as a repair.
+                    self._real_content[path] = b""
                     continue
                 self._real_content[path] = file.data
                 if not file.data:
@@ -139,8 +141,8 @@ class StagedStore:
         with self._open() as database, database.writing(_OPERATION) as connection:
             for path, data in self._real_content.items():
                 update = connection.execute(
-                    "UPDATE files SET replaces = ? WHERE path = ? AND content != ?",
-                    (data, path, data),
+                    "UPDATE files SET replaces = ? WHERE path = ? AND (content != ? OR ?)",
+                    (data, path, data, not data),
                 )
                 if update.rowcount and data:
                     changing[path] = data
