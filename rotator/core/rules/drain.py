@@ -11,7 +11,7 @@ output cannot disagree.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
@@ -264,8 +264,8 @@ def is_drained(
     spending, and one of the following must also hold:
 
     * Its last use is long enough ago.
-    * rotator created it, and OpenRouter says that it was never used. For other keys, a missing last
-      use proves nothing, because OpenRouter recorded no uses before the end of 2025.
+    * OpenRouter says that it was never used, and it was created by rotator or after 2025. For other
+      keys, a missing last use proves nothing, because OpenRouter recorded no earlier uses.
     * The policy accepts unchanged spending alone as proof. By default it does not, because requests
       to free models cost nothing.
     """
@@ -281,12 +281,17 @@ def is_drained(
         return True
     if (
         lookup.never_used
-        and entry.minted_by_us
+        and (entry.minted_by_us or _has_complete_use_record(lookup))
         and now - entry.since >= policy.grace + policy.quiet_for
     ):
         return True
     unchanged_since = _get_spending_evidence_start(updated, policy)
     return unchanged_since is not None and now - unchanged_since >= required_idle
+
+
+def _has_complete_use_record(key: IssuedKey) -> bool:
+    """Return whether a key was created after OpenRouter had begun to record each key's last use."""
+    return key.created_at is not None and key.created_at >= datetime(2026, 1, 1, tzinfo=UTC)
 
 
 def _get_spending_evidence_start(entry: RetiringKey, policy: RetirementPolicy) -> datetime | None:

@@ -221,13 +221,25 @@ def test_a_key_without_usage_evidence_is_not_considered_quiet() -> None:
 
 
 @pytest.mark.parametrize(
-    ("minutes", "ours", "quiet"), [(60, True, True), (59, True, False), (60, False, False)]
+    ("minutes", "ours", "year", "quiet"),
+    [
+        (60, True, 2025, True),
+        (59, True, 2025, False),
+        (60, False, 2025, False),
+        (60, False, None, False),
+        (60, False, 2026, True),
+        (59, False, 2026, False),
+    ],
 )
-def test_an_unused_key_that_rotator_created_is_quiet(minutes: int, ours: bool, quiet: bool) -> None:
+def test_an_unused_key_is_quiet_if_its_whole_life_was_recorded(
+    minutes: int, ours: bool, year: int | None, quiet: bool
+) -> None:
     """Otherwise a service that was never started would keep its old keys forever."""
     since = NOW - POLICY.grace - minutes * MINUTE
     entry = retiring(since=since, minted_by_us=ours)
-    lookups = key_lookups(issued(B, last_used_at=None, never_used=True, usage=0.0))
+    created = NOW.replace(year=year, month=1) if year else None
+    key = issued(B, created_at=created, last_used_at=None, never_used=True, usage=0.0)
+    lookups = key_lookups(key)
     assert (
         isinstance(plan(retiring_snapshot(entry, lookups=lookups)).action, DisableOldKey) is quiet
     )
