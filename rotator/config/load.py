@@ -215,12 +215,12 @@ def parse(content: bytes, source: Path, *, forgiving: bool = False) -> Config:
     except (ValueError, RecursionError) as error:
         raise ConfigurationError((f"{source}{_describe_syntax_error(text, error)}",)) from None
     try:
-        builder = _ConfigBuilder(document)
+        builder = _ConfigBuilder(document, source)
         problems = builder.problems
         # Dropping an entry can invalidate another (a target that uses a dropped policy), so
         # repeat until the rest is valid. Only the original problems are reported.
         while forgiving and builder.problems and _drop_invalid_entries(document, builder.problems):
-            builder = _ConfigBuilder(document)
+            builder = _ConfigBuilder(document, source)
         config = builder.build(source, hashlib.sha256(content).hexdigest())
     except RecursionError:
         message = f"{source}: is nested too deeply: no setting is deeper than three tables"
@@ -310,9 +310,10 @@ class _ConfigBuilder:
     errors in another, and collects all errors in `problems`.
     """
 
-    def __init__(self, document: dict[str, Any]) -> None:
+    def __init__(self, document: dict[str, Any], source: Path) -> None:
         self.problems: list[ConfigProblem] = []
         self._document = document
+        self._source = source
         top_level = {key: value for key, value in document.items() if key == "instance"}
         self._top_level = validate_table(TopLevelTable, top_level, (), self.problems)
         self._openrouter = self._read_table(OpenRouterConfig, "openrouter")
@@ -506,7 +507,9 @@ class _ConfigBuilder:
                 invalid_policies |= {name} if policy_problems else set()
         if self._store is not None:
             self.problems.extend(
-                validate_embedded_store(self._targets, self._groups, self._document)
+                validate_embedded_store(
+                    self._store.path, self._source, self._targets, self._groups, self._document
+                )
             )
         backend = self._vault or self._store
         if self._top_level and backend and backend.copy_of == self._top_level.instance:

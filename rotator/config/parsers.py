@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+import unicodedata
 import uuid
 from datetime import UTC, date, datetime
 from pathlib import Path
@@ -74,8 +75,16 @@ def parse_credential_name(text: str) -> str:
 
 
 def parse_absolute_path(text: str) -> Path:
-    """Return the text as a `Path` if it is one line and starts with a slash. It need not exist."""
-    parse_single_line(text)
+    """Return the text as a `Path` if it is one line and starts with a slash. It need not exist.
+
+    Unlike other text, a path may contain any kind of space, because input methods produce them.
+    """
+    for character in text:
+        if not character.isprintable() and unicodedata.category(character) != "Zs":
+            name = f"U+{ord(character):04X} {unicodedata.name(character, '')}".strip()
+            raise ValueError(f"must be one line without the unprintable character {name}")
+    if text != text.strip():
+        raise ValueError("must be one line of text without leading or trailing spaces")
     if not text.startswith("/"):
         raise ValueError("must be an absolute path, which starts with /")
     return Path(text)

@@ -12,7 +12,7 @@ from rotator.core.customers.group import CUSTOMER_PLACEHOLDER, Group
 from rotator.core.customers.roster import Roster
 from rotator.core.customers.settings import LimitIncrease
 from rotator.core.formatting import find_closest_match, format_names, format_timestamp
-from rotator.core.target import AccessState, CustomerRef, SecretRef, parse_customer_ref
+from rotator.core.target import AccessState, CustomerRef, SecretRef, fold_case, parse_customer_ref
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerValidationError
 from rotator.engine.customers.store import sync_roster_with_usage
@@ -106,6 +106,7 @@ def validate_customer_ids(
     roster = runtime.customers.roster(group)
     if must_be_new:
         errors = _describe_existing(group, roster, ids)
+        errors += find_case_conflicts(runtime, group, ids).values()
     else:
         errors = _describe_missing(group, roster, ids, describe_invalid_customers(runtime))
     if errors:
@@ -113,6 +114,35 @@ def validate_customer_ids(
         raise InvalidRequestError("\n".join([*heading, *errors]))
     for new_id, existing_id in roster.find_lookalike_ids(ids).items():
         caller.warn(f"{group.name}/{existing_id} and {group.name}/{new_id} are different customers")
+
+
+def find_case_conflicts(runtime: Runtime, group: Group, ids: Iterable[str]) -> dict[str, str]:
+    """Return an error for each new id whose secret would differ from another one only in case.
+
+    Vault keeps such secrets apart, but the embedded store's files cannot.
+    """
+    if runtime.database is None:
+        return {}
+    from rotator.adapters.embedded.secret_store import EmbeddedSecretStore  # not needed with Vault
+
+    assert isinstance(runtime.secrets, EmbeddedSecretStore)
+    existing = runtime.customers.roster(group).customers
+    if not (new_ids := [customer for customer in ids if customer not in existing]):
+        return {}
+    paths = (
+        *(group.secret.replace(CUSTOMER_PLACEHOLDER, customer) for customer in existing),
+        *(target.secret.path for target in runtime.config.targets),
+        *runtime.secrets.list_paths(),
+    )
+    spellings, errors = {fold_case(path): path for path in paths}, {}
+    for customer in new_ids:
+        path = group.secret.replace(CUSTOMER_PLACEHOLDER, customer)
+        if (other := spellings.setdefault(fold_case(path), path)) != path:
+            errors[customer] = (
+                f'cannot add "{customer}": its secret differs from {other} only in case, and some '
+                "file systems would give both the same file. Use the same spelling, or another id"
+            )
+    return errors
 
 
 def _describe_existing(group: Group, roster: Roster, ids: Collection[str]) -> list[str]:

@@ -176,7 +176,13 @@ class EmbeddedSecretStore:
                 record = self._versions.read(connection, path, version)
                 if not self._has_file(path):
                     return record
-                expected = _read_expected_file(connection, path)
+                try:
+                    expected = _read_expected_file(connection, path)
+                except RejectedError:
+                    # Earlier releases accepted such a target, and it must be possible to end it.
+                    if self._is_configured(path):
+                        raise
+                    return record
             file = self._directory.read(f"{path}{FILE_SUFFIX}")
         if expected == (None if file is None else (file.data, None)):
             return record

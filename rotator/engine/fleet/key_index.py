@@ -9,7 +9,7 @@ from math import inf
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Ledger, RetiringKey, TrackedKey
 from rotator.core.model.snapshot import PeerEntry
-from rotator.core.target import RotationPolicy, SecretRef, Target
+from rotator.core.target import AccessState, RotationPolicy, SecretRef, Target
 
 _MAX_CANARY_KEYS = 3
 
@@ -82,9 +82,12 @@ class KeyIndex:
             return self._targets.get(name)
 
     def has_secret_path(self, path: str) -> bool:
-        """Return whether a configured target uses a field of the secret at this path."""
+        """Return whether a configured target that has not ended uses the secret at this path."""
         with self._lock:
-            return any(secret.path == path for secret in self._target_by_secret)
+            return any(
+                target.secret.path == path and target.access is not AccessState.ENDED
+                for target in self._targets.values()
+            )
 
     def find_targets(self, names: Iterable[str]) -> tuple[Target, ...]:
         """Return the configured targets with these names, sorted by name. Others are skipped."""

@@ -82,10 +82,8 @@ def _read_key_file(path: Path, store: Path) -> KeyFile:
     """Return a file's keys, or raise `ValueError` with the cause and the next step."""
     try:
         parse_absolute_path(str(path))
-    except ValueError:
-        raise ValueError(
-            "its path has an unprintable character or ends with a space: rename it"
-        ) from None
+    except ValueError as error:
+        raise ValueError(f"its path {error}: rename it") from None
     try:
         text = application_files.read_text(path)
     except OSError as error:

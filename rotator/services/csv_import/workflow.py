@@ -21,7 +21,7 @@ from rotator.services.csv_import.ids import resolve_ids
 from rotator.services.csv_import.preview import ImportPreview, preview_import
 from rotator.services.csv_import.reader import CustomerFile
 from rotator.services.csv_import.records import CsvProblem, InvalidCsvError
-from rotator.services.customer_changes import SettingsByCustomer, save_settings
+from rotator.services.customer_changes import SettingsByCustomer, find_case_conflicts, save_settings
 from rotator.services.errors import CancelledError
 from rotator.wiring import Runtime
 
@@ -142,6 +142,8 @@ def _validate_rows(
         *customer_file.problems,
         *_find_past_dates(customer_file, roster, context.clock.now()),
     ]
+    for customer, error in find_case_conflicts(runtime, group, customer_file.rows).items():
+        errors.append(CsvProblem(customer_file.rows[customer].line, error))
     try:
         predicted = runtime.customers.preview_changes(
             context, group, _settings_by_customer(customer_file)
