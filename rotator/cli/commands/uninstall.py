@@ -22,6 +22,7 @@ from rotator.core.model.liveness import LEGACY_DAEMON_WARNING
 from rotator.services.errors import CancelledError
 from rotator.services.schedule.lookup import find_schedules
 from rotator.services.uninstall.old_keys import OldKeyEntry
+from rotator.services.uninstall.other_keys import RemainingKey
 from rotator.services.uninstall.vault import VaultLeftovers
 from rotator.services.uninstall.workflow import (
     UninstallCallbacks,
@@ -54,7 +55,7 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
     It removes rotator's own data in the store, and deletes old keys that no application uses. It keeps
     the current keys, the secrets that contain them, the customer lists and the audit trail.
 
-    Save the output: it lists the old keys that remain at OpenRouter, and the commands that remove the
+    Save the output: it lists the keys that remain at OpenRouter, and the commands that remove the
     program and, with Vault, its policies.
 
     \b
@@ -70,6 +71,7 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
         on_plan=partial(_print_plan, config),
         on_old_keys_changed=lambda target, actions: echo(f"{target}: {actions}"),
         on_old_keys_remaining=partial(_print_remaining_keys, config),
+        on_other_keys_remaining=_print_other_keys,
         on_documents_removed=lambda count: echo(
             f"removed {pluralize(count, 'document')} from the store"
         ),
@@ -118,7 +120,7 @@ def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
     echo("This will be kept:")
     _print_old_keys("- old keys", plan.kept_keys)
     if plan.served_targets:
-        # This is the only list that is shortened: it needs no action, and the secrets remain.
+        # This is the only list that is shortened: it needs no action, and the removal names each key.
         targets = format_names(plan.served_targets, _MAX_SERVED_TARGETS_LISTED)
         echo(f"- served keys, and the secrets that contain them: {targets}", indent=4)
     _print_item(
@@ -178,6 +180,20 @@ def _print_remaining_keys(config: Config, entries: Sequence[OldKeyEntry]) -> Non
         "Save this list. When no application uses a key any more, delete it by name in "
         f"OpenRouter's console, or with the management key: `DELETE {url}`"
     )
+
+
+def _print_other_keys(keys: Sequence[RemainingKey]) -> None:
+    """Print the served keys, and separately the keys that rotator has no record of."""
+    headings = {
+        True: "These served keys are kept",
+        False: "rotator created these keys, but has no record of them. They are kept, because an "
+        "application may use them",
+    }
+    for is_served, heading in headings.items():
+        if section := [key for key in keys if key.is_served is is_served]:
+            echo(f"{heading} (target, hash, name):")
+        for key in section:
+            echo(f"    {key.target}  {key.hash}  {key.name or '-'}", wrap=False)
 
 
 def _print_database_notice(config: Config) -> None:

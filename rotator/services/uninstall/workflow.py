@@ -28,6 +28,7 @@ from rotator.services.connection import Caller, current_operator, map_in_threads
 from rotator.services.errors import CancelledError
 from rotator.services.selection import config_entry_name
 from rotator.services.uninstall.old_keys import OldKeyEntry, list_old_keys
+from rotator.services.uninstall.other_keys import RemainingKey, list_other_keys
 from rotator.services.uninstall.vault import (
     VaultLeftovers,
     explain_missing_capability,
@@ -81,12 +82,14 @@ class UninstallCallbacks:
         on_plan: takes the plan, or None if this installation has no stored state.
         on_old_keys_changed: takes a target's name and a summary of what was done to its old keys.
         on_old_keys_remaining: takes the old keys that stay at OpenRouter, if there are any.
+        on_other_keys_remaining: takes the served and untracked keys, which stay too.
         on_documents_removed: takes the number of documents that were removed.
     """
 
     on_plan: Callable[[UninstallPlan | None], None] = lambda _: None
     on_old_keys_changed: Callable[[str, str], None] = lambda *_: None
     on_old_keys_remaining: Callable[[tuple[OldKeyEntry, ...]], None] = lambda _: None
+    on_other_keys_remaining: Callable[[tuple[RemainingKey, ...]], None] = lambda _: None
     on_documents_removed: Callable[[int], None] = lambda _: None
 
 
@@ -122,7 +125,16 @@ def remove_installation(
     # document, which would leave new state behind.
     with open_runtime(config, "status", caller) as runtime:
         plan = _make_plan(runtime, caller, allow_daemon=False)
-    callbacks.on_plan(plan)
+        callbacks.on_plan(plan)
+        if plan is None:  # The state may have been lost, and then its keys still exist.
+            callbacks.on_other_keys_remaining(
+                list_other_keys(
+                    {},
+                    lambda marker: marker.matches_instance(config.instance),
+                    runtime.issuer,
+                    caller,
+                )
+            )
     if plan is not None:
         if not confirm(plan):
             raise CancelledError
@@ -231,6 +243,12 @@ def _execute_plan(
     ledgers = _read_ledgers(context.ledgers, documents, workers)
     if remaining := list_old_keys(ledgers, runtime.issuer, caller):
         callbacks.on_old_keys_remaining(remaining)
+    own_id = context.identity.installation
+    callbacks.on_other_keys_remaining(
+        list_other_keys(
+            ledgers, lambda marker: marker.installation == own_id, runtime.issuer, caller
+        )
+    )
 
     def remove_documents() -> None:
         # Only the first and the last document have to keep their order: see `_list_documents`.

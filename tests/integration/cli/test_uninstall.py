@@ -68,7 +68,9 @@ def test_an_old_key_that_another_target_serves_is_not_listed_for_deletion(stand:
         stand.put(value, name)
     stand.call("run", "--once")
     stand.call("rotate", "search")
-    assert stand.served("billing")[:12] not in stand.call("uninstall", "--yes").stdout
+    old, _, served = stand.call("uninstall", "--yes").stdout.partition("These served keys are kept")
+    assert stand.served("billing")[:12] not in old
+    assert stand.served("billing") in served
 
 
 def test_a_daemon_must_be_stopped_first(stand: Stand) -> None:
