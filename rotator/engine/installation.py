@@ -18,6 +18,7 @@ from rotator.core.keys.installation import (
     Installation,
     InstallationConfig,
     adopt_installation,
+    count_valid_keys_by_installation,
     create_installation,
     reconcile_installation,
     recover_installation_from_keys,
@@ -28,7 +29,8 @@ from rotator.core.ledger.codec import decode_ledger
 from rotator.core.planner.kv_refresh import was_auto_deleted
 from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.engine.context import Context, ledger_document_name
-from rotator.engine.observation.key_listing import list_account_keys
+from rotator.engine.observation.key_listing import list_account_keys, list_other_workspaces
+from rotator.engine.observation.observe import extract_key
 from rotator.errors import (
     STORE,
     CheckAndSetConflictError,
@@ -134,7 +136,7 @@ def adopt_all_keys(context: Context, config: InstallationConfig) -> Installation
     Raises:
         OperatorActionRequiredError, RejectedError, ServiceError: see `open_installation`.
     """
-    keys = _list_keys(context, config)
+    keys = _list_keys(context, config, is_adopting=True)
     return _write_if_changed(
         context.ledgers,
         lambda stored, record: adopt_installation(
@@ -174,9 +176,43 @@ def _recover_expired_installation(
     raise _build_read_error(_DELETED_MESSAGE)
 
 
-def _list_keys(context: Context, config: InstallationConfig) -> Collection[IssuedKey]:
-    """Fetch and return the keys of the default workspace and the configured workspaces."""
-    return list_account_keys(context, config.workspaces).keys.values()
+def _list_keys(
+    context: Context, config: InstallationConfig, *, is_adopting: bool = False
+) -> Collection[IssuedKey]:
+    """Fetch and return the keys of the workspaces that this installation uses.
+
+    A new key inherits its predecessor's workspace, so the configuration need not name it. Such a
+    workspace counts only if a target has one of its keys, because an unrelated installation in
+    another workspace may have the same instance name. An adoption for targets that have no keys has
+    nothing else to go by, and takes all workspaces.
+    """
+
+    def has_instance(keys: Collection[IssuedKey]) -> bool:
+        return bool(count_valid_keys_by_installation(keys, config.instance, context.clock.now()))
+
+    listed = list_account_keys(context, config.workspaces).keys.values()
+    if has_instance(listed):
+        return listed
+    others = list_other_workspaces(context, {*config.workspaces, *(k.workspace_id for k in listed)})
+    if not has_instance(others):
+        return listed
+    hashes = _find_target_keys(context)
+    used = {key.workspace_id for key in (*listed, *others) if key.hash in hashes}
+    if is_adopting and not used:
+        return (*listed, *others)
+    return (*listed, *(key for key in others if key.workspace_id in used))
+
+
+def _find_target_keys(context: Context) -> set[str]:
+    """Return the hashes of the keys in the targets' secrets and files. Skips unusable secrets."""
+    hashes: set[str] = set()
+    for target in context.fleet.index.all_targets():
+        hashes.update(*(context.files.inspect(path).digests for path in target.files))
+        with suppress(RejectedError):
+            fields = context.secrets.read(target.secret.path).fields
+            if (key := extract_key(fields, target.secret)) is not None:
+                hashes.add(key.sha256())
+    return hashes
 
 
 def _write_if_changed(

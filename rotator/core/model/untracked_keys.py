@@ -71,7 +71,8 @@ def check_untracked_keys(snapshot: Snapshot) -> tuple[Finding, ...]:
     instance = snapshot.identity.instance
     table = "[vault]" if snapshot.settings.uses_vault else "[store]"
     detail = (
-        "If it was restored from a backup, run `rotator adopt --all`. If it was copied, for example "
+        "If the store was moved, stop rotator on the old server. Then, or if it was restored from a "
+        "backup, run `rotator adopt --all`. If it was copied, for example "
         "for staging, change the copy's configuration: give it its own `instance`, and add "
         f'`copy_of = "{instance}"` to its {table} table.'
     )

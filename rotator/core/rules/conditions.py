@@ -249,13 +249,34 @@ def check_too_many_invalid_keys(snapshot: Snapshot) -> Finding | None:
     """Return a finding if more than `max_dead` served keys are invalid, counting this target's.
 
     The caller has found this target's key to be invalid. That many invalid keys suggest a problem
-    with the account. A key that rotator itself removed, and that was then put back, is exempt.
+    with the account. A key that rotator itself removed, and that was then put back, is exempt. So
+    is a key that `rotator adopt --all` covers.
     """
     invalid_count = snapshot.invalid_peer_key_count + 1
     if invalid_count <= snapshot.settings.max_dead or snapshot.serves_removed_key():
+        return None
+    if _is_covered_by_adoption(snapshot):
         return None
     detail = (
         f"{invalid_count} keys are invalid, and `daemon.max_dead` allows {snapshot.settings.max_dead}. "
         f"Check the OpenRouter account. To replace this key anyway, run `rotator rotate {snapshot.target.name}`."
     )
     return Finding(Reason.TOO_MANY_DEAD, detail)
+
+
+def _is_covered_by_adoption(snapshot: Snapshot) -> bool:
+    """Return whether `rotator adopt --all` confirmed that the served key may be outdated.
+
+    The confirmation covers the keys that existed then. It lasts for a day, so that the safeguard
+    protects those keys again. It does not lapse for a key whose successor it adopted, because that
+    successor proves that the key came back with a backup.
+    """
+    adopted_at, served = snapshot.identity.adopted_until, snapshot.ledger.served
+    if adopted_at is None or served is None or served.minted_at > adopted_at:
+        return False
+    return snapshot.vault_now <= adopted_at + timedelta(days=1) or any(
+        entry.why is Reason.ORPHANED
+        and entry.minted_at is not None
+        and served.minted_at < entry.minted_at <= adopted_at
+        for entry in snapshot.ledger.retiring
+    )

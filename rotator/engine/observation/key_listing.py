@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
@@ -147,6 +148,28 @@ def list_account_keys(
         started_at, keys_by_hash, workspaces, context.identity.installation
     )
     return replace(account, workspace_errors=workspace_errors)
+
+
+def list_other_workspaces(context: Context, listed: Collection[str | None]) -> list[IssuedKey]:
+    """Fetch the keys of all workspaces except `listed`, as far as the management key may see them."""
+    keys: list[IssuedKey] = []
+    with _skipping_if_hidden():
+        workspaces = context.issuer.list_workspaces()
+        if len(workspaces) > 1:  # A single workspace is the default one.
+            for workspace in sorted(workspaces.keys() - set(listed)):
+                with _skipping_if_hidden():
+                    keys += context.issuer.list_keys(workspace)
+    return keys
+
+
+@contextmanager
+def _skipping_if_hidden() -> Iterator[None]:
+    """Suppress the error for a workspace that does not exist or may not be listed."""
+    try:
+        yield
+    except ServiceError as error:
+        if error.status not in _UNKNOWN_WORKSPACE_STATUSES:
+            raise
 
 
 def _can_skip_workspace(error: ServiceError, *, is_required: bool) -> bool:

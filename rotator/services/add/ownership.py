@@ -60,12 +60,13 @@ class Inventory:
         if marker is not None and (installation is None or marker.installation != installation.id):
             return (
                 f"another rotator installation (instance {marker.instance}) manages it. Use that "
-                "installation, or give the application a key of its own"
+                "installation, or give the application a key of its own. If that installation is "
+                "gone, see `rotator docs backup`"
             )
         owner = self.store.customer_keys.get(key.hash) or (marker.target if marker else "")
         if "/" in owner:
             return f"it is the key of the customer {owner}. Give the application a key of its own"
-        if owner in self.store.targets:
+        if owner in self.store.targets and self.store.targets[owner].ledger is not None:
             return (
                 f"rotator created it for {owner}, whose ledger does not have it. See "
                 f"`rotator status {owner}`"

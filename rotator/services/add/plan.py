@@ -15,6 +15,7 @@ from rotator.config.editor import SHELL, ShellHook, read_hook_labels, render_hoo
 from rotator.config.generator import DEFAULT_FIELD
 from rotator.config.targets import HookTable
 from rotator.core.formatting import format_names
+from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.core.target import HookEvent, SecretRef
 from rotator.services.add.command_advice import (
@@ -109,7 +110,10 @@ def _plan_file_targets(given: PlanInput, warnings: list[str]) -> list[TargetPlan
                 "another --name"
             )
     for key_hash, matches in assignments.by_new_key.items():
-        plan = _plan_new_target(given, name or suggest_name(matches[0].file), plans)
+        # After a loss of state, only the name in the marker leads to the target's old keys.
+        marker = parse_marker(inventory.keys[key_hash].name)
+        suggested = marker.target if marker else suggest_name(matches[0].file)
+        plan = _plan_new_target(given, name or suggested, plans)
         secret = inventory.store.unclaimed_keys.get(key_hash)
         plans.append(
             replace(

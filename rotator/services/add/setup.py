@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -13,7 +14,7 @@ from rotator.config import Config, parse
 from rotator.config.generator import InitialConfig, render_config
 from rotator.core.keys.model import IssuedKey
 from rotator.engine.installation import read_installation
-from rotator.engine.observation.discovery import recover_groups
+from rotator.engine.observation.discovery import find_keys_in_secret, recover_groups
 from rotator.errors import ServiceError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
@@ -25,6 +26,7 @@ from rotator.services.connection import Caller, open_runtime
 from rotator.services.init.access import OpenRouterAccess
 from rotator.services.init.embedded import open_store
 from rotator.services.init.files import choose_audit_path
+from rotator.services.init.lost_state import find_unrecorded_keys, infer_installation
 from rotator.wiring.state_path import choose_new_instance, resolve_instance_name
 
 
@@ -78,7 +80,8 @@ def _describe_unlisted(issuer: KeyIssuer, key: Secret) -> str:
                 "delete keys. Give the application an ordinary API key instead"
             )
     return (
-        "it belongs to another account, or to a workspace that the management key cannot see. "
+        "it belongs to another account, or to a workspace that the management key cannot see, or "
+        "an application obtained it through OAuth. "
         "Use a management key of that account, or give the application a key of this account"
     )
 
@@ -109,6 +112,8 @@ def open_new_setup(
     ):
         keys = account.list_keys(issuer)
         installation = read_installation(ledgers)
+        if installation is None:
+            _reject_lost_installation(request.store, secrets, keys)
         initial = InitialConfig(
             instance=choose_new_instance(keys.values(), current_time())
             if installation is None
@@ -127,6 +132,23 @@ def open_new_setup(
         text = render_config(initial)
         config = parse(text.encode(), request.config_file)
         yield Setup(config, text, read_store_state(config, secrets, ledgers), initial), issuer
+
+
+def _reject_lost_installation(
+    store: Path, secrets: EmbeddedSecretStore, keys: Mapping[str, IssuedKey]
+) -> None:
+    """Raise `AddRefusedError` if a new installation would disown the keys in the store's files."""
+    locations = [*find_unrecorded_keys(store, secrets, keys)]
+    for path in secrets.list_paths():
+        if os.path.lexists(secrets.locate_file(path)):
+            locations += find_keys_in_secret(path, secrets.read(path), ())
+    if (lost := infer_installation((entry.key_hash for entry in locations), keys)) is not None:
+        raise AddRefusedError(
+            f"cannot create a configuration, because {store} has keys of the instance "
+            f'"{lost.instance}", whose state was removed or lost. To manage them again, run '
+            f"`rotator init --store {shlex.quote(str(store))}` and `rotator adopt --all`, and then "
+            "repeat this command"
+        )
 
 
 def require_usable_store(store: Path | None) -> Path:

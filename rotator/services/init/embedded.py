@@ -14,6 +14,7 @@ from rotator.adapters.embedded.gitignore import hide_from_git
 from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
 from rotator.config import load, parse
 from rotator.config.generator import DEFAULT_FIELD, InitialConfig, render_config
+from rotator.config.parsers import parse_absolute_path
 from rotator.config.schema import StoreConfig
 from rotator.core.keys.discovery import (
     KeyLocation,
@@ -44,6 +45,11 @@ from rotator.services.init.env_files import (
     suggest_name,
 )
 from rotator.services.init.files import choose_audit_path, write_config_file
+from rotator.services.init.lost_state import (
+    find_deleted_files,
+    find_unrecorded_keys,
+    infer_installation,
+)
 from rotator.services.init.obstacles import find_obstacle
 from rotator.wait_budget import WaitBudget
 from rotator.wiring.source_files import digest_assigned_keys
@@ -98,12 +104,14 @@ class ImportResult:
     Attributes:
         obstacles: why a file must keep its keys, by file. Such a file has no switchover, and needs
             ``rotator add`` instead.
+        needs_adoption: whether the store has keys of an installation whose state is gone.
     """
 
     targets: tuple[ProposedTarget, ...]
     switchovers: tuple[Switchover, ...]
     copied_key_count: int
     obstacles: Mapping[Path, str]
+    needs_adoption: bool = False
 
 
 @dataclass(slots=True)
@@ -116,6 +124,7 @@ class _ImportPlan:
         new_secrets: the secrets to write, by path.
         destinations: each assignment, with the field that replaces it.
         skipped: the keys that could be managed, but not imported.
+        is_state_lost: whether only the names of the store's keys identify `installation`.
     """
 
     installation: Installation | None
@@ -124,6 +133,7 @@ class _ImportPlan:
     new_secrets: dict[str, SecretFields] = field(default_factory=dict)
     destinations: list[tuple[KeyAssignment, SecretRef]] = field(default_factory=list)
     skipped: list[SkippedKey] = field(default_factory=list)
+    is_state_lost: bool = False
 
 
 def validate_store_path(store: Path) -> None:
@@ -186,9 +196,16 @@ def import_env_files(
         ServiceError: the store cannot be read or written.
         ConfigWriteError: the configuration cannot be written.
     """
+    for used in (request.store, request.file, *request.texts):
+        try:
+            parse_absolute_path(str(used))
+        except ValueError as error:
+            raise InvalidRequestError(
+                f"cannot use {str(used)!r}, because a path {error}: rename it"
+            ) from None
     with open_store(request.store, read_only=True) as (secrets, ledgers):
         plan = _plan_import(request, secrets, ledgers, access, keys, console)
-        targets = _propose_targets(plan, request.texts, keys, console.report)
+        targets = _propose_targets(plan, secrets, request.texts, keys, console.report)
         switchovers = tuple(_list_switchovers(plan, secrets))
         if not targets:
             path = _find_free_path(_FIRST_TARGET_PATH, secrets, plan)
@@ -217,7 +234,7 @@ def import_env_files(
     copied = {source.key_hash for source, ref in plan.destinations if ref.path in plan.new_secrets}
     obstacles = _find_obstacles(request.texts, switchovers, plan.skipped)
     possible = tuple(switchover for switchover in switchovers if switchover.source not in obstacles)
-    return ImportResult(targets, possible, len(copied), obstacles)
+    return ImportResult(targets, possible, len(copied), obstacles, plan.is_state_lost)
 
 
 @contextmanager
@@ -258,7 +275,15 @@ def _plan_import(
         for path in secrets.list_paths()
         for location in find_keys_in_secret(path, secrets.read(path), keys)
     ]
+    deleted = find_deleted_files((location.secret for location in locations), secrets)
+    for secret in sorted(deleted):
+        console.report(f"{secret} gets no target, because its file in the store was deleted.")
+    locations = [location for location in locations if location.secret not in deleted]
     plan = _ImportPlan(read_installation(ledgers), locations)
+    if plan.installation is None:
+        locations += find_unrecorded_keys(request.store, secrets, keys)
+        plan.installation = infer_installation((entry.key_hash for entry in locations), keys)
+        plan.is_state_lost = plan.installation is not None
     if plan.installation is not None:
         console.report(
             f"{request.store} contains an existing installation, which the new configuration "
@@ -324,12 +349,15 @@ def _find_free_path(path: str, secrets: EmbeddedSecretStore, plan: _ImportPlan) 
     return next(
         candidate
         for candidate in candidates
-        if candidate not in plan.new_secrets and not secrets.metadata(candidate).version
+        if candidate not in plan.new_secrets
+        and not os.path.lexists(secrets.locate_file(candidate))
+        and not secrets.metadata(candidate).version
     )
 
 
 def _propose_targets(
     plan: _ImportPlan,
+    secrets: EmbeddedSecretStore,
     texts: Mapping[Path, Secret],
     keys: Mapping[str, IssuedKey],
     report: Callable[[str], None],
@@ -345,7 +373,12 @@ def _propose_targets(
     for note in discovery.notes:
         report(note)
     targets = (
-        replace(target, imported_from=_list_sources(target, plan.destinations, texts))
+        replace(
+            target,
+            imported_from=_list_sources(
+                target, plan.destinations, texts, secrets.locate_file(target.secret)
+            ),
+        )
         for target in discovery.targets
     )
     return (*targets, *plan.groups)
@@ -355,14 +388,20 @@ def _list_sources(
     target: ProposedTarget,
     destinations: Sequence[tuple[KeyAssignment, SecretRef]],
     texts: Mapping[Path, Secret],
+    own_file: Path,
 ) -> tuple[str, ...]:
     """Return every file that has the target's key, because disabling the key affects them all.
 
     That includes a file whose assignment was skipped, for example because the key is in a URL.
+    It does not include `own_file`, the target's file in the store.
     """
     ref = SecretRef(target.secret, target.field)
     hashes = {assignment.key_hash for assignment, destination in destinations if destination == ref}
-    return tuple(str(file) for file, text in texts.items() if hashes & digest_assigned_keys(text))
+    return tuple(
+        str(file)
+        for file, text in texts.items()
+        if hashes & digest_assigned_keys(text) and file.resolve() != own_file.resolve()
+    )
 
 
 def _list_switchovers(plan: _ImportPlan, secrets: EmbeddedSecretStore) -> Iterator[Switchover]:

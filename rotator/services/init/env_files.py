@@ -20,7 +20,10 @@ from rotator.services.errors import InvalidRequestError
 from rotator.services.standalone import StandaloneAccess
 from rotator.wiring.source_files import parse_variables, read_source_file
 
-_NOT_IN_ACCOUNT = "its key is not in the account or the workspaces of the management key"
+_NOT_IN_ACCOUNT = (
+    "its key is not in the account or the workspaces of the management key, or an application "
+    "obtained it through OAuth"
+)
 _COMMENT_START = re.compile(r"(?:^|\s)#")
 
 
@@ -178,7 +181,10 @@ def _check_owner(key: IssuedKey, installation_id: str | None) -> str | None:
     marker = parse_marker(key.name)
     if marker is None or marker.installation == installation_id:
         return None
-    return f"another rotator installation (instance {marker.instance}) manages its key"
+    return (
+        f"another rotator installation (instance {marker.instance}) manages its key. If that "
+        "installation is gone, see `rotator docs backup`"
+    )
 
 
 def _describe_unlisted_key(key: Secret, openrouter: StandaloneAccess) -> str:

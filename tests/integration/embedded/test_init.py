@@ -397,3 +397,32 @@ def test_store_among_the_files_of_a_repository_gets_a_warning(user):
     (user.stand.folder / ".git").mkdir()
     assert "is in a Git repository" in user.init(".env", store=".")
     assert not user.env.with_name(".gitignore").exists()
+
+
+def test_an_unusual_space_in_a_path_is_accepted_and_an_invisible_character_is_named(user):
+    text = user.env.read_text()
+    assert "U+200B ZERO WIDTH SPACE" in user.init(user.write("a\u200bb/.env", text), code=2)
+    file = user.write("a\u3000b\u00a0c/.env", text)
+    user.init(file)
+    assert load(user.config).targets[0].imported_from == (str(file),)
+
+
+@pytest.mark.parametrize("has_argument", [True, False])
+def test_the_keys_in_a_store_without_a_database_are_taken_back(user, has_argument):
+    user.init(".env")
+    user.run("rotate", "billing")
+    for file in (user.config, *user.stand.store.glob("rotator.db*")):
+        file.unlink()
+    stored, files = user.stored(), [user.stand.store / "secret/billing.env"] * has_argument
+    assert "rotator adopt --all" in user.init(*files)
+    (target,) = load(user.config).targets
+    assert (target.name, target.imported_from, user.stored()) == ("billing", (), stored)
+
+
+def test_a_store_file_that_was_deleted_gets_no_target(user):
+    user.init(".env", user.write("search/.env", f"{FIELD}={user.stand.make_key()}\n"))
+    user.config.unlink()
+    (user.stand.store / "secret/search.env").unlink()
+    user.init()
+    assert [target.name for target in load(user.config).targets] == ["billing"]
+    assert list(user.stored()) == ["billing"]

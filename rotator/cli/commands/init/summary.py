@@ -134,6 +134,8 @@ def print_import_next_steps(
     echo()
     if not config_is_found:
         echo(f"  export ROTATOR_CONFIG={shlex.quote(str(request.file))}", wrap=False)
+    if result.needs_adoption:
+        echo("  rotator adopt --all   # unless another machine manages these keys", wrap=False)
     for source in result.obstacles:
         echo(f"  {format_add_command(source)}", wrap=False)
     imported = next((target.name for target in result.targets if target.imported_from), None)

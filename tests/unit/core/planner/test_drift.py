@@ -702,6 +702,29 @@ def test_too_many_invalid_keys_stop_all_rotations(why: Reason) -> None:
     assert plan(invalid_key_snapshot(why, invalid_peer_key_count=2)).action
 
 
+@pytest.mark.parametrize(
+    ("age", "adopted_ago", "successor_ago", "is_blocked"),
+    [
+        (9 * DAY, HOUR, None, False),
+        (HOUR, 2 * HOUR, None, True),
+        (9 * DAY, 2 * DAY, None, True),
+        (9 * DAY, 2 * DAY, 3 * DAY, False),
+        (9 * DAY, 2 * DAY, DAY, True),
+    ],
+)
+def test_the_limit_on_invalid_keys_yields_only_for_what_an_adoption_covered(
+    age: timedelta, adopted_ago: timedelta, successor_ago: timedelta | None, is_blocked: bool
+) -> None:
+    old = (retiring(B, Reason.ORPHANED, minted_at=NOW - successor_ago),) if successor_ago else ()
+    stored = ledger(served=served(minted_at=NOW - age), retiring=old)
+    observed = invalid_key_snapshot(
+        Reason.GONE, invalid_peer_key_count=3, observed_ledger=ObservedLedger(7, NOW - HOUR, stored)
+    )
+    identity = replace(observed.identity, adopted_until=NOW - adopted_ago)
+    findings = plan(replace(observed, identity=identity)).findings
+    assert any(finding.reason is Reason.TOO_MANY_DEAD for finding in findings) is is_blocked
+
+
 def test_a_manually_disabled_served_key_is_left_alone_by_default() -> None:
     result = plan(invalid_key_snapshot(Reason.DISABLED, target=target()), NOW + 300 * DAY)
     assert (result.reason, result.action) == (Reason.DISABLED_BY_HAND, None)
