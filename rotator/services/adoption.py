@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -46,6 +47,11 @@ def adopt_instance_keys(config: Config, caller: Caller) -> str:
     Raises:
         ServiceError, AuditUnavailableError: the decision could not be recorded.
     """
+    if config.store is not None and not os.path.lexists(config.store.path):
+        from rotator.services.init.embedded import write_secrets  # not needed with Vault
+
+        # The audit trail, which is opened first, is usually in the lost directory.
+        write_secrets(config.store.path, {}, caller.warn)
     with open_runtime(config, "adopt", caller) as runtime:
         # Skip the ownership check, which would fail in exactly the situation that this resolves.
         context = runtime.context(asks=False)

@@ -10,8 +10,8 @@ from itertools import product
 import pytest
 from click.testing import CliRunner
 
+from rotator.adapters.clock import SystemClock
 from rotator.cli.app import cli
-from tests.integration.embedded.test_workflows import set_local_clock
 from tests.support import tiers
 from tests.support.stand import FIELD, preserve_logging
 
@@ -46,16 +46,20 @@ class Installation:
             user.write(f"app{number}/.env", f"{FIELD}={user.create_key(**settings)}\n")
             for number in range(count)
         ]
+        monkeypatch.setattr(SystemClock, "now", lambda _: user.stand.times())
         user.add(*self.files)
+        self.lift_rate_limit()
         self.rotate()
         self.remove_old_keys()
 
-    def call(self, *arguments, given=None):
-        """Run a command that may refuse or need attention, but must not fail."""
+    def call(self, *arguments, may_fail=False):
+        """Run a command that may refuse or need attention, but fails only if `may_fail`."""
         with preserve_logging():
-            result = CliRunner().invoke(cli, list(map(str, arguments)), given, prog_name="rotator")
+            result = CliRunner().invoke(cli, list(map(str, arguments)), prog_name="rotator")
         assert isinstance(result.exception, SystemExit | None), result.exception
-        assert result.exit_code in {0, 2, 3}, (arguments, result.output)
+        # The audit trail is in the store, and only an adoption recreates a lost store.
+        may_fail |= not self.user.store.exists() and "audit trail" in result.output
+        assert result.exit_code in {0, 2, 3} or may_fail, (arguments, result.output)
         return result
 
     def keys(self):
@@ -74,7 +78,12 @@ class Installation:
 
     def advance(self, days):
         self.user.stand.times.shift += timedelta(days=days)
-        set_local_clock(self._monkeypatch, self.user.stand.times.shift)
+
+    def lift_rate_limit(self):
+        text = self.user.config.read_text()
+        if "\nwrites_per_minute" not in text:
+            table = "[openrouter]\n"
+            self.user.config.write_text(text.replace(table, f"{table}writes_per_minute = 6000\n"))
 
     def remove_old_keys(self):
         for days in (5, 8):
@@ -111,8 +120,12 @@ class Installation:
         elif command == "leaked":
             leaked = self.keys()[0]
             url = () if self.user.config.exists() else self.url
-            output = self.call("leaked", "--yes", *url, given=leaked).output
-            assert not self.user.stand.works(leaked), output
+            self._monkeypatch.setattr(
+                "rotator.cli.commands.leaked.command.read_input", leaked.encode
+            )
+            output = self.call("leaked", "--yes", *url).output
+            # Without a configuration, the key counts as another installation's, which must stop it.
+            assert "Another installation" in output if url else not self.user.stand.works(leaked)
         else:
             arguments = {
                 "adopt": ("--all",),
@@ -125,17 +138,16 @@ class Installation:
     def recover(self, instance):
         """Follow the steps in `docs/backup.md`."""
         user = self.user
-        if not user.config.exists():
-            had_store = any(user.store.glob("secret/*.env"))
-            user.init()
-            if not had_store:
-                text = user.config.read_text().partition("[[target]]")[0]
-                user.config.write_text(re.sub(r"(?m)^instance = .*", instance, text))
+        if not user.config.exists() and "rotator adopt --all" not in user.init():
+            text = user.config.read_text().partition("[[target]]")[0]
+            user.config.write_text(re.sub(r"(?m)^instance = .*", instance, text))
+        self.lift_rate_limit()
         user.run("adopt", "--all")
-        self.call("run", "--once")
+        has_revoked_key = not user.stand.works(self.keys()[0])  # which fails that file's delivery
+        self.call("run", "--once", may_fail=has_revoked_key)
         if not any(user.targets().values()):
             user.add(*self.files)
-        self.call("run", "--once")
+        self.call("run", "--once", may_fail=has_revoked_key)
 
 
 @pytest.mark.usefixtures("instant_sleep")
@@ -150,10 +162,21 @@ def test_recovery_ends_with_working_applications(
     installation.lose(loss)
     installation.run(command)
     assert all(map(user.stand.works, installation.keys()[command == "leaked" :]))
-    if command == "leaked" and loss == "store and configuration":
-        # Nothing knows this file any more, so its owner replaces the revoked key.
-        installation.files[0].write_text(f"{FIELD}={user.create_key(limit=50)}\n")
     installation.recover(instance)
+    if command == "leaked" and loss.endswith("configuration"):
+        installation.run(command)
+    if not user.stand.works(installation.keys()[0]):
+        # No ledger knows the revoked key, so its owner has to replace it in the file.
+        assert command == "leaked"
+        output = installation.call("rotate", "app0", "--overwrite-foreign").output
+        assert str(installation.files[0]) in output
+        installation.files[0].write_text(f"{FIELD}={user.served('app0')}\n")
+        user.run("deliver", "app0")
+    if (loss, command) == ("outdated copy", "uninstall"):
+        # The store's files have deleted keys, and the ledgers that knew them are gone.
+        for name in user.targets():
+            assert f"rotate {name} --overwrite-foreign" in user.run("status", code=3)
+            installation.call("rotate", name, "--overwrite-foreign")
 
     status = installation.call("status").output
     assert all(map(user.stand.works, installation.keys())), status
