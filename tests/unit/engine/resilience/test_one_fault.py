@@ -203,7 +203,8 @@ def test_a_read_that_became_stale_while_the_intent_was_written_is_repeated(stage
 
     def choose(service: str, name: str, is_write: bool) -> Kind | None:
         del name, is_write
-        if service == "audit" and harness.faults.calls[-2] == "vault.read" and not slow:
+        # Before a disable, the record of the known files is read after the secret.
+        if service == "audit" and "vault.read" in harness.faults.calls[-3:-1] and not slow:
             slow.append(len(harness.faults.calls))
             return Kind.SLOW
         return None
@@ -316,7 +317,7 @@ def test_a_lookup_that_became_stale_in_the_write_queue_is_repeated(
     assert (f"openrouter.{stage}" in new_calls) is goes
     if goes:
         assert new_calls.count("openrouter.get") == (1 if deed == "at most" else 2)
-        assert new_calls.count("vault.read_ledger") == 1, "in the very same pass"
+        assert new_calls.count("vault.metadata") == 1, "in the very same pass"
     else:
         assert new_calls.count("openrouter.get") >= 2
 
