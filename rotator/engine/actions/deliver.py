@@ -170,6 +170,11 @@ class _Delivery:
             self._problems.append(_INCOMPLETE_CONFIG)
         if self._problems:
             self._save_progress(self._progress)
+            ledger = self._attempt.observed_ledger.ledger
+            if self._action.replacements and ledger and not ledger.is_delivery_pending:
+                # Another process has recorded the delivery, but its hooks may have run before this
+                # attempt changed a file.
+                self._attempt.edit_ledger(edits.RepeatDelivery())
             raise ActionFailedError(Reason.HOOK_FAILED, " ".join(self._problems))
         self._save_progress(DeliveryProgress())
         delivered_at = self._attempt.latest_now()

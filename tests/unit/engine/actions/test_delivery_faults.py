@@ -10,6 +10,7 @@ from greenlet import getcurrent, greenlet
 from rotator.core.model.request import OperatorRequest
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
+from rotator.errors import TransientError
 from tests.support.fakes.applications import PUSH, RESTART, hash_key
 from tests.support.fakes.faults import Kind
 from tests.unit.engine.delivery_harness import (
@@ -96,6 +97,20 @@ def test_a_push_is_repeated_if_an_earlier_push_lands_before_the_delivery_is_reco
     assert not pauses
     delivery.switch()
     assert harness.applications.pushed["app"] == harness.served_hash()
+
+
+def test_a_restart_that_fails_is_retried_although_another_process_recorded_the_delivery() -> None:
+    harness = started(hooks=(RESTART,))
+    delivery = pause_at(harness, lambda calls: calls[-1] == "hook.restart")
+    deploy_imported_key(harness)
+
+    def finish_rival_and_fail(_: DeliveryHarness) -> None:
+        delivery.switch()
+        raise TransientError("hook", "restart", "exit code 1")
+
+    before_first(harness, "hook.restart", finish_rival_and_fail)
+    harness.run_for(HOUR / 2)
+    assert harness.faults.calls.count("hook.restart") == 2
 
 
 def test_a_restart_that_a_rotation_overtakes_is_not_repeated() -> None:
