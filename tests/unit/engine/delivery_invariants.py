@@ -58,12 +58,19 @@ _REPEAT_WITHIN = timedelta(minutes=2)
 
 @dataclass(frozen=True, slots=True)
 class _Step:
-    """A file update or a push, with the times at which it was started and took effect."""
+    """A file update or a push.
+
+    Attributes:
+        started_at: when its process first started a step for the key.
+        applied_at: when the step took effect.
+        is_overtaken: whether another key was served by then.
+    """
 
     holder: str
     key: str
     started_at: datetime
     applied_at: datetime
+    is_overtaken: bool
 
 
 def format_file(plaintext: str) -> str:
@@ -97,7 +104,7 @@ class DeliveryChecker:
         self._known: defaultdict[str, dict[str, Document]] = defaultdict(dict)
         self._after_hook: dict[tuple[str, str], Document] = {}
         self._in_file_since: dict[str, dict[str, datetime]] = {}
-        self._started_at: dict[str, datetime] = {}
+        self._started_at: dict[tuple[str, str], datetime] = {}
         self._last_steps: dict[tuple[str, str], _Step] = {}
         self._awaiting_restart: dict[str, _Step] = {}
         self._decoded: dict[int, tuple[Document, Ledger | None]] = {}
@@ -148,7 +155,10 @@ class DeliveryChecker:
 
     def record_step(self, holder: str, name: str, destination: str, key_hash: str) -> None:
         """Record that a key has reached a file or the push destination."""
-        step = _Step(holder, key_hash, self._started_at[holder], self._now())
+        is_overtaken = key_hash != self._served_hash(name)
+        step = _Step(
+            holder, key_hash, self._started_at[holder, key_hash], self._now(), is_overtaken
+        )
         self._last_steps[name, destination] = step
         if destination in self._targets[name].files:
             self.deployed.discard(destination)
@@ -193,7 +203,7 @@ class DeliveryChecker:
         Args:
             has_key: whether the step hands out the plaintext.
         """
-        self._started_at[holder] = self._now()
+        self._started_at.setdefault((holder, key_hash), self._now())
         known = self._known[holder]
         if has_key and (holder, name) in self._after_hook:
             known = {**known, name: self._after_hook[holder, name]}
@@ -281,9 +291,7 @@ class DeliveryChecker:
 
     def _is_excused(self, step: _Step | None, served: str) -> bool:
         """Return whether a step was overtaken, and its process has had no chance to correct it."""
-        if step is None or step.key == served:
-            return False
-        if step.applied_at <= self._checker.last_served.get(step.key, step.applied_at):
+        if step is None or step.key == served or not step.is_overtaken:
             return False
         disturbed_at = self.disturbed_at.get(step.holder)
         was_disturbed = disturbed_at is not None and disturbed_at >= step.started_at
