@@ -228,7 +228,8 @@ def paste_back_during_a_slow_audit_write() -> None:
         ledger = harness.ledger()
         claim = ledger.claim if ledger is not None else None
         claimed = claim is not None and claim.kind is ClaimKind.DISABLE
-        read = harness.faults.calls[-2:-1] == ["vault.read"]
+        # The record of the known files is read between the secret and the intent.
+        read = harness.faults.calls[-3:-1] == ["vault.read", "vault.read_ledger"]
         return Kind.SLOW if claimed and service == "audit" and read and not pasted else None
 
     harness.faults.choose, harness.faults.sleep = choose, meanwhile

@@ -273,7 +273,12 @@ def test_a_peer_is_observed_again_only_after_the_resync_interval() -> None:
     assert len(harness.faults.calls) == calls
     harness.clock.advance(timedelta(seconds=1))
     assert observe_stale_peers(harness.context, "app") == ()
-    assert harness.faults.calls[calls:] == ["vault.read_ledger", "vault.metadata"]
+    # The last read is of the known files, because the peer has an old key after its grace period.
+    assert harness.faults.calls[calls:] == [
+        "vault.read_ledger",
+        "vault.metadata",
+        "vault.read_ledger",
+    ]
 
 
 def test_a_deleted_or_never_written_secret_does_not_block_removals() -> None:
