@@ -176,6 +176,9 @@ class FakeSecrets:
 
         return self._faults.call("vault", "read", fetch, is_write=False)
 
+    def check_write(self, *_args, **_options) -> None:
+        """Pass, because the fake has no permissions."""
+
     def write(self, path: str, fields: SecretFields, cas: int) -> WrittenVersion:
         data = fields.reveal()
         return self._faults.call(
