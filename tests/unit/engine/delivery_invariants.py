@@ -20,13 +20,15 @@ key, that a ledger marks as leaked, if the process can know of the mark.
 **A delivery that the ledger records has happened.** Each file has the served key, the application
 was restarted after rotator last changed a file, and the push destination has the served key. This
 is checked before an old key is disabled and before the next rotation would hide a miss. There are
-three exceptions:
+four exceptions:
 
 * A deployment has written the file since rotator did.
 * The ledger was created, or an operator replaced it, while the key was served. rotator assumes that
   the application has the key that it finds in the secret.
 * A step of an earlier delivery took effect after another key was served. Its process repeats the
   newer delivery, but cannot do so if it crashes or suffers a fault first.
+* Two processes delivered the same key, and one changed a file after the other had restarted the
+  application. The ledger can record the delivery before the second restart, which a crash skips.
 """
 
 from __future__ import annotations
@@ -38,11 +40,12 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger
+from rotator.core.ledger.edits import RecordDelivery
 from rotator.core.ledger.model import Ledger, RemovalMode
 from rotator.core.target import HookEvent, HookInfo, Target
 from rotator.engine.context import Context
 from rotator.engine.storage.delivery_records import delivery_document_name
-from rotator.events import Event
+from rotator.events import Event, LedgerChange
 from rotator.ports import LedgerRecord, LedgerStore, WrittenVersion
 from rotator.secret import Secret
 from tests.support.fakes.applications import PUSH, RESTART, FakeApplications, FakeFiles, FakeHooks
@@ -108,6 +111,8 @@ class DeliveryChecker:
         self._last_steps: dict[tuple[str, str], _Step] = {}
         self._awaiting_restart: dict[str, _Step] = {}
         self._decoded: dict[int, tuple[Document, Ledger | None]] = {}
+        self._restarts: set[tuple[str, str | None]] = set()
+        self._recorded_by: dict[str | None, str] = {}
         self._forgotten: set[tuple[str, str | None]] = set()
         applications.on_write = self._record_file
         checker.on_ledger_change = self._record_new_ledger
@@ -164,8 +169,9 @@ class DeliveryChecker:
             self.deployed.discard(destination)
             self._awaiting_restart[name] = step
 
-    def record_restart(self, name: str) -> None:
-        """Record that an application has loaded its files."""
+    def record_restart(self, holder: str, name: str) -> None:
+        """Record that a process has made an application load its files."""
+        self._restarts.add((holder, self._served_hash(name)))
         self._awaiting_restart.pop(name, None)
 
     def find_owner(self, path: str) -> str:
@@ -215,6 +221,8 @@ class DeliveryChecker:
                 raise BrokenInvariantError(f"{key_hash[:8]} leaked from {source}, and is delivered")
 
     def _before_call(self, holder: str, call: str, intent: Event) -> None:
+        if isinstance(intent, LedgerChange) and intent.change == RecordDelivery.audit_name:
+            self._recorded_by[intent.target] = holder
         if call == "openrouter.disable" and self._is_routine(holder, intent):
             self._check_no_known_copy(holder, intent.key_hash or "")
         if call in ("openrouter.create", "openrouter.disable") and intent.target in self._targets:
@@ -264,12 +272,10 @@ class DeliveryChecker:
         if ledger is not None and ledger.is_delivery_pending:
             return "its delivery is pending"
         self.check_recorded_delivery(name)
-        keys = {path: self.applications.keys_in(path) for path in self._targets[name].files}
-        if PUSH in self.applications.hooks.get(name, ()):
-            keys["the push destination"] = frozenset({self.applications.pushed.get(name, "")})
-        for destination, hashes in keys.items():
-            if not any(map(self._checker.account.accepts, hashes)):
-                return f"{destination} has no working key"
+        # rotator can read a file, so it must repair the file even where a missed step is excused.
+        for path in self._targets[name].files:
+            if not any(map(self._checker.account.accepts, self.applications.keys_in(path))):
+                return f"{path} has no working key"
         return None
 
     def _find_missed_step(self, name: str, served: str) -> str | None:
@@ -283,7 +289,9 @@ class DeliveryChecker:
                 return f"{path} lacks the served key"
         step = self._awaiting_restart.get(name)
         if RESTART in hooks and step is not None and not self._is_excused(step, served):
-            return "its application was not restarted"
+            recorder = self._recorded_by.get(name, step.holder)
+            if recorder == step.holder or (recorder, served) not in self._restarts:
+                return "its application was not restarted"
         is_current = PUSH not in hooks or applications.pushed.get(name) == served
         if not is_current and not self._is_excused(self._last_steps.get((name, PUSH.id)), served):
             return "the push destination lacks the served key"
@@ -347,7 +355,7 @@ class _WatchedHooks(FakeHooks):
         if key is not None:
             self._checker.record_step(self._holder, target, hook.id, key.sha256())
         elif hook == RESTART:
-            self._checker.record_restart(target)
+            self._checker.record_restart(self._holder, target)
         super().apply(hook, target, key)
 
 
