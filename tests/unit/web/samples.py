@@ -171,7 +171,7 @@ def healthy_snapshot(number: int, *, age: timedelta | None = None, name: str = "
     if age < DAY:
         retiring = (old,)
     elif age < 2 * DAY:
-        used = NOW - 20 * MINUTE
+        used = created_at + DAY - 20 * MINUTE  # a use after the grace period would need attention
         retiring = (replace(old, looked_at=NOW - 5 * MINUTE, last_used_at=used),)
     elif age < 5 * DAY:
         retiring = (replace(old, disabled_at=created_at + DAY + HOUR, disable_claimed=True),)
