@@ -109,6 +109,9 @@ _ON_REQUEST = frozenset({Reason.REQUESTED, Reason.COMPROMISED, Reason.OVERWRITE_
 _SCHEDULED = frozenset({Reason.EVERY, Reason.CRON, Reason.MAX_AGE})
 _LATE = timedelta(minutes=1)
 
+_ROUNDING = 1e-9
+"""The error of floating-point sums of dollars. rotator rounds a new key's limit."""
+
 _MAX_LOOKUP_AGE = timedelta(seconds=20)
 """The maximum age of the key lookup before a delete, including the duration of the calls."""
 
@@ -475,7 +478,7 @@ class SimulationChecker(InvariantChecker):
         max_limit = max(
             max_limit, 0.0
         )  # a key can exceed its limit, because the last request completes
-        if new.limit is None or new.limit > max_limit:
+        if new.limit is None or new.limit > max_limit + _ROUNDING:
             raise BrokenInvariantError(
                 f"the new key's limit is {new.limit}, not at most {max_limit}"
             )
