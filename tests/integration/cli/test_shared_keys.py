@@ -133,6 +133,7 @@ def test_the_advice_about_a_blocked_key_works_if_another_file_uses_it(stand: Sta
     assert stand.call("rotate", "chat", "search").exit_code == 0
 
     def status_output() -> str:
+        stand.sandbox.account.spend(old, 0.01)  # a key that was never used would just be disabled
         stand.call("run", "--once")
         return " ".join(stand.call("status").stdout.split())
 
