@@ -123,11 +123,17 @@ class Program:
         targets = json.loads(self.run("status", "--json", "--all").stdout)["targets"]
         return {
             target["name"]: target["retiring"][0]["stage"]
-            if target["state"] == "ok"
+            if target["state"] == "ok" or is_only_used_late(target)
             else target["state"]
             for target in targets
             if target["name"] in STAGES
         }
+
+
+def is_only_used_late(target: dict[str, Any]) -> bool:
+    """Return whether a target needs attention only for a late use, which 0.5.0 did not report."""
+    findings = target["findings"] if target["state"] == "attention" else ()
+    return {finding["reason"] for finding in findings if finding["attention"]} == {"not_switched"}
 
 
 def wait_for_all(
@@ -198,6 +204,8 @@ class UpgradeScenario:
         stand = self.stand
         stand.times.shift = -CLOCK_LAG
         stand.put(stand.make_key(), "blocked")
+        # A key that has spent something at an unknown time never counts as unused.
+        stand.sandbox.account.add_delayed_spending(stand.served("blocked"), 0.01)
         stand.put("a value that is no key", "foreign")
         if self.customers:
             names = [name.removeprefix("customers/") for name in CUSTOMERS]
