@@ -56,7 +56,11 @@ def printed_fields(stand: Stand) -> dict[str, set[str]]:
     record_fields("member", "add", "umbrella", "--limit", "20", "--until", "2099-01-01")
     for command in ("member list", "spend", "keys", "check", "vault-policy", "history"):
         record_fields(command)
-    leaked = stand.run("leaked", "--yes", "--json", given=stand.value())
+    revoked = stand.value()
+    leaked = stand.run("leaked", "--yes", "--json", given=revoked)
+    stand.put(revoked)  # an incident, which the next run repairs
+    record_fields("run --once")
+    record_fields("status")
     fields_by_command["leaked"] = set(fields(json.loads(leaked.stdout)))
     # The demo takes too long to run here. test_installed_package.py checks its real output.
     demo = DemoResult([TargetCounts("app", 0, 0, 0, 0, 0)], 0, True, 0, None, [])
