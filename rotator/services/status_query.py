@@ -49,7 +49,7 @@ from rotator.engine.storage.write_quota import check_write_quota
 from rotator.engine.usage import update_usage
 from rotator.errors import ServiceError
 from rotator.services.connection import Caller, map_in_threads, open_runtime
-from rotator.services.group_summary import (
+from rotator.services.customers.group_summary import (
     MAX_CUSTOMER_LOOKUPS,
     GroupSummary,
     find_targets_with_working_key,

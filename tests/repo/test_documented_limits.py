@@ -30,7 +30,7 @@ CONSTANTS = {
     "size of one customer list": "rotator.core.secret_size.MAX_SECRET_BYTES",
     "customer id": "rotator.core.keys.marker.CUSTOMER_ID_PATTERN",
     "a customer's spending limit": "rotator.core.keys.model.MAX_LIMIT_USD",
-    "customers whose spending `customer list` looks up": "rotator.services.group_summary.MAX_CUSTOMER_LOOKUPS",
+    "customers whose spending `customer list` looks up": "rotator.services.customers.group_summary.MAX_CUSTOMER_LOOKUPS",
     "response from Vault, such as a secret version or a ledger": "rotator.adapters.vault.connection.MAX_RESPONSE_BYTES",
     "a secret's file in the embedded store, with all its variables": "rotator.core.secret_size.MAX_SECRET_BYTES",
     "a file in `files` or `imported_from`": "rotator.adapters.application_files.MAX_FILE_BYTES",

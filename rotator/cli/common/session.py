@@ -21,7 +21,7 @@ from rotator.cli.progress import progress_bar
 from rotator.config import Config, load
 from rotator.errors import AuditUnavailableError, ConfigurationError
 from rotator.services.connection import Caller
-from rotator.services.customer_names import expand_customer_ids
+from rotator.services.customers.names import expand_customer_ids
 from rotator.services.errors import CancelledError, InvalidRequestError
 
 

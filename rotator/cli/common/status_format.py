@@ -18,7 +18,7 @@ from rotator.core.formatting import format_names, format_time_until, pluralize
 from rotator.core.reasons import SEVERITY_BY_STATE, Severity, TargetState
 from rotator.core.target import AccessState, CustomerRef
 from rotator.errors import UnauthorizedError
-from rotator.services.group_summary import GroupSummary
+from rotator.services.customers.group_summary import GroupSummary
 from rotator.services.status_query import StatusReport, StatusRow
 
 _MAX_OK_ROWS = 20

@@ -19,8 +19,8 @@ from rotator.engine.context import Context
 from rotator.engine.customers.store import deferred_stops_warning
 from rotator.services.connection import Caller
 from rotator.services.csv_import.reader import CustomerFile
-from rotator.services.customer_listing import observe_customers
-from rotator.services.group_summary import MAX_CUSTOMER_LOOKUPS
+from rotator.services.customers.group_summary import MAX_CUSTOMER_LOOKUPS
+from rotator.services.customers.listing import observe_customers
 
 _MAX_TYPO_CHECKS = 20
 """The most new ids that are checked for typos, because each check scans the whole roster."""

@@ -21,7 +21,11 @@ from rotator.services.csv_import.ids import resolve_ids
 from rotator.services.csv_import.preview import ImportPreview, preview_import
 from rotator.services.csv_import.reader import CustomerFile
 from rotator.services.csv_import.records import CsvProblem, InvalidCsvError
-from rotator.services.customer_changes import SettingsByCustomer, find_case_conflicts, save_settings
+from rotator.services.customers.changes import (
+    SettingsByCustomer,
+    find_case_conflicts,
+    save_settings,
+)
 from rotator.services.errors import CancelledError
 from rotator.wiring import Runtime
 

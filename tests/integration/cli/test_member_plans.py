@@ -327,7 +327,7 @@ def test_list_reports_invalid_settings_and_omits_them_from_the_export(stand: Sta
 def test_list_over_fails_if_there_are_too_many_customers_to_look_up(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rotator.services.customer_listing.MAX_CUSTOMER_LOOKUPS", 1)
+    monkeypatch.setattr("rotator.services.customers.listing.MAX_CUSTOMER_LOOKUPS", 1)
     stand.write([], policy=CALM, more=GROUP + PLANS)
     patch(stand, acme={}, beta={})
     result = stand.call("member", "list", "--over", "80")

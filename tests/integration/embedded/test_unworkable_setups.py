@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.services import customer_changes
+from rotator.services.customers import changes as customer_changes
 from tests.integration.embedded.test_move import GROUP, run
 
 

@@ -7,10 +7,10 @@ import pytest
 from rotator.core.model.outcome import ResultCode
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.services.connection import Caller
-from rotator.services.customer_changes import MassStop, select_customers
-from rotator.services.customer_update import CustomerUpdateRequest, update_customers
+from rotator.services.customers.changes import MassStop, select_customers
+from rotator.services.customers.suspension import SuspensionRequest, suspend_customers
+from rotator.services.customers.update import CustomerUpdateRequest, update_customers
 from rotator.services.errors import CancelledError
-from rotator.services.suspension import SuspensionRequest, suspend_customers
 from tests.integration.daemon.test_customers import GROUP, key_of, patch
 from tests.support.stand import Stand
 

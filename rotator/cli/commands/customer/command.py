@@ -29,9 +29,9 @@ from rotator.core.customers.settings import (
     parse_setting,
 )
 from rotator.core.target import NEVER_RESETS
-from rotator.services.customer_changes import select_customers
-from rotator.services.customer_update import CustomerUpdateRequest
-from rotator.services.suspension import SuspensionRequest
+from rotator.services.customers.changes import select_customers
+from rotator.services.customers.suspension import SuspensionRequest
+from rotator.services.customers.update import CustomerUpdateRequest
 
 C = TypeVar("C", bound=Callable[..., Any])
 

@@ -32,7 +32,7 @@ from rotator.core.formatting import (
     pluralize,
 )
 from rotator.core.target import AccessState
-from rotator.services.customer_listing import (
+from rotator.services.customers.listing import (
     CustomerListing,
     CustomerListingRequest,
     ListedCustomer,

@@ -31,18 +31,18 @@ from rotator.core.formatting import (
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
-from rotator.services.customer_changes import MassStop, require_customer_ref
-from rotator.services.customer_update import (
-    CustomerChange,
-    CustomerOutcome,
-    CustomerUpdateRequest,
-    update_customers,
-)
-from rotator.services.suspension import (
+from rotator.services.customers.changes import MassStop, require_customer_ref
+from rotator.services.customers.suspension import (
     SUSPENDED_SETTINGS,
     SuspensionRequest,
     SuspensionResult,
     suspend_customers,
+)
+from rotator.services.customers.update import (
+    CustomerChange,
+    CustomerOutcome,
+    CustomerUpdateRequest,
+    update_customers,
 )
 
 _MAX_EXPLANATIONS = 5

@@ -2,7 +2,7 @@
 
 An update first writes the customer list, as a sign-up service would, and then reconciles each of
 the customers' targets, so that the keys match the new settings when it returns. An immediate
-suspension uses the opposite order: see `rotator.services.suspension`.
+suspension uses the opposite order: see `rotator.services.customers.suspension`.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from rotator.engine.operations.customers import apply_customer_settings, resume_
 from rotator.engine.operations.operation import Operation
 from rotator.errors import ServiceError
 from rotator.services.connection import Caller, open_runtime
-from rotator.services.customer_changes import (
+from rotator.services.customers.changes import (
     ConfirmMassStop,
     CustomerSelection,
     SettingsByCustomer,

@@ -33,7 +33,7 @@ from rotator.services.connection import (
     open_emergency_context,
     open_runtime,
 )
-from rotator.services.customer_changes import (
+from rotator.services.customers.changes import (
     ConfirmMassStop,
     CustomerSelection,
     audit_customer_change,

@@ -17,9 +17,9 @@ from rotator.engine.context import Context
 from rotator.engine.observation.key_watch import observe_targets_with_listing
 from rotator.errors import ServiceError
 from rotator.services.connection import Caller, open_runtime
-from rotator.services.customer_changes import require_customer_ref
+from rotator.services.customers.changes import require_customer_ref
+from rotator.services.customers.group_summary import MAX_CUSTOMER_LOOKUPS
 from rotator.services.errors import InvalidRequestError
-from rotator.services.group_summary import MAX_CUSTOMER_LOOKUPS
 from rotator.services.selection import resolve_group
 
 

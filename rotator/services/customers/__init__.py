@@ -1,0 +1,1 @@
+"""The workflows of ``rotator customer``, except for the import: see `rotator.services.csv_import`."""
