@@ -39,7 +39,7 @@ from rotator.core.model.snapshot import (
 from rotator.core.planner.drift import has_secret_drifted
 from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
 from rotator.core.rules.desired_state import is_compromised
-from rotator.core.target import AccessState, RotationPolicy, SecretRef, Target
+from rotator.core.target import AccessState, DeadlineAction, RotationPolicy, SecretRef, Target
 from rotator.engine.context import Context, ledger_document_name
 from rotator.engine.observation.attachments import get_cached_attachments
 from rotator.engine.observation.key_listing import (
@@ -240,7 +240,7 @@ def _may_use_previous_version(
     """Return whether `version` is so recent that an application may still use the one before it.
 
     The period is the grace period plus `drain.quiet_for`, or plus `drain.deadline` if the key is
-    still in use.
+    still in use or the policy disables it at the deadline.
 
     The result is False for a first or deleted version, and for one that lacks the field.
     """
@@ -248,7 +248,9 @@ def _may_use_previous_version(
         return False
     used_at, drain = key.last_used_at if isinstance(key, RetiringKey) else None, policy.drain
     is_used = used_at is not None and version.vault_time - used_at < drain.quiet_for
-    wait = policy.grace + (drain.deadline if is_used else drain.quiet_for)
+    # The recorded use may be outdated, and no drain check follows if the key's own deadline is over.
+    needs_deadline = is_used or drain.then is DeadlineAction.DISABLE
+    wait = policy.grace + (drain.deadline if needs_deadline else drain.quiet_for)
     return (
         secret.field in version.fields.names() and version.vault_time < version.created_time + wait
     )
