@@ -7,7 +7,7 @@ from functools import partial
 
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import FailureRecord
-from rotator.core.model.actions import Finding
+from rotator.core.model.actions import Finding, RollBackKey
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.model.snapshot import Snapshot
@@ -145,6 +145,14 @@ def _check_rolled_back(
         hint = f"run `rotator status {operation.name}` to see which key is served now"
         detail = f"{key_hash[:12]} is marked as leaked, so it cannot remain the served key: {hint}."
         return Outcome(operation.name, ResultCode.FAILED, reason=Reason.COMPROMISED, detail=detail)
+    if RollBackKey in report.executed_actions:
+        detail = (
+            f"{key_hash[:12]} was served again, but has been replaced since: run "
+            f"`rotator status {operation.name}` to see which key is served now."
+        )
+        return Outcome(
+            operation.name, ResultCode.ATTENTION, reason=Reason.VALUE_MOVED, detail=detail
+        )
     if plan is not None and plan.action is None and plan.findings:
         finding = plan.findings[0]
         return None if finding.reason is Reason.CLAIMED else finding_outcome(operation, finding)

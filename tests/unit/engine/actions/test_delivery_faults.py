@@ -132,6 +132,17 @@ def test_no_restart_follows_if_the_key_leaked_while_its_files_were_updated() -> 
     assert "hook.restart" not in harness.faults.calls
 
 
+def test_a_rollback_does_not_undo_a_leak_response_that_ran_during_its_hook() -> None:
+    harness = started()
+    harness.run()
+    leaked = hash_key(harness.imported_key)
+    before_first(harness, "hook.push", report_leak)
+    outcome = roll_back_key(operation(harness.context, harness.targets[0]), leaked)
+    assert not harness.account.accepts(leaked)
+    assert not outcome.is_success
+    assert harness.applications.pushed["app"] == harness.served_hash()
+
+
 def test_an_interrupt_during_an_overtaken_delivery_ends_the_process() -> None:
     harness = started()
 
