@@ -41,6 +41,8 @@ def blocked(stand: Stand) -> None:
     """The old key was created manually, so the absence of usage does not prove that it is idle."""
     stand.write(policy=BLOCKING)
     stand.put(stand.make_key())
+    (old,) = stand.issued()
+    stand.sandbox.account.spend(old, 0.01)  # a key that was never used would just be disabled
     served(stand)
     assert stand.call("rotate", "billing-api").exit_code == 0
     eventually(lambda: stand.call("run", "--once").exit_code == 3, "the old key is blocked")
