@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import sys
 from collections.abc import Callable
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 import requests
@@ -38,12 +38,12 @@ def foreign(stand: Stand) -> None:
 
 
 def blocked(stand: Stand) -> None:
-    """The old key was created manually, so the absence of usage does not prove that it is idle."""
+    """The old key is older than OpenRouter's record of last uses, so nothing proves it idle."""
     stand.write(policy=BLOCKING)
+    stand.times.shift = datetime(2025, 6, 1, tzinfo=UTC) - stand.times()
     stand.put(stand.make_key())
-    (old,) = stand.issued()
-    stand.sandbox.account.spend(old, 0.01)  # a key that was never used would just be disabled
-    served(stand)
+    stand.times.shift = timedelta()
+    stand.call("run", "--once")  # adopts the key
     assert stand.call("rotate", "billing-api").exit_code == 0
     eventually(lambda: stand.call("run", "--once").exit_code == 3, "the old key is blocked")
 
