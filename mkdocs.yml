@@ -38,16 +38,13 @@ nav:
       - Metrics: metrics.md
       - Audit trail: audit.md
       - Reason codes: reasons.md
-      - Size limits: limits.md
+      - Limits: limits.md
       - Security and permissions: security.md
       - Glossary: glossary.md
-      - Performance: performance.md
   - Concepts:
       - How a rotation works: rotation.md
       - Guarantees and crash recovery: reliability.md
       - The embedded store: embedded-store.md
-      - Architecture: architecture.md
-      - Design decisions: design-decisions.md
 
 theme:
   name: material

@@ -26,7 +26,7 @@ from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import QUICK, ShiftedClock, Stand, eventually
 
 PAGES = sorted(
-    [*ROOT.glob("*.md"), *(path for name in ("docs", "deploy", "tests") for path in (ROOT / name).glob("*.md"))]
+    [*ROOT.glob("*.md"), *(path for name in ("docs", "contributing", "deploy", "tests") for path in (ROOT / name).glob("*.md"))]
 )  # fmt: skip
 
 FENCE = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```$", re.DOTALL | re.MULTILINE)
@@ -68,7 +68,7 @@ def test_each_link_leads_to_an_existing_file_and_heading(page: Path) -> None:
 def test_every_page_is_linked_from_the_readme_or_the_contributing_guide() -> None:
     front = [ROOT / "README.md", ROOT / "CONTRIBUTING.md"]
     linked = {link.partition("#")[0] for page in front for link in LINK.findall(prose(page))}
-    pages = {name_of(path) for path in (ROOT / "docs").glob("*.md")}
+    pages = {name_of(path) for path in PAGES if path.parent.name in ("docs", "contributing")}
     assert pages - linked == set()
 
 
@@ -230,8 +230,8 @@ def test_each_complete_configuration_in_the_docs_loads(tmp_path: Path) -> None:
     [
         "CONTRIBUTING.md",
         "SECURITY.md",
-        "docs/architecture.md",
-        "docs/design-decisions.md",
+        "contributing/architecture.md",
+        "contributing/design-decisions.md",
         "tests/README.md",
     ],
 )

@@ -156,7 +156,7 @@ def test_the_readme_lists_the_pages_in_the_order_of_the_site() -> None:
 @pytest.mark.parametrize(
     ("page", "folder"),
     [
-        ("docs/architecture.md", "rotator"),
+        ("contributing/architecture.md", "rotator"),
         ("deploy/README.md", "deploy"),
         ("tests/README.md", "tests"),
     ],
@@ -168,10 +168,10 @@ def test_every_folder_is_listed(page: str, folder: str) -> None:
     assert there - listed <= {"__pycache__"}
 
 
-def test_the_daily_quota_of_first_keys_matches_the_performance_page() -> None:
+def test_the_daily_quota_of_first_keys_matches_the_limits_page() -> None:
     allowed = OpenRouterConfig.model_fields["writes_per_day"].default * _SIGN_UP_QUOTA_FRACTION
     assert f"{allowed:,.0f} customers have their first key" in part(
-        "docs/performance.md", "## 10,000 customers\n", "\n## "
+        "docs/limits.md", "## Write rate and memory\n", "\n## "
     )
 
 

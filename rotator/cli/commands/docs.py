@@ -12,6 +12,8 @@ from rotator.services.manual import load_pages, search_manual
 
 _MAX_COLUMNS = 100
 _MAX_SEARCH_RESULTS = 10
+_CONTRIBUTOR_PAGES = ("architecture", "design-decisions", "performance")
+"""Pages that the manual of 0.5.0 had. Asking for one still succeeds, and says where it is now."""
 
 
 def _complete_page(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
@@ -68,6 +70,8 @@ def _find_text(words: tuple[str, ...]) -> str:
     path, _, anchor = words[0].lower().partition("#")
     name = path.rpartition("/")[2].removesuffix(".md")
     anchor = "-".join(words[1:]).lower().replace(" ", "-") or anchor
+    if name in _CONTRIBUTOR_PAGES:
+        return _describe_contributor_page(name)
     pages = load_pages()
     if name not in pages:
         hint = format_suggestion(name, pages) or "run `rotator docs` to list the pages"
@@ -79,6 +83,14 @@ def _find_text(words: tuple[str, ...]) -> str:
         hint = format_suggestion(anchor, anchors) or f"run `rotator docs {name}` to read all of it"
         raise click.UsageError(f"the page {name!r} has no section {anchor!r}; {hint}")
     return text
+
+
+def _describe_contributor_page(name: str) -> str:
+    """Return a note that says where a page for contributors is."""
+    note = f"This page has moved to `contributing/{name}.md`\nin rotator's source code.\n"
+    if name == "performance":
+        note += "\nFor the write rate and the memory use, run `rotator docs limits`.\n"
+    return note
 
 
 def _print_search_results(query: str) -> int:

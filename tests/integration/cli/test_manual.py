@@ -67,6 +67,14 @@ class TestCommand:
         assert text.startswith("## Restore a backup\n")
         assert text.endswith("Check `max_age`.\n\n")
 
+    @pytest.mark.parametrize(
+        "arguments", ["architecture layers", "design-decisions", "performance"]
+    )
+    def test_a_page_for_contributors_says_where_it_is(self, arguments: str) -> None:
+        result = docs(*arguments.split())
+        assert result.exit_code == 0
+        assert (ROOT / result.stdout.split("`")[1]).is_file()
+
     def test_a_terminal_gets_the_rendered_page_in_a_pager(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
