@@ -496,6 +496,10 @@ def advance_usage(
         for name, reading in targets.items()
         if name in targets_with_keys or reading.seen_at >= retention_start
     }
+    if not base.keys and not ledgers and retained.keys() - targets_with_keys:
+        # A total from the daily report may include keys that this listing lacks. If the result had
+        # readings of keys, a later listing would add those keys to the total a second time.
+        key_usage = {}
     return UsageSnapshot(at, retained, keys=key_usage, attributed_to=attributed_to)
 
 

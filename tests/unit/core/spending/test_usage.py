@@ -113,3 +113,12 @@ def test_the_first_snapshot_counts_a_deleted_key_that_two_targets_shared_once():
         "left": 3.0,
         "stayed": 7.0,
     }
+
+
+def test_a_listing_without_a_targets_keys_does_not_make_its_daily_report_count_twice():
+    """The target's workspace is not listed, because the target itself could not be read."""
+    daily_report = UsageSnapshot(NOW, usage_after(None, 0, 5.0).targets)
+    unmanaged = {B: issued(B, credits=SpendCounters(0, 0, 0, 0))}
+    partial = advance_usage(daily_report, NOW + timedelta(minutes=1), unmanaged, {}, {})
+    assert partial.get_target_spending("app").credits.total == 5.0
+    assert usage_after(partial, 2, 6.0).get_target_spending("app").credits.total == 6.0
