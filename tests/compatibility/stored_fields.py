@@ -24,7 +24,7 @@ from rotator.core.model.liveness import LastRun
 from rotator.core.spending.usage import PeriodUsage, UsageSnapshot
 from rotator.engine import installation
 from rotator.engine.context import Context
-from rotator.engine.fleet.document_size import DocumentSizeLimit
+from rotator.engine.fleet.trackers import DocumentSizeLimit
 from rotator.engine.storage import write_quota
 from rotator.engine.storage.chunking import write_chunked_document
 from tests.unit.engine.harness import EngineHarness

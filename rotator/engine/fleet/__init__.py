@@ -11,18 +11,22 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from rotator.core.target import Target
-from rotator.engine.fleet.attachment_cache import AttachmentCache
-from rotator.engine.fleet.dead_keys import DeadKeyTracker
-from rotator.engine.fleet.document_size import DocumentSizeLimit
-from rotator.engine.fleet.finding_deduplicator import FindingDeduplicator
-from rotator.engine.fleet.inheritance_warnings import InheritanceWarnings
+from rotator.engine.fleet.caches import (
+    AttachmentCache,
+    PeerScan,
+    PlanCache,
+    PolicyCache,
+    UsageCache,
+)
 from rotator.engine.fleet.key_index import KeyIndex
-from rotator.engine.fleet.limit_history import LimitHistory
-from rotator.engine.fleet.peer_scan import PeerScan
-from rotator.engine.fleet.plan_cache import PlanCache
-from rotator.engine.fleet.policy_cache import PolicyCache
 from rotator.engine.fleet.shutdown_barrier import ShutdownBarrier
-from rotator.engine.fleet.usage_cache import UsageCache
+from rotator.engine.fleet.trackers import (
+    DeadKeyTracker,
+    DocumentSizeLimit,
+    FindingDeduplicator,
+    InheritanceWarnings,
+    LimitHistory,
+)
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -23,7 +23,7 @@ from rotator.core.ledger.model import Ledger, ServedKey, TrackedKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.rules.conditions import ATTACHMENT_REPAIR_PERIOD
 from rotator.engine.context import Context
-from rotator.engine.fleet.attachment_cache import AttachmentListing, ListingScope
+from rotator.engine.fleet.caches import AttachmentListing, ListingScope
 from rotator.engine.observation.policies import (
     POLICY_PERMISSION_ADVICE,
     get_cached_policies,

@@ -18,7 +18,7 @@ from rotator.core.keys.guardrail_policies import (
 from rotator.core.ledger.model import Ledger, TrackedKey
 from rotator.core.rules.conditions import ATTACHMENT_REPAIR_PERIOD
 from rotator.engine.context import Context
-from rotator.engine.fleet.policy_cache import KeyPolicies, WorkspacePolicies
+from rotator.engine.fleet.caches import KeyPolicies, WorkspacePolicies
 from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
 
 _LISTING_TTL_SECONDS = 60.0

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from rotator.core.keys.model import KeyLimit
-from rotator.engine.fleet.dead_keys import DeadKeyTracker
-from rotator.engine.fleet.finding_deduplicator import FindingDeduplicator
+from rotator.engine.fleet.caches import SingleFlight
 from rotator.engine.fleet.key_index import KeyIndex
-from rotator.engine.fleet.limit_history import LimitHistory
-from rotator.engine.fleet.single_flight import SingleFlight
+from rotator.engine.fleet.trackers import DeadKeyTracker, FindingDeduplicator, LimitHistory
 from tests.unit.engine.harness import target
 
 ONE, TWO = "1" * 64, "2" * 64

@@ -1,0 +1,311 @@
+"""Caches that save requests and planning, and the lock that lets workers share one refresh."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass, field, replace
+from math import inf
+
+from rotator.core.keys.attachments import Attachment, AttachmentKind
+from rotator.core.keys.guardrail_policies import PolicySummary, find_policy_types_in_use
+from rotator.core.model.actions import Plan
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.spending.usage import UsageSnapshot
+from rotator.errors import RejectedError, UnauthorizedError
+
+ListingScope = tuple[AttachmentKind, str | None]
+"""What one listing covers: a kind of attachment and, for allowlists, a workspace."""
+
+
+class SingleFlight:
+    """Serializes the refreshes of one cache.
+
+    A worker must check the cache after it has acquired the lock, because the previous holder may
+    have refreshed it. This lock is separate from the one that protects the cached data, so that
+    readers never wait for a slow service.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+
+    @contextmanager
+    def acquire(self, timeout: float | None) -> Iterator[bool]:
+        """Hold the lock inside the block, and yield whether it was acquired in time.
+
+        Args:
+            timeout: seconds to wait for another worker, or None to wait indefinitely.
+        """
+        acquired = self._lock.acquire(timeout=-1 if timeout is None else timeout)
+        try:
+            yield acquired
+        finally:
+            if acquired:
+                self._lock.release()
+
+
+@dataclass(frozen=True, slots=True)
+class AttachmentListing:
+    """The attachments of all keys in one `ListingScope`.
+
+    Attributes:
+        read_at: the monotonic time at which the listing was read.
+        expires_at: the monotonic time from which it must be read again.
+        by_key: the attachments, by key hash.
+        rejection: the error with which OpenRouter rejected the request, or None.
+    """
+
+    read_at: float = -inf
+    expires_at: float = -inf
+    by_key: Mapping[str, frozenset[Attachment]] = field(default_factory=dict)
+    rejection: RejectedError | None = None
+
+    @property
+    def is_known(self) -> bool:
+        """Whether the listing was read successfully."""
+        return self.read_at > -inf and self.rejection is None
+
+
+class AttachmentCache:
+    """The last listing of each scope. `rotator.engine.observation.attachments` refreshes them."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._single_flight = SingleFlight()
+        self._listings: dict[ListingScope, AttachmentListing] = {}
+
+    def single_flight(self, timeout: float) -> AbstractContextManager[bool]:
+        """Return a context manager that admits one worker at a time to list attachments.
+
+        It yields False if the lock was not acquired within `timeout`; see `SingleFlight.acquire`.
+        """
+        return self._single_flight.acquire(timeout)
+
+    def get_listing(self, scope: ListingScope) -> AttachmentListing | None:
+        """Return the cached listing, even if it has expired, or None if there is none."""
+        with self._lock:
+            return self._listings.get(scope)
+
+    def all_listings(self) -> Mapping[ListingScope, AttachmentListing]:
+        """Return a copy of the cache, including expired listings."""
+        with self._lock:
+            return self._listings.copy()
+
+    def store_listing(self, scope: ListingScope, listing: AttachmentListing) -> None:
+        with self._lock:
+            self._listings[scope] = listing
+
+    def update_key(
+        self, scope: ListingScope, key_hash: str, attachments: frozenset[Attachment]
+    ) -> None:
+        """Replace one key's attachments in a listing that is already cached.
+
+        Raises `KeyError` if the scope has no cached listing.
+        """
+        with self._lock:
+            listing = self._listings[scope]
+            by_key = {**listing.by_key, key_hash: attachments}
+            self._listings[scope] = replace(listing, by_key=by_key)
+
+
+@dataclass(frozen=True, slots=True)
+class WorkspacePolicies:
+    """The last listing of a workspace's guardrail policies.
+
+    Attributes:
+        read_at: the monotonic time at which the listing was read.
+        expires_at: the monotonic time from which it must be read again.
+        summaries: the policies.
+        permission_error: the missing permission, or None.
+    """
+
+    read_at: float
+    expires_at: float
+    summaries: tuple[PolicySummary, ...] = ()
+    permission_error: RejectedError | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class KeyPolicies:
+    """The last lookup of a key's guardrail policies.
+
+    Attributes:
+        listed_at: the monotonic time of the listing that decided which types to look up.
+        types: the policy types that were looked up.
+        own_policies: the key's policies, without those that mirror its guardrail.
+        opted_out: the types whose default policy the key is exempt from.
+        permission_error: the missing permission, or None.
+    """
+
+    listed_at: float
+    types: frozenset[AttachmentKind] = frozenset()
+    own_policies: frozenset[Attachment] = frozenset()
+    opted_out: frozenset[AttachmentKind] = frozenset()
+    permission_error: RejectedError | None = None
+
+
+class PolicyCache:
+    """The last listing of each workspace, and recent lookups of keys in workspaces with policies.
+
+    `rotator.engine.observation.policies` refreshes both.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._single_flight = SingleFlight()
+        self._listings: dict[str | None, WorkspacePolicies] = {}
+        self._lookups: dict[str, KeyPolicies] = {}
+
+    def single_flight(self, timeout: float) -> AbstractContextManager[bool]:
+        """Return a context manager that admits one worker at a time to list policies.
+
+        It yields False if the lock was not acquired within `timeout`; see `SingleFlight.acquire`.
+        """
+        return self._single_flight.acquire(timeout)
+
+    def get_listing(self, workspace: str | None) -> WorkspacePolicies | None:
+        """Return the cached listing, even if it has expired, or None if there is none."""
+        with self._lock:
+            return self._listings.get(workspace)
+
+    def store_listing(self, workspace: str | None, listing: WorkspacePolicies) -> None:
+        with self._lock:
+            self._listings[workspace] = listing
+
+    def has_policies_in_use(self) -> bool:
+        """Return whether any listed workspace uses guardrail policies."""
+        with self._lock:
+            return any(
+                find_policy_types_in_use(listing.summaries) for listing in self._listings.values()
+            )
+
+    def get_lookup(self, key_hash: str) -> KeyPolicies | None:
+        """Return the cached lookup of a key's policies, or None."""
+        with self._lock:
+            return self._lookups.get(key_hash)
+
+    def store_lookup(self, key_hash: str, lookup: KeyPolicies) -> None:
+        with self._lock:
+            self._lookups[key_hash] = lookup
+
+    def update_lookup(self, key_hash: str, own_policies: frozenset[Attachment]) -> None:
+        """Replace a key's own policies in its cached lookup, if it has one."""
+        with self._lock:
+            if (lookup := self._lookups.get(key_hash)) is not None:
+                self._lookups[key_hash] = replace(lookup, own_policies=own_policies)
+
+    def evict_lookup(self, key_hash: str) -> None:
+        with self._lock:
+            self._lookups.pop(key_hash, None)
+
+    def evict_lookups_before(self, oldest: float) -> None:
+        """Drop the lookups that are based on a listing from before a monotonic time."""
+        with self._lock:
+            self._lookups = {
+                key_hash: lookup
+                for key_hash, lookup in self._lookups.items()
+                if lookup.listed_at >= oldest
+            }
+
+    def permission_errors(self) -> list[RejectedError]:
+        """Return the errors of the cached listings and lookups that lacked a permission."""
+        with self._lock:
+            errors = [listing.permission_error for listing in self._listings.values()]
+            errors += [lookup.permission_error for lookup in self._lookups.values()]
+        return [error for error in errors if error is not None]
+
+
+@dataclass(frozen=True, slots=True)
+class PeerScanResult:
+    """One finished scan.
+
+    Attributes:
+        started_at: the monotonic time at which the scan started.
+        error: the rejection that kept some ledgers from being read, or None.
+    """
+
+    started_at: float = -inf
+    error: RejectedError | UnauthorizedError | None = None
+
+
+class PeerScan:
+    """Lets all workers share one scan per resync interval. The ledgers go into the `KeyIndex`."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._single_flight = SingleFlight()
+        self._last_result = PeerScanResult()
+
+    def single_flight(self, timeout: float | None) -> AbstractContextManager[bool]:
+        """Return a context manager that admits one worker at a time to scan.
+
+        It yields False if the lock was not acquired within `timeout`; see `SingleFlight.acquire`.
+        """
+        return self._single_flight.acquire(timeout)
+
+    @property
+    def last_result(self) -> PeerScanResult:
+        """The last finished scan. Before the first one, its `started_at` is ``-inf``."""
+        with self._lock:
+            return self._last_result
+
+    def record(self, started_at: float, error: RejectedError | UnauthorizedError | None) -> None:
+        """Store the result of a finished scan."""
+        with self._lock:
+            self._last_result = PeerScanResult(started_at, error)
+
+
+class UsageCache:
+    """The latest usage of the whole account, and that of workspaces that were listed on demand.
+
+    `rotator.engine.usage` updates and saves it.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._latest: UsageSnapshot | None = None
+        self._by_workspace: dict[str | None, UsageSnapshot] = {}
+
+    @property
+    def latest(self) -> UsageSnapshot | None:
+        """The account's usage as last listed or loaded from Vault, or None if it is unknown."""
+        with self._lock:
+            return self._latest
+
+    def store(self, usage: UsageSnapshot | None) -> None:
+        """Replace the account's cached usage."""
+        with self._lock:
+            self._latest = usage
+
+    def get_workspace_usage(self, workspace: str | None) -> UsageSnapshot | None:
+        """Return the cached usage of a workspace. The default workspace is named None."""
+        with self._lock:
+            return self._by_workspace.get(workspace)
+
+    def store_workspace_usage(self, workspace: str | None, usage: UsageSnapshot) -> None:
+        with self._lock:
+            self._by_workspace[workspace] = usage
+
+
+class PlanCache:
+    """Saves planning the same snapshot again for every key listing that is compared with it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._by_target: dict[str, tuple[Snapshot, Plan]] = {}
+
+    def get(self, snapshot: Snapshot) -> Plan | None:
+        """Return the plan that was stored for this very snapshot object, or None."""
+        with self._lock:
+            cached = self._by_target.get(snapshot.target.name)
+        return cached[1] if cached is not None and cached[0] is snapshot else None
+
+    def store(self, snapshot: Snapshot, plan: Plan) -> None:
+        """Store a snapshot's plan, replacing that of the target's previous snapshot."""
+        with self._lock:
+            self._by_target[snapshot.target.name] = snapshot, plan
+
+    def clear(self) -> None:
+        with self._lock:
+            self._by_target.clear()

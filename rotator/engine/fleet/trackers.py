@@ -1,0 +1,166 @@
+"""What a process learns while it runs, such as which keys are invalid and what it has reported."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable
+
+from rotator.core.keys.model import KeyLimit
+from rotator.core.secret_size import MAX_SECRET_BYTES, MAX_SECRET_BYTES_ON_CONSUL
+
+_WINDOW_SECONDS = 86400.0
+_MAX_KEYS = 10_000
+
+FindingId = tuple[str, str | None]
+"""Identifies a finding within its scope: a reason, and the hash of the affected key or None."""
+
+
+class DeadKeyTracker:
+    """The targets whose served key is invalid. The planner compares their number with `max_dead`.
+
+    Each key listing replaces the set. Between listings, reconciles add and remove single targets.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._targets: set[str] = set()
+        self._unknown_workspaces: frozenset[str] = frozenset()
+
+    def record_listing(
+        self, dead_targets: Iterable[str], unknown_workspaces: Iterable[str]
+    ) -> None:
+        """Replace the state with what a listing of the account's keys shows."""
+        targets, workspaces = set(dead_targets), frozenset(unknown_workspaces)
+        with self._lock:
+            self._targets, self._unknown_workspaces = targets, workspaces
+
+    def mark_dead(self, target: str) -> None:
+        """Record that a target's served key is invalid."""
+        with self._lock:
+            self._targets.add(target)
+
+    def mark_alive(self, target: str) -> None:
+        """Record that a target's served key is no longer known to be invalid."""
+        with self._lock:
+            self._targets.discard(target)
+
+    def dead_targets(self) -> frozenset[str]:
+        """Return the names of the targets whose served key is invalid."""
+        with self._lock:
+            return frozenset(self._targets)
+
+    def count_excluding(self, target: str) -> int:
+        """Return how many other targets have an invalid served key."""
+        with self._lock:
+            return len(self._targets) - (target in self._targets)
+
+    @property
+    def unknown_workspaces(self) -> frozenset[str]:
+        """Workspaces that targets use, and whose last listing OpenRouter rejected."""
+        with self._lock:
+            return self._unknown_workspaces
+
+
+class LimitHistory:
+    """Counts repeated writes of the same limit, which show that another writer keeps undoing it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._by_key: dict[str, tuple[KeyLimit, tuple[float, ...]]] = {}
+
+    def record_write(self, key_hash: str, limit: KeyLimit, now: float) -> None:
+        """Record that this process set a key's limit at the monotonic time `now`.
+
+        A different limit replaces the key's history. With over `_MAX_KEYS` keys, all history is
+        dropped.
+        """
+        with self._lock:
+            if len(self._by_key) > _MAX_KEYS:
+                self._by_key.clear()  # Bounds memory. A conflict is then noticed a little later.
+            self._by_key[key_hash] = limit, (*self._recent_writes(key_hash, limit, now), now)
+
+    def count_recent_writes(self, key_hash: str, limit: KeyLimit, now: float) -> int:
+        """Return how often a key got this limit in the last day. Another limit resets the count."""
+        with self._lock:
+            return len(self._recent_writes(key_hash, limit, now))
+
+    def _recent_writes(self, key_hash: str, limit: KeyLimit, now: float) -> tuple[float, ...]:
+        """Return when the key got this limit in the last day. The caller holds the lock."""
+        last_limit, times = self._by_key.get(key_hash, (None, ()))
+        if last_limit != limit:
+            return ()
+        return tuple(time for time in times if time > now - _WINDOW_SECONDS)
+
+
+class FindingDeduplicator:
+    """Remembers active findings, so that each is reported once until it is resolved and recurs."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._active: dict[str, frozenset[FindingId]] = {}
+
+    def record(
+        self, scope: str, findings: frozenset[FindingId], *, complete: bool = True
+    ) -> frozenset[FindingId]:
+        """Record the current findings, and return those that are new.
+
+        Args:
+            scope: a target's name or, for an account-wide check, a string that no target can have.
+            complete: whether these are all findings of the scope, so that all others are resolved.
+        """
+        with self._lock:
+            previous = self._active.pop(scope, frozenset())
+            if active := findings if complete else previous | findings:
+                self._active[scope] = active
+            return findings - previous
+
+
+class InheritanceWarnings:
+    """Keeps the warnings of each target's last rotation, because commands do not show the log.
+
+    It also remembers which lost key settings were reported, to report each once per process.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._warnings_by_target: dict[str, tuple[str, ...]] = {}
+        self._reported_settings: set[str] = set()
+
+    def add_warning(self, target: str, warning: str) -> None:
+        with self._lock:
+            self._warnings_by_target[target] = (*self._warnings_by_target.get(target, ()), warning)
+
+    def pop_warnings(self, target: str) -> tuple[str, ...]:
+        """Remove and return a target's warnings."""
+        with self._lock:
+            return self._warnings_by_target.pop(target, ())
+
+    def has_unreported_settings(self, settings: frozenset[str]) -> bool:
+        """Return whether this process has yet to report the loss of any of these key settings."""
+        with self._lock:
+            return not settings <= self._reported_settings
+
+    def mark_settings_reported(self, settings: frozenset[str]) -> frozenset[str]:
+        """Mark lost settings as reported, and return those that had not been reported before."""
+        with self._lock:
+            new = settings - self._reported_settings
+            self._reported_settings |= new
+            return new
+
+
+class DocumentSizeLimit:
+    """Assumes Vault's default limit until Vault rejects a document as too large."""
+
+    def __init__(self, max_bytes: int = MAX_SECRET_BYTES) -> None:
+        self._lock = threading.Lock()
+        self._max_bytes = max_bytes
+
+    @property
+    def max_bytes(self) -> int:
+        with self._lock:
+            return self._max_bytes
+
+    def lower_to_consul_limit(self) -> None:
+        """Use the smaller limit of the Consul backend for the rest of the process."""
+        with self._lock:
+            self._max_bytes = MAX_SECRET_BYTES_ON_CONSUL
