@@ -31,7 +31,7 @@ RENAMED_VALUES = [
     row.split(" | ")
     for row in re.findall(
         r"^\| `.*",
-        CHANGES.partition("\n### Names of the first release\n")[2].partition("\nAlert")[0],
+        CHANGES.partition("\n### Renamed values\n")[2].partition("\nAlert")[0],
         re.MULTILINE,
     )
 ]

@@ -243,7 +243,7 @@ def test_odd_names_do_not_break_the_format(clock: FakeClock) -> None:
 def test_each_old_name_in_the_changelog_has_a_successor_that_is_measured(clock: FakeClock) -> None:
     samples = list(scrape(fleet(1), clock))
     page = (ROOT / "CHANGELOG.md").read_text()
-    _, old_names = page.split("\n### Names of the first release\n")
+    _, old_names = page.split("\n### Renamed values\n")
     rows = re.findall(r"^\| `(rotator_[^`]+)` \| .*`([^`]*rotator_[^`]+)`", old_names, re.MULTILINE)
     assert {metric.name for metric in DEPRECATED_METRICS} <= {old for old, _ in rows}
     for old, successor in rows:
