@@ -63,11 +63,11 @@ ALIASES: Mapping[str, Mapping[str, str]] = {
     "rotator.wiring": {
         "ManagementKey": "rotator.wiring.credentials.ManagementKeyProvider",
         "NoAudit": "rotator.wiring.runtime.ReadOnlyAuditSink",
-        "READ_ONLY": "rotator.wiring.runtime.READ_ONLY_COMMANDS",
+        "READ_ONLY": "rotator.wiring.mode.READ_ONLY_COMMANDS",
         "REREAD_AFTER": "rotator.wiring.credentials.MANAGEMENT_KEY_CACHE_SECONDS",
         "References": "rotator.config.secrets.SecretResolver",
         "Services": "rotator.wiring.runtime.Runtime",
-        "WITHOUT_PROVIDER": "rotator.wiring.credentials.COMMANDS_WITHOUT_OPENROUTER",
+        "WITHOUT_PROVIDER": "rotator.wiring.mode.COMMANDS_WITHOUT_OPENROUTER",
         "connect": "rotator.wiring.runtime.create_runtime",
         "draw": "rotator.wiring.runtime.new_id",
         "issuer_with": "rotator.wiring.standalone.create_standalone_issuer",

@@ -12,6 +12,7 @@ from rotator.engine.operations.adopt import adopt_key
 from rotator.engine.storage.audit import audit_command
 from rotator.services.connection import Caller, current_operator, open_runtime
 from rotator.services.operation_runner import OperationResults, run_operations
+from rotator.wiring.mode import Mode
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +32,7 @@ def adopt_target(config: Config, request: AdoptionRequest, caller: Caller) -> Op
     return run_operations(
         config,
         caller,
-        "adopt",
+        Mode.ADOPT,
         [request.name],
         adopt_key,
         timeout=request.timeout,
@@ -52,7 +53,7 @@ def adopt_instance_keys(config: Config, caller: Caller) -> str:
 
         # The audit trail, which is opened first, is usually in the lost directory.
         write_secrets(config.store.path, {}, caller.warn)
-    with open_runtime(config, "adopt", caller) as runtime:
+    with open_runtime(config, Mode.ADOPT, caller) as runtime:
         # Skip the ownership check, which would fail in exactly the situation that this resolves.
         context = runtime.context(asks=False)
         runtime.audit_start(context)

@@ -18,7 +18,8 @@ from rotator.config import Config
 from rotator.engine.context import Context
 from rotator.errors import AuditUnavailableError, ServiceError
 from rotator.services.errors import CancelledError, InvalidRequestError
-from rotator.wiring import READ_ONLY_COMMANDS, Runtime, create_runtime
+from rotator.wiring import Runtime, create_runtime
+from rotator.wiring.mode import Mode, Needs
 
 A = TypeVar("A")
 T = TypeVar("T")
@@ -33,8 +34,9 @@ class Caller:
     Attributes:
         warn: receives warnings and progress messages for the operator.
         should_stop: returns whether the operator has asked the service to stop.
-        open_audit_stream: takes the configuration and the command's name, and opens the stream for
-            audit events if no audit file is configured. A stream of None means standard output.
+        open_audit_stream: takes the configuration and whether the command is the daemon, and opens
+            the stream for audit events if no audit file is configured. A stream of None means
+            standard output.
         on_audit_fallback: called when an emergency command cannot write the audit file, and starts
             to write audit events to standard error instead.
         on_progress: receives the label of a task with many items, how many of them are finished,
@@ -43,7 +45,7 @@ class Caller:
 
     warn: Callable[[str], None]
     should_stop: Callable[[], bool] = lambda: False
-    open_audit_stream: Callable[[Config, str], AbstractContextManager[BinaryIO | None]] = (
+    open_audit_stream: Callable[[Config, bool], AbstractContextManager[BinaryIO | None]] = (
         lambda *_: nullcontext()
     )
     on_audit_fallback: Callable[[AuditUnavailableError], None] = lambda _: None
@@ -51,7 +53,8 @@ class Caller:
 
     def start_task(self, label: str, total: int) -> Callable[[], None]:
         """Report the start of a task, and return a thread-safe function that counts one item."""
-        lock, finished = threading.Lock(), count(1)
+        lock = threading.Lock()
+        finished = count(1)
 
         def finish_item() -> None:
             with lock:
@@ -63,7 +66,7 @@ class Caller:
 
 @contextmanager
 def open_runtime(
-    config: Config, mode: str, caller: Caller, *, emergency: bool = False
+    config: Config, mode: Mode, caller: Caller, *, emergency: bool = False
 ) -> Iterator[Runtime]:
     """Yield a runtime that is closed after the block. If the start was audited, audit the stop.
 
@@ -72,16 +75,18 @@ def open_runtime(
     Unless the command is read-only, also warn if other users can read the embedded store.
 
     Args:
-        mode: the command's name, which decides whether the runtime is read-only.
+        mode: what the runtime is for, which decides whether the runtime is read-only.
         emergency: whether the command disables keys urgently, and therefore waits only briefly for
             Vault and for the audit file.
 
     Raises:
         ConfigurationError, AuditUnavailableError: as `rotator.wiring.create_runtime`.
     """
-    needs_stream = config.audit.path is None and mode not in READ_ONLY_COMMANDS
+    may_write = Needs.WRITES in mode.needs
+    is_daemon = mode is Mode.RUN
+    needs_stream = config.audit.path is None and may_write
     with (
-        caller.open_audit_stream(config, mode) if needs_stream else nullcontext() as output,
+        caller.open_audit_stream(config, is_daemon) if needs_stream else nullcontext() as output,
         closing(
             create_runtime(
                 with_short_vault_timeout(config) if emergency else config,
@@ -92,7 +97,7 @@ def open_runtime(
             )
         ) as runtime,
     ):
-        if mode not in READ_ONLY_COMMANDS:
+        if may_write:
             _warn_about_readable_store(config, caller)
         try:
             yield runtime

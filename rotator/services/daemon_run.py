@@ -21,6 +21,7 @@ from rotator.services.run_failures import report_audit_failure
 from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.server import serve
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 _log = logging.getLogger(__name__)
 
@@ -57,7 +58,7 @@ def run_daemon(loader: ConfigLoader, caller: Caller) -> None:
         caller = replace(caller, should_stop=stop.is_set, warn=partial(_log.warning, "%s"))
         with ExitStack() as stack:
             try:
-                runtime = stack.enter_context(open_runtime(config, "run", caller))
+                runtime = stack.enter_context(open_runtime(config, Mode.RUN, caller))
             except AuditUnavailableError as error:
                 report_audit_failure(config, caller, error, is_daemon=True)
                 raise

@@ -8,6 +8,7 @@ from rotator.config import Config
 from rotator.engine.operations.deliver import deliver_key
 from rotator.services.connection import Caller
 from rotator.services.operation_runner import OperationResults, run_operations
+from rotator.wiring.mode import Mode
 
 
 def deliver_target(
@@ -21,5 +22,5 @@ def deliver_target(
         InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
     """
     return run_operations(
-        config, caller, "deliver", [name], deliver_key, timeout=timeout, notify_daemons=True
+        config, caller, Mode.DELIVER, [name], deliver_key, timeout=timeout, notify_daemons=True
     )

@@ -27,6 +27,7 @@ from rotator.services.selection import (
     validate_target_names,
 )
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 _MAX_LEDGERS = 200
 """With more targets than this, no ledger is read, to limit the load on Vault."""
@@ -91,7 +92,7 @@ def read_history(config: Config, request: HistoryRequest, caller: Caller) -> His
     Raises:
         InvalidRequestError: a name is not in the audit trail, and is not a target or a customer.
     """
-    with open_runtime(with_short_vault_timeout(config), "status", caller) as runtime:
+    with open_runtime(with_short_vault_timeout(config), Mode.READ_STORE, caller) as runtime:
         return _collect_history(runtime, request.names, request.since)
 
 

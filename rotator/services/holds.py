@@ -19,6 +19,7 @@ from rotator.services.connection import Caller, current_operator
 from rotator.services.customers.changes import require_customer_ref
 from rotator.services.operation_runner import OperationResults, run_operations
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +81,7 @@ def hold_target(config: Config, request: HoldRequest, caller: Caller) -> Operati
     return run_operations(
         config,
         caller,
-        "hold",
+        Mode.HOLD,
         [request.name],
         partial(place_hold, why=request.why, until=request.until),
         timeout=request.timeout,
@@ -112,7 +113,7 @@ def release_target(config: Config, request: ReleaseRequest, caller: Caller) -> O
     return run_operations(
         config,
         caller,
-        "release",
+        Mode.RELEASE,
         [request.name],
         lambda operation: release_hold(operation, apply_settings=bool(approved)),
         timeout=request.timeout,
@@ -156,7 +157,7 @@ def release_group(
     results = run_operations(
         config,
         caller,
-        "release",
+        Mode.RELEASE,
         None,
         retry_if_failed,
         timeout=request.timeout,

@@ -20,6 +20,7 @@ from rotator.services.connection import Caller, current_operator, open_runtime
 from rotator.services.errors import CancelledError, InvalidRequestError
 from rotator.services.standalone import StandaloneAccess
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 _MAX_TARGETS_IN_MESSAGE = 3
 
@@ -105,7 +106,7 @@ def list_keys(access: Config | StandaloneAccess, caller: Caller) -> list[KeyList
     if isinstance(access, StandaloneAccess):
         with access.open_issuer() as issuer:
             return _list_entries(issuer, None, caller)
-    with open_runtime(access, "keys", caller) as runtime:
+    with open_runtime(access, Mode.KEYS, caller) as runtime:
         return _list_entries(runtime.issuer, _try_find_owners(runtime, caller), caller)
 
 
@@ -130,7 +131,7 @@ def change_key_state(
         KeyInUseError: the key belongs to a target, or a target could not be read.
         ServiceError, AuditUnavailableError: a request failed, or the change could not be audited.
     """
-    mode = "keys disable" if request.disabled else "keys enable"
+    mode = Mode.KEYS_DISABLE if request.disabled else Mode.KEYS_ENABLE
     with open_runtime(config, mode, caller) as runtime:
         entry = _select_entry(_list_entries(runtime.issuer, None, caller), request.hash_prefix)
         if entry.key.disabled is request.disabled:

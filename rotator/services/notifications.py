@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from rotator.config import Config
 from rotator.services.connection import Caller, open_runtime
 from rotator.services.errors import InvalidRequestError
+from rotator.wiring.mode import Mode
 
 _TEST_MESSAGE = "This is a test. rotator sends a message here when something needs attention."
 
@@ -35,7 +36,7 @@ def send_test_notification(config: Config, caller: Caller) -> NotificationTestRe
         raise InvalidRequestError(
             f"{config.source} has no [notify] section: see `rotator docs notifications`"
         )
-    with open_runtime(config, "status", caller) as runtime:
+    with open_runtime(config, Mode.READ_STORE, caller) as runtime:
         assert runtime.notifier is not None  # because [notify] is configured
         failures = runtime.notifier.send(f"rotator {config.instance}", _TEST_MESSAGE)
     return NotificationTestResult(len(config.notify.to), failures)

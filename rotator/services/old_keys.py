@@ -11,6 +11,7 @@ from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.services.connection import Caller
 from rotator.services.operation_runner import OperationResults, run_operations
+from rotator.wiring.mode import Mode
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +37,7 @@ def roll_back_target(config: Config, request: OldKeyRequest, caller: Caller) -> 
     """
     operate = partial(roll_back_key, prefix=request.key_prefix)
     return run_operations(
-        config, caller, "rollback", [request.name], operate, timeout=request.timeout
+        config, caller, Mode.ROLLBACK, [request.name], operate, timeout=request.timeout
     )
 
 
@@ -48,5 +49,5 @@ def retire_old_keys(config: Config, request: OldKeyRequest, caller: Caller) -> O
     """
     operate = partial(retire_keys, prefix=request.key_prefix)
     return run_operations(
-        config, caller, "retire", [request.name], operate, timeout=request.timeout
+        config, caller, Mode.RETIRE, [request.name], operate, timeout=request.timeout
     )

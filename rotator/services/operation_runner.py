@@ -25,6 +25,7 @@ from rotator.services.selection import (
     validate_target_names,
 )
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 _EMERGENCY_DELIVERY_TIMEOUT_SECONDS = 15.0
 """How long a delivery after an emergency waits for other processes. Hooks have their own timeout."""
@@ -50,7 +51,7 @@ class OperationResults:
 def run_operations(
     config: Config,
     caller: Caller,
-    command: str,
+    mode: Mode,
     names: Iterable[str] | None,
     operate: Callable[[Operation], Outcome],
     *,
@@ -66,7 +67,7 @@ def run_operations(
     One target's failure does not stop the others.
 
     Args:
-        command: the command's name, for the audit trail.
+        mode: the command, whose name goes into the audit trail.
         names: the targets' names, or None for all targets. Iterated before and after `prepare`.
         timeout: how long to try each target, or None for the default.
         emergency: as for `open_runtime`. New keys are then delivered after all operations, so
@@ -82,7 +83,7 @@ def run_operations(
         InvalidRequestError: a target does not exist, or does not have the key that was named.
     """
     validate_target_names(config, names or ())
-    with open_runtime(config, command, caller, emergency=emergency) as runtime:
+    with open_runtime(config, mode, caller, emergency=emergency) as runtime:
         context = runtime.context()
         runtime.audit_start(context)
         prepare(runtime, context)

@@ -21,6 +21,7 @@ from rotator.services.connection import Caller
 from rotator.services.errors import CancelledError
 from rotator.services.operation_runner import OperationResults, run_operations
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,7 +181,7 @@ def _rotate(
     return run_operations(
         config,
         caller,
-        "rotate",
+        Mode.ROTATE,
         names,
         rotate_target,
         timeout=request.timeout,

@@ -13,6 +13,7 @@ from rotator.core.target import AccessState, Target
 from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
 from rotator.services.connection import Caller, open_runtime
 from rotator.services.status_query import observe_targets
+from rotator.wiring.mode import Mode
 
 WRITES_PER_ROTATION = 3
 """A rotation creates a key, disables the old one, and deletes it."""
@@ -37,7 +38,7 @@ def forecast_rotations(config: Config, horizon: timedelta, caller: Caller) -> Ro
     Customers are not observed: the days of active customers are estimated, and the others are left
     out. The result also lists the days that exceed the write quota.
     """
-    with open_runtime(config, "plan", caller) as runtime:
+    with open_runtime(config, Mode.PLAN, caller) as runtime:
         context, _ = runtime.load_targets(runtime.context(), caller.warn)
         status = observe_targets(context, config, config.targets)
         customers = runtime.customers.targets()

@@ -14,6 +14,7 @@ from rotator.engine.storage.liveness import read_last_run, write_liveness
 from rotator.errors import AuditUnavailableError, RotatorError, ServiceError
 from rotator.services.connection import Caller, open_runtime
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 from rotator.wiring.runtime import ReadOnlyAuditSink
 
 _RESTART_REPORT_INTERVAL = timedelta(hours=1)
@@ -38,7 +39,9 @@ def report_audit_failure(
     """
     with (
         _warning_on_failure(caller),
-        nullcontext(runtime) if runtime else open_runtime(config, "status", caller) as sender,
+        nullcontext(runtime)
+        if runtime
+        else open_runtime(config, Mode.READ_STORE, caller) as sender,
     ):
         # The sink gives the real cause, also if the trail has recovered or was never opened.
         context = replace(sender.context(asks=False), audit=ReadOnlyAuditSink(str(error)))

@@ -29,6 +29,7 @@ from rotator.errors import (
 from rotator.services.connection import Caller, open_runtime
 from rotator.services.run_failures import report_audit_failure, report_store_failure
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +96,7 @@ def reconcile_all_once(config: Config, caller: Caller) -> SingleRunResult | RunN
     with ExitStack() as stack:
         runtime = None
         try:
-            runtime = stack.enter_context(open_runtime(config, "run --once", caller))
+            runtime = stack.enter_context(open_runtime(config, Mode.RUN_ONCE, caller))
             return _start_and_reconcile(runtime, caller)
         except AuditUnavailableError as error:
             report_audit_failure(config, caller, error, runtime)

@@ -26,6 +26,7 @@ from rotator.services.clock import current_time
 from rotator.services.connection import Caller, open_runtime
 from rotator.services.selection import config_entry_name, validate_target_names
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 Grouping = Literal["target", "customer", "group"]
 
@@ -155,7 +156,7 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendR
         is_named = not requested or name in requested or config_entry_name(name) in requested
         return is_named and (not by_customer or parse_customer_ref(target) is not None)
 
-    with open_runtime(config, "spend", caller) as runtime:
+    with open_runtime(config, Mode.SPEND, caller) as runtime:
         if period is None or period == format_period_name("monthly", now):
             report = _compute_current_month(runtime, now, is_requested, caller.warn)
         else:

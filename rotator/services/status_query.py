@@ -62,6 +62,7 @@ from rotator.services.selection import (
     validate_target_names,
 )
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 _ROUTINE_STATES = frozenset(
     {TargetState.OK, TargetState.NEW, TargetState.SUSPENDED, TargetState.ENDED}
@@ -201,7 +202,7 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
     """
     names = request.names
     validate_target_names(config, names)
-    with open_runtime(config, "plan" if request.preview else "status", caller) as runtime:
+    with open_runtime(config, Mode.PLAN if request.preview else Mode.STATUS, caller) as runtime:
         quota = check_write_quota(runtime.ledgers, config.openrouter.writes_per_day)
         liveness = read_last_run(runtime.ledgers, config.rules)
         if liveness is not None and liveness[0] is None:
@@ -531,8 +532,8 @@ def build_status_report(
         config,
         targets,
         names,
-        preview=mode == "plan",
-        read_changed_secrets=mode == "check",
+        preview=mode == Mode.PLAN,
+        read_changed_secrets=mode == Mode.CHECK,
         rotation=rotation,
     )
     report = replace(report, question=runtime.question(context, report.listing))

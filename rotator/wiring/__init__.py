@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from rotator.compat import ALIASES, released_names
 from rotator.wiring.credentials import credential_sources, on_demand_secret_sources
+from rotator.wiring.mode import READ_ONLY_COMMANDS
 from rotator.wiring.runtime import (
-    READ_ONLY_COMMANDS,
     Runtime,
     build_planner_settings,
     create_runtime,

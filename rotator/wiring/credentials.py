@@ -12,9 +12,7 @@ from rotator.engine.rate_limiter import RateLimiter
 from rotator.errors import ConfigurationError, RejectedError, UnauthorizedError
 from rotator.ports import Clock
 from rotator.secret import Secret
-
-COMMANDS_WITHOUT_OPENROUTER = frozenset({"status", "hold", "release", "store"})
-"""The commands that send no requests to OpenRouter, and therefore need no management key."""
+from rotator.wiring.mode import Mode, Needs, resolve_needs
 
 MANAGEMENT_KEY_CACHE_SECONDS = 300.0
 """How long a management key that is stored in Vault is cached."""
@@ -50,7 +48,8 @@ class ManagementKeyProvider:
         """
         # Worker threads call this without a lock. The key and its timestamp are one tuple that is
         # read once, so the worst outcome of a race is a redundant read from Vault.
-        cached, now = self._cached, self._clock.monotonic()
+        cached = self._cached
+        now = self._clock.monotonic()
         if (
             cached is not None
             and self._rate_limiter.blocked_reason() is None
@@ -103,22 +102,20 @@ def on_demand_secret_sources(config: Config) -> tuple[tuple[str, SecretSource], 
     return tuple(sources)
 
 
-def validate_credential_sources(config: Config, resolver: SecretResolver, mode: str) -> None:
+def validate_credential_sources(config: Config, resolver: SecretResolver, mode: Mode | str) -> None:
     """Read the credentials that a command needs, so that errors are reported before any request.
 
     References to Vault are skipped. The daemon also skips files, because an agent such as Vault
     Agent may write them after the daemon has started.
 
-    Args:
-        mode: the name of the command.
-
     Raises:
         ConfigurationError: at least one credential is unreadable. The error lists all of them.
     """
+    needs_management_key = Needs.MANAGEMENT_KEY in resolve_needs(mode)
     problems: list[str] = []
     for setting, source in credential_sources(config):
-        unused = source is config.openrouter.management_key and mode in COMMANDS_WITHOUT_OPENROUTER
-        may_appear_later = mode == "run" and source.env is None
+        unused = source is config.openrouter.management_key and not needs_management_key
+        may_appear_later = mode == Mode.RUN and source.env is None
         if unused or may_appear_later or source.vault is not None:
             continue
         try:

@@ -48,6 +48,7 @@ from rotator.wiring.credentials import (
     resolve_proxy_url,
     validate_credential_sources,
 )
+from rotator.wiring.mode import Mode, Needs, resolve_needs
 from rotator.wiring.stores import open_embedded_stores, open_vault_stores
 
 if TYPE_CHECKING:
@@ -56,11 +57,6 @@ if TYPE_CHECKING:
     from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
     from rotator.adapters.vault import VaultClient, VaultLedgerStore, VaultSecretStore
     from rotator.events import Event
-
-READ_ONLY_COMMANDS = frozenset({"plan", "status", "check", "keys", "spend"})
-"""The commands that change nothing, and therefore do not open the audit trail."""
-
-_COMMANDS_WITHOUT_KEY_CHANGES = frozenset({"hold", "release"})
 
 
 def new_id() -> str:
@@ -128,7 +124,7 @@ class Runtime:
     """The clients, stores and shared state of one command or daemon. Call `close` when done.
 
     Attributes:
-        mode: the name of the command.
+        mode: what the runtime was opened for, as passed to `create_runtime`.
         vault: the client of Vault, or None if the embedded store is used.
         database: the embedded store's database, or None if Vault is used.
         stopping: returns whether the process has been asked to shut down.
@@ -137,7 +133,7 @@ class Runtime:
     """
 
     config: Config
-    mode: str
+    mode: Mode | str
     clock: Clock
     vault: VaultClient | None
     database: Database | None
@@ -162,6 +158,11 @@ class Runtime:
         default_factory=lambda: LocalApplicationFiles(_replace_atomically)
     )
 
+    @property
+    def needs(self) -> Needs:
+        """What the command needs, which decides whether the runtime is read-only."""
+        return resolve_needs(self.mode)
+
     def context(self, *, asks: bool = True) -> Context:
         """Read the installation record from the store, and return the engine's context for it.
 
@@ -179,7 +180,7 @@ class Runtime:
         """
         if not asks:
             return self._build_context(PLACEHOLDER_INSTALLATION)
-        if self.mode in READ_ONLY_COMMANDS:
+        if Needs.WRITES not in self.needs:
             installation, question = preview_installation(self.ledgers, self.installation_config())
             return replace(self._build_context(installation), operator_question=question)
         return self._build_context(self._open_installation())
@@ -190,12 +191,11 @@ class Runtime:
         Only `run` adds a missing instance name. With the embedded store, this may first ask
         OpenRouter for the time.
         """
-        is_run_command = self.mode.startswith("run")
         self._set_embedded_clock()
         return open_installation(
             self._build_context(PLACEHOLDER_INSTALLATION),
             self.installation_config(),
-            may_write_name=is_run_command,
+            may_write_name=Needs.INSTANCE_NAME in self.needs,
         )
 
     def _set_embedded_clock(self) -> None:
@@ -208,7 +208,7 @@ class Runtime:
         that changes no keys. A failed request is ignored.
         """
         is_emergency = self.wait_budget.remaining_seconds < inf
-        if self.database is None or is_emergency or self.mode in _COMMANDS_WITHOUT_KEY_CHANGES:
+        if self.database is None or is_emergency or Needs.OPENROUTER_TIME not in self.needs:
             return
         if self.issuer.current_time() is None:
             with suppress(ServiceError):  # The command's own requests report the failure.
@@ -333,7 +333,7 @@ class Runtime:
             result=Result.DONE,
             version=__version__,
             holder=self.holder,
-            mode=self.mode,
+            mode=str(self.mode),
             config_sha256=self.config.sha256,
         )
         append_audit_event(context, event)
@@ -375,7 +375,7 @@ class Runtime:
 def create_runtime(
     config: Config,
     *,
-    mode: str,
+    mode: Mode | str,
     stopping: Callable[[], bool] = lambda: False,
     clock: Clock | None = None,
     output: BinaryIO | None = None,
@@ -384,7 +384,7 @@ def create_runtime(
     """Create the clients and open the audit trail for a command. No request is sent yet.
 
     Args:
-        mode: the name of the command.
+        mode: what the runtime is for. Other programs may pass a name: see `resolve_needs`.
         stopping: returns whether the process has been asked to shut down.
         clock: defaults to the system clock.
         output: replaces standard output as the audit stream, if `audit.path` is ``"-"``.
@@ -397,6 +397,7 @@ def create_runtime(
         AuditUnavailableError: the audit file cannot be opened.
     """
     clock = clock or SystemClock()
+    read_only = Needs.WRITES not in resolve_needs(mode)
     wait_budget = WaitBudget(
         clock.monotonic, EMERGENCY_WAIT_SECONDS if emergency is not None else inf
     )
@@ -405,7 +406,7 @@ def create_runtime(
     rate_limiter = RateLimiter(
         clock, openrouter.writes_per_minute, stopping, openrouter.writes_per_day
     )
-    customers = CustomerRegistry(config.groups, writable=mode not in READ_ONLY_COMMANDS)
+    customers = CustomerRegistry(config.groups, writable=not read_only)
     # This resolver cannot read from Vault, because it supplies what is needed to reach Vault.
     local_resolver = SecretResolver(os.environ)
     stores = (
@@ -415,14 +416,14 @@ def create_runtime(
             config.store,
             clock,
             wait_budget,
-            read_only=mode in READ_ONLY_COMMANDS,
+            read_only=read_only,
             reference_time=lambda: issuer.current_time(),  # noqa: PLW0108 - it is created below
             is_customer_list=customers.is_list_path,
             is_configured=fleet.index.has_secret_path,
         )
     )
     resolver = SecretResolver(os.environ, stores.read_reference)
-    if mode != "check":  # `check` reports unreadable credentials among its own results.
+    if mode != Mode.CHECK:  # `check` reports unreadable credentials among its own results.
         validate_credential_sources(config, resolver, mode)
     issuer: OpenRouterIssuer = OpenRouterIssuer(
         OpenRouterSettings(
@@ -447,7 +448,7 @@ def create_runtime(
         ledgers=stores.ledgers,
         issuer=issuer,
         audit=ReadOnlyAuditSink()
-        if mode in READ_ONLY_COMMANDS
+        if read_only
         else _open_audit_trail(config, clock, output, emergency, wait_budget),
         fleet=fleet,
         rate_limiter=rate_limiter,

@@ -10,6 +10,7 @@ from rotator.adapters.openrouter import OpenRouterSettings
 from rotator.config import Config, SecretResolver
 from rotator.secret import Secret
 from rotator.wiring.credentials import resolve_proxy_url
+from rotator.wiring.mode import Mode
 from rotator.wiring.runtime import create_runtime
 
 
@@ -31,5 +32,5 @@ def load_openrouter_access(config: Config) -> tuple[OpenRouterSettings, Secret]:
     setting = "openrouter.management_key"
     if table.management_key.vault is None:
         return settings, resolver.read(table.management_key, setting)
-    with closing(create_runtime(config, mode="keys")) as runtime:
+    with closing(create_runtime(config, mode=Mode.READ_ACCOUNT)) as runtime:
         return settings, runtime.secret_resolver.read(table.management_key, setting)

@@ -156,15 +156,18 @@ def resolve_names(
     return expand_customer_ids(config, names, terminal_caller(), all_keys=all_keys)
 
 
-def _open_audit_stream(config: Config, mode: str) -> AbstractContextManager[BinaryIO | None]:
+def _open_audit_stream(
+    config: Config,
+    is_daemon: bool,  # noqa: FBT001 - `Caller` passes it by position
+) -> AbstractContextManager[BinaryIO | None]:
     """Open the daemon's standard output if possible, so that all audit events reach one log.
 
     Otherwise warn, and use this process's standard output: the context manager then yields None,
-    and `echo` is redirected to standard error. `mode` is the command's name. The daemon itself
-    ("run") always uses its own output, without a warning.
+    and `echo` is redirected to standard error. The daemon itself always uses its own output,
+    without a warning.
     """
     output = None
-    if mode != "run" and (output := open_daemon_stdout(config.source)) is None:
+    if not is_daemon and (output := open_daemon_stdout(config.source)) is None:
         warn(
             "writing audit events to this command's standard output: found no `rotator run` "
             "with the same user and configuration that writes to a pipe or a terminal"

@@ -27,6 +27,7 @@ from rotator.services.init.access import OpenRouterAccess
 from rotator.services.init.embedded import open_store
 from rotator.services.init.files import choose_audit_path
 from rotator.services.init.lost_state import find_unrecorded_keys, infer_installation
+from rotator.wiring.mode import Mode
 from rotator.wiring.state_path import choose_new_instance, resolve_instance_name
 
 
@@ -91,7 +92,7 @@ def open_existing_setup(
     config: Config, text: str, caller: Caller
 ) -> Iterator[tuple[Setup, KeyIssuer]]:
     """Yield a configuration with the state of its embedded store, and a client of OpenRouter."""
-    with open_runtime(config, "plan", caller) as runtime:
+    with open_runtime(config, Mode.READ_ACCOUNT, caller) as runtime:
         assert isinstance(runtime.secrets, EmbeddedSecretStore)
         state = read_store_state(config, runtime.secrets, runtime.ledgers)
         yield Setup(config, text, state), runtime.issuer

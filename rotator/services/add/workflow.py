@@ -62,6 +62,7 @@ from rotator.services.operation_runner import (
     run_operations,
 )
 from rotator.services.standalone import NetworkOptions
+from rotator.wiring.mode import Mode
 
 
 class AddConsole(Protocol):
@@ -266,7 +267,7 @@ def _prepare_targets(
 ) -> None:
     """Give each target its ledger and its served key. No hook runs."""
     plans = {plan.name: plan for plan in proposal.plan.targets if plan.has_work}
-    with open_runtime(config, "add", caller) as runtime:
+    with open_runtime(config, Mode.ADD, caller) as runtime:
         context = runtime.context()
         runtime.audit_start(context)
         context, targets = runtime.load_targets(context, caller.warn)
@@ -326,5 +327,5 @@ def _deliver(plan: AddPlan, config: Config, caller: Caller) -> OperationResults:
     if not names:
         return OperationResults(())
     return run_operations(
-        config, caller, "add", names, deliver_key, timeout=None, notify_daemons=True
+        config, caller, Mode.ADD, names, deliver_key, timeout=None, notify_daemons=True
     )

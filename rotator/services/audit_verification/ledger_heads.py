@@ -14,6 +14,7 @@ from rotator.engine.context import iter_ledger_versions
 from rotator.services.connection import Caller, map_in_threads, open_runtime
 from rotator.services.errors import InvalidRequestError
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 
 def read_ledger_heads(config: Config, caller: Caller) -> dict[str, datetime]:
@@ -27,7 +28,7 @@ def read_ledger_heads(config: Config, caller: Caller) -> dict[str, datetime]:
     """
     if config.audit.path is None:
         raise InvalidRequestError("--ledgers needs a file in `audit.path`, not standard output")
-    with open_runtime(config, "status", caller) as runtime:
+    with open_runtime(config, Mode.READ_STORE, caller) as runtime:
         _, targets = runtime.load_targets(runtime.context())
         names = [target.name for target in targets]
         by_target = map_in_threads(

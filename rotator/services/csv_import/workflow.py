@@ -28,6 +28,7 @@ from rotator.services.customers.changes import (
 )
 from rotator.services.errors import CancelledError
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +90,8 @@ def import_customers(
         ServiceError, AuditUnavailableError: the customer list could not be read or written.
     """
     group = request.groups[0]
-    with open_runtime(config, "status" if request.dry_run else "member", caller) as runtime:
+    mode = Mode.READ_STORE if request.dry_run else Mode.CUSTOMER
+    with open_runtime(config, mode, caller) as runtime:
         context = runtime.context()
         runtime.customers.sync(context)
         roster = runtime.customers.roster(group)

@@ -21,6 +21,7 @@ from rotator.services.customers.changes import require_customer_ref
 from rotator.services.customers.group_summary import MAX_CUSTOMER_LOOKUPS
 from rotator.services.errors import InvalidRequestError
 from rotator.services.selection import resolve_group
+from rotator.wiring.mode import Mode
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +93,7 @@ def list_customers(
         ServiceError: the customer list could not be read.
     """
     group, min_percent = resolve_group(config, request.group_name), request.min_spent_percent
-    with open_runtime(config, "status", caller) as runtime:
+    with open_runtime(config, Mode.READ_STORE, caller) as runtime:
         context = runtime.context()
         runtime.customers.sync(context)
         roster = runtime.customers.roster(group)

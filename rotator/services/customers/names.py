@@ -11,6 +11,7 @@ from rotator.errors import ServiceError
 from rotator.services.connection import Caller, open_runtime, with_short_vault_timeout
 from rotator.services.errors import InvalidRequestError
 from rotator.services.selection import describe_invalid_customers
+from rotator.wiring.mode import Mode
 
 
 def expand_customer_ids(
@@ -58,7 +59,7 @@ def expand_customer_ids(
 
 def _read_customers(config: Config, caller: Caller) -> list[CustomerRef]:
     """Return the customers of all groups, including those whose settings are invalid."""
-    with open_runtime(with_short_vault_timeout(config), "status", caller) as runtime:
+    with open_runtime(with_short_vault_timeout(config), Mode.READ_STORE, caller) as runtime:
         runtime.customers.sync(runtime.context())
         names = [target.name for target in runtime.customers.targets()]
         names += describe_invalid_customers(runtime)

@@ -43,6 +43,7 @@ from rotator.services.customers.changes import (
 )
 from rotator.services.operation_runner import operation_timeout, warn_about_propagation
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 SUSPENDED_SETTINGS: Mapping[str, str] = {"state": str(AccessState.SUSPENDED)}
 
@@ -133,7 +134,7 @@ def _attempt_suspension(
     if a customer list cannot be read. `confirmed` skips only `check_mass_stop`.
     """
     customers, group = request.customers, request.customers.primary_group
-    with open_runtime(config, "member", caller, emergency=True) as runtime:
+    with open_runtime(config, Mode.CUSTOMER, caller, emergency=True) as runtime:
         context, targets, lists_are_known = _load_targets(runtime, caller)
         runtime.audit_start(context)
         # These checks need the customer lists, and a Vault outage must not block a suspension.

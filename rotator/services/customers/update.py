@@ -54,6 +54,7 @@ from rotator.services.errors import InvalidRequestError
 from rotator.services.operation_runner import operate_on_targets
 from rotator.services.selection import describe_unserved_customers, resolve_targets
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +188,7 @@ def _attempt_update(
     serves is not reconciled, and gets an `UNCHANGED` outcome. A resume reconciles the serving
     target instead.
     """
-    with open_runtime(config, "member", caller) as runtime:
+    with open_runtime(config, Mode.CUSTOMER, caller) as runtime:
         context = runtime.context()
         runtime.audit_start(context)
         changes = _save_changes(runtime, context, request, caller, confirmed=confirmed)

@@ -11,6 +11,7 @@ from rotator.services.connection import Caller, open_runtime
 from rotator.services.health_check.connectivity import run_online_checks
 from rotator.services.health_check.result import CheckResult
 from rotator.services.selection import validate_target_names
+from rotator.wiring.mode import Mode
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +39,7 @@ def check_health(config: Config, request: HealthCheckRequest, caller: Caller) ->
     validate_target_names(config, request.names)
     results = _check_configuration(config)
     if not request.offline:
-        with open_runtime(config, "check", caller) as runtime:
+        with open_runtime(config, Mode.CHECK, caller) as runtime:
             results += run_online_checks(runtime, request.names, caller.warn)
     return results
 

@@ -14,6 +14,7 @@ from rotator.errors import ConfigurationError, OperatorActionRequiredError, Serv
 from rotator.services.connection import Caller, open_emergency_context, open_runtime
 from rotator.services.standalone import StandaloneAccess
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 from rotator.wiring.standalone import create_standalone_context
 
 
@@ -50,7 +51,7 @@ def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]
     unreadable. The same applies if the state is lost, because the question of who owns the
     account's keys must not keep a leaked key working.
     """
-    with open_runtime(config, "leaked", caller, emergency=True) as runtime:
+    with open_runtime(config, Mode.LEAKED, caller, emergency=True) as runtime:
         management_key_hash = _hash_management_key(runtime)
         needs_adoption = False
         try:

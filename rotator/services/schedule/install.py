@@ -36,6 +36,7 @@ from rotator.services.schedule.secrets import (
     plan_key_move,
 )
 from rotator.services.schedule.verification import evaluate_verification
+from rotator.wiring.mode import Mode
 
 
 class VerificationError(SchedulerError):
@@ -210,7 +211,7 @@ def _check_other_runners(
         for schedule in find_manual_schedules(job.config, host)
     ]
     warnings = []
-    with open_runtime(config, "status", caller) as runtime:
+    with open_runtime(config, Mode.READ_STORE, caller) as runtime:
         last_run, _ = read_last_run(runtime.ledgers, config.rules) or (None, "")
         now = runtime.clock.now()
     if last_run is not None and last_run.is_daemon_running(now):

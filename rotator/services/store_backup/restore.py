@@ -32,6 +32,7 @@ from rotator.services.single_run import RunNotStarted, SingleRunResult, reconcil
 from rotator.services.store_backup.catch_up import CatchUpReport, catch_up, check_backup_matches
 from rotator.services.store_backup.embedded import require_embedded_store
 from rotator.wiring import Runtime, create_runtime
+from rotator.wiring.mode import Mode
 
 _WAITING_DETAIL = "It has no working key after a restore, and gets none until an operator decides."
 
@@ -132,7 +133,7 @@ def _receive(staged: StagedStore, source: Path | BinaryIO, store: Path) -> Resto
 def _open_staged(config: Config, staged: StagedStore) -> Iterator[Runtime]:
     """Yield a runtime on the staging directory. It is read-only, so it cannot change a key."""
     table = require_embedded_store(config).model_copy(update={"path": staged.path})
-    with closing(create_runtime(replace(config, store=table), mode="plan")) as runtime:
+    with closing(create_runtime(replace(config, store=table), mode=Mode.READ_ACCOUNT)) as runtime:
         yield runtime
 
 
@@ -151,7 +152,7 @@ def _replace_store(
     own_names = {path.name for path in (*staged.path.iterdir(), config.audit.path) if path}
     if warning := hide_from_git(plan.store, own_names):
         caller.warn(warning)
-    with open_runtime(config, "store", caller) as runtime:
+    with open_runtime(config, Mode.STORE, caller) as runtime:
         context = runtime.context(asks=False)  # This runtime must not open the locked store.
         runtime.audit_start(context)
         detail = f"to its state of {format_timestamp(plan.changed_at)}"
@@ -169,7 +170,7 @@ def _finish(config: Config, result: RestoreResult, caller: Caller) -> RestoreRes
     """Write the secrets' files, issue the new keys, and deliver them, as an ordinary process."""
     if names := result.report.needs_request:
         rotate = partial(rotate_key, request=OperatorRequest(names_target=True))
-        rotations = run_operations(config, caller, "rotate", names, rotate, timeout=None)
+        rotations = run_operations(config, caller, Mode.ROTATE, names, rotate, timeout=None)
         result = replace(result, rotations=rotations.outcomes)
     run = reconcile_all_once(config, caller)
     if isinstance(run, RunNotStarted):

@@ -38,6 +38,7 @@ from rotator.services.store_move.references import (
 from rotator.services.store_move.secret_copy import SecretCopy, digest_key, plan_secret_copy
 from rotator.services.store_move.workflow import MovePlan, MoveResult, move_store
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 from rotator.wiring.vault_capabilities import WRITE_CAPABILITIES
 
 A = TypeVar("A")
@@ -66,7 +67,7 @@ def move_to_vault(
             f"instance, names, secrets and fields: make them the same as in {config.source}"
         )
     # The runtime of the old configuration audits the move, so this one opens no audit trail.
-    with open_runtime(vault_config, "status", caller) as runtime:
+    with open_runtime(vault_config, Mode.READ_STORE, caller) as runtime:
         destination = _VaultDestination(runtime, has_same_rules=config.rules == vault_config.rules)
         return move_store(config, destination, caller, confirm)
 

@@ -25,6 +25,7 @@ from rotator.errors import OperatorActionRequiredError, RotatorError
 from rotator.events import LedgerChange, Phase
 from rotator.services.connection import Caller, current_operator, open_runtime
 from rotator.services.errors import CancelledError, InvalidRequestError
+from rotator.wiring.mode import Mode
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +115,7 @@ def move_store(
         plan = _make_plan(config, source, destination, is_resumed=marker is not None)
         if not confirm(plan):
             raise CancelledError
-        with open_runtime(config, "store", caller) as runtime:
+        with open_runtime(config, Mode.STORE, caller) as runtime:
             context = runtime.context(asks=False)  # This runtime cannot read a closed store.
             runtime.audit_start(context)
             detail = f"from {plan.source} to {plan.destination}"

@@ -35,6 +35,7 @@ from rotator.services.uninstall.vault import (
     find_vault_leftovers,
 )
 from rotator.wiring import Runtime
+from rotator.wiring.mode import Mode
 
 _OWN_PATHS = (
     "spend/",
@@ -99,7 +100,7 @@ def preview_uninstall(config: Config, caller: Caller) -> UninstallPlan | None:
     Raises:
         OperatorActionRequiredError, ServiceError: as `remove_installation`.
     """
-    with open_runtime(config, "status", caller) as runtime:
+    with open_runtime(config, Mode.READ_STORE, caller) as runtime:
         return _make_plan(runtime, caller, allow_daemon=True)
 
 
@@ -123,7 +124,7 @@ def remove_installation(
     """
     # Only the removal uses a writable runtime. A read-only runtime never creates the installation
     # document, which would leave new state behind.
-    with open_runtime(config, "status", caller) as runtime:
+    with open_runtime(config, Mode.READ_STORE, caller) as runtime:
         plan = _make_plan(runtime, caller, allow_daemon=False)
         callbacks.on_plan(plan)
         if plan is None:  # The state may have been lost, and then its keys still exist.
@@ -138,11 +139,11 @@ def remove_installation(
     if plan is not None:
         if not confirm(plan):
             raise CancelledError
-        with open_runtime(config, "uninstall", caller) as runtime:
+        with open_runtime(config, Mode.UNINSTALL, caller) as runtime:
             _execute_plan(runtime, plan, caller, callbacks)
     if config.vault is None:
         return VaultLeftovers(empty_mount=None, role_path=None, policies=())
-    with open_runtime(config, "status", caller) as runtime:
+    with open_runtime(config, Mode.READ_STORE, caller) as runtime:
         return find_vault_leftovers(runtime)
 
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 
+import rotator
 from rotator.adapters.audit import FileAuditTrail, StreamAuditTrail
 from rotator.engine.context import Context
 from rotator.engine.installation import PLACEHOLDER_INSTALLATION
@@ -17,6 +19,7 @@ from rotator.errors import (
     UnauthorizedError,
 )
 from rotator.wiring import READ_ONLY_COMMANDS, Runtime, create_runtime
+from rotator.wiring.mode import Mode, Needs, resolve_needs
 from rotator.wiring.runtime import ReadOnlyAuditSink
 from tests.integration.adapters.openrouter.raw_server import RawServer, send_response
 from tests.support.stand import Stand
@@ -168,3 +171,27 @@ def test_an_approle_logs_in(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> No
     context, services = open_runtime(stand, "rotate")
     services.close()
     assert context.identity.installation != PLACEHOLDER_INSTALLATION.id
+
+
+@pytest.mark.parametrize("name", [*map(str, Mode), "", "backup", "runner", "Status", "READ_STORE"])
+def test_every_name_keeps_the_meaning_that_it_had_in_a_release(name):
+    needs = resolve_needs(name)
+    read_only = name in {"plan", "status", "check", "keys", "spend"}
+
+    assert (Needs.WRITES not in needs) == (name in READ_ONLY_COMMANDS) == read_only
+    assert (Needs.MANAGEMENT_KEY not in needs) == (name in {"status", "hold", "release", "store"})
+    assert (Needs.OPENROUTER_TIME not in needs) == (read_only or name in {"hold", "release"})
+    assert (Needs.INSTANCE_NAME in needs) == name.startswith("run")
+
+
+def test_rotator_itself_never_passes_a_name_to_create_runtime():
+    """The type checker cannot tell, because the exported function must accept any string."""
+    calls = [
+        (path.name, mode)
+        for path in Path(rotator.__file__).parent.rglob("*.py")
+        for mode in re.findall(r"(?s)(?<!def )create_runtime\(.*?mode=([^,)]+)", path.read_text())
+    ]
+
+    assert [call for call in calls if not call[1].startswith("Mode.")] == [
+        ("connection.py", "mode")  # The parameter of `open_runtime`, which is a `Mode`.
+    ]
