@@ -117,6 +117,7 @@ bench: tools  ## what rotation, start and memory cost, beside bare calls and bar
 	$(BIN)/python -m bench.daemon
 	$(BIN)/python -m bench.embedded rotations
 	$(BIN)/python -m bench.embedded memory
+	$(BIN)/python -m bench.one_target
 
 lint: venv  ## check style, formatting, types, the direction of imports, workflows and the documentation
 	$(BIN)/ruff check .

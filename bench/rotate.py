@@ -70,12 +70,18 @@ def print_calls_per_rotation() -> None:
     )
 
 
+def children_cpu_seconds() -> float:
+    """Return the CPU time of all child processes that have exited."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
 def time_command(command: list[str], *, check: bool = True, **options: Any) -> tuple[float, float]:
     """Run a command, and return its wall-clock time and its CPU time in seconds."""
-    before, started = resource.getrusage(resource.RUSAGE_CHILDREN), time.perf_counter()
+    before = children_cpu_seconds()
+    started = time.perf_counter()
     subprocess.run(command, check=check, stdout=subprocess.DEVNULL, text=True, **options)
-    seconds, after = time.perf_counter() - started, resource.getrusage(resource.RUSAGE_CHILDREN)
-    return seconds, after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+    return time.perf_counter() - started, children_cpu_seconds() - before
 
 
 def prepare_bare_loop(services: Servers, names: list[str]) -> str:
