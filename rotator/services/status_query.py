@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from functools import partial
 
 from rotator.config import Config
 from rotator.core.customers.settings import Customer
@@ -153,6 +154,7 @@ class StatusReport:
         spend_anomalies: by target name, a message about unusually high spending.
         customers_at_limit: customers who have no row and have reached their spending limit.
         incidents: the recent problems that rotator has repaired, the oldest first.
+        named_rows: the rows of the named targets. In `check`, `rows` may lack named customers.
     """
 
     rows: list[StatusRow]
@@ -171,6 +173,7 @@ class StatusReport:
     spend_anomalies: Mapping[str, str] = field(default_factory=dict)
     customers_at_limit: tuple[str, ...] = ()
     incidents: tuple[Incident, ...] = ()
+    named_rows: tuple[StatusRow, ...] = ()
 
     def throttled_until(self) -> datetime | None:
         """Return when the last target that got an HTTP 429 will retry, or None if none waits."""
@@ -207,13 +210,7 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
         liveness = read_last_run(runtime.ledgers, config.rules)
         if liveness is not None and liveness[0] is None:
             liveness = None, add_schedule_advice(config.source, liveness[1])
-        status = build_status_report(
-            runtime,
-            caller.warn,
-            names,
-            all_customers=request.all_customers,
-            rotation=request.rotation,
-        )
+        status = _build_status_report(runtime, caller.warn, request)
         status = replace(status, quota_warning=quota, last_run=liveness)
         if not request.preview:
             incidents = (
@@ -250,16 +247,9 @@ def _add_account_warnings(context: Context, status: StatusReport) -> StatusRepor
 
 
 def observe_targets(
-    context: Context,
-    config: Config,
-    targets: tuple[Target, ...],
-    names: Collection[str] = (),
-    *,
-    preview: bool = False,
-    read_changed_secrets: bool = False,
-    rotation: OperatorRequest | None = None,
+    context: Context, config: Config, targets: Sequence[Target], names: Collection[str] = ()
 ) -> StatusReport:
-    """Observe the targets in parallel, and return a report with a row for each. Changes nothing.
+    """Return the rows of `status`, which needs no permission to read values. Changes nothing.
 
     Failed requests are not raised. An unreadable target gets an `UNREACHABLE` row, and the first
     failed lookups are in `openrouter_error` and `attachment_error`.
@@ -268,136 +258,336 @@ def observe_targets(
         targets: the targets to observe, which may share keys with the named targets.
         names: the targets to report. Their keys are looked up individually. If empty, all targets
             are reported, based on one key listing.
-        preview: whether to read the secrets of new targets, to plan their first action.
-        read_changed_secrets: whether to read the secrets that changed outside rotator, to find
-            out which key applications get.
+    """
+    reported = names or [target.name for target in targets]
+    shared = _SharedObservation(context, config, targets, names, reported=reported)
+    shared.read_targets()
+    if not names:
+        shared.list_keys()
+    shared.look_up_keys(_resolve_for_status)
+    return shared.build_report()
+
+
+def preview_targets(
+    context: Context,
+    config: Config,
+    targets: Sequence[Target],
+    names: Collection[str] = (),
+    rotation: OperatorRequest | None = None,
+) -> StatusReport:
+    """Return the rows of `plan` and `--dry-run`. Otherwise like `observe_targets`.
+
+    This also reads the secrets of new targets, to plan their first action, and works out what each
+    target's next key will be attached to.
+
+    Args:
         rotation: a manual rotation to plan for the reported targets.
     """
-    lookup_errors: list[ServiceError] = []
-    attachment_errors: list[str] = []
+    reported = names or [target.name for target in targets]
+    shared = _SharedObservation(context, config, targets, names, reported=reported)
+    shared.read_targets(rotation)
+    shared.read_new_secrets()
+    if not names:
+        shared.list_keys()
+    shared.look_up_keys(_resolve_for_preview)
+    shared.look_up_attachments()
+    shared.predict_next_attachments()
+    return shared.build_report()
 
-    def observe_target(target: Target) -> Observation | ServiceError:
-        """Read one target's ledger and secret metadata. Return an error instead of raising it."""
-        request = rotation if not names or target.name in names else None
-        try:
-            observation = observe(context, target, request=request, may_read_values=False)
-        except ServiceError as error:
-            return error
-        if preview and observation.snapshot.observed_ledger.ledger is None:
-            # Read the value now, so that the fleet knows if other targets serve the same key.
-            with suppress(ServiceError):  # `build_row` repeats a failed read
-                read_secret_value(context, observation)
-        return observation
 
-    def build_row(target: Target, observation: Observation | ServiceError) -> StatusRow:
-        """Fetch what the planner still needs for one target, and return the target's row.
+def check_targets(
+    context: Context,
+    config: Config,
+    targets: Sequence[Target],
+    names: Collection[str] = (),
+    peers: Iterable[Target] = (),
+) -> StatusReport:
+    """Return the rows of `check`, one for each of `targets`. Otherwise like `observe_targets`.
 
-        After one lookup has failed, the other targets skip their optional lookups, so that an
-        outage does not cost a timeout for each target. If `observation` is an error, the row is
-        `UNREACHABLE`.
+    This also reads the secrets that changed outside rotator, to find out which key applications
+    get.
+
+    Args:
+        names: the targets for `named_rows`. Their keys are also looked up individually.
+        peers: further targets to observe without a row: named customers, and the targets that
+            may share their keys.
+    """
+    reported = {target.name for target in targets}
+    observed = (*targets, *(peer for peer in peers if peer.name not in reported))
+    shared = _SharedObservation(context, config, observed, names, reported=reported)
+    shared.read_targets()
+    shared.list_keys()
+    shared.look_up_keys(_resolve_for_check)
+    shared.look_up_attachments()
+    return shared.build_report()
+
+
+@dataclass(slots=True)
+class _ObservedTarget:
+    """A readable target's observation, which the steps of `_SharedObservation` complete.
+
+    Attributes:
+        stored: the snapshot before any step previewed a change of the ledger.
+        next_attachments: the attachments that the next key will get.
+    """
+
+    observation: Observation
+    stored: Snapshot
+    next_attachments: tuple[Attachment, ...] = ()
+
+    @property
+    def name(self) -> str:
+        return self.stored.target.name
+
+
+class _SharedObservation:
+    """One observation of several targets, in steps that each command combines as it needs.
+
+    A step ends for all targets before the next one starts, because a target's plan depends on the
+    keys of other targets. After one lookup has failed, the other targets skip their optional
+    lookups, so that an outage does not cost a timeout for each target.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        config: Config,
+        targets: Sequence[Target],
+        names: Collection[str],
+        *,
+        reported: Collection[str],
+    ) -> None:
+        """Prepare the observation of `targets`, without reading anything.
+
+        Args:
+            names: the targets whose keys and guardrail policies are looked up individually.
+            reported: the targets that get a row.
         """
-        if isinstance(observation, ServiceError):
-            return StatusRow(
-                TargetStatus(target, TargetState.UNREACHABLE), Plan(Reason.UNAVAILABLE), observation
-            )
-        if listing is not None:
-            observation.apply_listing(listing, fresh=True)
-        observation.snapshot = replace(
-            sync_with_fleet(context, observation.snapshot), unreadable_peers=unreadable
-        )
-        ledger, has_secret = (
-            observation.snapshot.observed_ledger.ledger,
-            observation.snapshot.secret.live,
-        )
-        served = ledger.served if ledger is not None else None
-        is_foreign = ledger is not None and ledger.foreign is not None
+        self._context = context
+        self._config = config
+        self._targets = targets
+        self._names = frozenset(names)
+        self._reported = frozenset(reported)
+        self._readable: list[_ObservedTarget] = []
+        self._unreadable: dict[str, StatusRow] = {}
+        self._listing: AccountListing | None = None
+        self._lookup_errors: list[ServiceError] = []
+        self._attachment_errors: list[str] = []
+
+    def read_targets(self, rotation: OperatorRequest | None = None) -> None:
+        """Read each target's ledger and secret metadata. Reported targets get the `rotation`."""
+        read = partial(self._read_target, rotation=rotation)
+        for result in map_in_threads(self._config.daemon.workers, read, self._targets):
+            if isinstance(result, StatusRow):
+                self._unreadable[result.target.name] = result
+            else:
+                self._readable.append(result)
+
+    def _read_target(
+        self, target: Target, rotation: OperatorRequest | None
+    ) -> _ObservedTarget | StatusRow:
+        """Return a target's observation, or its `UNREACHABLE` row."""
+        request = rotation if target.name in self._reported else None
         try:
-            if target.name in names and ledger is not None:
-                enabled_old_keys = (key for key in ledger.retiring if key.disabled_at is None)
-                keys = (key for key in (served, *enabled_old_keys) if key is not None)
-                satisfy_needs(context, observation, tuple(NeedKeyLookup(key.hash) for key in keys))
-            has_changed = (
-                ledger is not None
-                and has_secret
-                and (is_foreign or has_secret_drifted(observation.snapshot))
-            )
-            if not lookup_errors and (
-                (preview and ledger is None)
-                or (
-                    has_changed
-                    and (read_changed_secrets or _has_invalid_old_key(context, observation))
-                )
-                or observation.snapshot.request is not None
-            ):
-                observation.snapshot = replace(observation.snapshot, may_read_values=True)
-                # Apply ledger-only steps in memory, to reach the first action that changes a key.
-                while isinstance((plan := resolve_plan(context, observation)).action, UpdateLedger):
-                    observation.snapshot = preview_ledger_update(observation.snapshot, plan.action)
-            elif not lookup_errors:
-                if read_changed_secrets and observation.snapshot.observed_ledger.error is not None:
-                    satisfy_needs(context, observation, (NeedSecretValue(),))
-                while lookups := _needed_lookups(plan_target(observation.snapshot)):
-                    satisfy_needs(context, observation, lookups)
-                if (
-                    served
-                    and listing is not None
-                    and not observation.snapshot.find_lookup(served.hash)
-                ):
-                    # The planner handles an interrupted change before it looks up the served key,
-                    # but the status must show whether that key is rejected.
-                    satisfy_needs(context, observation, (NeedKeyLookup(served.hash),))
+            observation = observe(self._context, target, request=request, may_read_values=False)
         except ServiceError as error:
-            lookup_errors.append(error)
-        if (preview or read_changed_secrets) and not lookup_errors and not attachment_errors:
-            try:
-                include_policies = target.name in names or (
-                    not names and len(targets) <= MAX_POLICY_LOOKUPS
-                )
-                observation.snapshot = with_current_attachments(
-                    context, observation.snapshot, include_policies=include_policies
-                )
-            except ServiceError as error:
-                attachment_errors.append(
-                    f"Failed to look up the keys' guardrails and allowlists: {error}"
-                )
-        plan = plan_target(observation.snapshot)
-        status = build_target_status(observation.snapshot, plan)
-        will_rotate = preview and status.next_due is not None and not attachment_errors
-        return StatusRow(
-            status,
-            plan,
-            is_new=ledger is None,
-            has_secret=has_secret,
-            next_attachments=compute_next_key_attachments(observation.snapshot)
-            if will_rotate
-            else (),
-            has_working_key=_has_working_key(observation.snapshot),
-            secret_deletion_time=observation.snapshot.secret.deletion_time if has_secret else None,
-            was_foreign=is_foreign and status.served is not None,
+            status = TargetStatus(target, TargetState.UNREACHABLE)
+            return StatusRow(status, Plan(Reason.UNAVAILABLE), error)
+        return _ObservedTarget(observation, observation.snapshot)
+
+    def read_new_secrets(self) -> None:
+        """Read the values of targets without a ledger, so that the fleet knows their keys."""
+        new = (target for target in self._readable if target.stored.observed_ledger.ledger is None)
+        map_in_threads(self._config.daemon.workers, self._read_new_secret, new)
+
+    def _read_new_secret(self, target: _ObservedTarget) -> None:
+        with suppress(ServiceError):  # `look_up_keys` repeats a failed read
+            read_secret_value(self._context, target.observation)
+            target.stored = target.observation.snapshot
+
+    def list_keys(self) -> None:
+        """List the keys in the targets' workspaces, and give each target its part of the listing.
+
+        Also records in the fleet which served keys are invalid, and which workspaces are gone.
+        """
+        snapshots = [target.stored for target in self._readable]
+        workspaces = {
+            workspace for snapshot in snapshots for workspace in snapshot.list_workspaces()
+        }
+        workspaces |= {
+            group.key.workspace_id
+            for group in self._config.groups
+            if group.key.workspace_id is not None
+        }
+        try:
+            self._listing = list_account_keys(self._context, frozenset(workspaces))
+        except ServiceError as error:
+            self._lookup_errors.append(error)
+            return
+        update_dead_keys(self._context, snapshots, self._listing)
+        for target in self._readable:
+            target.observation.apply_listing(self._listing, fresh=True)
+
+    def look_up_keys(self, resolve: Callable[[Context, Observation], None]) -> None:
+        """Look up the named targets' keys, and let `resolve` fetch what each plan still needs."""
+        look_up = partial(self._look_up_keys, resolve=resolve, blocking=self._find_blocking())
+        map_in_threads(self._config.daemon.workers, look_up, self._readable)
+
+    def _look_up_keys(
+        self,
+        target: _ObservedTarget,
+        resolve: Callable[[Context, Observation], None],
+        blocking: tuple[str, ...],
+    ) -> None:
+        observation = target.observation
+        observation.snapshot = replace(
+            sync_with_fleet(self._context, observation.snapshot), unreadable_peers=blocking
+        )
+        try:
+            if target.name in self._names:
+                _look_up_enabled_keys(self._context, observation)
+            if not self._lookup_errors:
+                resolve(self._context, observation)
+        except ServiceError as error:
+            self._lookup_errors.append(error)
+
+    def _find_blocking(self) -> tuple[str, ...]:
+        """Return the unreadable targets whose served keys are unknown, even from their ledgers.
+
+        Such a target may serve any old key, so it blocks the removal of other targets' old keys.
+        """
+        since = self._context.clock.monotonic() - self._context.settings.resync.total_seconds()
+        unknown = self._context.fleet.index.targets_not_observed_since(since)
+        unknown_names = {target.name for target in unknown}
+        return tuple(name for name in self._unreadable if name in unknown_names)
+
+    def look_up_attachments(self) -> None:
+        """Look up the guardrails and allowlists of the keys of all targets that get a row."""
+        map_in_threads(self._config.daemon.workers, self._look_up_attachments, self._with_row())
+
+    def _look_up_attachments(self, target: _ObservedTarget) -> None:
+        if self._lookup_errors or self._attachment_errors:
+            return
+        include_policies = target.name in self._names or len(self._reported) <= MAX_POLICY_LOOKUPS
+        try:
+            target.observation.snapshot = with_current_attachments(
+                self._context, target.observation.snapshot, include_policies=include_policies
+            )
+        except ServiceError as error:
+            self._attachment_errors.append(
+                f"Failed to look up the keys' guardrails and allowlists: {error}"
+            )
+
+    def predict_next_attachments(self) -> None:
+        """Work out what each target's next key will be attached to, unless a lookup failed."""
+        if self._attachment_errors:
+            return
+        for target in self._with_row():
+            snapshot = target.observation.snapshot
+            if snapshot.observed_ledger.ledger is not None:
+                target.next_attachments = compute_next_key_attachments(snapshot)
+
+    def build_report(self) -> StatusReport:
+        """Plan each reported or named target, and return the rows, the most serious state first."""
+        rows = [*map(_build_row, self._with_row()), *self._unreadable.values()]
+        rows.sort(key=lambda row: (_STATE_SORT_ORDER[row.state], row.target.name))
+        return StatusReport(
+            [row for row in rows if row.target.name in self._reported],
+            self._context.clock.now(),
+            next(iter(self._lookup_errors), None),
+            not self._context.fleet.index.is_complete,
+            self._listing,
+            attachment_error=next(iter(self._attachment_errors), None),
+            named_rows=tuple(row for row in rows if row.target.name in self._names),
         )
 
-    # Observe all targets before planning any, because a plan depends on the keys of other targets.
-    threads = config.daemon.workers
-    observations = map_in_threads(threads, observe_target, targets)
-    unreadable = _find_blocking_targets(context, zip(targets, observations, strict=True))
-    listing = None if names else _fetch_key_listing(context, config, observations, lookup_errors)
-    rows = map_in_threads(
-        threads, lambda pair: build_row(*pair), zip(targets, observations, strict=True)
-    )
-    rows = [row for row in rows if not names or row.target.name in names]
-    rows.sort(key=lambda row: (_STATE_SORT_ORDER[row.state], row.target.name))
-    first_error = lookup_errors[0] if lookup_errors else None
-    attachment_error, is_complete = (
-        next(iter(attachment_errors), None),
-        context.fleet.index.is_complete,
-    )
-    return StatusReport(
-        rows,
-        context.clock.now(),
-        first_error,
-        not is_complete,
-        listing,
-        attachment_error=attachment_error,
+    def _with_row(self) -> list[_ObservedTarget]:
+        """Return the readable targets that are reported or named, and not just their peers."""
+        names = self._reported | self._names
+        return [target for target in self._readable if target.name in names]
+
+
+def _resolve_for_status(context: Context, observation: Observation) -> None:
+    """Fetch what the plan needs. A value counts only if it is an old key that no longer works."""
+    if _has_changed_secret(observation.snapshot) and _has_invalid_old_key(context, observation):
+        _resolve_with_values(context, observation)
+    else:
+        _resolve_without_values(context, observation)
+
+
+def _resolve_for_preview(context: Context, observation: Observation) -> None:
+    """Fetch what the plan needs, including the value of a new target or of one to be rotated."""
+    snapshot = observation.snapshot
+    if snapshot.observed_ledger.ledger is None or snapshot.request is not None:
+        _resolve_with_values(context, observation)
+    else:
+        _resolve_for_status(context, observation)
+
+
+def _resolve_for_check(context: Context, observation: Observation) -> None:
+    """Fetch what the plan needs, including each value that the ledger does not account for."""
+    if _has_changed_secret(observation.snapshot):
+        _resolve_with_values(context, observation)
+        return
+    if observation.snapshot.observed_ledger.error is not None:
+        satisfy_needs(context, observation, (NeedSecretValue(),))
+    _resolve_without_values(context, observation)
+
+
+def _resolve_with_values(context: Context, observation: Observation) -> None:
+    """Make all reads that the planner requests, up to the first action that changes a key.
+
+    Steps that change only the ledger are applied in memory.
+    """
+    observation.snapshot = replace(observation.snapshot, may_read_values=True)
+    while isinstance((plan := resolve_plan(context, observation)).action, UpdateLedger):
+        observation.snapshot = preview_ledger_update(observation.snapshot, plan.action)
+
+
+def _resolve_without_values(context: Context, observation: Observation) -> None:
+    """Make only the key lookups that the planner requests."""
+    while lookups := _needed_lookups(plan_target(observation.snapshot)):
+        satisfy_needs(context, observation, lookups)
+    snapshot = observation.snapshot
+    served = snapshot.served
+    if served and observation.account_listing is not None and not snapshot.find_lookup(served.hash):
+        # The planner handles an interrupted change before it looks up the served key, but the
+        # status must show whether that key is rejected.
+        satisfy_needs(context, observation, (NeedKeyLookup(served.hash),))
+
+
+def _look_up_enabled_keys(context: Context, observation: Observation) -> None:
+    """Look up the served key, and the retiring keys that rotator has not disabled yet."""
+    if (ledger := observation.snapshot.observed_ledger.ledger) is not None:
+        enabled_old_keys = (key for key in ledger.retiring if key.disabled_at is None)
+        keys = (key for key in (ledger.served, *enabled_old_keys) if key is not None)
+        satisfy_needs(context, observation, tuple(NeedKeyLookup(key.hash) for key in keys))
+
+
+def _has_changed_secret(snapshot: Snapshot) -> bool:
+    """Return whether the secret may contain another value than the served key of its ledger."""
+    ledger = snapshot.observed_ledger.ledger
+    if ledger is None or not snapshot.secret.live:
+        return False
+    return ledger.foreign is not None or has_secret_drifted(snapshot)
+
+
+def _build_row(target: _ObservedTarget) -> StatusRow:
+    """Plan a target whose observation is complete, and return its row."""
+    snapshot = target.observation.snapshot
+    plan = plan_target(snapshot)
+    status = build_target_status(snapshot, plan)
+    ledger = target.stored.observed_ledger.ledger
+    has_secret = target.stored.secret.live
+    return StatusRow(
+        status,
+        plan,
+        is_new=ledger is None,
+        has_secret=has_secret,
+        next_attachments=target.next_attachments if status.next_due is not None else (),
+        has_working_key=_has_working_key(snapshot),
+        secret_deletion_time=snapshot.secret.deletion_time if has_secret else None,
+        was_foreign=ledger is not None and ledger.foreign is not None and status.served is not None,
     )
 
 
@@ -433,47 +623,6 @@ def _has_working_key(snapshot: Snapshot) -> bool | None:
     return find_invalid_reason(lookup.key, snapshot.vault_now) is None
 
 
-def _find_blocking_targets(
-    context: Context, observed: Iterable[tuple[Target, Observation | ServiceError]]
-) -> tuple[str, ...]:
-    """Return the unreadable targets whose served keys are unknown, even from their ledgers.
-
-    Such a target may serve any old key, so it blocks the removal of other targets' old keys.
-    """
-    since = context.clock.monotonic() - context.settings.resync.total_seconds()
-    unknown = {target.name for target in context.fleet.index.targets_not_observed_since(since)}
-    failed = (
-        target.name for target, observation in observed if isinstance(observation, ServiceError)
-    )
-    return tuple(name for name in failed if name in unknown)
-
-
-def _fetch_key_listing(
-    context: Context,
-    config: Config,
-    observed: Iterable[Observation | ServiceError],
-    errors: list[ServiceError],
-) -> AccountListing | None:
-    """List the keys in the targets' workspaces. On failure, append to `errors` and return None.
-
-    Also records in the fleet which served keys are invalid, and which workspaces are gone.
-    """
-    snapshots = [result.snapshot for result in observed if isinstance(result, Observation)]
-    workspaces = frozenset(
-        workspace for snapshot in snapshots for workspace in snapshot.list_workspaces()
-    )
-    workspaces |= {
-        group.key.workspace_id for group in config.groups if group.key.workspace_id is not None
-    }
-    try:
-        listing = list_account_keys(context, workspaces)
-    except ServiceError as error:
-        errors.append(error)
-        return None
-    update_dead_keys(context, snapshots, listing)
-    return listing
-
-
 def _needed_lookups(plan: Plan) -> tuple[NeedKeyLookup, ...]:
     """Return only the key lookups among the plan's needs, and not, for example, secret reads."""
     return tuple(need for need in plan.needs if isinstance(need, NeedKeyLookup))
@@ -501,51 +650,87 @@ def _customers_at_limit(
                 yield target.name
 
 
-def build_status_report(
-    runtime: Runtime,
-    warn: Callable[[str], None],
-    names: Collection[str] = (),
-    *,
-    all_customers: bool = False,
-    rotation: OperatorRequest | None = None,
+def _build_status_report(
+    runtime: Runtime, warn: Callable[[str], None], request: StatusRequest
 ) -> StatusReport:
-    """Return a status report on the named targets, or else all targets, using an open runtime.
+    """Return the report of `status`, `plan` or `--dry-run`, using an open runtime.
 
-    Without names, the report also summarizes each group. If there are more than
-    `MAX_CUSTOMER_LOOKUPS` customers, they get no rows, and the summary relies on the key listing.
-
-    Args:
-        all_customers: whether to observe every customer, regardless of their number.
-        rotation: as for `observe_targets`.
+    Without names, the report also summarizes each group.
 
     Raises:
         InvalidRequestError: a name is not that of a target or a customer.
     """
-    config, mode = runtime.config, runtime.mode
-    context, targets = runtime.load_targets(runtime.context(), warn)
-    resolve_targets(config, targets, names, describe_unserved_customers(runtime))
-    observes_all = all_customers or len(targets) - len(config.targets) <= MAX_CUSTOMER_LOOKUPS
+    config = runtime.config
+    names = request.names
+    context, targets = _load_targets(runtime, warn, names)
+    observes_all = request.all_customers or _has_few_customers(config, targets)
     if not names and not observes_all:
         targets = config.targets
-    report = observe_targets(
-        context,
-        config,
-        targets,
-        names,
-        preview=mode == Mode.PLAN,
-        read_changed_secrets=mode == Mode.CHECK,
-        rotation=rotation,
-    )
+    if request.preview:
+        report = preview_targets(context, config, targets, names, request.rotation)
+    else:
+        report = observe_targets(context, config, targets, names)
     report = replace(report, question=runtime.question(context, report.listing))
     if names:
-        settings_by_target = {
-            f"{customer_list.group.name}/{customer}": settings
-            for customer_list in runtime.customers.customer_lists()
-            if customer_list.group.is_primary  # other groups use only the state
-            for customer, settings in customer_list.sync_result.roster.customers.items()
-            if f"{customer_list.group.name}/{customer}" in names
-        }
-        return replace(report, customer_settings=settings_by_target)
+        return replace(report, customer_settings=_find_customer_settings(runtime, names))
+    return _summarize_customers(runtime, context, report, observes_all=observes_all)
+
+
+def build_check_report(
+    runtime: Runtime, warn: Callable[[str], None], names: Collection[str] = ()
+) -> StatusReport:
+    """Return the report of `check` on all targets and groups, using an open runtime.
+
+    The rows of the targets in `names` come from the same observation, and are in `named_rows`.
+
+    Raises:
+        InvalidRequestError: a name is not that of a target or a customer.
+    """
+    config = runtime.config
+    context, targets = _load_targets(runtime, warn, names)
+    observes_all = _has_few_customers(config, targets)
+    if observes_all:
+        report = check_targets(context, config, targets, names)
+    else:
+        report = check_targets(context, config, config.targets, names, targets if names else ())
+    report = replace(report, question=runtime.question(context, report.listing))
+    return _summarize_customers(runtime, context, report, observes_all=observes_all)
+
+
+def _load_targets(
+    runtime: Runtime, warn: Callable[[str], None], names: Collection[str]
+) -> tuple[Context, tuple[Target, ...]]:
+    """Load the customer lists, and return the context and all targets. Rejects unknown names."""
+    context, targets = runtime.load_targets(runtime.context(), warn)
+    resolve_targets(runtime.config, targets, names, describe_unserved_customers(runtime))
+    return context, targets
+
+
+def _has_few_customers(config: Config, targets: Collection[Target]) -> bool:
+    """Return whether every customer is observed. Otherwise their summary relies on the listing."""
+    return len(targets) - len(config.targets) <= MAX_CUSTOMER_LOOKUPS
+
+
+def _find_customer_settings(runtime: Runtime, names: Collection[str]) -> dict[str, Customer]:
+    """Return the settings of the named customers, by target name."""
+    return {
+        f"{customer_list.group.name}/{customer}": settings
+        for customer_list in runtime.customers.customer_lists()
+        if customer_list.group.is_primary  # other groups use only the state
+        for customer, settings in customer_list.sync_result.roster.customers.items()
+        if f"{customer_list.group.name}/{customer}" in names
+    }
+
+
+def _summarize_customers(
+    runtime: Runtime, context: Context, report: StatusReport, *, observes_all: bool
+) -> StatusReport:
+    """Add each group's summary, and a warning about customers whose group is not configured.
+
+    Args:
+        observes_all: whether the report has a row for every customer.
+    """
+    config = runtime.config
     if report.listing is not None:
         group_names = {group.name for group in config.groups}
         # A customer who is in a configured group's list has moved there, and is not lost.
@@ -577,10 +762,8 @@ def build_status_report(
             rows = observe_targets(context, config, tuple(unexplained.values()), unexplained).rows
             explained_states = _ROUTINE_STATES - {TargetState.NEW}
             working |= {row.target.name for row in rows if row.state in explained_states}
-    customer_lists, writes_per_minute = (
-        runtime.customers.customer_lists(),
-        config.openrouter.writes_per_minute,
-    )
+    customer_lists = runtime.customers.customer_lists()
+    writes_per_minute = config.openrouter.writes_per_minute
     suspended = {row.target.name for row in rows if row.state is TargetState.SUSPENDED}
     served_by = runtime.customers.served_by_siblings()
     groups = (

@@ -22,7 +22,7 @@ from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
 from rotator.engine.rate_limiter import RateLimiter
 from rotator.services.health_check.served_keys import check_served_keys
-from rotator.services.status_query import observe_targets
+from rotator.services.status_query import check_targets
 from tests.simulation.run import INSTALLATION, Simulation
 from tests.simulation.scenario import generate_scenario
 from tests.support.fakes.audit import FakeAudit
@@ -77,7 +77,7 @@ def read_only_context(sim: Simulation) -> Context:
 def compare(sim: Simulation) -> str:
     """Assert that the check matches the true state, and return a label for the outcome."""
     context = read_only_context(sim)
-    overview = observe_targets(context, CONFIG, sim.targets, read_changed_secrets=True)
+    overview = check_targets(context, CONFIG, sim.targets)
     failed = [check for check in check_served_keys(context, overview) if not check.ok]
     refused = []
     for row in overview.rows:

@@ -46,7 +46,7 @@ from rotator.services.health_check.inheritance import check_inheritance
 from rotator.services.health_check.result import CheckResult
 from rotator.services.health_check.served_keys import check_served_keys, suggest_fix
 from rotator.services.schedule.lookup import add_schedule_advice
-from rotator.services.status_query import StatusReport, build_status_report
+from rotator.services.status_query import StatusReport, build_check_report
 from rotator.wiring import Runtime, credential_sources, on_demand_secret_sources
 from rotator.wiring.vault_capabilities import (
     DATA_FOLDER_PURPOSE,
@@ -578,8 +578,8 @@ def _check_targets(
     ends these checks with a failing result, and is not raised.
     """
     try:
-        named_rows = build_status_report(runtime, warn, names).rows if names else ()
-        report = build_status_report(runtime, warn)
+        report = build_check_report(runtime, warn, names)
+        named_rows = report.named_rows
         yield from _check_attachments(runtime)
         yield from check_inheritance(runtime, report, named_rows)
         if question := _find_operator_question(report):

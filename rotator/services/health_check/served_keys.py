@@ -58,7 +58,7 @@ def check_served_keys(
     budgets of the named targets, and warns about the effects of an upgrade.
 
     Args:
-        report: the status of all targets, observed with `read_changed_secrets`.
+        report: the status of all targets, as `check_targets` returns it.
         named_rows: the targets whose keys are probed, in addition to one key in each workspace.
         primary_groups: the groups in which `customer set` can raise a customer's limit.
     """
