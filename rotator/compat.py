@@ -50,10 +50,10 @@ ALIASES: Mapping[str, Mapping[str, str]] = {
     },
     "rotator.engine.commands": {
         "Outcome": "rotator.core.model.outcome.Outcome",
-        "UnknownKey": "rotator.engine.operations.key_prefix.UnknownKeyError",
+        "UnknownKey": "rotator.engine.operations.operation.UnknownKeyError",
         "Verdict": "rotator.core.model.outcome.ResultCode",
         "hurried": "rotator.engine.operations.emergency.with_wait_budget",
-        "whole_hash": "rotator.engine.operations.key_prefix.resolve_key_prefix",
+        "whole_hash": "rotator.engine.operations.operation.resolve_key_prefix",
         "why_of": "rotator.engine.operations.outcome.describe_blocker",
     },
     "rotator.web": {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 from base64 import b64encode
 from functools import cached_property
@@ -10,9 +11,10 @@ from urllib.parse import unquote_to_bytes, urlsplit
 
 from rotator.errors import ConfigurationError
 from rotator.network.failures import NetworkAdvice, build_setting_advice, describe_network_error
-from rotator.network.proxy_variables import find_proxy_variable
 from rotator.network.tls import create_tls_context, describe_authorities_error
 from rotator.network.urls import format_origin, is_http_url
+
+_VARIABLES_BY_SCHEME = {"https": ("HTTPS_PROXY", "ALL_PROXY"), "http": ("HTTP_PROXY", "ALL_PROXY")}
 
 
 class TransportConfig:
@@ -86,3 +88,16 @@ class TransportConfig:
     def tls_context(self) -> ssl.SSLContext:
         """The TLS context that trusts the configured authorities. It is created on first use."""
         return create_tls_context(self._ca_cert)
+
+
+def find_proxy_variable(url: str) -> str | None:
+    """Return the name of the variable that sets a proxy for a URL, unless ``NO_PROXY`` exempts it."""
+    # Imported lazily, because only an error needs it. typeshed lacks this function.
+    from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
+
+    parts = urlsplit(url)
+    if proxy_bypass_environment(parts.netloc):
+        return None
+    upper_case = _VARIABLES_BY_SCHEME.get(parts.scheme, ())
+    names = (spelling for name in upper_case for spelling in (name, name.lower()))
+    return next((name for name in names if os.environ.get(name)), None)

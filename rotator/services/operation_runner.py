@@ -13,8 +13,7 @@ from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.operations.deliver import finish_emergency
-from rotator.engine.operations.key_prefix import UnknownKeyError
-from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.operation import Operation, UnknownKeyError
 from rotator.engine.storage.ledger_changes import record_ledger_changes
 from rotator.errors import AuditUnavailableError, ServiceError
 from rotator.services.connection import Caller, current_operator, map_in_threads, open_runtime

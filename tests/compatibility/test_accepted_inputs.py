@@ -14,8 +14,8 @@ import pytest
 from click.testing import CliRunner
 
 from rotator.cli.app import cli
-from rotator.services.csv_import.ids import resolve_ids
 from rotator.services.csv_import.reader import parse_customer_file
+from rotator.services.csv_import.workflow import resolve_ids
 from tests.integration.daemon.test_customers import GROUP
 from tests.support.embedded import EmbeddedStand
 from tests.support.paths import ROOT

@@ -17,8 +17,8 @@ from tests.support.stand import FIELD
 WITHOUT_SYSTEMD = """
 import sys
 from rotator.cli import main
-from rotator.services.schedule import host
-host.is_systemd_running = lambda _: False
+from rotator.services.schedule import lookup
+lookup.is_systemd_running = lambda _: False
 del sys.argv[0]
 sys.exit(main())
 """

@@ -22,8 +22,7 @@ from click.testing import CliRunner
 from rotator.adapters.scheduler import system
 from rotator.adapters.scheduler.model import Host
 from rotator.cli.app import cli
-from rotator.services.schedule import host as hosts
-from rotator.services.schedule import program as programs
+from rotator.services.schedule import install, lookup
 from tests.support.stand import preserve_logging
 
 PROGRAM = "/opt/tools/rotator"
@@ -42,7 +41,7 @@ class FakeMachine:
         self.home = self.root / "home/ada"
         self.home.mkdir(parents=True)
         self.host = Host("linux", "ada", 1000, self.home, self.root)
-        self.program = programs.Program((PROGRAM,))
+        self.program = install.Program((PROGRAM,))
         self.crontab: bytes | None = None
         self.calls: list[str] = []
         self.failures: dict[str, str] = {}
@@ -55,8 +54,8 @@ class FakeMachine:
         self.write("bin/crontab", "").chmod(0o755)
         monkeypatch.setenv("HOME", str(self.home))
         monkeypatch.setenv("PATH", str(self.root / "bin"))
-        monkeypatch.setattr(hosts, "detect_host", lambda: self.host)
-        monkeypatch.setattr(programs, "locate_program", lambda: self.program)
+        monkeypatch.setattr(lookup, "detect_host", lambda: self.host)
+        monkeypatch.setattr(install, "locate_program", lambda: self.program)
         monkeypatch.setattr(system, "subprocess", mock.Mock(wraps=subprocess, run=self._run))
         system.subprocess.TimeoutExpired = subprocess.TimeoutExpired
 

@@ -14,7 +14,6 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession, report_error
-from rotator.cli.commands.rotate_preview import print_preview
 from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.common.options import json_option, timeout_option
 from rotator.cli.common.outcome_output import (
@@ -35,11 +34,13 @@ from rotator.cli.common.session import (
     resolve_names,
     terminal_caller,
 )
+from rotator.cli.common.status_format import plan_report_to_json, print_global_warnings
 from rotator.cli.output import echo, escape_controls, print_json, short_hash, warn
 from rotator.config import Config
-from rotator.core.formatting import pluralize
+from rotator.core.formatting import format_limit, pluralize
+from rotator.core.model.actions import RotateKey
 from rotator.core.model.outcome import Outcome, ResultCode
-from rotator.errors import ServiceError
+from rotator.errors import ServiceError, UnauthorizedError
 from rotator.services.rotation import (
     RotationRequest,
     RotationResult,
@@ -47,13 +48,25 @@ from rotator.services.rotation import (
     retry_blocked_targets,
     rotate_targets,
 )
-from rotator.services.rotation_preview import preview_rotation
+from rotator.services.rotation_preview import (
+    Prediction,
+    RotationPreview,
+    TargetPreview,
+    preview_rotation,
+)
 from rotator.services.selection import locate_target_file
 
 _STORE_UNAVAILABLE_WARNING = (
     "the leaked key was not disabled and may still work, because no replacement can be published without {store}. "
     "To revoke it anyway, run `rotator leaked`, and paste the key or the hash that `rotator keys --json` shows"
 )
+
+_INTRODUCTIONS = {
+    Prediction.PREPARE: "would first",
+    Prediction.SKIP: "would be skipped:",
+    Prediction.BLOCKED: "would not be rotated:",
+    Prediction.UNKNOWN: "could not be checked:",
+}
 
 
 @click.command()
@@ -270,3 +283,41 @@ def _exit_code(result: RotationResult) -> int:
     ):
         first_code = exit_codes.DONE
     return exit_codes.most_severe(first_code, results_exit_code(result.retry))
+
+
+def print_preview(preview: RotationPreview, *, compromised: bool, as_json: bool) -> int:
+    """Print what a rotation would do, and return the exit code that the rotation would have."""
+    report = preview.report
+    predictions = [target.prediction for target in preview.targets]
+    if as_json:
+        print_json(plan_report_to_json(report))
+    else:
+        print_global_warnings(report)
+        for target in preview.targets:
+            echo(f"{target.row.target.name}: {_describe(target, compromised=compromised)}")
+        count = predictions.count(Prediction.ROTATE)
+        total = pluralize(len(predictions), "target")
+        echo(f"Dry run: nothing was changed. {count} of {total} can be rotated now.")
+    if Prediction.UNKNOWN in predictions:
+        is_key_rejected = isinstance(report.openrouter_error, UnauthorizedError)
+        return exit_codes.ATTENTION if is_key_rejected else exit_codes.FAILURE
+    return exit_codes.ATTENTION if Prediction.BLOCKED in predictions else exit_codes.DONE
+
+
+def _describe(target: TargetPreview, *, compromised: bool) -> str:
+    """Return what a rotation would do to one target, or why the target would not be rotated now."""
+    row = target.row
+    if target.prediction is not Prediction.ROTATE or not isinstance(row.plan.action, RotateKey):
+        return f"{_INTRODUCTIONS[target.prediction]} {target.detail}"
+    new_key, served = row.plan.action.new_key, row.view.served
+    limit = (
+        "no spending limit"
+        if new_key.limit is None
+        else f"a limit of {format_limit(new_key.limit, new_key.limit_reset)}"
+    )
+    text = f"would write a new key with {limit} to {row.target.secret}"
+    if compromised:
+        return f"{text}, disable all old keys, and rotate any other target that uses one of them"
+    if served is None:
+        return text
+    return f"{text}, replacing {short_hash(served.hash)}"

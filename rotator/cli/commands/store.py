@@ -22,8 +22,11 @@ from rotator.cli.output import echo, escape_controls, is_terminal, reserve_stdou
 from rotator.config import Config, load
 from rotator.core.formatting import format_names, pluralize
 from rotator.services.errors import CancelledError
-from rotator.services.store_backup.backup import back_up_to_file, back_up_to_stream
-from rotator.services.store_backup.embedded import require_embedded_store
+from rotator.services.store_backup.backup import (
+    back_up_to_file,
+    back_up_to_stream,
+    require_embedded_store,
+)
 from rotator.services.store_backup.restore import RestorePlan, restore_store
 from rotator.services.store_move.directory import move_to_directory
 from rotator.services.store_move.workflow import MovePlan, MoveResult

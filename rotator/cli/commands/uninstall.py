@@ -21,8 +21,7 @@ from rotator.core.formatting import format_names, pluralize
 from rotator.core.model.liveness import LEGACY_DAEMON_WARNING
 from rotator.services.errors import CancelledError
 from rotator.services.schedule.lookup import find_schedules
-from rotator.services.uninstall.old_keys import OldKeyEntry
-from rotator.services.uninstall.other_keys import RemainingKey
+from rotator.services.uninstall.remaining_keys import OldKeyEntry, RemainingKey
 from rotator.services.uninstall.vault import VaultLeftovers
 from rotator.services.uninstall.workflow import (
     UninstallCallbacks,

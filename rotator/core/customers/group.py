@@ -18,7 +18,7 @@ from rotator.core.customers.settings import (
     LimitIncrease,
 )
 from rotator.core.formatting import format_configured_limit
-from rotator.core.keys.interning import intern_value
+from rotator.core.keys.model import intern_value
 from rotator.core.target import (
     NEVER_RESETS,
     AccessState,

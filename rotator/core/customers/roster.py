@@ -21,7 +21,7 @@ from rotator.core.customers.settings import (
     LimitIncrease,
     encode_setting,
 )
-from rotator.core.keys.interning import EMPTY_MAPPING
+from rotator.core.keys.model import EMPTY_MAPPING
 from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.secret_size import MAX_SECRET_BYTES, MAX_SECRET_ENTRIES, measure_json_bytes
 from rotator.core.target import NEVER_RESETS, AccessState

@@ -42,8 +42,7 @@ from rotator.core.customers.settings import (
     validate_customer_id,
 )
 from rotator.core.formatting import format_exact_money
-from rotator.core.keys.interning import EMPTY_MAPPING
-from rotator.core.keys.model import MAX_LIMIT_USD
+from rotator.core.keys.model import EMPTY_MAPPING, MAX_LIMIT_USD
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.target import NEVER_RESETS, AccessState
 

@@ -7,10 +7,11 @@ through the account's own provider keys instead of OpenRouter credits.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
-from typing import Annotated
+from functools import lru_cache
+from typing import Annotated, Any, TypeVar, cast
 
 from rotator.core.formatting import format_limit
 from rotator.core.reasons import Reason
@@ -33,6 +34,11 @@ MAX_LIMIT_USD = 999_999.99
 """The highest limit that OpenRouter accepts."""
 
 _CENT = 0.01
+
+HashableT = TypeVar("HashableT", bound=Hashable)
+
+EMPTY_MAPPING: Mapping[Any, Any] = {}
+"""A shared empty mapping. It must not be modified."""
 
 
 def get_limit_period_start(reset: LimitReset | None, now: datetime) -> datetime:
@@ -384,3 +390,14 @@ def find_invalid_reason(key: IssuedKey | None, now: datetime) -> Reason | None:
     if key.expires_at is not None and key.expires_at <= now:
         return Reason.EXPIRED
     return Reason.DISABLED if key.disabled else None
+
+
+def intern_value(value: HashableT) -> HashableT:
+    """Return a recently interned instance that equals the value, or else the value itself."""
+    return cast("HashableT", _get_cached_instance(value))
+
+
+@lru_cache(maxsize=256, typed=True)
+def _get_cached_instance(value: Hashable) -> Hashable:
+    """Return the cached equal value. `lru_cache` does the work: a new value is added to it."""
+    return value

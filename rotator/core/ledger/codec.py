@@ -21,8 +21,7 @@ from math import isfinite
 from typing import Any, Literal, NamedTuple
 
 from rotator.core.keys.attachments import Attachment, filter_policies
-from rotator.core.keys.interning import intern_value
-from rotator.core.keys.model import SpendCounters
+from rotator.core.keys.model import SpendCounters, intern_value
 from rotator.core.ledger.model import (
     ClaimKind,
     KeyTerms,

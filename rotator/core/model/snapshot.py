@@ -18,9 +18,8 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from rotator.core.keys.attachments import Attachment
-from rotator.core.keys.interning import EMPTY_MAPPING
 from rotator.core.keys.marker import KeyMarker, parse_marker
-from rotator.core.keys.model import IssuedKey, find_invalid_reason
+from rotator.core.keys.model import EMPTY_MAPPING, IssuedKey, find_invalid_reason
 from rotator.core.ledger.model import (
     Claim,
     Hold,

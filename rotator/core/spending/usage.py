@@ -21,13 +21,13 @@ from itertools import pairwise
 from typing import Any, Literal
 
 from rotator.core.formatting import format_timestamp
-from rotator.core.keys.interning import intern_value
 from rotator.core.keys.model import (
     RESET_LAG,
     IssuedKey,
     SpendCounters,
     find_invalid_reason,
     get_limit_period_start,
+    intern_value,
 )
 from rotator.core.ledger.model import Ledger, SpendingReading
 

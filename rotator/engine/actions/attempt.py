@@ -22,7 +22,7 @@ from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
 from rotator.core.keys.attachments import Attachment
-from rotator.core.keys.interning import EMPTY_MAPPING, intern_value
+from rotator.core.keys.model import EMPTY_MAPPING, intern_value
 from rotator.core.keys.restrictions import Restriction
 from rotator.core.ledger.codec import encode_ledger
 from rotator.core.ledger.edits import (

@@ -11,12 +11,12 @@ from contextlib import suppress
 from dataclasses import replace
 
 from rotator.core.keys.attachments import merge_attachments
-from rotator.core.keys.interning import intern_value
 from rotator.core.keys.model import (
     IssuedKey,
     NewKeySpec,
     describe_spec_mismatch,
     fill_missing_fields,
+    intern_value,
 )
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import ClaimKind, RetiringKey

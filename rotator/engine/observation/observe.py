@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
-from rotator.core.keys.interning import EMPTY_MAPPING, intern_value
+from rotator.core.keys.model import EMPTY_MAPPING, intern_value
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger
 from rotator.core.ledger.model import Ledger, RetiringKey, SpendingReading, TrackedKey
 from rotator.core.model.actions import (

@@ -1,13 +1,15 @@
-"""The arguments that all operations share: the target, the operator and the deadline."""
+"""The arguments that operations share: the target, the operator, the deadline and a key prefix."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from rotator.core.ledger.model import Ledger
 from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.storage.audit import audit_command
+from rotator.errors import RotatorError
 
 _STOP_CHECK_SECONDS = 0.2
 
@@ -78,3 +80,28 @@ class Operation:
         wake_at = clock.monotonic() + seconds
         while not self.context.is_stopping() and (remaining := wake_at - clock.monotonic()) > 0:
             clock.sleep(min(_STOP_CHECK_SECONDS, remaining))
+
+
+class UnknownKeyError(RotatorError):
+    """A hash prefix matches none of the target's keys, or more than one."""
+
+
+def resolve_key_prefix(target: Target, ledger: Ledger, prefix: str, *, served: bool = True) -> str:
+    """Return the full hash of the only key in the target's ledger that matches a prefix.
+
+    Args:
+        served: whether the served key may match, in addition to the retiring keys.
+
+    Raises:
+        UnknownKeyError: no key matches, or more than one.
+    """
+    candidates = {entry.hash for entry in ledger.retiring}
+    if served and ledger.served is not None:
+        candidates.add(ledger.served.hash)
+    matches = [key_hash for key_hash in candidates if key_hash.startswith(prefix.lower())]
+    if len(matches) != 1:
+        kind = "key" if served else "old key"
+        quantity = f"no {kind}" if not matches else f"more than one {kind}"
+        problem = f"{target.name} has {quantity} whose hash begins with {prefix!r}"
+        raise UnknownKeyError(f"{problem}; `rotator status {target.name}` shows them")
+    return matches[0]

@@ -8,7 +8,7 @@ from rotator.core.ledger.model import Ledger, RemovalMode
 from rotator.core.model.actions import Finding
 from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
-from rotator.core.planner.delivery_report import build_delivery_report, describe_delivery_failure
+from rotator.core.planner.delivery import build_delivery_report, describe_delivery_failure
 from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
 from rotator.core.rules.restrictions import check_missing_restrictions
 from rotator.engine.observation.known_files import inspect_known_files

@@ -7,10 +7,9 @@ from dataclasses import replace
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import RetiringKey
 from rotator.core.model.outcome import Outcome, ResultCode
-from rotator.engine.operations.key_prefix import resolve_key_prefix
 from rotator.engine.operations.ledger_edits import edit_ledger, observe_with_ledger
 from rotator.engine.operations.loop import run_until
-from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.operation import Operation, resolve_key_prefix
 from rotator.engine.operations.outcome import NON_RETRYABLE, failure_outcome, report_delivery
 from rotator.engine.reconcile import ReconcileReport
 

@@ -15,10 +15,9 @@ from rotator.core.planner.rollback import choose_rollback_key, find_key_rollback
 from rotator.core.reasons import Reason
 from rotator.core.rules.desired_state import is_compromised
 from rotator.engine.observation.peer_ledgers import observe_stale_peers, scan_peer_ledgers
-from rotator.engine.operations.key_prefix import resolve_key_prefix
 from rotator.engine.operations.ledger_edits import edit_ledger, edit_peer_ledgers
 from rotator.engine.operations.loop import run_until
-from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.operation import Operation, resolve_key_prefix
 from rotator.engine.operations.outcome import (
     NON_RETRYABLE,
     baseline_key,

@@ -14,7 +14,7 @@ from rotator.core.selftest import (
     SelftestOptions,
     SelftestReport,
 )
-from rotator.engine.selftest import account_checks, key_checks, read_checks, timing_checks
+from rotator.engine.selftest import account_checks, key_checks, timing_checks
 from rotator.engine.selftest.calls import InconclusiveError, ProbeCallRunner
 from rotator.engine.selftest.probe import JsonObject, Probe
 from rotator.engine.selftest.state import NotApplicableError, SelftestRun
@@ -40,12 +40,12 @@ _CHECKS_BY_STEP: dict[SelftestStep, tuple[SelftestCheck, ...]] = {
     key_checks.check_key_creator: (SelftestCheck.KEY_CREATOR,),
     key_checks.check_replacement_key: (SelftestCheck.REPLACEMENT_KEY,),
     account_checks.check_listing: (SelftestCheck.LISTING_ORDER, SelftestCheck.LISTING_PAGE_SIZE),
-    read_checks.check_guardrail_listing: (SelftestCheck.GUARDRAIL_LISTING,),
-    read_checks.check_byok_allowlists: (SelftestCheck.BYOK_ALLOWLISTS,),
-    read_checks.check_log_allowlists: (SelftestCheck.LOG_ALLOWLISTS,),
-    read_checks.check_policies: (SelftestCheck.POLICY_LISTING, SelftestCheck.POLICY_ASSIGNMENT),
-    read_checks.check_workspace_listing: (SelftestCheck.WORKSPACE_LISTING,),
-    read_checks.check_credits: (SelftestCheck.CREDITS,),
+    account_checks.check_guardrail_listing: (SelftestCheck.GUARDRAIL_LISTING,),
+    account_checks.check_byok_allowlists: (SelftestCheck.BYOK_ALLOWLISTS,),
+    account_checks.check_log_allowlists: (SelftestCheck.LOG_ALLOWLISTS,),
+    account_checks.check_policies: (SelftestCheck.POLICY_LISTING, SelftestCheck.POLICY_ASSIGNMENT),
+    account_checks.check_workspace_listing: (SelftestCheck.WORKSPACE_LISTING,),
+    account_checks.check_credits: (SelftestCheck.CREDITS,),
     timing_checks.check_propagation: (
         SelftestCheck.DISABLE_PROPAGATION,
         SelftestCheck.DELETE_PROPAGATION,
@@ -140,7 +140,7 @@ def _run_steps(run: SelftestRun, record: Callable[[AssumptionResult], None]) -> 
             for result in step(run):
                 record(result)
                 undecided = [check for check in undecided if check is not result.check]
-        except read_checks.ReadRejectedError as error:
+        except account_checks.ReadRejectedError as error:
             failed, *dependent = undecided
             record(failed.failed(str(error)))
             for check in dependent:

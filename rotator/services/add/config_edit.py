@@ -1,12 +1,17 @@
-"""Turns a plan into the text of the configuration."""
+"""Turns a plan into the text of the configuration: targets, hooks and network settings."""
 
 from __future__ import annotations
 
-from rotator.config import Config, editor, parse
+from collections.abc import Iterator, Mapping
+
+from rotator.config import Config, SecretResolver, SecretSource, editor, parse
 from rotator.config.generator import render_target
 from rotator.core.keys.discovery import ProposedTarget
 from rotator.errors import ConfigurationError
+from rotator.network.urls import format_origin
 from rotator.services.add.model import AddPlan, AddRefusedError, TargetOrigin, TargetPlan
+from rotator.services.standalone import NetworkOptions
+from rotator.wiring.credentials import resolve_proxy_url
 
 
 def apply_plan(plan: AddPlan, config: Config, text: str) -> tuple[Config, str]:
@@ -57,3 +62,32 @@ def _render_new_target(plan: TargetPlan) -> str:
         is_unlimited=plan.key is None or plan.key.limit is None,
     )
     return render_target(target, plan.new_files)
+
+
+def list_network_changes(
+    network: NetworkOptions, config: Config, environ: Mapping[str, str]
+) -> Iterator[tuple[str, str]]:
+    """Yield each setting of ``[openrouter]`` that the options change, with a printable value."""
+    if network.proxy is not None:
+        try:
+            current = resolve_proxy_url(
+                config.openrouter.proxy, SecretResolver(environ), "openrouter.proxy"
+            )
+        except ConfigurationError:  # the option replaces a reference that cannot be read
+            current = None
+        if (current or "").rstrip("/") != network.proxy.reveal():
+            yield "proxy", format_origin(network.proxy.reveal())
+    if network.ca_cert not in {None, config.openrouter.ca_cert}:
+        yield "ca_cert", str(network.ca_cert)
+
+
+def apply_network_changes(plan: AddPlan, text: str, proxy: str | SecretSource | None = None) -> str:
+    """Return the configuration's text with the plan's network settings.
+
+    Args:
+        proxy: the value for `openrouter.proxy`. Without it, the plan's printable value stands in,
+            which tests the edit before a password is saved.
+    """
+    for name, value in plan.network_changes:
+        text = editor.set_value(text, "openrouter", name, (name == "proxy" and proxy) or value)
+    return text

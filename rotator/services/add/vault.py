@@ -12,7 +12,7 @@ from rotator.config.editor import ShellHook, render_hook
 from rotator.config.generator import DEFAULT_FIELD, render_strings, render_target
 from rotator.core.keys.discovery import ProposedTarget
 from rotator.services.add.model import AddRequest
-from rotator.services.add.naming import find_free_name, suggest_name
+from rotator.services.add.plan import find_free_name, suggest_name
 
 
 class ManualStepsRequiredError(Exception):

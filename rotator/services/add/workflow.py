@@ -10,14 +10,21 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
+from datetime import datetime
 from functools import cache
 from typing import Protocol
 
 from rotator.config import Config
 from rotator.config.generator import render_config
 from rotator.core.formatting import format_names
+from rotator.core.keys.model import IssuedKey
+from rotator.core.ledger.model import ServedKey
+from rotator.core.model.expiry import compute_renewal_time
 from rotator.core.model.liveness import LastRun
 from rotator.core.model.outcome import Outcome
+from rotator.core.reasons import Reason
+from rotator.core.scheduling.schedule import compute_scheduled_rotation
+from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.operations.adopt import adopt_key
 from rotator.engine.operations.deliver import deliver_key
@@ -26,14 +33,13 @@ from rotator.engine.operations.operation import Operation
 from rotator.errors import STORE, TransientError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret, SecretFields
-from rotator.services.add.config_edit import apply_plan
+from rotator.services.add.config_edit import apply_network_changes, apply_plan, list_network_changes
 from rotator.services.add.config_file import (
     ensure_replaceable,
     lock_config,
     read_config,
     write_config,
 )
-from rotator.services.add.forecast import predict_rotation
 from rotator.services.add.key_files import read_key_files
 from rotator.services.add.model import (
     AddPlan,
@@ -41,7 +47,6 @@ from rotator.services.add.model import (
     AddRequest,
     TargetPlan,
 )
-from rotator.services.add.network import apply_network_changes, list_network_changes
 from rotator.services.add.ownership import Inventory
 from rotator.services.add.plan import PlanInput, plan_add
 from rotator.services.add.setup import (
@@ -328,4 +333,57 @@ def _deliver(plan: AddPlan, config: Config, caller: Caller) -> OperationResults:
         return OperationResults(())
     return run_operations(
         config, caller, Mode.ADD, names, deliver_key, timeout=None, notify_daemons=True
+    )
+
+
+def predict_rotation(
+    plan: TargetPlan, target: Target, config: Config, inventory: Inventory
+) -> datetime | None:
+    """Return when a target is next rotated, or None if it is on hold or has a problem."""
+    now, stored = inventory.now, inventory.store.targets.get(plan.name)
+    ledger = stored.ledger if stored is not None else None
+    if plan.problem or (ledger is not None and ledger.hold is not None):
+        return None
+
+    def schedule(due_from: datetime, first_seen: datetime | None) -> tuple[datetime, Reason]:
+        due = compute_scheduled_rotation(
+            target.policy,
+            target.name,
+            now,
+            due_from=due_from,
+            first_seen=first_seen,
+            adopt_over=config.daemon.adopt_over,
+        )
+        return due.at, due.reason
+
+    served = ledger.served if ledger is not None else None
+    if plan.creates_key or plan.key is None:
+        return schedule(now, None)[0]
+    if served is not None and served.hash == plan.key.hash:
+        assert ledger is not None
+        due_at, _ = schedule(served.due_from, None if served.claimed_at else ledger.first_seen)
+    else:
+        served = _preview_served_key(plan.key, now)
+        due_at, reason = schedule(served.minted_at, now)
+        # Adoption restarts an overdue schedule, and so does a key that displaces another.
+        if reason is Reason.ADOPTED or ledger is not None:
+            due_at, _ = schedule(now, None)
+    return max(now, min(due_at, compute_renewal_time(target, served) or due_at))
+
+
+def _preview_served_key(key: IssuedKey, now: datetime) -> ServedKey:
+    """Return the record that adoption will write for a key, as far as the schedule needs it."""
+    created_at = min(key.created_at or now, now)
+    return ServedKey(
+        hash=key.hash,
+        value_sha256=key.hash,
+        minted_by_us=False,
+        workspace=key.workspace_id,
+        minted_at=created_at,
+        expires_at=key.expires_at,
+        claimed_at=None,
+        published_at=now,
+        due_from=created_at,
+        secret_version=0,
+        secret_created_time=None,
     )

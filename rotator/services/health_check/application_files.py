@@ -10,7 +10,7 @@ from rotator.core.formatting import pluralize
 from rotator.core.target import Target
 from rotator.ports import ApplicationFiles
 from rotator.services.health_check.result import CheckResult
-from rotator.services.schedule.hardened import is_run_by_wrapper
+from rotator.services.schedule.lookup import is_run_by_wrapper
 
 _HINT = (
     "without it, the application does not get new keys: fix the file or its permissions, or "

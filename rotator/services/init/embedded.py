@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -42,6 +43,7 @@ from rotator.services.init.env_files import (
     drop_second_names,
     find_assignments,
     group_by_readers,
+    strip_comment,
     suggest_name,
 )
 from rotator.services.init.files import choose_audit_path, write_config_file
@@ -50,13 +52,19 @@ from rotator.services.init.lost_state import (
     find_unrecorded_keys,
     infer_installation,
 )
-from rotator.services.init.obstacles import find_obstacle
 from rotator.wait_budget import WaitBudget
-from rotator.wiring.source_files import digest_assigned_keys
+from rotator.wiring.source_files import digest_assigned_keys, parse_variables, read_source_file
 from rotator.wiring.state_path import choose_new_instance, resolve_instance_name
 from rotator.wiring.stores import open_embedded_stores
 
 _FIRST_TARGET_PATH = "secret/app"
+
+_OTHER_FORMATS = frozenset(
+    {".cfg", ".ini", ".properties", ".py", ".rb", ".tfvars", ".toml", ".yaml", ".yml"}
+)
+"""Suffixes of files that can have ``NAME = value`` lines, but do not set environment variables."""
+
+_COMPOSE_FILES = "*compose*.y*ml"
 
 
 class OnlySkippedKeysError(InvalidRequestError):
@@ -445,3 +453,26 @@ def write_secrets(
             warn(warning)
         for path, fields in new_secrets.items():
             secrets.write(path, fields, cas=0)
+
+
+def find_obstacle(file: Path, text: Secret, variables: Sequence[str]) -> str | None:
+    """Return why `variables` must stay in an application's file, or None if no reason is known."""
+    if file.suffix.lower() in _OTHER_FORMATS:
+        return "it is not a .env file"
+    names = "|".join(map(re.escape, variables))
+    for other, value in parse_variables(text).items():
+        if reference := re.search(rf"\$\{{?({names})\b", value.reveal()):
+            return f"its variable {other} refers to {reference[1]}"
+    # Compose fills `environment:` from .env, and prefers even an empty entry to `env_file:`.
+    for name, line in _read_compose_lines(file.parent):
+        if reference := re.search(rf"\b({names})\b", line):
+            return f"{name} refers to {reference[1]}"
+    return None
+
+
+def _read_compose_lines(directory: Path) -> Iterator[tuple[str, str]]:
+    """Yield each line of a directory's readable Compose files, with the file's name."""
+    for file in sorted(directory.glob(_COMPOSE_FILES)):
+        with suppress(OSError):
+            for line in read_source_file(file).reveal().splitlines():
+                yield file.name, strip_comment(line)

@@ -2,30 +2,34 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
+import sys
+import sysconfig
 import unicodedata
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
+import rotator
 from rotator.adapters.scheduler.model import Host, Job, Scheduler, SchedulerError
 from rotator.config import Config
 from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import ConfigurationError, OperatorActionRequiredError
+from rotator.network.sanitize import sanitize_message
 from rotator.services.connection import Caller, open_runtime
 from rotator.services.errors import CancelledError
 from rotator.services.root_files import find_modifiable_entry, find_modifiable_part
-from rotator.services.schedule import host as hosts
-from rotator.services.schedule import program as programs
-from rotator.services.schedule.hardened import (
-    HARDENED_TIMER,
-    is_hardened_config,
-    is_run_by_wrapper,
-)
+from rotator.services.schedule import lookup
 from rotator.services.schedule.lookup import (
+    HARDENED_TIMER,
     describe_installed,
     find_manual_schedules,
+    is_hardened_config,
+    is_run_by_wrapper,
     list_installed,
     resolve_config,
 )
@@ -35,8 +39,20 @@ from rotator.services.schedule.secrets import (
     move_key_tentatively,
     plan_key_move,
 )
-from rotator.services.schedule.verification import evaluate_verification
 from rotator.wiring.mode import Mode
+
+_CACHE_DIRECTORIES = frozenset({".cache", "Caches"})
+
+_PREREQUISITES = re.compile(
+    r"audit trail|clocks|management key|store|Vault|Vault token|(openrouter|vault)\..+"
+)
+"""Matches the names of the checks without which no run can work.
+
+Other failures concern one target or one notification. They must not keep the remaining keys from
+being rotated, and a run may even be what fixes them.
+"""
+
+_MAX_QUOTED_LINES = 3
 
 
 class VerificationError(SchedulerError):
@@ -99,7 +115,7 @@ def install_schedule(
         CancelledError: the operator declined.
         SchedulerError: the verification or the scheduler failed.
     """
-    host = hosts.detect_host()
+    host = lookup.detect_host()
     config = None if is_run_by_wrapper(os.environ) else load_config()
     if config is None or is_hardened_config(resolve_config(config.source), host):
         problem = (
@@ -108,13 +124,13 @@ def install_schedule(
             f"`systemctl enable --now {HARDENED_TIMER}`"
         )
         raise ConfigurationError((problem,))
-    program = programs.locate_program()
+    program = locate_program()
     job = Job(program.command, resolve_config(config.source))
     key_move = plan_key_move(config)
     if problems := tuple(_find_obstacles(config, job, program, key_move, host)):
         raise ConfigurationError(problems)
 
-    scheduler = hosts.list_schedulers(host)[0]
+    scheduler = lookup.list_schedulers(host)[0]
     installed = list(list_installed(host))
     earlier = [(owner, entry) for owner, entry in installed if entry.name == job.name]
     misplaced = [(owner, entry) for owner, entry in earlier if type(owner) is not type(scheduler)]
@@ -164,7 +180,7 @@ def _verify_and_install(scheduler: Scheduler, job: Job) -> tuple[str, ...]:
 
 
 def _find_obstacles(
-    config: Config, job: Job, program: programs.Program, key_move: KeyMove | None, host: Host
+    config: Config, job: Job, program: Program, key_move: KeyMove | None, host: Host
 ) -> Iterator[str]:
     """Yield each reason why the job must not be scheduled, with the next step."""
     for word in (*job.program, str(job.config), str(host.home)):
@@ -230,3 +246,94 @@ def _check_other_runners(
     if conflicts and not is_update:
         raise OperatorActionRequiredError("; ".join(conflicts))
     return [*conflicts, *warnings]
+
+
+@dataclass(frozen=True, slots=True)
+class Program:
+    """This installation.
+
+    Attributes:
+        command: the words that start it. The first is an absolute path.
+        files: the other files that decide which code runs.
+        directories: the directories from which it imports code.
+    """
+
+    command: tuple[str, ...]
+    files: tuple[Path, ...] = ()
+    directories: tuple[Path, ...] = ()
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether the installation is in a cache, as with `pipx run` and `uvx`."""
+        return not _CACHE_DIRECTORIES.isdisjoint(Path(self.command[0]).parts)
+
+
+def locate_program() -> Program:
+    """Return the running installation.
+
+    Links are not resolved. pipx, uv and Homebrew keep their link in place when they rebuild or move
+    the environment behind it, so such a link is preferred to the script itself.
+    """
+    interpreter = Path(sys.executable)
+    package = Path(rotator.__file__).parent
+    files = (interpreter, Path(sys.prefix, "pyvenv.cfg"), Path(os.__file__))
+    directories = (package, Path(sysconfig.get_path("purelib")))
+    scripts = (Path(sys.argv[0]).absolute(), interpreter.with_name("rotator"))
+    if (script := next(filter(_is_rotator_script, scripts), None)) is None:
+        # -P keeps Python from importing a directory named `rotator` in the home directory.
+        return Program((str(interpreter), "-P", "-m", "rotator"), files, directories)
+    stable = script if script.is_symlink() else next(_find_links(script), script)
+    return Program((str(stable),), files, directories)
+
+
+def _is_rotator_script(path: Path) -> bool:
+    return os.access(path, os.X_OK) and path.is_file() and path.resolve().name == "rotator"
+
+
+def _find_links(script: Path) -> Iterator[Path]:
+    """Yield each link to a script that is in a directory of PATH."""
+    for directory in map(Path, os.get_exec_path()):
+        link = directory / "rotator"
+        if link.is_absolute() and os.path.islink(link) and link.resolve() == script.resolve():  # noqa: PTH114 - never raises
+            yield link
+
+
+@dataclass(frozen=True, slots=True)
+class Verification:
+    """The result of a verification.
+
+    Attributes:
+        failures: why the scheduled command cannot work.
+        warnings: the problems that do not stop the command.
+    """
+
+    failures: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
+
+
+def evaluate_verification(output: str) -> Verification:
+    """Return the problems in both streams of the command. Output without a result is a failure."""
+    lines = output.strip().splitlines()
+    checks = next(_parse_checks(lines), None)
+    if not checks:
+        quoted = (line.removeprefix("rotator: ") for line in lines[-_MAX_QUOTED_LINES:])
+        return Verification(
+            tuple(map(sanitize_message, quoted)) or ("the command printed nothing",)
+        )
+    failures, warnings = [], []
+    for check in checks:
+        message = f"{check['name']}: {check['detail']}"
+        message += f"; {check['hint']}" if check["hint"] else ""
+        if not check["ok"] and _PREREQUISITES.fullmatch(check["name"]):
+            failures.append(message)
+        # `check` only warns about a hook's missing program, because a daemon has another PATH.
+        elif not check["ok"] or (check["name"] == "hook" and check["warning"]):
+            warnings.append(message)
+    return Verification(tuple(failures), tuple(warnings))
+
+
+def _parse_checks(lines: list[str]) -> Iterator[list[dict[str, Any]]]:
+    """Yield the checks of each line that is the command's JSON document, and not a log line."""
+    for line in lines:
+        with suppress(ValueError, LookupError, TypeError):
+            yield json.loads(line)["checks"]

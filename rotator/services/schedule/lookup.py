@@ -1,16 +1,20 @@
-"""Finds what already runs a configuration on a schedule. Changes nothing."""
+"""Finds this machine's schedulers, and what already runs a configuration. Changes nothing."""
 
 from __future__ import annotations
 
 import os
+import re
 import shlex
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from rotator.adapters.clock import SystemClock
 from rotator.adapters.scheduler.cron import CronScheduler
 from rotator.adapters.scheduler.crontab import CrontabRun
+from rotator.adapters.scheduler.launchd import LaunchdScheduler
 from rotator.adapters.scheduler.model import (
     INTERVAL_MINUTES,
     Host,
@@ -18,8 +22,17 @@ from rotator.adapters.scheduler.model import (
     Scheduler,
     SchedulerError,
 )
-from rotator.services.schedule import host as hosts
-from rotator.services.schedule.hardened import HARDENED_TIMER, is_hardened_timer_enabled
+from rotator.adapters.scheduler.system import read_text
+from rotator.adapters.scheduler.systemd import (
+    SYSTEM_UNIT_DIRECTORY,
+    SystemdScheduler,
+    is_systemd_running,
+)
+from rotator.services.connection import current_user
+
+HARDENED_TIMER = "rotator-once.timer"
+
+_HARDENED_SERVICES = ("rotator.service", "rotator-once.service")
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +55,7 @@ def resolve_config(config: Path) -> Path:
 
 def find_schedules(config: Path) -> list[Schedule]:
     """Return every known schedule of a configuration. An unreadable scheduler is skipped."""
-    host = hosts.detect_host()
+    host = detect_host()
     config = resolve_config(config)
     installed = [
         describe_installed(schedule)
@@ -64,7 +77,7 @@ def add_schedule_advice(config: Path, missing_run_message: str) -> str:
 
 def list_installed(host: Host) -> Iterator[tuple[Scheduler, InstalledSchedule]]:
     """Yield what `service install` wrote for this user. An unreadable scheduler is skipped."""
-    for scheduler in hosts.list_schedulers(host):
+    for scheduler in list_schedulers(host):
         with suppress(SchedulerError):
             for schedule in scheduler.list_schedules():
                 yield scheduler, schedule
@@ -95,3 +108,46 @@ def _locate_default_config(run: CrontabRun, host: Host) -> Path | None:
     if os.path.lexists(system_wide):
         return system_wide
     return host.home / ".config/rotator/config.toml" if run.user == host.user else None
+
+
+def detect_host() -> Host:
+    """Return the machine and the user that this process runs on and as."""
+    home = Path(os.path.expanduser("~")).absolute()  # noqa: PTH111 - never raises
+    return Host(sys.platform, current_user(), os.geteuid(), home)
+
+
+def list_schedulers(host: Host) -> tuple[Scheduler, ...]:
+    """Return every scheduler that may have an entry. The first is the one to install in."""
+    cron = CronScheduler(host)
+    if host.platform == "darwin":
+        return LaunchdScheduler(host, SystemClock()), cron
+    systemd = SystemdScheduler(host, SystemClock())
+    return (systemd, cron) if is_systemd_running(host) else (cron, systemd)
+
+
+def is_run_by_wrapper(environ: Mapping[str, str]) -> bool:
+    """Return whether the command runs through the service's wrapper, of any release.
+
+    systemd sets both variables because the wrapper asks for the service's directories.
+    """
+    names = ("STATE_DIRECTORY", "LOGS_DIRECTORY")
+    return all(Path(environ.get(name, "")).name == "rotator" for name in names)
+
+
+def is_hardened_config(config: Path, host: Host) -> bool:
+    """Return whether an installed unit of the hardened service runs a configuration."""
+    return any(
+        Path(os.path.realpath(path)) == config
+        for name in _HARDENED_SERVICES
+        for path in re.findall(
+            r"^ExecStart=.* --config (\S+)",
+            read_text(host.root / SYSTEM_UNIT_DIRECTORY / name),
+            re.MULTILINE,
+        )
+    )
+
+
+def is_hardened_timer_enabled(config: Path, host: Host) -> bool:
+    """Return whether the hardened service's timer runs a configuration."""
+    link = host.root / SYSTEM_UNIT_DIRECTORY / "timers.target.wants" / HARDENED_TIMER
+    return os.path.lexists(link) and is_hardened_config(config, host)

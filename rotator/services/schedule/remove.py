@@ -10,11 +10,12 @@ from pathlib import Path
 from rotator.adapters.scheduler.model import InstalledSchedule, Scheduler, SchedulerError
 from rotator.errors import ConfigurationError
 from rotator.services.errors import CancelledError
-from rotator.services.schedule import host as hosts
-from rotator.services.schedule.hardened import HARDENED_TIMER, is_run_by_wrapper
+from rotator.services.schedule import lookup
 from rotator.services.schedule.lookup import (
+    HARDENED_TIMER,
     describe_installed,
     find_manual_schedules,
+    is_run_by_wrapper,
     resolve_config,
 )
 
@@ -49,9 +50,9 @@ def remove_schedule(config: Path, confirm: Callable[[Sequence[str]], bool]) -> R
             f"run `systemctl disable --now {HARDENED_TIMER}`"
         )
         raise ConfigurationError((problem,))
-    host = hosts.detect_host()
+    host = lookup.detect_host()
     config = resolve_config(config)
-    installed = _list_installed(hosts.list_schedulers(host))
+    installed = _list_installed(lookup.list_schedulers(host))
     own = [(scheduler, entry) for scheduler, entry in installed if entry.config == config]
     descriptions = tuple(entry.description for _, entry in own)
     if own and not confirm(descriptions):

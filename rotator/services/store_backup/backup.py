@@ -24,10 +24,10 @@ from rotator.adapters.embedded.errors import translating_os_errors
 from rotator.adapters.embedded.lock import LOCK_NAME
 from rotator.adapters.embedded.move_marker import MARKER_NAME
 from rotator.config import Config
+from rotator.config.schema import StoreConfig
 from rotator.core.target import FILE_SUFFIX
 from rotator.errors import STORE, RejectedError
 from rotator.services.errors import CancelledError, InvalidRequestError
-from rotator.services.store_backup.embedded import require_embedded_store
 
 _OPERATION = "back up the store"
 
@@ -202,3 +202,14 @@ def _translating_write_errors(destination: str) -> Iterator[None]:
             "no complete backup was written; fix that, and run this command again"
         )
         raise RejectedError(STORE, _OPERATION, detail) from None
+
+
+def require_embedded_store(config: Config) -> StoreConfig:
+    """Return the ``[store]`` table. With Vault, raise `InvalidRequestError` with what to use."""
+    if config.store is None:
+        raise InvalidRequestError(
+            f"{config.source} uses Vault, and this command is for the embedded store. Use Vault's "
+            "snapshots instead: `vault operator raft snapshot save FILE` and "
+            "`vault operator raft snapshot restore FILE`. See `rotator docs backup`"
+        )
+    return config.store

@@ -29,8 +29,8 @@ from rotator.services.connection import Caller, current_operator, open_runtime
 from rotator.services.errors import CancelledError, InvalidRequestError
 from rotator.services.operation_runner import run_operations
 from rotator.services.single_run import RunNotStarted, SingleRunResult, reconcile_all_once
+from rotator.services.store_backup.backup import require_embedded_store
 from rotator.services.store_backup.catch_up import CatchUpReport, catch_up, check_backup_matches
-from rotator.services.store_backup.embedded import require_embedded_store
 from rotator.wiring import Runtime, create_runtime
 from rotator.wiring.mode import Mode
 

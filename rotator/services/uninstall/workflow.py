@@ -27,8 +27,12 @@ from rotator.ports import LedgerStore
 from rotator.services.connection import Caller, current_operator, map_in_threads, open_runtime
 from rotator.services.errors import CancelledError
 from rotator.services.selection import config_entry_name
-from rotator.services.uninstall.old_keys import OldKeyEntry, list_old_keys
-from rotator.services.uninstall.other_keys import RemainingKey, list_other_keys
+from rotator.services.uninstall.remaining_keys import (
+    OldKeyEntry,
+    RemainingKey,
+    list_old_keys,
+    list_other_keys,
+)
 from rotator.services.uninstall.vault import (
     VaultLeftovers,
     explain_missing_capability,

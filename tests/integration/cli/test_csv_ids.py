@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.services.csv_import.ids import resolve_ids
 from rotator.services.csv_import.reader import CsvLayout, parse_customer_file
+from rotator.services.csv_import.workflow import resolve_ids
 
 
 def resolve(rows, existing=(), *, match_ids=False, new=(), ignored=()):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from rotator.services.schedule.program import locate_program
+from rotator.services.schedule.install import locate_program
 
 
 def test_the_installer_s_link_is_preferred_to_the_script_behind_it(tmp_path, monkeypatch) -> None:

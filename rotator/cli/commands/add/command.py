@@ -5,21 +5,24 @@ from __future__ import annotations
 import os
 import re
 import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
 
 import click
 from click.core import ParameterSource
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
-from rotator.cli.commands.add.locations import (
-    locate_config,
-    locate_store,
-    to_absolute_path,
+from rotator.cli.commands.add.output import (
+    print_configured,
+    print_manual_steps,
+    print_new_key,
+    print_preview,
+    print_summary,
 )
-from rotator.cli.commands.add.preview import print_manual_steps, print_preview
-from rotator.cli.commands.add.summary import print_configured, print_new_key, print_summary
 from rotator.cli.commands.init.command import set_default
-from rotator.cli.commands.init.prompts import TerminalPrompts
+from rotator.cli.commands.init.console import TerminalPrompts
 from rotator.cli.common.network_options import network_options
 from rotator.cli.common.outcome_output import results_exit_code
 from rotator.cli.common.session import (
@@ -34,7 +37,7 @@ from rotator.cli.common.standalone import (
     base_url_option,
     exit_on_service_error,
 )
-from rotator.cli.config_lookup import find_default_config
+from rotator.cli.config_lookup import UserConfigError, choose_user_config, find_default_config
 from rotator.cli.output import echo, warn
 from rotator.config.parsers import parse_name
 from rotator.core.model.outcome import Outcome
@@ -43,6 +46,8 @@ from rotator.services.add.model import AddPlan, AddRefusedError, AddRequest
 from rotator.services.add.vault import ManualStepsRequiredError
 from rotator.services.add.workflow import AddFailedError, add_application
 from rotator.services.init.access import OpenRouterAccess, resolve_openrouter_access
+from rotator.services.init.embedded import find_configured_store, is_same_store
+from rotator.services.init.files import validate_config_path
 from rotator.services.standalone import NetworkOptions
 
 
@@ -263,3 +268,67 @@ class _TerminalConsole:
         print_configured(plan, self._request.config_file)
         if plan.new_store is not None and self._has_config_option:
             set_default(self._request.config_file)
+
+
+def locate_config(
+    path: Path, store: Path | None, environ: Mapping[str, str], *, is_named: bool
+) -> Path:
+    """Return the configuration to extend, or to create where later commands will find it.
+
+    Args:
+        path: the file that other commands would use.
+        store: the store of a new configuration.
+        is_named: whether ``--config`` or ``ROTATOR_CONFIG`` names `path`.
+
+    Raises:
+        AddRefusedError, InvalidRequestError: there is no configuration, and none can be created.
+    """
+    if os.path.lexists(path):
+        if not os.path.exists(path):  # noqa: PTH110 - never raises
+            raise AddRefusedError(f"{path} is a link to a missing file: restore or remove it")
+        return path.absolute()
+    if not is_named:
+        try:
+            return choose_user_config(environ)
+        except UserConfigError as error:
+            raise AddRefusedError(
+                f"cannot use the default configuration: {error}; correct that, or choose a file "
+                "with --config"
+            ) from None
+    validate_config_path(path.absolute())
+    # A schedule runs only one configuration, so the targets of a second one would not be rotated.
+    for other in filter(None, (environ.get("ROTATOR_CONFIG"), str(find_default_config(environ)))):
+        if store is not None and is_same_store(find_configured_store(Path(other)), store):
+            raise AddRefusedError(
+                f"{path} does not exist, and {other} already configures the store {store}: use "
+                "that configuration, or set XDG_DATA_HOME to another directory for a second store"
+            )
+    return path.absolute()
+
+
+def locate_store(environ: Mapping[str, str]) -> Path | None:
+    """Return the user's store. A relative variable is ignored, as the XDG specification says."""
+    folders = (
+        Path(environ.get("XDG_DATA_HOME", "")),
+        Path(environ.get("HOME", ""), ".local", "share"),
+    )
+    return next((folder / "rotator" for folder in folders if folder.is_absolute()), None)
+
+
+def to_absolute_path(path: str, environ: Mapping[str, str]) -> Path:
+    """Return an absolute path that keeps its symbolic links, including those of ``$PWD``.
+
+    A link such as ``/srv/app/current`` leads to another directory after each deployment.
+    """
+    given = Path(path if os.path.lexists(path) else os.path.expanduser(path))  # noqa: PTH111 - never raises
+    try:
+        physical = given.absolute()
+    except OSError:
+        raise AddRefusedError("the current directory was deleted: change to another") from None
+    # After a link, ".." leads elsewhere than the path without it, so each spelling is checked.
+    for spelling in (Path(environ.get("PWD", ""), given), physical):
+        candidate = Path(os.path.normpath(spelling))
+        with suppress(OSError):
+            if candidate.is_absolute() and candidate.samefile(physical):
+                return candidate
+    return physical

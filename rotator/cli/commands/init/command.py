@@ -13,14 +13,13 @@ from click.core import ParameterSource
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession, report_error
-from rotator.cli.commands.init.add_command import quote_add_commands
-from rotator.cli.commands.init.console import TerminalConsole
-from rotator.cli.commands.init.prompts import TerminalPrompts
+from rotator.cli.commands.init.console import TerminalConsole, TerminalPrompts
 from rotator.cli.commands.init.summary import (
     print_import_next_steps,
     print_import_summary,
     print_next_steps,
     print_summary,
+    quote_add_commands,
 )
 from rotator.cli.common.network_options import format_network_options, network_options
 from rotator.cli.common.session import pass_session

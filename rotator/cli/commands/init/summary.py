@@ -7,7 +7,6 @@ import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
-from rotator.cli.commands.init.add_command import format_add_command
 from rotator.cli.output import echo, warn
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.keys.discovery import ProposedTarget
@@ -175,3 +174,25 @@ def _print_switchover(switchover: Switchover) -> None:
 def _format_mount_command(mount: str) -> str:
     """Return the `vault` command that enables a KV version 2 engine at `mount`."""
     return f"vault secrets enable -path={mount} kv-v2"
+
+
+def format_add_command(
+    file: Path | None, config: Path | None = None, options: Sequence[str] = ()
+) -> str:
+    """Return the shell command that adds an application's file.
+
+    Args:
+        file: the absolute path, or None for a placeholder.
+        config: the configuration, or None if commands find it without ``--config``.
+    """
+    root_options = ("--config", str(config)) if config is not None else ()
+    return shlex.join(("rotator", *root_options, "add", str(file or "FILE"), *options))
+
+
+def quote_add_commands(
+    files: Sequence[Path], config: Path | None = None, options: Sequence[str] = ()
+) -> str:
+    """Return the commands for a sentence. Each file gets its own, because restarts differ."""
+    return " and ".join(
+        f"`{format_add_command(file, config, options)}`" for file in files or (None,)
+    )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.adapters.openrouter.key_names import uses_key_name
+from rotator.adapters.openrouter.attachments import uses_key_name
 from rotator.adapters.openrouter.keys import KeyParser
 from rotator.core.keys.model import KeyTag, find_lost_settings
 

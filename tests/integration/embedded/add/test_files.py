@@ -9,7 +9,6 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.cli.commands.add import summary
 from rotator.config import load
 from rotator.core.model.liveness import LIVENESS_INTERVAL, LastRun
 from rotator.sandbox.faults import Fault, FaultKind
@@ -321,7 +320,9 @@ def test_no_second_schedule_is_suggested(user, monkeypatch, has_daemon, has_sche
     now = user.stand.times()
     last_run = LastRun(now, "host", next_at=now + LIVENESS_INTERVAL if has_daemon else None)
     monkeypatch.setattr(state, "read_last_run", lambda *_: (last_run, ""))
-    monkeypatch.setattr(summary, "find_schedules", lambda _: ["a timer"] * has_schedule)
+    monkeypatch.setattr(
+        "rotator.cli.commands.add.output.find_schedules", lambda _: ["a timer"] * has_schedule
+    )
     output = user.add(".env")
     assert "service install" not in output
     assert ("The running daemon needs a restart" in output) is has_daemon

@@ -15,8 +15,7 @@ from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
 from rotator.engine.operations.adopt import adopt_key
 from rotator.engine.operations.hold import place_hold, release_hold
-from rotator.engine.operations.key_prefix import UnknownKeyError, resolve_key_prefix
-from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.operation import Operation, UnknownKeyError, resolve_key_prefix
 from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key

@@ -10,7 +10,7 @@ from rotator.services.add.command_advice import (
     list_restart_warnings,
 )
 from rotator.services.add.key_files import read_key_files
-from rotator.services.add.naming import suggest_name
+from rotator.services.add.plan import suggest_name
 
 KEY = "sk-or-v1-" + "ab" * 32
 

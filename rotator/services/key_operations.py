@@ -1,14 +1,18 @@
-"""Adoption of one target's key, or of all keys of the instance (`rotator adopt`)."""
+"""Operations on the keys that a target already has: adopt, deliver, roll back and retire."""
 
 from __future__ import annotations
 
 import os
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 
 from rotator.config import Config
 from rotator.engine.installation import adopt_all_keys
 from rotator.engine.operations.adopt import adopt_key
+from rotator.engine.operations.deliver import deliver_key
+from rotator.engine.operations.retire import retire_keys
+from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.storage.audit import audit_command
 from rotator.services.connection import Caller, current_operator, open_runtime
 from rotator.services.operation_runner import OperationResults, run_operations
@@ -59,3 +63,57 @@ def adopt_instance_keys(config: Config, caller: Caller) -> str:
         runtime.audit_start(context)
         audit_command(context, "adopt", None, current_operator(), "--all")
         return adopt_all_keys(context, runtime.installation_config()).id
+
+
+def deliver_target(
+    config: Config, name: str, timeout: timedelta | None, caller: Caller
+) -> OperationResults:
+    """Write a target's served key to its files and run its hooks again, without a rotation.
+
+    `timeout` is how long to wait for other processes and for the store, or None for the default.
+
+    Raises:
+        InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
+    """
+    return run_operations(
+        config, caller, Mode.DELIVER, [name], deliver_key, timeout=timeout, notify_daemons=True
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class OldKeyRequest:
+    """Selects old keys of one target.
+
+    Attributes:
+        name: the target's name.
+        key_prefix: the start of one key's hash, or None for the operation's default.
+        timeout: how long to try, or None for the default.
+    """
+
+    name: str
+    key_prefix: str | None = None
+    timeout: timedelta | None = None
+
+
+def roll_back_target(config: Config, request: OldKeyRequest, caller: Caller) -> OperationResults:
+    """Serve an old key again, by default the most recently served one, and return the outcome.
+
+    Raises:
+        InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
+    """
+    operate = partial(roll_back_key, prefix=request.key_prefix)
+    return run_operations(
+        config, caller, Mode.ROLLBACK, [request.name], operate, timeout=request.timeout
+    )
+
+
+def retire_old_keys(config: Config, request: OldKeyRequest, caller: Caller) -> OperationResults:
+    """Disable the selected old key, or else all old keys, immediately, and return the outcome.
+
+    Raises:
+        InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
+    """
+    operate = partial(retire_keys, prefix=request.key_prefix)
+    return run_operations(
+        config, caller, Mode.RETIRE, [request.name], operate, timeout=request.timeout
+    )

@@ -1,1 +1,0 @@
-"""Verifies an audit trail: its hash chain, and that each intent has an outcome."""
