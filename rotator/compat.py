@@ -2,7 +2,7 @@
 
 A package keeps its released names importable with ``__getattr__ = released_names(__name__)``. The
 target module is imported on first use, so that the aliases add nothing to startup time. A module
-that had ``__all__`` in release 4 also adds its aliases to ``__all__``, for star imports.
+that had ``__all__`` in 0.4.1 also adds its aliases to ``__all__``, for star imports.
 """
 
 from __future__ import annotations

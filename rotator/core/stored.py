@@ -15,7 +15,7 @@ class Stored:
     Attributes:
         name: the field's key in the JSON document.
         omit_if_default: whether the field is left out while it has its default value. Every field
-            that was added after release 2 needs this, because older releases reject a ledger
+            that was added after 0.2.0 needs this, because older releases reject a ledger
             with an unknown field. They still reject each ledger in which the field is set.
     """
 

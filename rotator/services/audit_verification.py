@@ -29,7 +29,7 @@ from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 
 _LEGACY_CHAIN_STARTS = {"earlier": "earlier", "gap": "broken", "tampered": "broken"}
-"""By the kind of finding at a chain's first line, the first release's value for ``start``."""
+"""By the kind of finding at a chain's first line, 0.1.0's value for ``start``."""
 
 
 class UnreadableTrailError(Exception):

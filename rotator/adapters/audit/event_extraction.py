@@ -130,7 +130,7 @@ class AuditFileExtractor(_EventExtractor):
     def _find_sealed_lines(
         self, number: int, record: dict[str, Any], strays: list[bytes]
     ) -> list[bytes]:
-        """Return the preceding lines that an `audit.sealed` event of the first release covers.
+        """Return the preceding lines that an `audit.sealed` event of 0.1.0 covers.
 
         `strays` are the non-event lines just before `record`, which is on line `number`. Any other
         event covers none. If the seal matches no lines, a `tampered` finding is recorded.
@@ -154,7 +154,7 @@ class AuditFileExtractor(_EventExtractor):
         """Report consecutive non-event lines, of which the last ones are `torn`.
 
         The `torn` lines get a `torn` finding, and the lines before them a `tampered` finding.
-        `sealed` is whether an event follows the lines, for the first release's JSON output.
+        `sealed` is whether an event follows the lines, for 0.1.0's JSON output.
         """
         if unexplained := numbers[: len(numbers) - len(torn)]:
             detail = "this is not an event"

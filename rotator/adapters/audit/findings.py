@@ -33,7 +33,7 @@ class AuditFinding:
     """A finding about one line of a file. Line 0 means the file as a whole.
 
     Attributes:
-        legacy_fields: additional fields for the JSON output in the first release's format.
+        legacy_fields: additional fields for the JSON output in 0.1.0's format.
     """
 
     file: str

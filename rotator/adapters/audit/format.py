@@ -29,7 +29,7 @@ MAX_LINE_BYTES = ATOMIC_WRITE_BYTES - 2
 """The maximum line length. With a newline on each side, a line is still one atomic pipe write."""
 
 MAX_READ_LINE_BYTES = 64 * 1024
-"""The maximum length that is read. The first release's lines could exceed `MAX_LINE_BYTES`."""
+"""The maximum length that is read. 0.1.0's lines could exceed `MAX_LINE_BYTES`."""
 
 LEADING_FIELDS = (
     "ts", "chain", "seq", "prev", "event", "phase", "op", "instance", "target", "reason", "key_hash",

@@ -1,4 +1,4 @@
-"""Release 4's name of `rotator.adapters.logs.format`."""
+"""The name that `rotator.adapters.logs.format` had in 0.4.1."""
 
 from __future__ import annotations
 

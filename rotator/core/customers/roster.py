@@ -193,7 +193,7 @@ def encode_roster(
     The record of a stale write is also omitted if it does not fit. Customers are never omitted.
 
     Args:
-        version: the version that the stored document has or will have. Release 3 preserves the
+        version: the version that the stored document has or will have. 0.3.0 preserves the
             `writes` field without updating it, so the history is valid only in the version that it
             was written with.
         max_bytes: the store's size limit.
@@ -241,7 +241,7 @@ def _encode_customer(customer: Customer) -> dict[str, Any]:
         document["stopped_at"] = _encode_timestamp(stopped_at) if stopped_at is not None else None
     settings = {name: encode_setting(getattr(customer, name)) for name in SETTING_PARSERS}
     if customer.limit_reset in _RESETS_STORED_AS_PERIOD:
-        # Use a separate field, because release 2 would send these values to OpenRouter.
+        # Use a separate field, because 0.2.0 would send these values to OpenRouter.
         settings = {**settings, "limit_reset": None, "period": customer.limit_reset}
     if customer.capped:
         document["bound"] = True
@@ -320,7 +320,7 @@ def _decode_customer(value: Any) -> Customer:
 
 
 def _default_stopped_at(access: AccessState, since: datetime) -> datetime | None:
-    """Return the `stopped_at` that applies if none is stored. Release 2 never stored it."""
+    """Return the `stopped_at` that applies if none is stored. 0.2.0 never stored it."""
     return since if access is not AccessState.ACTIVE else None
 
 

@@ -50,7 +50,7 @@ class Customer:
         access: whether the customer is active, suspended or ended.
         since: when `access` last changed.
         plan: the plan's name. The next three fields then contain the plan's values, so that they
-            survive the plan's removal from the configuration, and so that release 2, which has no
+            survive the plan's removal from the configuration, and so that 0.2.0, which has no
             plans, changes nothing.
         limit: the spending limit in US dollars, or `inf` for no limit.
         limit_reset: the limit's period. None, which earlier releases stored, means the group's

@@ -61,7 +61,7 @@ _LENIENT_ENUM_FALLBACKS: Mapping[Any, Any] = {
 """
 
 _SCHEMA_1_CLAIM_TIMEOUT_SECONDS = 300.0
-"""The default timeout of release 1, whose claims did not store one."""
+"""The default timeout of 0.1.0, whose claims did not store one."""
 
 _MAX_SAFE_INTEGER = 2**53
 """The largest integer that all JSON parsers read exactly."""
@@ -167,7 +167,7 @@ def _migrate_schema_1_retiring_key(entry: Any) -> Any:
 def _mark_limits_kept(ledger: Ledger) -> Ledger:
     """Return a copy of the ledger in which every key is exempt from the target's limit.
 
-    Release 1 applied that limit only to new keys.
+    0.1.0 applied that limit only to new keys.
     """
     served = replace(ledger.served, limit_kept=True) if ledger.served is not None else None
     retiring = tuple(replace(key, limit_kept=True) for key in ledger.retiring)
@@ -187,7 +187,7 @@ def _encode_value(value: Any) -> Any:
     if isinstance(value, tuple):
         return [_encode_value(item) for item in value]
     if isinstance(value, TrackedKey) and (policies := filter_policies(value.attached)):
-        # Store policies in a field of their own: even in an emergency, release 4 rejects unknown
+        # Store policies in a field of their own: even in an emergency, 0.4.1 rejects unknown
         # kinds in `attached`, whereas it skips unknown fields.
         others = tuple(attachment for attachment in value.attached if attachment not in policies)
         return {

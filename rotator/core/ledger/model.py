@@ -223,12 +223,12 @@ class TrackedKey:
         delete_claimed: the same for deleting the key.
         compromised: whether an operator reported the key as leaked.
         limit_kept: whether the key is exempt from the target's limit: rotator leaves the key's own
-            limit unchanged and does not count its spending. This applies to keys from release 1,
+            limit unchanged and does not count its spending. This applies to keys from 0.1.0,
             which limited only new keys, and to keys that had spent the target's limit before they
             were adopted.
         lifetime_kept: whether successors inherit the key's lifetime, that is, the time from its
             creation to its expiry (see `rotator.core.model.expiry`).
-        temporary: whether release 3 recorded that the target's access ends when this key expires.
+        temporary: whether 0.3.0 recorded that the target's access ends when this key expires.
         elsewhere: other secret fields in which this key was seen. They are recorded so that they
             can still be checked after they are removed from the configuration.
         attached: the key's last known attachments (guardrail, policies, allowlists), for use when

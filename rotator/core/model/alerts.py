@@ -36,7 +36,7 @@ class AlertSet:
         observed_at: when the subject was observed.
         alerts: each alert's text by its name. The name is stored and identifies the alert, so it
             must stay the same while the problem lasts, even if the text changes.
-        legacy_names: by an alert's name, the different name that release 3 stores for it.
+        legacy_names: by an alert's name, the different name that 0.3.0 stores for it.
         resolved_message: the notification to send when all sent alerts are resolved, or "".
     """
 

@@ -56,7 +56,7 @@ def add_kv_refresh(snapshot: Snapshot, plan: Plan) -> Plan:
         else None
     )
     if secret_due is not None and secret_due <= snapshot.vault_now:
-        # The claim is stored, and release 2 would reject a ledger with the reason `VERSION_ENDS`.
+        # The claim is stored, and 0.2.0 would reject a ledger with the reason `VERSION_ENDS`.
         claim = build_claim(snapshot, ClaimKind.FENCE, Reason.VALUE_MOVED)
         return replace(
             plan, reason=Reason.VERSION_ENDS, action=FenceSecret(claim, edits.ReleaseClaim())

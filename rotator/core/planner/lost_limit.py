@@ -109,7 +109,7 @@ def _plan_record_terms(snapshot: Snapshot) -> Plan | None:
     terms = extract_key_terms(key) if key is not None else None
     if terms is None or served.terms is None:
         return None
-    # Do not write for tags alone, because release 4 stops managing a target whose ledger has tags.
+    # Do not write for tags alone, because 0.4.1 stops managing a target whose ledger has tags.
     terms = replace(terms, creator_user_id=served.terms.creator_user_id, tags=served.terms.tags)
     if terms == served.terms:
         return None

@@ -230,7 +230,7 @@ def build_new_key_spec(snapshot: Snapshot, old_key: IssuedKey | None) -> NewKeyS
         workspace_id=workspace,
         creator_user_id=terms.creator_user_id if settings.inherit_creator else None,
         tags=terms.tags,
-        # This is not among the stored terms, because release 2 would reject a ledger that has it.
+        # This is not among the stored terms, because 0.2.0 would reject a ledger that has it.
         external_user=old_key.external_user if old_key is not None else None,
     )
 

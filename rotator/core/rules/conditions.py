@@ -116,7 +116,7 @@ def check_field_contested(snapshot: Snapshot) -> Finding | None:
 def check_access_expired(snapshot: Snapshot) -> Finding | None:
     """Return a finding if the served key has expired, and that may have been meant to end access.
 
-    That is the case if the key expired before rotator adopted it, or if release 3 marked it as
+    That is the case if the key expired before rotator adopted it, or if 0.3.0 marked it as
     temporary. rotator does not replace such a key unless the target sets `expires_in` or `ends`.
     """
     served, settings = snapshot.ledger.served, snapshot.target.key

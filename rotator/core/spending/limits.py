@@ -14,7 +14,7 @@ With a lifetime limit, which never resets, a new key gets only what is left.
 Limits that rotator computes are rounded down to whole cents, so that OpenRouter has no reason to
 round them up. Configured and inherited limits are sent unchanged.
 
-Keys marked `limit_kept`, such as those from release 1, keep their own limits, and their spending is
+Keys marked `limit_kept`, such as those from 0.1.0, keep their own limits, and their spending is
 not counted.
 
 If no limit is configured, the served key's own limit is reported (`get_effective_budget`), but

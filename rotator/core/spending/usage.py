@@ -283,7 +283,7 @@ class UsageSnapshot:
         document: dict[str, Any] = {
             "at": self.observed_at.isoformat(),
             "targets": {
-                # Release 2 reads the document without keys, and fails on remainders.
+                # 0.2.0 reads the document without keys, and fails on remainders.
                 name: _pack_reading(reading, self.observed_at, exact=bool(self.keys))
                 for name, reading in self.targets.items()
             },
@@ -342,8 +342,8 @@ def _pack_reading(
 
     The list has the reading's age at `at` in seconds, and up to six rounded figures: total, weekly
     and monthly, for credits and then BYOK. If `exact`, it continues with what rounding removed from
-    each figure, in billionths. Release 4 ignores these remainders. Storing more decimals instead
-    would not work: release 4 would treat a figure above its own rounded one as newer, and stop
+    each figure, in billionths. 0.4.1 ignores these remainders. Storing more decimals instead
+    would not work: 0.4.1 would treat a figure above its own rounded one as newer, and stop
     counting the key.
     """
     figures = [

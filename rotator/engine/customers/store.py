@@ -136,7 +136,7 @@ class CustomerList:
     def warnings(self) -> Iterator[RosterWarning]:
         """Yield warnings if the list is not applied as written, or is nearly full.
 
-        Release 3 identifies a sent alert by its text. The "missing" and "idle" warnings keep its
+        0.3.0 identifies a sent alert by its text. The "missing" and "idle" warnings keep its
         wording, so that neither release repeats them while both are running.
 
         A group that is not the list's primary group yields only the warning about deferred stops.
@@ -293,7 +293,7 @@ def sync_customer_list(
         limit_increases: a temporary limit increase, or None to end one, by customer id.
         notify_processes: if the roster changes, write the list again unchanged, so that every
             process re-reads the roster. Use this if something other than the list may change the
-            roster, such as a plan's new limit. Release 2 does not know plans, and would otherwise
+            roster, such as a plan's new limit. 0.2.0 does not know plans, and would otherwise
             keep restoring the old limits.
         settings: changes that the caller is about to write to the list, by customer id. The roster
             gets them now.

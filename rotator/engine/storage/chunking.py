@@ -28,7 +28,7 @@ _PART_INDEX_BYTES = 1000
 _CHUNKED_FIELDS = ("targets", "allowances", "keys")
 """The fields whose entries are distributed over the parts.
 
-`targets` is first because release 2 reads only the first part.
+`targets` is first because 0.2.0 reads only the first part.
 """
 
 

@@ -23,7 +23,7 @@ from rotator.errors import AuditUnavailableError, CheckAndSetConflictError, Serv
 from rotator.ports import LedgerRecord, LedgerStore
 
 LIVENESS_DOCUMENT = spend_document_name("last-run")
-"""Stored next to the spending reports, because Vault policies of release 2 allow writes there."""
+"""Stored next to the spending reports, because Vault policies of 0.2.0 allow writes there."""
 
 
 def write_liveness(context: Context, *, rules_digest: str, is_daemon: bool) -> float:

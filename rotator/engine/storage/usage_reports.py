@@ -12,7 +12,7 @@ from rotator.errors import STORE, RejectedError
 from rotator.ports import LedgerRecord, LedgerStore
 
 CURRENT_REPORT_NAME = "so-far"
-"""The daily per-target report. Other programs read it, and releases 2 and 3 continue from it."""
+"""The daily per-target report. Other programs read it, and 0.2.0 and 0.3.0 continue from it."""
 
 KEY_USAGE_NAME = "keys"
 """The usage of each key, from which all reports are computed."""
