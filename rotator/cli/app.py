@@ -43,13 +43,18 @@ if TYPE_CHECKING:
     from rotator.config import Config
 
 COMMAND_SECTIONS = {
+    "Common commands": {
+        "add": ("add.command", "Rotate an application's key, and deliver each new key."),
+        "service": ("service", "Run rotator every 15 minutes, with systemd, launchd or cron."),
+        "status": ("status", "Show each target's key, next rotation and problems."),
+        "leaked": ("leaked.command", "Identify leaked keys, replace them and revoke them."),
+    },
     "Learn": {
         "demo": ("demo", "Watch rotator replace keys, without an account."),
         "sandbox": ("sandbox", "Simulate OpenRouter and Vault, to try the commands."),
         "docs": ("docs", "Read or search the manual."),
     },
     "Set up and run": {
-        "add": ("add.command", "Rotate an application's key, and deliver each new key."),
         "init": ("init.command", "Find your keys and write a configuration file."),
         "check": ("check", "Check the configuration, connections and permissions."),
         "selftest": ("selftest", "Test rotator's assumptions against your OpenRouter account."),
@@ -58,14 +63,12 @@ COMMAND_SECTIONS = {
             "Print a Vault policy with the permissions rotator needs.",
         ),
         "generate": ("generate", "Print systemd units, alert rules and configuration files."),
-        "service": ("service", "Run rotator every 15 minutes, with systemd, launchd or cron."),
         "run": ("run", "Run the rotation daemon, or run once from cron with --once."),
         "notify": ("notify", "Send a test notification."),
         "store": ("store", "Back up, restore or move the embedded store."),
         "uninstall": ("uninstall", "Remove rotator's state. Keys in use keep working."),
     },
     "Inspect": {
-        "status": ("status", "Show each target's key, next rotation and problems."),
         "plan": ("plan", "Preview what rotator will do next, and why."),
         "history": ("history", "Show past rotations and other events."),
         "spend": ("spend", "Report spending by target, customer or group."),
@@ -73,7 +76,6 @@ COMMAND_SECTIONS = {
         "audit": ("audit", "Check the audit trail for tampering."),
     },
     "Manage keys": {
-        "leaked": ("leaked.command", "Identify leaked keys, replace them and revoke them."),
         "rotate": ("rotate", "Replace a target's key now, regardless of the schedule."),
         "rollback": ("rollback", "Undo a rotation: go back to the previous key."),
         "deliver": ("deliver", "Write a target's key to its files and run its hooks again."),
@@ -146,7 +148,7 @@ class CliSession:
         except ConfigurationError as error:
             if len(error.problems) > 1 or os.access(self.config_path, os.R_OK):
                 raise
-            hint = "specify the configuration with --config FILE or ROTATOR_CONFIG, or run `rotator init` to create one"
+            hint = "specify the configuration with --config FILE or ROTATOR_CONFIG, or create one with `rotator add FILE` or `rotator init`"
             raise ConfigurationError((*error.problems, *self._explain_lookup(), hint)) from None
 
     def _explain_lookup(self) -> Iterator[str]:
@@ -226,6 +228,11 @@ class LazyCommandGroup(click.Group):
         command: click.Command = getattr(module, cmd_name.replace("-", "_"))
         _reject_empty_arguments(command)
         return command
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the commands before the global options, which few users need."""
+        self.format_commands(ctx, formatter)
+        click.Command.format_options(self, ctx, formatter)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the help's command list from `COMMAND_SECTIONS`, without importing any command."""
@@ -411,19 +418,18 @@ def report_error(error: RotatorError) -> int:
 def cli(ctx: click.Context, path: Path, log_level: str | None) -> None:
     """Rotate OpenRouter API keys, and deliver each new key to its application.
 
-    Each key that rotator manages is called a target, and the key that applications currently get is
-    its served key. rotator keeps it in Vault or in a local store, and can write it to an
-    application's own file. After a rotation, the old key keeps working for a grace period. Once it
-    is no longer used, rotator disables it and later deletes it.
-
-    Run `rotator help COMMAND` for the details of a command.
-
     \b
     Examples:
       rotator add ~/billing/.env --restart 'docker compose up -d'
       rotator service install      # rotate keys on a schedule
       rotator status               # show each key and any problem
       rotator leaked               # replace and revoke a leaked key
+
+    Each key that rotator manages is called a target, and the key that applications currently get is
+    its served key. After a rotation, the old key keeps working for a grace period. Once it is no
+    longer used, rotator disables it and later deletes it.
+
+    Run `rotator help COMMAND` for the details of a command.
 
     \b
     Exit codes:

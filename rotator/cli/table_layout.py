@@ -1,4 +1,4 @@
-"""Fits a table into the width of a terminal without breaking words.
+"""Fits a table into the width of a terminal.
 
 These steps are applied in order until the table fits:
 
@@ -7,6 +7,8 @@ These steps are applied in order until the table fits:
 3. Wrap cells between words, the widest column first.
 4. Truncate the names further.
 5. Give up on columns, and print each row as a paragraph.
+
+Outside the columns, a word that is wider than the terminal continues on the next line.
 """
 
 from __future__ import annotations
@@ -14,11 +16,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from itertools import zip_longest
 
-from rich.cells import cell_len, set_cell_size
-
-from rotator.cli.wrapping import wrap_line
+from rich.cells import cell_len, chop_cells, set_cell_size
 
 _GAP = "  "
+_CONTINUATION_INDENT = "    "
 _COMFORTABLE_NAME_WIDTH = 32
 _MIN_NAME_WIDTH = 16
 _EMPTY_CELLS = ("", "-")
@@ -66,7 +67,11 @@ def fit_table(
     truncate_names(_MIN_NAME_WIDTH)
     if excess():
         others = range(1, len(header))
-        return [[], *([row[0], *_labeled_lines(header, row, others, width)] for row in table[1:])]
+        paragraphs = (
+            [*_fold("", row[0], width), *_labeled_lines(header, row, others, width)]
+            for row in table[1:]
+        )
+        return [[], *paragraphs]
 
     def column_lines(row: Sequence[str]) -> list[str]:
         """Return the lines of one row, without the columns that were moved below it."""
@@ -93,7 +98,25 @@ def _labeled_lines(
     """Yield an indented ``title: value`` for each of these cells that has a value."""
     for index in indexes:
         if row[index] not in _EMPTY_CELLS:
-            yield from wrap_line(f"  {header[index].lower()}: {row[index]}", width, 4).split("\n")
+            yield from _fold(f"  {header[index].lower()}:", row[index], width)
+
+
+def _fold(label: str, text: str, width: int) -> list[str]:
+    """Return `label` and `text` in lines of at most `width` terminal cells, with nothing omitted.
+
+    Lines end between words, unless a word does not fit on a line of its own.
+    """
+    continuation_width = max(2, width - len(_CONTINUATION_INDENT))  # a character can be two wide
+    lines = [label]
+    for word in text.split():
+        extended = f"{lines[-1]} {word}" if lines[-1] else word
+        if cell_len(extended) <= width:
+            lines[-1] = extended
+        else:
+            lines += [_CONTINUATION_INDENT + part for part in chop_cells(word, continuation_width)]
+    if len(lines) > 1 and not lines[0]:
+        return [lines[1].lstrip(), *lines[2:]]
+    return lines
 
 
 def _wrap_cell(text: str, width: int) -> list[str]:

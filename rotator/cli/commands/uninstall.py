@@ -168,7 +168,7 @@ def _print_old_keys(heading: str, entries: Sequence[OldKeyEntry]) -> None:
             cells.append(f"(compromised: {advice})")
         if secrets := entry.possibly_served_in:
             cells.append(f"(may still be served in {', '.join(map(str, secrets))})")
-        echo("    " + "  ".join(cells), wrap=False)
+        echo("    " + "  ".join(cells), indent=6)
 
 
 def _print_remaining_keys(config: Config, entries: Sequence[OldKeyEntry]) -> None:
@@ -192,7 +192,7 @@ def _print_other_keys(keys: Sequence[RemainingKey]) -> None:
         if section := [key for key in keys if key.is_served is is_served]:
             echo(f"{heading} (target, hash, name):")
         for key in section:
-            echo(f"    {key.target}  {key.hash}  {key.name or '-'}", wrap=False)
+            echo(f"    {key.target}  {key.hash}  {key.name or '-'}", indent=6)
 
 
 def _print_database_notice(config: Config) -> None:

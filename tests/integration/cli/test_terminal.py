@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 import pytest
 from click.testing import CliRunner
+from rich.cells import cell_len
 
 from rotator.cli import exit_codes
 from rotator.cli.app import COMMANDS, cli
@@ -92,6 +93,33 @@ def test_a_table_that_is_too_wide_for_columns_is_printed_as_paragraphs() -> None
     assert fit_table(table, 22, name_column=0) == [[], ["billing-api", "  key: 3f9a21c07b44"]]
 
 
+@pytest.mark.parametrize("unit", ["x", "a-word ", "`a command` ", "\u9375"])
+@pytest.mark.parametrize("long_column", range(4))
+@pytest.mark.parametrize("detail_columns", [(), (1,), (3, 1)])
+def test_a_table_fits_whichever_cell_is_long(
+    unit: str, long_column: int, detail_columns: tuple[int, ...]
+) -> None:
+    header = ["KEY", "NAME", "LIMIT", "OWNER"]
+    for length in (30, 60, 75, 76, 78, 80, 200):
+        row = ["3f9a21c07b44", "billing", "$5/month", "billing-api"]
+        row[long_column] = (unit * length)[:length].strip()
+        rows = fit_table([header, row], 79, name_column=1, detail_columns=detail_columns)
+        assert max(cell_len(line) for lines in rows for line in lines) <= 79, length
+        if long_column != 1:  # only the name may be truncated
+            assert "".join(rows[1]).count(unit[0]) >= row[long_column].count(unit[0]), length
+
+
+def test_commands_fit_80_columns_if_names_are_long(stand: Stand) -> None:
+    name = "payments-reconciliation-service"  # its keys have names of 78 characters
+    stand.write([name], more=GROUP + PLANS)
+    stand.call("customer", "add", "a" * 60, "--plan", "pro")
+    stand.call("run", "--once")
+    stand.call("rotate", name)
+    for command in ("keys", "status --all", "spend", "customer list", "uninstall --dry-run"):
+        lines = on_a_terminal(stand, *command.split())
+        assert [line for line in lines if len(line) > 80] == [], command
+
+
 def test_progress_has_a_count_and_an_estimate() -> None:
     assert format_progress("Targets", 10, 40, elapsed_seconds=15) == (
         "Targets  [######------------------]  10/40  about 45s left"
@@ -131,6 +159,7 @@ def test_a_long_line_breaks_between_words_and_never_within_a_command() -> None:
         "  note      one",
         " " * 12 + "two",
     ]
+    assert wrap_line("see a/long/path", 12, 4) == "see\n a/long/path"
     assert wrap_line("", 60, 2) == ""
     assert wrap_line("a-word-longer-than-the-line", 9, 2) == "a-word-longer-than-the-line"
 
@@ -311,9 +340,10 @@ def test_closed_standard_input_is_read_as_empty(stand: Stand) -> None:
 
 def test_the_main_help_lists_each_command_once_without_truncating_its_summary() -> None:
     shown = CliRunner().invoke(cli, ["--help"], terminal_width=80).stdout
-    listed = shown.partition("Learn:")[2]
+    listed = shown.partition("Common commands:")[2].partition("Options:")[0]
     names = re.findall(r"^  (\S+) +\S.*\.$", listed, re.MULTILINE)
     assert names == list(COMMANDS)
+    assert names[:4] == ["add", "service", "status", "leaked"]
     assert "..." not in listed
 
 
