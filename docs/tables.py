@@ -250,16 +250,6 @@ def load_alert_rules() -> list[dict[str, Any]]:
     return [rule for group in document["groups"] for rule in group["rules"]]
 
 
-def alert_rows() -> Iterator[Row]:
-    """Yield the header and a row for each alert, with placeholders for its template variables."""
-    yield "alert", "severity", "summary"
-    for rule in load_alert_rules():
-        name, summary = rule["alert"], rule["annotations"]["summary"]
-        summary = re.sub(r"{{ *\$labels\.(\w+).*?}}", lambda match: match[1].upper(), summary)
-        summary = re.sub(r"{{.*?}}", "N", summary)
-        yield f"[`{name}`](runbook.md#{name.lower()})", rule["labels"]["severity"], summary
-
-
 ROW_GENERATORS: dict[str, Callable[..., Iterator[Row]]] = {
     "reasons": reason_rows,
     "states": state_rows,
@@ -268,7 +258,6 @@ ROW_GENERATORS: dict[str, Callable[..., Iterator[Row]]] = {
     "events": event_rows,
     "results": result_rows,
     "fields": field_rows,
-    "alerts": alert_rows,
 }
 
 

@@ -465,7 +465,8 @@ class NotifyConfig(ConfigTable):
 
     to: tuple[SecretSource, ...] = ()
     """The notification destinations: references to
-    [apprise URLs](https://github.com/caronc/apprise/wiki) such as `slack://…`.
+    [apprise URLs](https://github.com/caronc/apprise/wiki) such as `slack://…`, or `jsons://…` for an
+    HTTPS webhook.
     """
     every: PositiveDuration = timedelta(minutes=1)
     """The minimum interval between two notifications."""

@@ -44,19 +44,19 @@ def adopt(
 ) -> int:
     """Start managing the existing key of the target NAME, without replacing it.
 
-    The daemon automatically adopts any key of your OpenRouter account that it finds in a target's
-    secret. Use this command to adopt the key immediately. If the key is already overdue for rotation,
-    this command also restarts its schedule, so that its age counts from the adoption.
+    rotator automatically adopts any key of your OpenRouter account that it finds in a target's
+    secret. Use this command to adopt the key immediately. If the key is already overdue for
+    rotation, this command also restarts its schedule, so that its age counts from the adoption.
 
-    Use --all after you restore Vault from a backup, because the backup does not know about keys that
-    were created later. rotator then tracks those later keys as old keys, and disables and deletes
-    them as after any rotation. If this Vault is a copy and the original is still in use, do not use
-    --all: set `vault.copy_of` in the configuration instead.
+    Use --all after you restore Vault or the embedded store's directory from a backup, because the
+    backup does not know about keys that were created later. rotator then tracks those later keys as
+    old keys, and disables and deletes them as after any rotation. If the store is a copy and the
+    original is still in use, do not use --all: set `vault.copy_of` or `store.copy_of` instead.
 
     \b
     Examples:
       rotator adopt billing-api
-      rotator adopt --all   # after Vault was restored or moved
+      rotator adopt --all   # after the store was restored or moved
 
     \b
     Exit codes:

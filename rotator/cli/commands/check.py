@@ -30,7 +30,7 @@ from rotator.services.health_check.workflow import HealthCheckRequest, check_hea
 def check(
     session: CliSession, *, names: tuple[str, ...], offline: bool, strict: bool, as_json: bool
 ) -> int:
-    """Check the configuration, connections and permissions. Changes nothing.
+    """Check the configuration, connections and permissions. Changes no key.
 
     Verifies that rotator can reach its store and OpenRouter, that it has the permissions it needs, and
     that applications have working keys. Each failed check is followed by how to fix it.

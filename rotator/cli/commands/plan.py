@@ -59,8 +59,7 @@ def plan(
 
     With the NAME of a target or a customer, show only that target.
 
-    This is a dry run: it uses the same logic as the daemon, but changes nothing. It reads key values
-    only for new targets, to find out what rotator will do with them.
+    This is a dry run: it uses the same logic as `rotator run`, but changes no key.
 
     `rotator docs reasons` explains the reason codes in parentheses. The exit codes are the same as
     for `rotator status`.

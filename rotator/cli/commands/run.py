@@ -42,7 +42,8 @@ _IDLE_STATES = frozenset(
 def run(session: CliSession, *, once: bool, as_json: bool) -> int:
     """Run the daemon in the foreground. It rotates keys when they are due.
 
-    To run rotator from cron or CI instead of as a daemon, use --once.
+    To run rotator from cron or CI instead of as a daemon, use --once. `rotator service install`
+    sets up such a schedule.
 
     \b
     Examples:

@@ -85,8 +85,8 @@ def leaked(
     the machine could see them.
 
     Each target that uses a leaked key first gets a new key. The leaked key is then disabled, but
-    the target's other keys keep working. If no new key can be published, for example because Vault
-    is unavailable, the leaked key is deleted instead. OpenRouter may accept a disabled key for a
+    the target's other keys keep working. If no new key can be published, for example because the
+    store is unavailable, the leaked key is deleted instead. OpenRouter may accept a disabled key for a
     few more seconds, so the command waits up to two minutes for the key to be rejected.
 
     If the input contains only hashes, every hash counts as leaked. If it also contains keys, each hash
