@@ -44,10 +44,19 @@ _MAX_REPORTED_LINES = 3
 _TERMINAL_ESCAPE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
 _NOTIFICATION_TEMPLATES = {
-    HookEvent.PUBLISHED: "{target} has a new key\nThe key is in {secret}. Restart applications that read their key only at "
-    "startup, before the old key is disabled.",
-    HookEvent.BEFORE_DISABLE: "the old key of {target} is about to be disabled\nRestart any application that may still use it.",
+    HookEvent.PUBLISHED: (
+        "{target} has a new key",
+        (
+            "The key is in {secret}. Restart applications that read their key only at startup, "
+            "before the old key is disabled."
+        ),
+    ),
+    HookEvent.BEFORE_DISABLE: (
+        "the old key of {target} is about to be disabled",
+        "Restart any application that may still use it.",
+    ),
 }
+"""The title and the text of each notification."""
 
 INHERITED_ENV_VARS = ("PATH", "HOME", "LANG", "DBUS_SESSION_BUS_ADDRESS", "XDG_RUNTIME_DIR")
 """The environment variables that a command inherits. Any other variable may contain a secret."""
@@ -173,8 +182,10 @@ class Hook:
         """
         if self.call == NOTIFY_HOOK and self.notify is not None:
             location = {"secret": facts["file"]} if "file" in facts else {}
-            message = _NOTIFICATION_TEMPLATES[self.on].format_map({**facts, **location})
-            title, _, text = message.partition("\n")
+            title, text = (
+                template.format_map({**facts, **location})
+                for template in _NOTIFICATION_TEMPLATES[self.on]
+            )
             self.notify(f"rotator: {title}", text)
         elif isinstance(self.call, str):
             self._call_webhook(self.call, facts)
@@ -260,15 +271,15 @@ class Hook:
             try:
                 key = self.secret().reveal().encode()
             except ConfigurationError as error:
-                raise TransientError("hook", host, str(error)) from None
+                raise TransientError("hook", host, error.summary, error.advice) from None
             digest = hmac.new(key, body, hashlib.sha256).hexdigest()
             headers[SIGNATURE_HEADER] = f"sha256={digest}"
         try:
             status = self._post_request(url, body, headers)
         except (OSError, HTTPException) as error:
             # Name only the host, because the rest of a webhook URL is often a credential.
-            detail = describe_network_error(error, self.timeout, host)
-            raise TransientError("hook", "request", detail) from None
+            problem = describe_network_error(error, self.timeout, host)
+            raise TransientError("hook", "request", *problem) from None
         # A redirect is a failure too, because following it would drop the request body.
         if not 200 <= status < 300:
             raise TransientError("hook", host, f"HTTP {status}")

@@ -97,9 +97,8 @@ def _build_http_adapter_class() -> Any:
                 innermost: BaseException = error
                 while innermost.__context__ is not None:
                     innermost = innermost.__context__
-                delivery.causes.append(
-                    describe_network_error(innermost, seconds, hostname).replace("\n", "; ")
-                )
+                problem = describe_network_error(innermost, seconds, hostname)
+                delivery.causes.append(f"{problem.cause}; {problem.advice}")
                 raise
             if not response.ok and not delivery.is_probe:
                 advice = "; check its URL in `notify.to`" if response.status_code < 500 else ""
@@ -250,7 +249,7 @@ class Notifier:
                 failures.append(": ".join((failure, *(problems + causes)[:1])))
         if failures and len(failures) == number:
             raise TransientError(
-                "notify", "send", f"{', '.join(failures)}\nrun `rotator notify test` to try again"
+                "notify", "send", ", ".join(failures), "run `rotator notify test` to try again"
             )
         return ", ".join(failures)
 
@@ -287,4 +286,6 @@ class Notifier:
         try:
             return tuple(self._read_destinations())
         except ConfigurationError as error:
-            raise RejectedError("notify", "read the destinations", str(error)) from None
+            raise RejectedError(
+                "notify", "read the destinations", error.summary, error.advice
+            ) from None

@@ -8,10 +8,9 @@ line number. Loading reads no secrets and opens no connections. The file only re
 from __future__ import annotations
 
 from rotator.compat import ALIASES, released_names
-from rotator.config.files import read_secret
 from rotator.config.load import Config, load, parse
 from rotator.config.schema import HttpConfig, SecretSource
-from rotator.config.secrets import SecretResolver
+from rotator.config.secrets import SecretResolver, read_secret
 
 __all__ = ["Config", "HttpConfig", "SecretResolver", "SecretSource", "load", "parse", "read_secret"]
 

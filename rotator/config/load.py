@@ -20,7 +20,6 @@ from rotator.config.errors import (
     unknown_key_problem,
     validate_table,
 )
-from rotator.config.files import describe_read_error
 from rotator.config.schema import (
     AuditConfig,
     ConfigTable,
@@ -35,6 +34,7 @@ from rotator.config.schema import (
     StoreConfig,
     VaultConfig,
 )
+from rotator.config.secrets import describe_read_error
 from rotator.config.store_validation import validate_embedded_store
 from rotator.config.targets import (
     DEFAULT_POLICY_NAME,
@@ -187,8 +187,8 @@ def load(path: Path, *, forgiving: bool = False) -> Config:
     try:
         content = read_regular_file(path, MAX_CONFIG_BYTES)
     except OSError as error:
-        reason, *advice = describe_read_error(path, error)
-        raise ConfigurationError((f"{path}: {reason}", *advice)) from None
+        cause, advice = describe_read_error(path, error)
+        raise ConfigurationError((f"{path}: {cause}",), advice) from None
     return parse(content, path, forgiving=forgiving)
 
 

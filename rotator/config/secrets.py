@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
-from rotator.config.files import MAX_SECRET_BYTES, describe_read_error, read_secret
 from rotator.config.parsers import strip_quotes
 from rotator.config.schema import SecretSource
 from rotator.core.target import SecretRef
-from rotator.errors import ConfigurationError, UnauthorizedError
+from rotator.errors import ConfigurationError, Problem, UnauthorizedError, UnreadableSecretError
+from rotator.regular_files import read_regular_file
 from rotator.secret import Secret
+
+MAX_SECRET_BYTES = 64 * 1024
+"""The maximum size of a file that contains one secret."""
 
 CREDENTIALS_DIRECTORY_VARIABLE = "CREDENTIALS_DIRECTORY"
 """The environment variable that systemd sets to the directory with a service's credentials.
@@ -48,34 +53,34 @@ class SecretResolver:
                 ``openrouter.management_key``.
 
         Raises:
-            ConfigurationError: the secret is missing, unreadable or malformed. The message never
-                contains the secret.
+            UnreadableSecretError: the secret is missing, unreadable or malformed. The message
+                never contains the secret.
         """
-        label, environment = f"{setting}: {source}", self._environment
+        environment = self._environment
         if source.vault is not None:
             value = self._read_vault(source.vault)
             if value is None:
-                raise ConfigurationError((f"{label}: does not exist",))
+                raise UnreadableSecretError(setting, f"{source}: does not exist")
             text = value.reveal()
         elif source.env is not None:
             if source.env not in environment:
                 hint = "export this environment variable before you start rotator (sudo does not pass it on)"
-                raise ConfigurationError((f"{label}: is not set: {hint}",))
+                raise UnreadableSecretError(setting, f"{source}: is not set: {hint}")
             text = environment[source.env]
         else:
-            file = _resolve_file_path(source, label, environment)
+            file = _resolve_file_path(source, setting, environment)
             if source.credential is not None and not os.path.lexists(file):
                 hint = (
                     "store it with systemd-creds, and generate the units and the wrapper again; "
                     "see `rotator docs install-systemd`"
                 )
-                raise ConfigurationError((f"{label}: systemd did not load it: {hint}",))
-            text = _read_secret_text(file, label)
+                raise UnreadableSecretError(setting, f"{source}: systemd did not load it: {hint}")
+            text = _read_secret_text(file, source, setting)
         text = strip_quotes(
             Secret(text.removesuffix("\n").removesuffix("\r")).extract_key().reveal()
         )
         if not text:
-            raise ConfigurationError((f"{label}: is empty",))
+            raise UnreadableSecretError(setting, f"{source}: is empty")
         if (
             not text.isascii()
             or not text.isprintable()
@@ -84,7 +89,7 @@ class SecretResolver:
         ):
             # Such a value is invalid in an HTTP header, and the HTTP client's error would quote it.
             reason = "contains spaces, line breaks or other characters that are invalid in a key or token"
-            raise ConfigurationError((f"{label}: {reason}",))
+            raise UnreadableSecretError(setting, f"{source}: {reason}")
         return Secret(text)
 
     def reader(self, source: SecretSource, setting: str) -> Callable[[], Secret]:
@@ -98,8 +103,8 @@ class SecretResolver:
             try:
                 return self.read(source, setting)
             except ConfigurationError as error:
-                reason = str(error)
-            raise UnauthorizedError("vault", "log in", reason)
+                problem = Problem(error.summary, error.advice)
+            raise UnauthorizedError("vault", "log in", *problem)
 
         return read
 
@@ -120,23 +125,46 @@ def _file_stamp(source: SecretSource, env: Mapping[str, str]) -> object:
     return file_stat.st_dev, file_stat.st_ino, file_stat.st_mtime_ns, file_stat.st_size
 
 
-def _resolve_file_path(source: SecretSource, label: str, env: Mapping[str, str]) -> Path:
-    """Return the path of a file or systemd credential reference. `label` prefixes the error."""
+def _resolve_file_path(source: SecretSource, setting: str, env: Mapping[str, str]) -> Path:
+    """Return the path of a file or systemd credential reference. `setting` is for the error."""
     if source.file is not None:
         return source.file
     directory = env.get(CREDENTIALS_DIRECTORY_VARIABLE)
     if not directory or source.credential is None:
         hint = "systemd sets it; run commands through /usr/local/sbin/rotator, which loads the credentials"
-        raise ConfigurationError((f"{label}: {CREDENTIALS_DIRECTORY_VARIABLE} is not set: {hint}",))
+        raise UnreadableSecretError(
+            setting, f"{source}: {CREDENTIALS_DIRECTORY_VARIABLE} is not set: {hint}"
+        )
     return Path(directory) / source.credential
 
 
-def _read_secret_text(file: Path, label: str) -> str:
-    """Return a secret file's UTF-8 text, or raise `ConfigurationError` prefixed with `label`."""
+def _read_secret_text(file: Path, source: SecretSource, setting: str) -> str:
+    """Return a secret file's UTF-8 text, or raise `UnreadableSecretError`."""
     try:
         return read_secret(file).decode()
     except OSError as error:
-        reason, *advice = describe_read_error(file, error)
-        raise ConfigurationError((f"{label}: {reason}", *advice)) from None
+        cause, advice = describe_read_error(file, error)
+        raise UnreadableSecretError(setting, f"{source}: {cause}", advice) from None
     except UnicodeDecodeError:
-        raise ConfigurationError((f"{label}: is not UTF-8 text",)) from None
+        raise UnreadableSecretError(setting, f"{source}: is not UTF-8 text") from None
+
+
+def read_secret(path: Path) -> bytes:
+    """Return the content of a secret file. Raises `OSError` like `read_regular_file`."""
+    return read_regular_file(path, MAX_SECRET_BYTES)
+
+
+def describe_read_error(path: Path, error: OSError) -> Problem:
+    """Return why a file is unreadable and, for a permission error, the fix."""
+    reason = f"cannot be read: {error.strerror or type(error).__name__}"
+    if not isinstance(error, PermissionError):
+        return Problem(reason)
+    uid = os.geteuid()
+    reason += f" for user {uid}"
+    with suppress(OSError):  # The parent directory may be inaccessible too.
+        reason += f"; it belongs to user {path.stat().st_uid}"
+    advice = "run the command as root or as the service account"
+    return Problem(
+        reason,
+        f"{advice}; if you already are the service account: `chown {uid} {shlex.quote(str(path))}`",
+    )

@@ -12,6 +12,7 @@ import socket
 import ssl
 from dataclasses import dataclass
 
+from rotator.errors import Problem
 from rotator.network.connector import ResolutionTimeoutError
 
 _UNTRUSTED_CA_CODES = {18, 19, 20, 21}
@@ -72,8 +73,8 @@ def describe_network_error(
     timeout_seconds: float,
     endpoint: str,
     settings: NetworkAdvice = _NO_SETTINGS,
-) -> str:
-    """Return the cause of a network error and, on a second line, the next step.
+) -> Problem:
+    """Return the cause of a network error, and the next step.
 
     The whole exception chain is examined, and the innermost recognized cause is reported.
 
@@ -115,7 +116,7 @@ def describe_network_error(
         elif "Timeout" in type(cause).__name__:  # each library has its own
             message = f"{endpoint} did not respond within {timeout_seconds:.3g} s"
         cause = cause.__cause__ or cause.__context__
-    return f"{message}\n{advice}"
+    return Problem(message, advice)
 
 
 def _parse_proxy_status(error: BaseException) -> str | None:

@@ -9,7 +9,7 @@ from functools import cached_property
 from pathlib import Path
 from urllib.parse import unquote_to_bytes, urlsplit
 
-from rotator.errors import ConfigurationError
+from rotator.errors import ConfigurationError, Problem
 from rotator.network.failures import NetworkAdvice, build_setting_advice, describe_network_error
 from rotator.network.tls import create_tls_context, describe_authorities_error
 from rotator.network.urls import format_origin, is_http_url
@@ -43,12 +43,11 @@ class TransportConfig:
         Raises:
             ConfigurationError: the CA certificates cannot be loaded, or the proxy URL is invalid.
         """
-        self.description, self.proxy_origin, self.proxy_headers = (
-            format_origin(address),
-            None,
-            dict[str, str](),
-        )
-        self._ca_cert, self.proxy_url = ca_cert, proxy
+        self.description = format_origin(address)
+        self.proxy_origin: str | None = None
+        self.proxy_headers: dict[str, str] = {}
+        self.proxy_url = proxy
+        self._ca_cert = ca_cert
         self._address = address
         self._advice = advice or build_setting_advice(service)
         # The configuration allows no proxy for Vault without TLS.
@@ -73,16 +72,18 @@ class TransportConfig:
         if problem:  # raised here, so that the library's exception is not attached
             raise ConfigurationError((f"{service}.ca_cert: {ca_cert}: {problem}",))
 
-    def describe_error(self, error: BaseException, timeout_seconds: float) -> str:
-        """Return the cause of a network error and, on a second line, the next step.
+    def describe_error(self, error: BaseException, timeout_seconds: float) -> Problem:
+        """Return the cause of a network error, and the next step.
 
         A proxy variable that other programs would use is named, but its value is never quoted.
         """
-        text = describe_network_error(error, timeout_seconds, self.description, self._advice)
+        cause, advice = describe_network_error(
+            error, timeout_seconds, self.description, self._advice
+        )
         if self._can_add_proxy and (variable := find_proxy_variable(self._address)):
             step = self._advice.use_proxy.format(variable=variable)
-            text += f". {variable} is set, but rotator ignores it: to use that proxy, {step}"
-        return text
+            advice += f". {variable} is set, but rotator ignores it: to use that proxy, {step}"
+        return Problem(cause, advice)
 
     @cached_property
     def tls_context(self) -> ssl.SSLContext:

@@ -56,10 +56,13 @@ class ManagementKeyProvider:
             and now - cached[1] < MANAGEMENT_KEY_CACHE_SECONDS
         ):
             return cached[0]
+        operation = "read the management key"
         try:
             key = self._resolver.read(self._source, "openrouter.management_key")
-        except (ConfigurationError, RejectedError) as error:
-            raise UnauthorizedError("openrouter", "read the management key", str(error)) from None
+        except ConfigurationError as error:
+            raise UnauthorizedError("openrouter", operation, error.summary, error.advice) from None
+        except RejectedError as error:
+            raise UnauthorizedError("openrouter", operation, str(error)) from None
         if self._source.vault is not None:
             self._cached = key, now
         return key

@@ -12,7 +12,7 @@ UNITS = {"KiB": 1024, "MiB": 1024 * 1024}
 
 CONSTANTS = {
     "configuration file": "rotator.config.load.MAX_CONFIG_BYTES",
-    "file with one secret, such as a token": "rotator.config.files.MAX_SECRET_BYTES",
+    "file with one secret, such as a token": "rotator.config.secrets.MAX_SECRET_BYTES",
     "name of an instance, target, policy or group": "rotator.config.parsers._NAME_PATTERN.pattern",
     "cron expression": "rotator.config.schema._MAX_CRON_CHARS",
     "windows, or blackouts, of one policy": "rotator.config.targets.MAX_WINDOWS_OR_BLACKOUTS",

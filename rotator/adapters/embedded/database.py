@@ -300,17 +300,15 @@ class Database:
                 raise deleted_error(operation, self.path) from None
             return ":memory:"
         if directory_mode & stat.S_IWOTH:
-            detail = (
-                f"every user can write to {self.path.parent}, so its content cannot be trusted\n"
+            detail = f"every user can write to {self.path.parent}, so its content cannot be trusted"
+            advice = (
                 f"run `chmod 700 {self.path.parent}`, or use a directory of its own for the store"
             )
-            raise RejectedError(STORE, operation, detail)
+            raise RejectedError(STORE, operation, detail, advice)
         if not stat.S_ISREG(file_mode):
-            detail = (
-                f"{self.path} is not a regular file\nto keep the store elsewhere, move its whole "
-                "directory and change `store.path`"
-            )
-            raise RejectedError(STORE, operation, detail)
+            detail = f"{self.path} is not a regular file"
+            advice = "to keep the store elsewhere, move its whole directory and change `store.path`"
+            raise RejectedError(STORE, operation, detail, advice)
         return self.path
 
     def _has_schema(self, connection: sqlite3.Connection, operation: str) -> bool:
@@ -323,10 +321,9 @@ class Database:
             "SELECT application_id, (SELECT count(*) FROM sqlite_master) FROM pragma_application_id"
         ).fetchone()
         if tables and application != APPLICATION_ID:
-            detail = (
-                f"{self.path} is not a rotator database\nchoose another directory for the store"
-            )
-            raise RejectedError(STORE, operation, detail)
+            detail = f"{self.path} is not a rotator database"
+            advice = "choose another directory for the store"
+            raise RejectedError(STORE, operation, detail, advice)
         self._check_schema_version(connection, operation)
         return bool(tables)
 
@@ -336,9 +333,10 @@ class Database:
         if version > SCHEMA_VERSION:
             detail = (
                 f"{self.path} has schema version {version}, but this rotator supports only "
-                f"{SCHEMA_VERSION}\nupgrade rotator"
+                f"{SCHEMA_VERSION}"
             )
-            raise RejectedError(STORE, operation, detail)
+            advice = "upgrade rotator"
+            raise RejectedError(STORE, operation, detail, advice)
 
     def _create_schema(self, connection: sqlite3.Connection, operation: str) -> None:
         """Create the tables in one transaction, unless another process has just created them."""

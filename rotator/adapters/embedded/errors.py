@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from rotator.adapters.embedded.files import UnreplaceableFileError
 from rotator.errors import STORE, OutcomeUnknownError, RejectedError, ServiceError, TransientError
 
 _NO_SPACE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
@@ -28,7 +29,7 @@ def deleted_error(operation: str, database: Path) -> TransientError:
     return TransientError(
         STORE,
         operation,
-        f"{database} was deleted or moved while rotator was running\n"
+        f"{database} was deleted or moved while rotator was running",
         "put it back, or stop rotator and run `rotator store restore FILE`: "
         "see `rotator docs backup`",
     )
@@ -39,7 +40,7 @@ def locked_error(operation: str, database: Path, seconds: float) -> TransientErr
     return TransientError(
         STORE,
         operation,
-        f"the database has been locked by another process for {seconds:.3g} s\n"
+        f"the database has been locked by another process for {seconds:.3g} s",
         f"find that process with `fuser {database}`, and stop it if it is stuck",
     )
 
@@ -56,8 +57,9 @@ def translate_sqlite_error(operation: str, database: Path, error: sqlite3.Error)
         return damaged_error(operation, database, "a value cannot be read")
     if code == sqlite3.SQLITE_IOERR_FSYNC:
         # The transaction is in the log, and counts as committed if the log is recovered.
-        detail = f"cannot flush {database} to disk\ncheck that its disk is healthy and not full"
-        return OutcomeUnknownError(STORE, operation, detail)
+        detail = f"cannot flush {database} to disk"
+        advice = "check that its disk is healthy and not full"
+        return OutcomeUnknownError(STORE, operation, detail, advice)
     match code & 0xFF:
         case sqlite3.SQLITE_FULL:
             return _disk_full_error(operation, database)
@@ -67,16 +69,13 @@ def translate_sqlite_error(operation: str, database: Path, error: sqlite3.Error)
         case sqlite3.SQLITE_CORRUPT | sqlite3.SQLITE_NOTADB:
             return damaged_error(operation, database, str(error))
         case sqlite3.SQLITE_CANTOPEN | sqlite3.SQLITE_READONLY | sqlite3.SQLITE_PERM:
-            detail = (
-                f"cannot use {database}: {error}\nrun the command as the owner of "
-                f"{database.parent} or as root, and check that its file system is writable"
+            advice = (
+                f"run the command as the owner of {database.parent} or as root, and check that "
+                "its file system is writable"
             )
         case _:
-            detail = (
-                f"cannot use {database}: {error}\n"
-                f"check that its disk is healthy and not full; {_KEYS_KEEP_WORKING}"
-            )
-    return TransientError(STORE, operation, detail)
+            advice = f"check that its disk is healthy and not full; {_KEYS_KEEP_WORKING}"
+    return TransientError(STORE, operation, f"cannot use {database}: {error}", advice)
 
 
 def damaged_error(operation: str, database: Path, cause: str) -> TransientError:
@@ -84,7 +83,8 @@ def damaged_error(operation: str, database: Path, cause: str) -> TransientError:
     return TransientError(
         STORE,
         operation,
-        f"{database} is damaged ({cause})\n{_KEYS_KEEP_WORKING}. Stop rotator, and run "
+        f"{database} is damaged ({cause})",
+        f"{_KEYS_KEEP_WORKING}. Stop rotator, and run "
         f"`rotator store restore FILE`. Without a backup, move {database}* to another directory, "
         "and run `rotator adopt --all` to start again from the files: see `rotator docs backup`",
     )
@@ -101,19 +101,19 @@ def translate_os_error(operation: str, path: Path, error: OSError) -> ServiceErr
         return _disk_full_error(operation, path)
     if error.errno in (errno.EIO, errno.EROFS, errno.EMFILE, errno.ENFILE):
         return TransientError(STORE, operation, f"cannot use {path}: {error.strerror}")
+    if isinstance(error, UnreplaceableFileError):
+        return RejectedError(STORE, operation, f"cannot use {path}: {error.cause}", error.advice)
+    detail = f"cannot use {path}: {error.strerror or type(error).__name__}"
+    advice = ""
     if error.errno in (errno.ELOOP, errno.ENOTDIR):
-        detail = (
-            f"{path} or a directory above it is a symbolic link or of the wrong type\n"
-            "the store must contain only its own files and directories"
-        )
+        detail = f"{path} or a directory above it is a symbolic link or of the wrong type"
+        advice = "the store must contain only its own files and directories"
     elif isinstance(error, PermissionError):
-        detail = (
-            f"cannot use {path}: {error.strerror}\nrun the command as the owner of the store or "
-            "as root, and check that the store's owner also owns this path"
+        advice = (
+            "run the command as the owner of the store or as root, and check that the store's "
+            "owner also owns this path"
         )
-    else:
-        detail = f"cannot use {path}: {error.strerror or type(error).__name__}"
-    return RejectedError(STORE, operation, detail)
+    return RejectedError(STORE, operation, detail, advice)
 
 
 @contextmanager
@@ -134,5 +134,6 @@ def _is_disk_full(directory: Path) -> bool:
 
 
 def _disk_full_error(operation: str, path: Path) -> TransientError:
-    detail = f"the disk of {path} is full\nfree some space; {_KEYS_KEEP_WORKING}"
-    return TransientError(STORE, operation, detail)
+    detail = f"the disk of {path} is full"
+    advice = f"free some space; {_KEYS_KEEP_WORKING}"
+    return TransientError(STORE, operation, detail, advice)

@@ -29,6 +29,15 @@ _OPEN_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
 _OPEN_FILE = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 
 
+class UnreplaceableFileError(OSError):
+    """A file cannot be replaced until the operator follows `advice`."""
+
+    def __init__(self, code: int, cause: str, advice: str) -> None:
+        super().__init__(code, f"{cause}; {advice}")
+        self.cause = cause
+        self.advice = advice
+
+
 class FileContent(NamedTuple):
     """The bytes of a file, and the time of its last change as a Unix timestamp."""
 
@@ -194,12 +203,12 @@ def _check_rename(parent: int, leaf: str) -> None:
     finally:
         os.close(current)
     if is_mount_point:
-        cause = "it is mounted alone, so it cannot be replaced\nmount its directory instead"
-        raise OSError(errno.EBUSY, cause)
+        cause = "it is mounted alone, so it cannot be replaced"
+        raise UnreplaceableFileError(errno.EBUSY, cause, "mount its directory instead")
     directory = os.fstat(parent)
     if directory.st_mode & stat.S_ISVTX and os.geteuid() not in (0, owner, directory.st_uid):
-        cause = "its directory is sticky, and another user owns it\nmake rotator's user its owner"
-        raise OSError(errno.EINVAL, cause)
+        cause = "its directory is sticky, and another user owns it"
+        raise UnreplaceableFileError(errno.EINVAL, cause, "make rotator's user its owner")
 
 
 def _read_mount_id(descriptor: int) -> str | None:
@@ -304,8 +313,9 @@ def _copy_read_access(parent: int, leaf: str, descriptor: int) -> None:
             os.fchown(descriptor, -1, status.st_gid)
         except PermissionError:
             # Publishing a key that the application cannot read would break the application.
-            cause = f"its group {status.st_gid} cannot be kept\nadd rotator's user to that group"
-            raise OSError(errno.EINVAL, cause) from None
+            cause = f"its group {status.st_gid} cannot be kept"
+            advice = "add rotator's user to that group"
+            raise UnreplaceableFileError(errno.EINVAL, cause, advice) from None
     if acl is not None:
         os.setxattr(descriptor, _ACL_ATTRIBUTE, acl)
     os.fchmod(descriptor, _PRIVATE_FILE | readers)

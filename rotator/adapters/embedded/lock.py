@@ -56,11 +56,9 @@ class SharedLock:
             self.release()
             return
         self.release()
-        detail = (
-            f"`rotator store restore` is replacing the store in {self._path.parent}\n"
-            "try again when it has finished"
-        )
-        raise TransientError(STORE, operation, detail)
+        detail = f"`rotator store restore` is replacing the store in {self._path.parent}"
+        advice = "try again when it has finished"
+        raise TransientError(STORE, operation, detail, advice)
 
     def release(self) -> None:
         """Release the lock, if it is held."""

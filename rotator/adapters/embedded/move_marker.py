@@ -40,8 +40,9 @@ def read_move_marker(directory: StoreDirectory) -> MoveMarker | None:
         document = json.loads(file.data)
         return MoveMarker(str(document["destination"]), document["complete"] is True)
     except (ValueError, TypeError, KeyError):
-        detail = f"{path} is damaged\ndelete it only if this store was not moved elsewhere"
-        raise RejectedError(STORE, operation, detail) from None
+        detail = f"{path} is damaged"
+        advice = "delete it only if this store was not moved elsewhere"
+        raise RejectedError(STORE, operation, detail, advice) from None
 
 
 def write_move_marker(directory: StoreDirectory, marker: MoveMarker | None) -> None:
@@ -64,10 +65,13 @@ def reject_if_moved(directory: StoreDirectory) -> None:
         return
     if (marker := read_move_marker(directory)) is None:
         return
-    detail = (
-        f"it was moved to {marker.destination}\nuse a configuration that names the new store"
-        if marker.is_complete
-        else f"its move to {marker.destination} is not finished\nif `rotator store` was "
-        "interrupted, run the same command again; see `rotator docs move-to-vault`"
-    )
-    raise RejectedError(STORE, f"open {directory.path}", detail)
+    if marker.is_complete:
+        detail = f"it was moved to {marker.destination}"
+        advice = "use a configuration that names the new store"
+    else:
+        detail = f"its move to {marker.destination} is not finished"
+        advice = (
+            "if `rotator store` was interrupted, run the same command again; see "
+            "`rotator docs move-to-vault`"
+        )
+    raise RejectedError(STORE, f"open {directory.path}", detail, advice)

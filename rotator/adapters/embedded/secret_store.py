@@ -155,7 +155,7 @@ class EmbeddedSecretStore:
                 self._synchronize(connection, path)
         except ServiceError as error:
             detail = f"the new version is saved, but its file may be outdated: {error.detail}"
-            raise OutcomeUnknownError(STORE, operation, f"{detail}\n{error.advice}") from None
+            raise OutcomeUnknownError(STORE, operation, detail, error.advice) from None
         return written
 
     def check_write(self, path: str) -> None:
@@ -244,15 +244,14 @@ class EmbeddedSecretStore:
             raise TransientError(STORE, operation, f"{location} is being written")
         text = file.data.decode(errors="replace")
         if "\0" in text or text.encode() != file.data:
-            detail = f"{location} is not UTF-8 text\nsave it as UTF-8, or delete it to restore it"
-            raise RejectedError(STORE, operation, detail)
+            detail = f"{location} is not UTF-8 text"
+            advice = "save it as UTF-8, or delete it to restore it"
+            raise RejectedError(STORE, operation, detail, advice)
         if (line := find_invalid_line(text)) is not None:
             # Skipping the line could look like the removal of a key, which would then be replaced.
-            detail = (
-                f"line {line} of {location} is not of the form NAME=value\n"
-                "correct the line (is a quote missing?), or delete the file to restore it"
-            )
-            raise RejectedError(STORE, operation, detail)
+            detail = f"line {line} of {location} is not of the form NAME=value"
+            advice = "correct the line (is a quote missing?), or delete the file to restore it"
+            raise RejectedError(STORE, operation, detail, advice)
         current = self._versions.read(connection, path)
         # Fields that a file cannot represent were never in it, so the edit did not remove them.
         in_file = parse_env_file(expected.content.decode()) if expected is not None else {}
@@ -280,11 +279,12 @@ class EmbeddedSecretStore:
         try:
             content = update_env_file((current or b"").decode(), fields.reveal()).encode()
         except UnquotableValueError as error:
-            detail = (
-                f"{error} in {self.locate_file(path)}\nremove single quotes, backslashes, dollar "
-                "signs and control characters from that variable's value"
+            detail = f"{error} in {self.locate_file(path)}"
+            advice = (
+                "remove single quotes, backslashes, dollar signs and control characters from that "
+                "variable's value"
             )
-            raise RejectedError(STORE, f"write {path}", detail) from None
+            raise RejectedError(STORE, f"write {path}", detail, advice) from None
         if content == current:
             return False
         self._directory.stage(f"{path}{FILE_SUFFIX}", content)
@@ -320,11 +320,9 @@ def _read_expected_file(connection: sqlite3.Connection, path: str) -> _ExpectedF
     if row is None:
         return None
     if row[0] != path:
-        detail = (
-            f"the secret {row[0]} exists, and some file systems would give both the same file\n"
-            "choose a name that differs in more than upper and lower case"
-        )
-        raise RejectedError(STORE, f"use {path}", detail)
+        detail = f"the secret {row[0]} exists, and some file systems would give both the same file"
+        advice = "choose a name that differs in more than upper and lower case"
+        raise RejectedError(STORE, f"use {path}", detail, advice)
     return _ExpectedFile(*row[1:])
 
 

@@ -129,11 +129,9 @@ class MovingStore:
             if _digest_rows(copy) != _digest_rows(self.database) or any(
                 _read_file(copy, name) != content for name, content in files.items()
             ):
-                detail = (
-                    f"the copy in {directory} differs from the original\n"
-                    "check that no other process uses that directory"
-                )
-                raise RejectedError(STORE, _OPERATION, detail)
+                detail = f"the copy in {directory} differs from the original"
+                advice = "check that no other process uses that directory"
+                raise RejectedError(STORE, _OPERATION, detail, advice)
 
     @contextmanager
     def _open(self, directory: Path, *, may_create: bool) -> Iterator[Database]:

@@ -45,8 +45,9 @@ class Versions:
             document = None if text is None else json.loads(text)
             return LedgerRecord(number, datetime.fromisoformat(created_at), now, document=document)
         except (TypeError, ValueError):
-            detail = f"version {number} is damaged\nrestore the database from a backup"
-            raise RejectedError(STORE, f"read {path}", detail) from None
+            detail = f"version {number} is damaged"
+            advice = "restore the database from a backup"
+            raise RejectedError(STORE, f"read {path}", detail, advice) from None
 
     def append(
         self, connection: sqlite3.Connection, path: str, document: Mapping[str, Any], cas: int

@@ -17,14 +17,17 @@ from rotator.adapters.openrouter.errors import SERVICE, RequestResult
 from rotator.adapters.openrouter.listing import PAGE_SIZE
 from rotator.core.keys.attachments import MAX_ALLOWLIST_KEYS, Attachment, AttachmentKind
 from rotator.core.keys.model import IssuedKey
-from rotator.errors import RejectedError, TooLargeError, TransientError
+from rotator.errors import Problem, RejectedError, TooLargeError, TransientError
 from rotator.ports import Clock
 
 T = TypeVar("T")
 _AttachmentRow = tuple[Attachment, list[str], Mapping[str, Any]]
 """A row of a listing: the attachment, the hashes of its keys, and the raw JSON object."""
 
-_ALLOWLIST_FULL_MESSAGE = f"its allowlist is full ({MAX_ALLOWLIST_KEYS} keys)\nremove unused keys from it, or allow all keys"
+_ALLOWLIST_FULL = Problem(
+    f"its allowlist is full ({MAX_ALLOWLIST_KEYS} keys)",
+    "remove unused keys from it, or allow all keys",
+)
 _KEY_NOT_VISIBLE_MESSAGE = "OpenRouter does not recognize the key yet"
 _ID_PATTERN = re.compile(r"[\w-]{1,64}")
 """Ids that are safe to use as a segment of a URL path."""
@@ -229,7 +232,7 @@ class AttachmentsApi:
                     }
                     if not newly_deleted and is_bad_request and len(desired) > MAX_ALLOWLIST_KEYS:
                         raise TooLargeError(
-                            SERVICE, operation, _ALLOWLIST_FULL_MESSAGE, status=400
+                            SERVICE, operation, *_ALLOWLIST_FULL, status=400
                         ) from None
                     if not newly_deleted:
                         raise

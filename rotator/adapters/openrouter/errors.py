@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 from rotator.core.keys.model import MANAGEMENT_KEYS_URL
 from rotator.errors import (
     OutcomeUnknownError,
+    Problem,
     RejectedError,
     ServiceError,
     TransientError,
@@ -30,7 +31,7 @@ MAX_RETRY_AFTER_SECONDS = timedelta(hours=25).total_seconds()
 _MAX_PROXY_RETRY_AFTER_SECONDS = 300.0
 """The longest retry delay for a response that is not in OpenRouter's format, such as a proxy's."""
 
-MALFORMED_RESPONSE = "the response is not in the documented format"
+
 _CHECK_BASE_URL_HINT = "check that openrouter.base_url points to OpenRouter, and check any proxy"
 
 _DAILY_QUOTA_PATTERN = re.compile(r"(?i)\brpd\b|\bper[ _-]?day\b|\bdaily\b")
@@ -78,11 +79,11 @@ class NoResponse:
     """The result of a request for which not even a status line arrived.
 
     Attributes:
-        cause: the cause, without secrets, and the next step on a second line.
+        problem: the cause, without secrets, and the next step.
         maybe_sent: whether any part of the request may have been sent.
     """
 
-    cause: str
+    problem: Problem
     maybe_sent: bool
     status: None = None
     success_body: None = None
@@ -158,28 +159,40 @@ def to_service_error(
     Args:
         outcome_unknown: whether the request may have changed something, or may still do so.
     """
-    operation, status = context.operation, result.status
-    detail = result.cause if isinstance(result, NoResponse) else _describe_response(result, context)
+    operation = context.operation
+    status = result.status
+    detail, advice = (
+        result.problem if isinstance(result, NoResponse) else _describe_response(result, context)
+    )
     if outcome_unknown:
-        return OutcomeUnknownError(SERVICE, operation, detail, status=status)
+        return OutcomeUnknownError(SERVICE, operation, detail, advice, status=status)
     if isinstance(result, NoResponse):
-        return TransientError(SERVICE, operation, detail)
+        return TransientError(SERVICE, operation, detail, advice)
     if status == 401 and result.is_complete:
         if result.error is not None:
             return management_key_error(operation, detail, status)
-        return UnauthorizedError(SERVICE, operation, detail, status=status)  # from a proxy
+        return UnauthorizedError(SERVICE, operation, detail, advice, status=status)  # from a proxy
     if status == 403 and result.error is not None and context.uses_management_key:
-        detail += f"\ngrant the management key this permission at {MANAGEMENT_KEYS_URL}, or use another key"
+        advice = (
+            f"grant the management key this permission at {MANAGEMENT_KEYS_URL}, or use another key"
+        )
     if is_known_no_op(result) and _is_definite_rejection(result):
-        return RejectedError(SERVICE, operation, detail, status=status)
+        return RejectedError(SERVICE, operation, detail, advice, status=status)
     return TransientError(
         SERVICE,
         operation,
         detail,
+        advice,
         status=status,
+        is_malformed=_is_malformed_success(result),
         retry_after=parse_retry_delay(result, context.now),
         pauses_writes=status == 429,
     )
+
+
+def _is_malformed_success(response: OpenRouterResponse) -> bool:
+    """Return whether a response that the caller could not use reports a success."""
+    return response.is_complete and response.status < 300 and response.error is None
 
 
 def _is_definite_rejection(response: OpenRouterResponse) -> bool:
@@ -201,30 +214,28 @@ def management_key_error(
     """Return the error for an unusable management key, with advice on replacing it."""
     detail = f"the management key is rejected: {cause}"
     advice = f"create a new management key at {MANAGEMENT_KEYS_URL}, and replace the current one"
-    return UnauthorizedError(SERVICE, operation, f"{detail}\n{advice}", status=status)
+    return UnauthorizedError(SERVICE, operation, detail, advice, status=status)
 
 
-def _describe_response(response: OpenRouterResponse, context: RequestContext) -> str:
-    """Return a failed response's error text, from documented fields only.
-
-    Any advice follows on a second line.
-    """
-    status, credential = f"HTTP {response.status}", context.credential.reveal()
+def _describe_response(response: OpenRouterResponse, context: RequestContext) -> Problem:
+    """Return the cause of a failed response, from documented fields only, and any advice."""
+    status = f"HTTP {response.status}"
+    credential = context.credential.reveal()
     if not response.is_complete:
-        return f"{status}, and the response was cut short"
+        return Problem(f"{status}, and the response was cut short")
     if 300 <= response.status < 400:
         location = sanitize_message(_strip_query(response.headers.get("location", "")), credential)
-        return (
-            f"{status}, a redirect to {location!r}, which is not followed\n{_CHECK_BASE_URL_HINT}"
+        return Problem(
+            f"{status}, a redirect to {location!r}, which is not followed", _CHECK_BASE_URL_HINT
         )
     if response.error is not None:
         message = response.error["message"]
         if context.creates_key:
             message = _POSSIBLE_KEY_PATTERN.sub(MASK, message)
-        return f"{status}: {sanitize_message(message, credential)}"
-    if response.status < 300:
-        return f"{status}, but {MALFORMED_RESPONSE}"
-    return f"{status}, but not from OpenRouter itself\n{_CHECK_BASE_URL_HINT}"
+        return Problem(f"{status}: {sanitize_message(message, credential)}")
+    if _is_malformed_success(response):
+        return Problem(f"{status}, but the response is not in the documented format")
+    return Problem(f"{status}, but not from OpenRouter itself", _CHECK_BASE_URL_HINT)
 
 
 def _strip_query(location: str) -> str:

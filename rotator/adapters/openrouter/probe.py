@@ -98,7 +98,7 @@ class OpenRouterProbe:
                 {} if is_rejection else None,
                 documented_error=is_rejection,
                 retry_after=error.retry_after,
-                malformed=error.status == 200 and errors.MALFORMED_RESPONSE in error.detail,
+                malformed=error.status == 200 and error.is_malformed,
             )
         return ProbeResponse(200, "HTTP 200", {})
 
@@ -144,7 +144,8 @@ class OpenRouterProbe:
         result = self._client.send(method, path, credential, self._timeout, query=query, body=body)
         had_no_effect = errors.is_known_no_op(result)
         if isinstance(result, NoResponse):
-            return ProbeResponse(None, result.cause, had_no_effect=had_no_effect)
+            cause, advice = result.problem
+            return ProbeResponse(None, cause, had_no_effect=had_no_effect, advice=advice)
         if not result.is_complete:
             return ProbeResponse(None, f"HTTP {result.status}, but the response was cut short")
         fields = result.body if isinstance(result.body, dict) else None

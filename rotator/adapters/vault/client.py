@@ -30,6 +30,8 @@ from rotator.wait_budget import WaitBudget
 ASSUMED_MOUNT_TTL_SECONDS = 300.0
 """How long a path's first segment is assumed to be its mount after Vault did not name one."""
 
+CAPABILITY_LOOKUP_OPERATION = "look up own capabilities"
+
 _CHECK_ROLE_HINT = (
     "the token comes from rotator's own login: check that the role in vault.auth grants the policy "
     "that `rotator vault-policy` prints, and that its `token_bound_cidrs` include this machine"
@@ -235,10 +237,12 @@ class VaultClient:
             detail = "permission denied, and the token's validity could not be checked"
             return TransientError(SERVICE, operation, detail, status=403)
         if valid:
-            return RejectedError(SERVICE, operation, describe_missing_capability(needs), status=403)
+            return RejectedError(
+                SERVICE, operation, *describe_missing_capability(needs), status=403
+            )
         advice = self._login.advice if isinstance(self._login, TokenLogin) else _CHECK_ROLE_HINT
-        detail = f"Vault rejects the token (expired, revoked, or without lookup-self)\n{advice}"
-        return UnauthorizedError(SERVICE, operation, detail, status=403)
+        detail = "Vault rejects the token (expired, revoked, or without lookup-self)"
+        return UnauthorizedError(SERVICE, operation, detail, advice, status=403)
 
     def locate(self, path: str) -> MountedPath:
         """Return a path split at its mount, which is looked up in Vault once and then cached.
@@ -312,10 +316,9 @@ class VaultClient:
         if kind not in {"kv", "generic"}:
             raise RejectedError(SERVICE, operation, f"mount {mount} is not a KV engine")
         if not isinstance(options, dict) or options.get("version") != "2":
-            detail = (
-                f"mount {mount} is KV version 1, and rotator needs version 2\n{kv1_advice(mount)}"
-            )
-            raise RejectedError(SERVICE, operation, detail)
+            detail = f"mount {mount} is KV version 1, and rotator needs version 2"
+            advice = kv1_advice(mount)
+            raise RejectedError(SERVICE, operation, detail, advice)
         return mount
 
     def check(self) -> VaultHealth:
@@ -336,13 +339,15 @@ class VaultClient:
             skipped = True
         if health.get("initialized") is not True:
             # `vault operator init` on a new node of an existing cluster would start a second one.
-            detail = (
-                "Vault is not initialized\nif this node belongs to an existing cluster, join it with "
+            detail = "Vault is not initialized"
+            advice = (
+                "if this node belongs to an existing cluster, join it with "
                 "`vault operator raft join`; run `vault operator init` only for a new, empty Vault"
             )
             if "initialized" not in health:
-                detail = f"the response is not from Vault\n{CHECK_ADDRESS_HINT}"
-            raise TransientError(SERVICE, operation, detail)
+                detail = "the response is not from Vault"
+                advice = CHECK_ADDRESS_HINT
+            raise TransientError(SERVICE, operation, detail, advice)
         return VaultHealth(
             sealed=health.get("sealed") is True,
             standby=health.get("standby") is True,
@@ -431,7 +436,7 @@ class VaultClient:
         path_list = list(paths)
         try:
             data = self.call(
-                "look up own capabilities",
+                CAPABILITY_LOOKUP_OPERATION,
                 lambda adapter: SystemBackend(adapter).get_capabilities(path_list),
                 needs="update on sys/capabilities-self",
             ).data

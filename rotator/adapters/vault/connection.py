@@ -207,10 +207,10 @@ class VaultConnection:
             with self._wait_budget.charge_wait(only_on_error=True):
                 raw = call(adapter)
         except (OSError, ValueError, HTTPException, HTTPError, VaultError) as error:
-            detail = self._transport_config.describe_error(error, _current_request.seconds)
+            problem = self._transport_config.describe_error(error, _current_request.seconds)
             # A write that failed before anything was sent certainly had no effect.
             return ambiguous_response_error(
-                operation, detail, changes=changes and _current_request.sent
+                operation, problem, changes=changes and _current_request.sent
             )
         finally:
             DEPRIORITIZED_ADDRESSES.reset(context_token)

@@ -17,6 +17,7 @@ from typing import Any, ClassVar
 from rotator.errors import (
     CheckAndSetConflictError,
     OutcomeUnknownError,
+    Problem,
     RejectedError,
     ServiceError,
     TooLargeError,
@@ -44,7 +45,6 @@ The node redirects to the active node, lags behind it, has lost it, is a standby
 not initialized, or is sealed.
 """
 
-_NOT_VAULT_MESSAGE = "something that is not Vault's JSON"
 
 _NO_ACTIVE_NODE_PATTERN = re.compile(
     "node not active|no active Vault|node is not the leader|standby mode"
@@ -122,7 +122,8 @@ def interpret_response(
     if raw.truncated_at is not None and raw.status == 200 and raw.body[:1] == b"{" and not changes:
         detail = f"the response is larger than rotator's limit of {raw.truncated_at / 2**20:g} MiB"
         return TooLargeError(SERVICE, operation, detail, status=raw.status)
-    status, document = raw.status, _parse_json_object(raw.body)
+    status = raw.status
+    document = _parse_json_object(raw.body)
     response = VaultResponse(status, document or {}, parse_http_date(raw.headers.get("Date")))
     if 200 <= status < 300 and (document is not None or (changes and status == 204)):
         return response
@@ -132,7 +133,7 @@ def interpret_response(
         return (OutcomeUnknownError if changes else RejectedError)(
             SERVICE,
             operation,
-            f"redirected to {location}, where the token is not sent\n"
+            f"redirected to {location}, where the token is not sent",
             "set vault.address to the active node or to a load balancer that finds it",
             status=status,
         )
@@ -148,27 +149,12 @@ def interpret_response(
             if b"HTTP request to an HTTPS server" in raw.body
             else CHECK_ADDRESS_HINT
         )
-        detail = f"{endpoint} returned HTTP {status} with {_NOT_VAULT_MESSAGE}\n{advice}"
-        return ambiguous_response_error(operation, detail, changes=changes, status=status)
+        detail = f"{endpoint} returned HTTP {status} with something that is not Vault's JSON"
+        return ambiguous_response_error(
+            operation, Problem(detail, advice), changes=changes, status=status, is_malformed=True
+        )
     message = " ".join(error for error in errors if isinstance(error, str))
-    sent_strings = tuple(_iter_strings(raw.request_secrets))
-    if any(text in message for text in sent_strings if len(text) >= _MIN_ECHOED_CHARS):
-        # A proxy that echoes requests may also echo responses, whose secrets we could not mask.
-        detail = "the error message is hidden because it repeats the request"
-    else:
-        detail = sanitize_message(message, *sent_strings) or f"rejected ({status})"
-        if "Vault is sealed" in message:
-            detail += f"\nunseal {endpoint} with `vault operator unseal`"
-        elif message == "internal error":
-            detail += (
-                "\nsee Vault's own log: often its disk is full, or it cannot write its audit log"
-            )
-        elif match := _NO_ENGINE_PATTERN.search(message):
-            detail = f"Vault has nothing at {match[1]}/\ncorrect that path in the configuration"
-            if not match[1].startswith("auth/"):
-                detail += (
-                    f", or create the engine: `vault secrets enable -path={match[1]} -version=2 kv`"
-                )
+    problem = _describe_error_message(message, raw, endpoint)
     if (
         status in _RETRYABLE_STATUSES
         or (status == 503 and not changes)
@@ -178,7 +164,7 @@ def interpret_response(
         return TransientError(
             SERVICE,
             operation,
-            detail,
+            *problem,
             status=status,
             retry_after=float(retry_after)
             if retry_after.isascii() and retry_after.isdigit()
@@ -188,19 +174,41 @@ def interpret_response(
     if status == 400 and _CAS_MISMATCH_MESSAGE in message:
         return CheckAndSetConflictError(SERVICE, operation, _CAS_MISMATCH_MESSAGE, status=status)
     if status in {401, 403}:
-        return UnauthorizedError(SERVICE, operation, detail, status=status)
+        return UnauthorizedError(SERVICE, operation, *problem, status=status)
     if _TOO_LARGE_PATTERN.search(message):
-        return TooLargeError(SERVICE, operation, detail, status=status)
+        return TooLargeError(SERVICE, operation, *problem, status=status)
     if status < 500:
-        return RejectedError(SERVICE, operation, detail, status=status)
-    return ambiguous_response_error(operation, detail, changes=changes, status=status)
+        return RejectedError(SERVICE, operation, *problem, status=status)
+    return ambiguous_response_error(operation, problem, changes=changes, status=status)
+
+
+def _describe_error_message(message: str, raw: RawVaultResponse, endpoint: str) -> Problem:
+    """Return Vault's error message without secrets, and advice if the message is a known one."""
+    sent_strings = tuple(_iter_strings(raw.request_secrets))
+    if any(text in message for text in sent_strings if len(text) >= _MIN_ECHOED_CHARS):
+        # A proxy that echoes requests may also echo responses, whose secrets we could not mask.
+        return Problem("the error message is hidden because it repeats the request")
+    cause = sanitize_message(message, *sent_strings) or f"rejected ({raw.status})"
+    if "Vault is sealed" in message:
+        return Problem(cause, f"unseal {endpoint} with `vault operator unseal`")
+    if message == "internal error":
+        advice = "see Vault's own log: often its disk is full, or it cannot write its audit log"
+        return Problem(cause, advice)
+    if match := _NO_ENGINE_PATTERN.search(message):
+        advice = "correct that path in the configuration"
+        if not match[1].startswith("auth/"):
+            advice += (
+                f", or create the engine: `vault secrets enable -path={match[1]} -version=2 kv`"
+            )
+        return Problem(f"Vault has nothing at {match[1]}/", advice)
+    return Problem(cause)
 
 
 def is_node_unavailable(error: ServiceError) -> bool:
     """Return whether the node responded that it cannot serve the request, but another may."""
     if error.status == 500:
         return _NO_ACTIVE_NODE_PATTERN.search(error.detail) is not None
-    return error.status in _NODE_UNAVAILABLE_STATUSES and _NOT_VAULT_MESSAGE not in error.detail
+    return error.status in _NODE_UNAVAILABLE_STATUSES and not error.is_malformed
 
 
 def kv1_advice(mount: str) -> str:
@@ -216,18 +224,23 @@ def kv1_advice(mount: str) -> str:
     )
 
 
-def describe_missing_capability(needs: str) -> str:
-    """Return the message and advice for a missing capability such as ``read on secret/data/x``."""
+def describe_missing_capability(needs: str) -> Problem:
+    """Return the cause and advice for a missing capability such as ``read on secret/data/x``."""
     advice = "correct that path, or add it to rotator's policy: `rotator vault-policy` prints the full policy"
-    return f"permission denied; needs {needs}\n{advice}"
+    return Problem(f"permission denied; needs {needs}", advice)
 
 
 def ambiguous_response_error(
-    operation: str, detail: str, *, changes: bool, status: int | None = None
+    operation: str,
+    problem: Problem,
+    *,
+    changes: bool,
+    status: int | None = None,
+    is_malformed: bool = False,
 ) -> ServiceError:
     """Return the error for a lost or malformed response: unknown for a write, else transient."""
     return (OutcomeUnknownError if changes else TransientError)(
-        SERVICE, operation, detail, status=status
+        SERVICE, operation, *problem, status=status, is_malformed=is_malformed
     )
 
 

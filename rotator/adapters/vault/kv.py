@@ -24,6 +24,7 @@ from rotator.adapters.vault.errors import (
 from rotator.errors import (
     CheckAndSetConflictError,
     OutcomeUnknownError,
+    Problem,
     RejectedError,
     ServiceError,
     TooLargeError,
@@ -94,7 +95,7 @@ class VaultSecretStore:
         if its path has a stray ``data/`` after the mount.
         """
         if not cas and (problem := _find_path_problem(self._vault, path)):
-            raise RejectedError(SERVICE, f"write {path}", problem)
+            raise RejectedError(SERVICE, f"write {path}", *problem)
         return _write_with_failover(self._vault, path, fields.reveal(), cas)
 
     def check_write(self, path: str) -> None:
@@ -102,11 +103,9 @@ class VaultSecretStore:
         data_path = self._vault.locate(path).data
         granted = self._vault.capabilities([data_path])
         if granted is not None and granted[data_path].isdisjoint({"create", "update", "root"}):
-            detail = (
-                f"the token has neither create nor update on {data_path}\n"
-                "grant the capabilities that `rotator vault-policy` prints"
-            )
-            raise RejectedError(SERVICE, f"write {path}", detail)
+            detail = f"the token has neither create nor update on {data_path}"
+            advice = "grant the capabilities that `rotator vault-policy` prints"
+            raise RejectedError(SERVICE, f"write {path}", detail, advice)
 
     def read_reference(self, path: str, field: str) -> Secret:
         """Return one field of a secret, such as a management key that is stored in Vault.
@@ -149,8 +148,8 @@ class VaultLedgerStore:
         policy_path = mounted.metadata.removesuffix("-")
         capabilities = self._vault.capabilities([policy_path])
         if capabilities is not None and not capabilities[policy_path] & {"list", "root"}:
-            detail = describe_missing_capability(f"list on {policy_path}")
-            raise RejectedError(SERVICE, f"list {self._prefix}/{folder}", detail, status=403)
+            problem = describe_missing_capability(f"list on {policy_path}")
+            raise RejectedError(SERVICE, f"list {self._prefix}/{folder}", *problem, status=403)
         return list_folder(self._vault, mounted)
 
     def remove(self, name: str) -> None:
@@ -190,11 +189,11 @@ def strip_api_data_segment(vault: VaultClient, path: str) -> str:
     return f"{mounted.mount}/{corrected}"
 
 
-def _find_path_problem(vault: VaultClient, path: str) -> str:
-    """Return why a secret should not be created at a path (a stray ``data/``), or ""."""
+def _find_path_problem(vault: VaultClient, path: str) -> Problem | None:
+    """Return why a secret should not be created at a path (a stray ``data/``), or None."""
     corrected = strip_api_data_segment(vault, path)
-    problem = f'"data/" after the mount belongs only in Vault\'s API paths\nwrite "{corrected}"'
-    return problem if corrected != path else ""
+    cause = '"data/" after the mount belongs only in Vault\'s API paths'
+    return Problem(cause, f'write "{corrected}"') if corrected != path else None
 
 
 def list_folder(vault: VaultClient, placeholder: MountedPath) -> tuple[str, ...]:
@@ -224,9 +223,10 @@ def _read_consistently(vault: VaultClient, path: str, version: int | None) -> Le
             raise
         version_name = "the current version" if version is None else f"version {version}"
         detail = f"{version_name} of the secret is too large: {error.detail}"
+        advice = ""
         if version is None:
-            detail += "\nmove its large fields to another secret, and write a version without them"
-        raise TooLargeError(SERVICE, error.operation, detail, status=error.status) from None
+            advice = "move its large fields to another secret, and write a version without them"
+        raise TooLargeError(SERVICE, error.operation, detail, advice, status=error.status) from None
 
 
 def _fetch_version(vault: VaultClient, path: str, version: int | None) -> LedgerRecord:

@@ -18,7 +18,7 @@ from hvac.utils import format_url
 from rotator.adapters.vault.connection import VaultCall, VaultConnection
 from rotator.adapters.vault.errors import SERVICE
 from rotator.core.scheduling.durations import MAX_DURATION
-from rotator.errors import RejectedError, TransientError, UnauthorizedError
+from rotator.errors import Problem, RejectedError, TransientError, UnauthorizedError
 from rotator.secret import Secret
 
 
@@ -113,8 +113,9 @@ class AppRoleLogin:
             if error.status != 403:
                 raise
             lockout_hint = "Vault may have locked the role after failed logins"
-            detail = f"{error.detail}\nwait 15 minutes, or correct vault.auth.mount: {lockout_hint}"
-        raise UnauthorizedError(SERVICE, "log in by approle", detail, status=403)
+            detail = error.detail
+            advice = f"wait 15 minutes, or correct vault.auth.mount: {lockout_hint}"
+        raise UnauthorizedError(SERVICE, "log in by approle", detail, advice, status=403)
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,7 +211,8 @@ class SecretIdUnwrapper:
                     SERVICE,
                     "unwrap secret_id",
                     f"the wrapping token was not created at auth/{mount}/role/ROLE/secret-id, "
-                    "so the real one may have been intercepted\ninvestigate, and generate a new wrapped secret ID",
+                    "so the real one may have been intercepted",
+                    "investigate, and generate a new wrapped secret ID",
                 )
             secret_id = _send_wrapping_request(
                 vault, "unwrap secret_id", lambda adapter: SystemBackend(adapter).unwrap(), token
@@ -233,8 +235,10 @@ def _send_wrapping_request(
         rejection = error
     raise _to_login_error(
         rejection,
-        "the wrapping token is used, expired or unknown: if rotator did not use it, the secret ID has leaked\n"
-        "generate a new wrapped secret ID",
+        Problem(
+            "the wrapping token is used, expired or unknown: if rotator did not use it, the secret ID has leaked",
+            "generate a new wrapped secret ID",
+        ),
     )
 
 
@@ -274,16 +278,16 @@ def request_token(
     if "CIDR" in rejection.detail:
         advice = "allow this address in the role's `secret_id_bound_cidrs` and `token_bound_cidrs`"
     detail = rejection.detail.removesuffix(": %!w(<nil>)")  # a formatting bug in Vault
-    raise _to_login_error(rejection, f"{detail}\n{rejection.advice or advice}")
+    raise _to_login_error(rejection, Problem(detail, rejection.advice or advice))
 
 
 def _to_login_error(
-    rejection: RejectedError | UnauthorizedError, detail: str
+    rejection: RejectedError | UnauthorizedError, problem: Problem
 ) -> RejectedError | UnauthorizedError:
     """Convert a rejection to `UnauthorizedError`. A redirect is returned unchanged."""
     if rejection.status in range(300, 400):
         return rejection
-    return UnauthorizedError(SERVICE, rejection.operation, detail, status=rejection.status)
+    return UnauthorizedError(SERVICE, rejection.operation, *problem, status=rejection.status)
 
 
 def parse_ttl(seconds: object) -> float | None:

@@ -56,8 +56,9 @@ def _add_rejection_advice(error: RejectedError, spec: NewKeySpec) -> RejectedErr
         advice.append(CREATOR_ADVICE)
     if spec.tags:
         advice.append("if OpenRouter rejects the tags, remove them from the old key")
-    detail = f"{error.detail}\n{'; '.join(advice)}"
-    return RejectedError(error.service, error.operation, detail, status=error.status)
+    return RejectedError(
+        error.service, error.operation, error.detail, "; ".join(advice), status=error.status
+    )
 
 
 def report_lost_settings(attempt: ActionAttempt, *, emergency: bool) -> None:

@@ -383,7 +383,8 @@ def read_and_merge_settings(
         raise RejectedError(
             STORE,
             f"change {path}",
-            f"it is deleted\n{_format_undelete_command(path, secret.version)}",
+            "it is deleted",
+            f"{_format_undelete_command(path, secret.version)}",
         )
     fields = reveal_list_fields(secret)
     return secret, {

@@ -118,7 +118,7 @@ def observe(
         metadata = context.secrets.metadata(target.secret.path)
         has_keys = observed_ledger.ledger is not None and observed_ledger.ledger.list_tracked_keys()
         if metadata.path_problem and target.is_configured and not has_keys:
-            raise RejectedError(STORE, f"find {target.secret.path}", metadata.path_problem)
+            raise RejectedError(STORE, f"find {target.secret.path}", *metadata.path_problem)
     except ServiceError as error:
         # Other targets still need what the ledger says, before they disable a key.
         if observed_ledger.ledger is not None:

@@ -36,7 +36,8 @@ def record_replaced_key(operation: Operation, key: IssuedKey) -> None:
     conflict = RejectedError(
         STORE,
         f"record the old key of {target.name}",
-        f"another process has changed the target\nsee `rotator status {target.name}`",
+        "another process has changed the target",
+        f"see `rotator status {target.name}`",
     )
     if snapshot.observed_ledger.error or ledger.claim or ledger.list_tracked_keys():
         raise conflict

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from http import HTTPStatus
 
 from rotator.engine.selftest.probe import ProbeResponse
-from rotator.errors import ShutdownRequestedError
+from rotator.errors import Problem, ShutdownRequestedError
 from rotator.ports import Clock
 
 MAX_WRITES = 30
@@ -22,6 +22,10 @@ ProbeCall = Callable[[], ProbeResponse]
 
 class InconclusiveError(Exception):
     """An error prevented a check, so that nothing is known about its assumption."""
+
+    def __init__(self, cause: str, advice: str = "") -> None:
+        super().__init__(f"{cause}\n{advice}" if advice else cause)
+        self.problem = Problem(cause, advice)
 
 
 class ProbeCallRunner:
@@ -68,7 +72,9 @@ class ProbeCallRunner:
             self.sleep(delay)
             response = attempt()
         if not response.conclusive:
-            raise InconclusiveError(f"a call to OpenRouter failed: {response.summary}")
+            raise InconclusiveError(
+                f"a call to OpenRouter failed: {response.summary}", response.advice
+            )
         return response
 
     def send(self, call: ProbeCall) -> ProbeResponse:

@@ -39,6 +39,7 @@ class ProbeResponse:
         retry_after: the seconds to wait, if the response says so.
         secret: the plaintext of a key that the call created.
         malformed: the call succeeded, but rotator cannot parse the response.
+        advice: the next step if no response arrived, or "".
     """
 
     status: int | None
@@ -50,6 +51,7 @@ class ProbeResponse:
     rate_limit_headers: Mapping[str, str] = field(default_factory=dict)
     secret: Secret | None = None
     malformed: bool = False
+    advice: str = ""
 
     @property
     def ok(self) -> bool:

@@ -162,16 +162,16 @@ def _list_existing_keys(probe: Probe, calls: ProbeCallRunner) -> tuple[JsonObjec
     try:
         response = calls.read(probe.list_keys)
     except InconclusiveError as error:
-        raise TransientError("openrouter", operation, str(error)) from None
+        raise TransientError("openrouter", operation, *error.problem) from None
     if response.rows is not None:
         return response.rows
     if response.status == HTTPStatus.UNAUTHORIZED:
         advice = f"use a valid management key: {MANAGEMENT_KEYS_URL}"
-        raise UnauthorizedError("openrouter", operation, f"{response.summary}\n{advice}")
+        raise UnauthorizedError("openrouter", operation, response.summary, advice)
     advice = (
         "use a management key that may list keys, and name its workspace with --workspace if that "
         "is not the default one"
         if response.documented_error
         else "check the base URL"
     )
-    raise RejectedError("openrouter", operation, f"{response.summary}\n{advice}")
+    raise RejectedError("openrouter", operation, response.summary, advice)

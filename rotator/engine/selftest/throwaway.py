@@ -216,7 +216,8 @@ class ThrowawayKeys:
             if is_delete_confirmed(response) or (not_found and pending.was_visible):
                 self._pending.remove(pending)
             else:
-                pending.reason = f"the delete failed: {response.summary}"
+                cause = f"the delete failed: {response.summary}"
+                pending.reason = f"{cause}\n{response.advice}" if response.advice else cause
 
     def _find_lost_keys(self) -> list[_PendingKey]:
         """Search the listing for keys whose hash is unknown, and return those that are found.

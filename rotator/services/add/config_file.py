@@ -11,8 +11,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from rotator.config import Config, parse
-from rotator.config.files import describe_read_error
 from rotator.config.load import MAX_CONFIG_BYTES
+from rotator.config.secrets import describe_read_error
 from rotator.regular_files import read_regular_file
 from rotator.services.add.model import AddRefusedError
 
@@ -30,8 +30,8 @@ def read_config(file: Path) -> tuple[Config, str] | None:
     except FileNotFoundError:
         return None
     except OSError as error:
-        reason, *advice = describe_read_error(file, error)
-        raise AddRefusedError(f"{file}: {reason}", *advice) from None
+        cause, advice = describe_read_error(file, error)
+        raise AddRefusedError(f"{file}: {cause}", *filter(None, [advice])) from None
     return parse(content, file), content.decode("utf-8-sig")
 
 

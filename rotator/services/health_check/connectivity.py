@@ -34,7 +34,7 @@ from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
 from rotator.engine.spend_monitor import read_credit
 from rotator.engine.storage.liveness import read_last_run
 from rotator.engine.storage.write_quota import QUOTA_WARNING_FRACTION, read_todays_write_count
-from rotator.errors import ConfigurationError, RejectedError, ServiceError, UnauthorizedError
+from rotator.errors import RejectedError, ServiceError, UnauthorizedError, UnreadableSecretError
 from rotator.services.health_check.application_files import check_application_files
 from rotator.services.health_check.embedded_store import (
     check_database,
@@ -133,10 +133,9 @@ def _check_secret_references(runtime: Runtime) -> Iterator[CheckResult]:
             continue  # the management key's check reads a reference to Vault
         try:
             runtime.secret_resolver.read(source, setting)
-        except ConfigurationError as error:
-            cause, _, hint = str(error).removeprefix(f"{setting}: ").partition("\n")
-            hint = hint or "put the secret there, or correct the setting"
-            yield CheckResult(setting, False, cause, hint)
+        except UnreadableSecretError as error:
+            hint = error.advice or "put the secret there, or correct the setting"
+            yield CheckResult(setting, False, error.detail, hint)
         else:
             yield CheckResult(setting, True, f"read from {source}")
 

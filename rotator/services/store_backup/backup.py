@@ -87,8 +87,9 @@ def back_up_to_file(config: Config, file: Path, confirm: Callable[[], bool]) -> 
                 os.fsync(descriptor)
                 warnings += _make_private(descriptor)
             if not filecmp.cmp(snapshot.file, name, shallow=False):
-                detail = f"{file} would differ from the store\ncheck that its disk is healthy"
-                raise RejectedError(STORE, _OPERATION, detail)
+                detail = f"{file} would differ from the store"
+                advice = "check that its disk is healthy"
+                raise RejectedError(STORE, _OPERATION, detail, advice)
             if not may_overwrite and os.path.lexists(file):
                 raise InvalidRequestError(f"another process has just created {file}")
             Path(name).replace(file)
@@ -155,11 +156,9 @@ def _take_snapshot(config: Config) -> Iterator[_Snapshot]:
         try:
             content = backup.verify_backup(file)
         except backup.InvalidBackupError as error:
-            detail = (
-                f"{database.path} {error.cause}\nkeep your earlier backups, and see "
-                "`rotator docs backup`"
-            )
-            raise RejectedError(STORE, _OPERATION, detail) from None
+            detail = f"{database.path} {error.cause}"
+            advice = "keep your earlier backups, and see `rotator docs backup`"
+            raise RejectedError(STORE, _OPERATION, detail, advice) from None
         skipped = tuple("; ".join(filter(None, (error.detail, error.advice))) for error in errors)
         yield _Snapshot(file, content.secrets, file.stat().st_size, skipped)
 
@@ -197,11 +196,9 @@ def _translating_write_errors(destination: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        detail = (
-            f"cannot write {destination}: {error.strerror or type(error).__name__}\n"
-            "no complete backup was written; fix that, and run this command again"
-        )
-        raise RejectedError(STORE, _OPERATION, detail) from None
+        detail = f"cannot write {destination}: {error.strerror or type(error).__name__}"
+        advice = "no complete backup was written; fix that, and run this command again"
+        raise RejectedError(STORE, _OPERATION, detail, advice) from None
 
 
 def require_embedded_store(config: Config) -> StoreConfig:

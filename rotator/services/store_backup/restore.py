@@ -124,8 +124,9 @@ def _receive(staged: StagedStore, source: Path | BinaryIO, store: Path) -> Resto
         try:
             content = staged.receive(stream, log)
         except InvalidBackupError as error:
-            detail = f"{name} {error.cause}\nnothing was changed: {error.advice}"
-            raise RejectedError(STORE, "restore the store", detail) from None
+            detail = f"{name} {error.cause}"
+            advice = f"nothing was changed: {error.advice}"
+            raise RejectedError(STORE, "restore the store", detail, advice) from None
     return RestorePlan(store, content.changed_at, content.secrets)
 
 

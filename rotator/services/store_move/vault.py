@@ -338,8 +338,9 @@ class _VaultDestination:
 
 def _changed_error(path: str) -> RejectedError:
     """Return the error for a path at which Vault has other data than the move expects."""
-    detail = "Vault has different data\ncheck that nothing else writes to this path"
-    return RejectedError(VAULT, f"copy {path}", detail)
+    detail = "Vault has different data"
+    advice = "check that nothing else writes to this path"
+    return RejectedError(VAULT, f"copy {path}", detail, advice)
 
 
 def _warn_of_lost_rollback(fields: Iterable[str]) -> tuple[str, ...]:
