@@ -1,4 +1,4 @@
-"""Release 4 replaces a leaked key whose ledger has guardrail policies and tags."""
+"""Earlier releases replace a key whose ledger has policies, tags or notes about restrictions."""
 
 from __future__ import annotations
 
@@ -30,3 +30,20 @@ def test_release_4_replaces_a_leaked_key_and_this_version_restores_its_policy(
     assert account.works(replacement)
     output(stand, "run", "--once")
     assert account.policies_of(replacement) == {"budget": policy}
+
+
+@pytest.mark.slow
+def test_the_previous_release_rotates_a_target_with_a_note_about_a_restriction(stand, released):
+    account, first = stand.sandbox.account, adopt(stand)
+    account.opt_out(account.add_policy("budget", default=True), first)
+    output(stand, "rotate", "app")
+    output(stand, "status", code=3)
+    second = stand.served("app")
+
+    earlier = Program(stand, released(5))
+    for command in ("rotate app", "run --once", "history"):
+        earlier.do(command)
+
+    assert stand.served("app") != second
+    assert account.works(stand.served("app"))
+    assert "`rotator release app`" in output(stand, "status", code=3)
