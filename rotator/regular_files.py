@@ -11,6 +11,20 @@ from pathlib import Path
 from typing import BinaryIO
 
 
+class UnsuitableFileError(OSError):
+    """A file has the wrong type, size or content.
+
+    Attributes:
+        cause: the rest of a sentence whose subject is the file, such as "is a binary file".
+        advice: the next step, or "".
+    """
+
+    def __init__(self, code: int, cause: str, advice: str = "") -> None:
+        super().__init__(code, f"{cause}: {advice}" if advice else cause)
+        self.cause = cause
+        self.advice = advice
+
+
 @contextmanager
 def open_regular_file(path: Path, *, writable: bool = False) -> Iterator[BinaryIO]:
     """Open an existing regular file. It is never created or truncated.
@@ -30,7 +44,7 @@ def open_regular_file(path: Path, *, writable: bool = False) -> Iterator[BinaryI
         if stat.S_ISDIR(mode):
             raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR))
         if not stat.S_ISREG(mode):
-            raise OSError(errno.EINVAL, "is a pipe or a device: use a regular file")
+            raise UnsuitableFileError(errno.EINVAL, "is a pipe or a device", "use a regular file")
         with open(descriptor, "rb", closefd=False) as file:
             yield file
     finally:
@@ -46,5 +60,5 @@ def read_regular_file(path: Path, max_bytes: int) -> bytes:
     with open_regular_file(path) as file:
         content = file.read(max_bytes + 1)
     if len(content) > max_bytes:
-        raise OSError(errno.EFBIG, f"is larger than {max_bytes} bytes")
+        raise UnsuitableFileError(errno.EFBIG, f"is larger than {max_bytes} bytes")
     return content

@@ -22,7 +22,7 @@ from pathlib import Path
 from rotator.core.encodings import decode_text, detect_wide_encoding
 from rotator.core.model.application_files import ObservedFile
 from rotator.errors import RejectedError
-from rotator.regular_files import open_regular_file, read_regular_file
+from rotator.regular_files import UnsuitableFileError, open_regular_file, read_regular_file
 from rotator.secret import Secret
 
 MAX_FILE_BYTES = 1024 * 1024
@@ -59,9 +59,11 @@ def read_text(path: str | Path) -> Secret:
     content = read_regular_file(Path(path), MAX_FILE_BYTES)
     if encoding := detect_wide_encoding(content):
         name = encoding[: len("utf-16")].upper()
-        raise OSError(errno.EINVAL, f"is encoded as {name}: save it as UTF-8")
+        raise UnsuitableFileError(errno.EINVAL, f"is encoded as {name}", "save it as UTF-8")
     if b"\0" in content:
-        raise OSError(errno.EINVAL, "is a binary file: name the text file that has the key")
+        raise UnsuitableFileError(
+            errno.EINVAL, "is a binary file", "name the text file that has the key"
+        )
     return Secret(content.decode(_BYTE_PRESERVING))
 
 
@@ -237,4 +239,4 @@ def _describe_error(error: OSError) -> str:
         return "does not exist"
     if isinstance(error, PermissionError):
         return f"is not accessible for user {os.geteuid()} ({cause})"
-    return cause if cause.startswith("is ") else f"cannot be used ({cause})"
+    return cause if isinstance(error, UnsuitableFileError) else f"cannot be used ({cause})"

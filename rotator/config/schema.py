@@ -27,7 +27,7 @@ from pydantic import (
 )
 
 from rotator.config import parsers
-from rotator.core.scheduling.durations import DURATION_SYNTAX, parse_duration
+from rotator.core.scheduling.durations import DURATION_SYNTAX, DurationSyntaxError, parse_duration
 from rotator.core.target import (
     NEVER_RESETS,
     NO_EXPIRY,
@@ -91,10 +91,10 @@ def _parse_duration_setting(value: str) -> timedelta:
     """Parse a duration, and make sure that the error message explains the syntax."""
     try:
         return parse_duration(value)
+    except DurationSyntaxError:
+        raise
     except ValueError as error:
-        raise ValueError(
-            f"{error}" if DURATION_SYNTAX in str(error) else f"{error} ({DURATION_SYNTAX})"
-        ) from None
+        raise ValueError(f"{error} ({DURATION_SYNTAX})") from None
 
 
 def _parse_positive_duration(value: str) -> timedelta:

@@ -15,7 +15,7 @@ from rotator.core.keys.attachments import Attachment
 from rotator.core.keys.model import find_invalid_reason
 from rotator.core.model.actions import NeedKeyLookup, NeedSecretValue, Plan, UpdateLedger
 from rotator.core.model.incidents import Incident
-from rotator.core.model.liveness import LastRun
+from rotator.core.model.liveness import LastRun, RunDescription
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import has_secret_drifted
@@ -48,7 +48,7 @@ from rotator.engine.storage.liveness import read_last_run
 from rotator.engine.storage.usage_reports import load_usage
 from rotator.engine.storage.write_quota import check_write_quota
 from rotator.engine.usage import update_usage
-from rotator.errors import ServiceError
+from rotator.errors import Problem, ServiceError
 from rotator.services.connection import Caller, map_in_threads, open_runtime
 from rotator.services.customers.group_summary import (
     MAX_CUSTOMER_LOOKUPS,
@@ -163,11 +163,11 @@ class StatusReport:
     is_incomplete: bool
     listing: AccountListing | None
     groups: tuple[GroupSummary, ...] = ()
-    missing_group_warning: str | None = None
+    missing_group_warning: Problem | None = None
     customer_settings: Mapping[str, Customer] = field(default_factory=dict)
     question: str | None = None
     quota_warning: str | None = None
-    last_run: tuple[LastRun | None, str] | None = None
+    last_run: tuple[LastRun | None, RunDescription] | None = None
     credit: CreditBalance | None = None
     attachment_error: str | None = None
     spend_anomalies: Mapping[str, str] = field(default_factory=dict)
@@ -236,9 +236,8 @@ def _add_account_warnings(context: Context, status: StatusReport) -> StatusRepor
 
     Returns a new report. If the usage cannot be read, the anomalies are silently left out.
     """
-    status = replace(
-        status, attachment_error=status.attachment_error or describe_missing_permissions(context)
-    )
+    if not status.attachment_error and (problem := describe_missing_permissions(context)):
+        status = replace(status, attachment_error=str(problem))
     with suppress(ServiceError):
         if status.listing is not None and load_usage(context) is not None:
             update_usage(context, (), status.listing)
@@ -742,7 +741,10 @@ def _summarize_customers(
             for ref in customers
             if ref.group not in group_names and ref.customer_id not in customer_ids
         ]
-        warning = f"The configuration has no [[group]] for {format_names(sorted(without_group))}: {_LOST_GROUP_HINT}"
+        warning = Problem(
+            f"The configuration has no [[group]] for {format_names(sorted(without_group))}",
+            _LOST_GROUP_HINT,
+        )
         report = replace(report, missing_group_warning=warning if without_group else None)
     working: frozenset[str] | None = None
     rows = report.rows

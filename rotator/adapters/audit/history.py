@@ -88,6 +88,8 @@ _COMMAND_DESCRIPTIONS = {
     "member": "changed its settings",
 }
 
+_REPLACEMENT_COMMANDS = ("rotate", "rollback")
+
 _FAILURE_DESCRIPTIONS = {
     "disable": "an old key could not be disabled",
     "enable": "a key could not be enabled",
@@ -245,10 +247,15 @@ def _is_expected_failure(record: AuditRecord, step: str) -> bool:
 
 def _build_standalone_entry(record: AuditRecord) -> HistoryEntry | None:
     """Return the entry for an event outside any operation: a command, finding or spending alert."""
-    name, by = record["event"], _get_text_field(record, "by")
-    kind, sentence, detail = HistoryEntryKind.ATTENTION, "", _get_text_field(record, "detail")
+    name = record["event"]
+    by = _get_text_field(record, "by")
+    kind = HistoryEntryKind.ATTENTION
+    detail = _get_text_field(record, "detail")
+    is_request = False
     if name == OperatorCommand.name:
-        kind, command = HistoryEntryKind.COMMAND, _get_text_field(record, "command")
+        kind = HistoryEntryKind.COMMAND
+        command = _get_text_field(record, "command")
+        is_request = bool(by) and command in _REPLACEMENT_COMMANDS
         description = _COMMAND_DESCRIPTIONS.get(command, f"ran `rotator {command}`")
         sentence = f"{by} {description}: {detail}" if detail else f"{by} {description}"
     elif name == TargetAttention.name:
@@ -270,6 +277,7 @@ def _build_standalone_entry(record: AuditRecord) -> HistoryEntry | None:
         key=_get_text_field(record, "key_hash") or None,
         reason=_get_text_field(record, "reason") or None,
         by=by or None,
+        is_request=is_request,
     )
 
 
@@ -330,9 +338,7 @@ def merge_related_entries(
             HistoryEntryKind.DELETED,
         ):
             entry = _annotate_old_key_entry(entry, ledger)  # noqa: PLW2901
-        elif entry.what is HistoryEntryKind.COMMAND and entry.sentence.startswith(
-            f"{entry.by} asked for"
-        ):
+        elif entry.is_request:
             open_requests.setdefault(target, []).append(index)
         elif entry.what in (HistoryEntryKind.FAILED, HistoryEntryKind.ATTENTION):
             first = first_occurrences.setdefault((target, entry.sentence.partition(":")[0]), index)

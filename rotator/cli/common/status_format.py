@@ -73,7 +73,7 @@ def print_global_warnings(report: StatusReport) -> None:
             f"OpenRouter is rate limiting rotator (HTTP 429). Changes resume {format_time_until(throttled_until, report.now)}."
         )
     notes = [
-        warning
+        str(warning)
         for warning in (report.quota_warning, report.attachment_error, report.missing_group_warning)
         if warning is not None
     ]

@@ -112,6 +112,8 @@ class SyncResult:
         deferred_stops: ids whose stop is deferred, because `max_ended` would be exceeded.
         overridden_by_plan: ids whose individual limit, period or policy is ignored because of
             plans.
+        over_max_limit: the ids in `errors` whose lifetime limit exceeds `max_limit`, unless they
+            have spent more than the sync knew.
     """
 
     roster: Roster
@@ -119,6 +121,7 @@ class SyncResult:
     missing: tuple[str, ...] = ()
     deferred_stops: tuple[str, ...] = ()
     overridden_by_plan: tuple[str, ...] = ()
+    over_max_limit: tuple[str, ...] = ()
 
 
 def fit_to_size_limit(

@@ -47,14 +47,13 @@ from rotator.core.ledger.model import SpendingReading
 from rotator.core.target import NEVER_RESETS, AccessState
 
 _DAY = timedelta(days=1)
-REMAINING_LIMIT_ERROR_PREFIX = "the unspent part of the"
-"""The start of the error for a lifetime limit whose remainder exceeds `max_limit`.
-
-The customer store matches it to fetch the customer's spending, which may make the limit valid.
-"""
 RAISE_MAX_LIMIT_HINT = "to allow more, raise max_limit in rotator's configuration"
 _MIN_USABLE_LIMIT_USD = 1.0
 """A lower limit is spent after a few requests, so it stops a customer like a suspension."""
+
+
+class _RemainingLimitError(InvalidSettingError):
+    """The unspent part of a lifetime limit exceeds `max_limit`. More spending can make it valid."""
 
 
 def sync_roster(
@@ -90,6 +89,7 @@ def sync_roster(
     errors: dict[str, str] = {}
     stops: dict[str, Customer] = {}
     overridden: list[str] = []
+    over_max_limit: list[str] = []
     for name in dict.fromkeys((*before.customers, *fields)):
         previous = _advance_schedules(group, name, before.customers.get(name), now)
         try:
@@ -103,6 +103,8 @@ def sync_roster(
                 customer = _apply_limit_increase(group, customer, limit_increases[name])
         except InvalidSettingError as error:
             errors[name] = str(error)
+            if isinstance(error, _RemainingLimitError):
+                over_max_limit.append(name)
             if previous is None:
                 continue
             customer = group.apply_plan(_apply_stop_only(previous, fields.get(name, {}), now))
@@ -159,6 +161,7 @@ def sync_roster(
         tuple(name for name in missing if name in after),
         tuple(name for name, customer in stops.items() if after[name] is not customer),
         tuple(overridden),
+        tuple(over_max_limit),
     )
 
 
@@ -390,12 +393,14 @@ def _validate_limit(
             `max_limit`.
     """
     if group.max_limit is not None and limit - (spent or 0.0) > group.max_limit:
-        prefix = "" if spent is None else f"{REMAINING_LIMIT_ERROR_PREFIX} "
         cap = f"the group's max_limit of {format_exact_money(group.max_limit)}"
         advice = (
             "no customer can be unlimited while it is set" if limit == inf else RAISE_MAX_LIMIT_HINT
         )
-        raise InvalidSettingError(f"{prefix}limit must not be more than {cap}; {advice}")
+        message = f"limit must not be more than {cap}; {advice}"
+        if spent is None:
+            raise InvalidSettingError(message)
+        raise _RemainingLimitError(f"the unspent part of the {message}")
     if MAX_LIMIT_USD < limit < inf and limit != accepted:
         raise InvalidSettingError('limit must be below $1,000,000, "unlimited" or "default"')
 

@@ -57,6 +57,7 @@ class HistoryEntry:
         reason: the reason code. It is a string because a newer release may have written an unknown
             code.
         by: the operator who requested the change.
+        is_request: whether this is a command that only asks for a change, which follows later.
         times: how often the event happened in a row.
         until: the time of the last repetition, if there was one.
         last_used_at: the latest known use of an old key.
@@ -70,6 +71,7 @@ class HistoryEntry:
     old_key: str | None = None
     reason: str | None = None
     by: str | None = None
+    is_request: bool = False
     times: int = 1
     until: datetime | None = None
     last_used_at: datetime | None = None

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from rotator.core.formatting import format_time_ago, format_timestamp
+from rotator.errors import Problem
 
 LIVENESS_INTERVAL = timedelta(minutes=5)
 """How often a daemon writes the liveness record."""
@@ -15,13 +16,33 @@ LIVENESS_INTERVAL = timedelta(minutes=5)
 _MAX_CRON_RUN_GAP = timedelta(days=2)
 """The age at which a record from `run --once` is stale: a nightly job has then missed two runs."""
 
+
+@dataclass(frozen=True, slots=True)
+class RunDescription:
+    """A sentence about rotator's last run. `str` returns all of it.
+
+    Attributes:
+        lead: the start of the sentence, which a line with the title "last run" leaves out.
+        state: the rest of the statement.
+        advice: the next step, or "" if nothing is wrong.
+    """
+
+    lead: str
+    state: str
+    advice: str = ""
+
+    def __str__(self) -> str:
+        return str(Problem(f"{self.lead}{self.state}", self.advice))
+
+
 _NO_RUN_PREFIX = "there is no record of `rotator run`"
-NO_RUN_MESSAGE = (
-    f"{_NO_RUN_PREFIX}, which is what disables old keys: start the daemon, or schedule runs "
-    "with `rotator service install`"
+NO_RUN = RunDescription(
+    "",
+    f"{_NO_RUN_PREFIX}, which is what disables old keys",
+    "start the daemon, or schedule runs with `rotator service install`",
 )
-NOT_STARTED_MESSAGE = (
-    "rotator has not run yet: to rotate keys on a schedule, run `rotator service install`"
+NOT_STARTED = RunDescription(
+    "rotator ", "has not run yet", "to rotate keys on a schedule, run `rotator service install`"
 )
 """For a new installation. It has no old keys yet, so this is advice and not a warning."""
 LEGACY_DAEMON_WARNING = (
@@ -70,26 +91,32 @@ class LastRun:
         """Return whether the record is current, and its process can write the audit trail."""
         return self.can_write_audit and not self.is_stale(now)
 
-    def describe(self, now: datetime, rules: str) -> str:
-        """Return a line that says when and where rotator last ran.
-
-        If there is a problem, the advice follows the first ": ". `rotator check` splits the line
-        there, and treats a line with advice as a warning.
+    def describe(self, now: datetime, rules: str) -> RunDescription:
+        """Return when and where rotator last ran, with advice only if there is a problem.
 
         Args:
             now: the time by Vault's clock.
             rules: the digest of the caller's configuration, to compare with the daemon's.
         """
-        last_ran = f"rotator last ran {format_time_ago(self.at, now)} on {self.host}"
+        lead = "rotator last ran "
+        state = f"{format_time_ago(self.at, now)} on {self.host}"
         if self.is_stale(now):
-            return f"{last_ran}, and its next run is overdue: start the daemon there, or schedule runs with `rotator service install`"
+            advice = "start the daemon there, or schedule runs with `rotator service install`"
+            return RunDescription(lead, f"{state}, and its next run is overdue", advice)
         if not self.can_write_audit:
+            state += ", and cannot write its audit trail there, so no key is changed"
             advice = f"to find the cause, run `rotator check` on {self.host} as the service's user"
-            return f"{last_ran}, and cannot write its audit trail there, so no key is changed: {advice}"
-        if self.is_daemon_running(now) and self.rules_digest not in ("", rules):
-            reload_hint = "`systemctl reload rotator`, or send SIGHUP"
-            return f"rotator is running on {self.host} with targets, groups or policies that differ from this file: reload it there ({reload_hint}), or correct this file"
-        return f"rotator is running on {self.host}" if self.is_daemon_running(now) else last_ran
+            return RunDescription(lead, state, advice)
+        if not self.is_daemon_running(now):
+            return RunDescription(lead, state)
+        state = f"is running on {self.host}"
+        advice = ""
+        if self.rules_digest not in ("", rules):
+            state += " with targets, groups or policies that differ from this file"
+            advice = (
+                "reload it there (`systemctl reload rotator`, or send SIGHUP), or correct this file"
+            )
+        return RunDescription("rotator ", state, advice)
 
     def to_json(self) -> dict[str, Any]:
         return {

@@ -30,6 +30,10 @@ _UNIT_ORDER = list(_MICROSECONDS_PER_UNIT)
 _COMPONENT_REGEX = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,12})?)(ms|[smhdw])")
 
 
+class DurationSyntaxError(ValueError):
+    """A text does not have the form of a duration. The message explains the syntax."""
+
+
 def parse_duration(text: str) -> timedelta:
     """Parse a duration such as ``90s``, ``1.5h`` or ``1h30m``.
 
@@ -41,7 +45,7 @@ def parse_duration(text: str) -> timedelta:
     """
     parts = list(_COMPONENT_REGEX.finditer(text))
     if not parts or "".join(part.group() for part in parts) != text:
-        raise ValueError(f"a duration is {DURATION_SYNTAX}")
+        raise DurationSyntaxError(f"a duration is {DURATION_SYNTAX}")
     ranks = [_UNIT_ORDER.index(part.group(2)) for part in parts]
     if any(left >= right for left, right in pairwise(ranks)):
         raise ValueError("each unit may appear only once, the largest first, as in 1h30m")

@@ -32,7 +32,7 @@ from rotator.core.customers.stale_writes import (
     extend_write_history,
     replay_list_versions,
 )
-from rotator.core.customers.sync import REMAINING_LIMIT_ERROR_PREFIX, may_lower_limits, sync_roster
+from rotator.core.customers.sync import may_lower_limits, sync_roster
 from rotator.core.formatting import format_names, quote_untrusted
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.ledger.unknown_fields import merge_preserving_unknown_fields
@@ -533,11 +533,7 @@ def sync_roster_with_usage(
             temporary limit increase.
     """
     result = sync_roster(group, roster, fields, now, **options)
-    over_max_ids = [
-        customer_id
-        for customer_id, error in result.errors.items()
-        if error.startswith(REMAINING_LIMIT_ERROR_PREFIX)
-    ]
+    over_max_ids = result.over_max_limit
     if not over_max_ids and not may_lower_limits(group, roster, result.roster):
         return result
     # Include sibling groups, because a customer may have moved from one of them.

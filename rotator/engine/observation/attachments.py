@@ -32,7 +32,7 @@ from rotator.engine.observation.policies import (
     read_workspace_policies,
     update_cached_policies,
 )
-from rotator.errors import RejectedError, ServiceError, TransientError
+from rotator.errors import Problem, RejectedError, ServiceError, TransientError
 
 _LISTING_TTL_SECONDS, _FORBIDDEN_TTL_SECONDS = 60.0, 3600.0
 """How long a listing is cached, and how long a 403 response to one is."""
@@ -234,11 +234,10 @@ def with_current_attachments(
     return replace(snapshot, attachments=by_key)
 
 
-def describe_missing_permissions(context: Context) -> str | None:
+def describe_missing_permissions(context: Context) -> Problem | None:
     """Return a warning if the management key may not read attachments, or else None.
 
-    Each kind that has not been listed yet is probed with one request. The warning has the form
-    "problem: fix".
+    Each kind that has not been listed yet is probed with one request.
 
     Only a 403 counts. If a probe fails without a rejection, the remaining probes are skipped, and
     the result is based on the rejections that are already known.
@@ -257,12 +256,13 @@ def describe_missing_permissions(context: Context) -> str | None:
     if not any(rejection.status == 403 for rejection in rejections):
         if not context.fleet.policies.permission_errors():
             return None
-        problem = "The management key may not read guardrail policies, so new keys inherit none"
-        return f"{problem}: {POLICY_PERMISSION_ADVICE}"
-    return (
+        cause = "The management key may not read guardrail policies, so new keys inherit none"
+        return Problem(cause, POLICY_PERMISSION_ADVICE)
+    return Problem(
         "The management key lacks a permission, so new keys may not inherit guardrails or "
-        "allowlists: at OpenRouter, allow it to read and write guardrails (including policies), "
-        "provider keys and log destinations"
+        "allowlists",
+        "at OpenRouter, allow it to read and write guardrails (including policies), provider keys "
+        "and log destinations",
     )
 
 

@@ -13,9 +13,10 @@ from datetime import timedelta
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.core.model.liveness import (
     LIVENESS_INTERVAL,
-    NO_RUN_MESSAGE,
-    NOT_STARTED_MESSAGE,
+    NO_RUN,
+    NOT_STARTED,
     LastRun,
+    RunDescription,
 )
 from rotator.engine.context import Context, log
 from rotator.engine.storage.usage_reports import spend_document_name
@@ -86,7 +87,9 @@ def mark_daemon_stopped(context: Context) -> None:
             context.ledgers.write(LIVENESS_DOCUMENT, last_run.to_json(), record.version)
 
 
-def read_last_run(ledgers: LedgerStore, rules_digest: str) -> tuple[LastRun | None, str] | None:
+def read_last_run(
+    ledgers: LedgerStore, rules_digest: str
+) -> tuple[LastRun | None, RunDescription] | None:
     """Return the liveness record and a message that describes it.
 
     `rules_digest` is the digest of the caller's configuration, to compare with the record's.
@@ -100,7 +103,7 @@ def read_last_run(ledgers: LedgerStore, rules_digest: str) -> tuple[LastRun | No
         if (last_run := _decode_last_run(record)) is not None:
             return last_run, last_run.describe(record.vault_time, rules_digest)
         is_set_up = ledgers.read(INSTALLATION_DOCUMENT).version
-        return None, NO_RUN_MESSAGE if is_set_up else NOT_STARTED_MESSAGE
+        return None, NO_RUN if is_set_up else NOT_STARTED
     except ServiceError:
         # The caller's other reads fail too, and report the error.
         return None

@@ -11,6 +11,7 @@ from pathlib import Path
 from rotator.adapters import application_files
 from rotator.adapters.application_files import GitState
 from rotator.config.parsers import parse_absolute_path
+from rotator.regular_files import UnsuitableFileError
 from rotator.secret import MASK, Secret
 from rotator.services.add.model import AddRefusedError, KeyMatch
 
@@ -119,7 +120,6 @@ def _read_key_file(path: Path, store: Path) -> KeyFile:
 def _describe_read_error(error: OSError) -> str:
     """Return why a file is unreadable, and the next step."""
     advice = "name the text file that has the application's key"
-    cause = error.strerror or type(error).__name__
     if isinstance(error, FileNotFoundError | NotADirectoryError):
         return f"it does not exist: {advice}"
     if isinstance(error, PermissionError):
@@ -127,8 +127,11 @@ def _describe_read_error(error: OSError) -> str:
             f"user {os.geteuid()} may not read it: make it readable and writable for the user who "
             "runs rotator, or run rotator as the file's owner"
         )
-    cause = f"it i{cause[1:]}" if cause.lower().startswith("is ") else cause
-    return cause if ": " in cause else f"{cause}: {advice}"
+    if isinstance(error, UnsuitableFileError):
+        return f"it {error.cause}: {error.advice or advice}"
+    if isinstance(error, IsADirectoryError):
+        return f"it is a directory: {advice}"
+    return f"{error.strerror or type(error).__name__}: {advice}"
 
 
 def _find_matches(path: str, text: Secret, keys: Iterable[Secret]) -> Iterator[KeyMatch]:

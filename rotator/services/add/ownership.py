@@ -10,6 +10,7 @@ from rotator.core.formatting import format_names
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.reasons import Reason
+from rotator.errors import Problem
 from rotator.services.add.key_files import KeyFile, find_same_file
 from rotator.services.add.model import AddRefusedError, KeyMatch
 from rotator.services.add.state import StoredTarget, StoreState
@@ -28,7 +29,7 @@ class Inventory:
 
     store: StoreState
     keys: Mapping[str, IssuedKey]
-    describe_unlisted: Callable[[str], str]
+    describe_unlisted: Callable[[str], Problem]
     now: datetime
 
     def find_owners(self, key_hash: str) -> list[StoredTarget]:
@@ -54,26 +55,28 @@ class Inventory:
             Reason.DISABLED: "is disabled",
         }[find_invalid_reason(self.keys.get(key_hash), self.now)]
 
-    def find_import_problem(self, key: IssuedKey, *, must_work: bool = True) -> str:
-        """Return why a key that no target has cannot become a target's key, or ""."""
+    def find_import_problem(self, key: IssuedKey, *, must_work: bool = True) -> Problem | None:
+        """Return why a key that no target has cannot become a target's key, or None."""
         marker, installation = parse_marker(key.name), self.store.installation
         if marker is not None and (installation is None or marker.installation != installation.id):
-            return (
-                f"another rotator installation (instance {marker.instance}) manages it. Use that "
-                "installation, or give the application a key of its own. If that installation is "
-                "gone, see `rotator docs backup`"
+            return Problem(
+                f"another rotator installation (instance {marker.instance}) manages it",
+                "Use that installation, or give the application a key of its own. If that "
+                "installation is gone, see `rotator docs backup`",
             )
         owner = self.store.customer_keys.get(key.hash) or (marker.target if marker else "")
         if "/" in owner:
-            return f"it is the key of the customer {owner}. Give the application a key of its own"
+            return Problem(
+                f"it is the key of the customer {owner}", "Give the application a key of its own"
+            )
         if owner in self.store.targets and self.store.targets[owner].ledger is not None:
-            return (
-                f"rotator created it for {owner}, whose ledger does not have it. See "
-                f"`rotator status {owner}`"
+            return Problem(
+                f"rotator created it for {owner}, whose ledger does not have it",
+                f"See `rotator status {owner}`",
             )
         if must_work and (defect := self.describe_defect(key.hash)):
-            return f"it {defect}. Give the application a working key first"
-        return ""
+            return Problem(f"it {defect}", "Give the application a working key first")
+        return None
 
 
 @dataclass(slots=True)
@@ -127,7 +130,7 @@ def _assign_file(
     ]
     owned: list[tuple[StoredTarget, KeyMatch]] = []
     new: list[KeyMatch] = []
-    skipped: list[tuple[KeyMatch, str]] = []
+    skipped: list[tuple[KeyMatch, Problem]] = []
     for match in file.matches:
         owners = inventory.find_owners(match.key_hash)
         owner = max(
@@ -135,13 +138,15 @@ def _assign_file(
         )
         key = inventory.keys.get(match.key_hash)
         if match.is_commented_out and owner not in listing:
-            skipped.append((match, "it is in a comment. Name the file that sets the key"))
+            skipped.append(
+                (match, Problem("it is in a comment", "Name the file that sets the key"))
+            )
         elif owner is not None:
             owned.append((owner, match))
         elif key is None:
             is_reported = len(skipped) < _MAX_REPORTED_KEYS  # each description takes a request
             skipped.append(
-                (match, inventory.describe_unlisted(match.key_hash) if is_reported else "")
+                (match, inventory.describe_unlisted(match.key_hash) if is_reported else Problem(""))
             )
         elif problem := inventory.find_import_problem(key):
             skipped.append((match, problem))
@@ -157,20 +162,21 @@ def _assign_file(
         is_old = match.key_hash != owner.served_key
         if defect and is_old and has_working_key and owner not in listing:
             # The application uses another key, so replacing this one would hand out a live key.
-            skipped.append((match, f"it is an old key of {owner.name}, and {defect}"))
+            skipped.append((match, Problem(f"it is an old key of {owner.name}, and {defect}")))
         else:
             result.by_target.setdefault(owner.name, []).append(match)
-    causes = [(match.lines[0][0], cause) for match, cause in skipped[:_MAX_REPORTED_KEYS]]
+    problems = [(match.lines[0][0], problem) for match, problem in skipped[:_MAX_REPORTED_KEYS]]
     if not owned and not new:
         raise AddRefusedError(
             *(
-                f"cannot add {file.path}: the key on line {line} is unusable, because {cause}"
-                for line, cause in causes
+                f"cannot add {file.path}: the key on line {line} is unusable, because "
+                f"{format_key_problem(problem)}"
+                for line, problem in problems
             )
         )
     result.warnings += [
-        f"the key on line {line} of {file.path} is left alone, because {cause.partition('. ')[0]}"
-        for line, cause in causes
+        f"the key on line {line} of {file.path} is left alone, because {problem.cause}"
+        for line, problem in problems
     ]
     for match in new:
         result.by_new_key.setdefault(match.key_hash, []).append(match)
@@ -200,3 +206,8 @@ def _assign_takeover(
             "target with --name"
         )
     result.takeovers[target] = key_hash
+
+
+def format_key_problem(problem: Problem) -> str:
+    """Return why a key is unusable, with the advice as a sentence of its own."""
+    return f"{problem.cause}. {problem.advice}" if problem.advice else problem.cause

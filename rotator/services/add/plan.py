@@ -21,6 +21,7 @@ from rotator.core.keys.discovery import slugify
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.core.target import HookEvent, SecretRef
+from rotator.errors import Problem
 from rotator.services.add.command_advice import (
     find_missing_program,
     list_missing_variables,
@@ -36,7 +37,7 @@ from rotator.services.add.model import (
     TargetOrigin,
     TargetPlan,
 )
-from rotator.services.add.ownership import Inventory, assign_keys
+from rotator.services.add.ownership import Inventory, assign_keys, format_key_problem
 from rotator.services.add.state import StoredTarget
 
 _MAX_BASE_CHARS = 56
@@ -249,18 +250,22 @@ def _find_replaced_key(inventory: Inventory, prefix: str) -> IssuedKey:
             f"{subject} a hash that begins with {prefix}: `rotator keys` shows the hashes"
         )
     (key,) = keys
+    problem: Problem | None
     if owners := inventory.find_owners(key.hash):
         name = owners[0].name
-        problem = (
-            f"{name} manages it. To push that target's keys, use --name {name} without --replaces"
+        problem = Problem(
+            f"{name} manages it",
+            f"To push that target's keys, use --name {name} without --replaces",
         )
     elif not key.limits_known:
-        problem = "OpenRouter did not report its limit. Try again later"
+        problem = Problem("OpenRouter did not report its limit", "Try again later")
     else:
         # A key that no longer works can still pass on its limit and its protections.
         problem = inventory.find_import_problem(key, must_work=False)
     if problem:
-        raise AddRefusedError(f"cannot replace the key {key.hash[:12]}, because {problem}")
+        raise AddRefusedError(
+            f"cannot replace the key {key.hash[:12]}, because {format_key_problem(problem)}"
+        )
     return key
 
 

@@ -15,7 +15,7 @@ from rotator.config.generator import InitialConfig, render_config
 from rotator.core.keys.model import IssuedKey
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret, recover_groups
-from rotator.errors import ServiceError
+from rotator.errors import Problem, ServiceError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
 from rotator.services.account_keys import fetch_keys_by_hash
@@ -53,7 +53,7 @@ class Account:
     def __init__(self, warn: Callable[[str], None]) -> None:
         self._warn = warn
         self._keys: Mapping[str, IssuedKey] | None = None
-        self._descriptions: dict[str, str] = {}
+        self._descriptions: dict[str, Problem] = {}
 
     def list_keys(self, issuer: KeyIssuer) -> Mapping[str, IssuedKey]:
         """Return the account's keys by hash. Raises `ServiceError`."""
@@ -61,29 +61,30 @@ class Account:
             self._keys = fetch_keys_by_hash(issuer, self._warn)
         return self._keys
 
-    def describe_unlisted(self, issuer: KeyIssuer, key: Secret) -> str:
-        """Return what a key is that the account does not list, followed by the next step."""
+    def describe_unlisted(self, issuer: KeyIssuer, key: Secret) -> Problem:
+        """Return what a key is that the account does not list, and the next step."""
         if key.sha256() not in self._descriptions:
             self._descriptions[key.sha256()] = _describe_unlisted(issuer, key)
         return self._descriptions[key.sha256()]
 
 
-def _describe_unlisted(issuer: KeyIssuer, key: Secret) -> str:
+def _describe_unlisted(issuer: KeyIssuer, key: Secret) -> Problem:
     with suppress(ServiceError):
         if (caller := issuer.whoami(key)) is None:
-            return (
-                "OpenRouter rejects it, so it is deleted, disabled or incomplete. Give the "
-                "application a working key first"
+            return Problem(
+                "OpenRouter rejects it, so it is deleted, disabled or incomplete",
+                "Give the application a working key first",
             )
         if caller.is_management_key:
-            return (
+            return Problem(
                 "it is a management key, with which anyone who reads the file can create and "
-                "delete keys. Give the application an ordinary API key instead"
+                "delete keys",
+                "Give the application an ordinary API key instead",
             )
-    return (
+    return Problem(
         "it belongs to another account, or to a workspace that the management key cannot see, or "
-        "an application obtained it through OAuth. "
-        "Use a management key of that account, or give the application a key of this account"
+        "an application obtained it through OAuth",
+        "Use a management key of that account, or give the application a key of this account",
     )
 
 

@@ -20,7 +20,7 @@ from rotator.adapters.notify import APPRISE_INSTALL_HINT
 from rotator.core.formatting import format_age, format_money, format_names
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.core.keys.model import KeySelfInfo
-from rotator.core.model.liveness import NOT_STARTED_MESSAGE
+from rotator.core.model.liveness import NOT_STARTED
 from rotator.core.model.snapshot import MAX_CLOCK_SKEW
 from rotator.core.reasons import Reason
 from rotator.engine.context import ledger_document_name
@@ -394,12 +394,14 @@ def _check_customers(runtime: Runtime) -> Iterator[CheckResult]:
         f"{count} found{f'; {format_names(missing_lists)} does not exist yet' * bool(missing_lists)}",
     )
     for customer_list in runtime.customers.customer_lists():
+        # The check's own name already says "customers".
+        group_name = customer_list.group.name
+        prefix = "" if group_name == "customers" else f"{group_name}: "
         for note in customer_list.warnings():
-            detail = f"{customer_list.group.name}: {note.message}".removeprefix("customers: ")
+            detail = f"{prefix}{note.message}"
             yield CheckResult("customers", True, detail, note.next_step, warning=True)
         for warning in customer_list.ignored_stop_warnings():
-            detail = f"{customer_list.group.name}: {warning}".removeprefix("customers: ")
-            yield CheckResult("customers", True, detail, warning=True)
+            yield CheckResult("customers", True, f"{prefix}{warning}", warning=True)
     for group in runtime.config.groups:
         customers = runtime.customers.roster(group).customers
         if over_cap := [
@@ -462,9 +464,8 @@ def _check_attachments(runtime: Runtime) -> Iterator[CheckResult]:
     The causes are a missing permission, a full allowlist, or a logging setting that has no API.
     """
     context = runtime.context()
-    if message := describe_missing_permissions(context):
-        cause, _, hint = message.partition(": ")
-        yield CheckResult("guardrails", True, cause, hint, warning=True)
+    if problem := describe_missing_permissions(context):
+        yield CheckResult("guardrails", True, problem.cause, problem.advice, warning=True)
     for allowlist in find_full_allowlists(context):
         detail = f"the allowlist of the {allowlist} is full, so no key on it is rotated"
         hint = "at OpenRouter, remove keys from the allowlist, or allow all keys, which grants access to every key of the workspace"
@@ -546,12 +547,12 @@ def _check_last_run(runtime: Runtime) -> Iterator[CheckResult]:
     """
     if (last_run := read_last_run(runtime.ledgers, runtime.config.rules)) is None:
         return
-    record, message = last_run
-    is_new = message == NOT_STARTED_MESSAGE or (record is None and _has_only_imported_keys(runtime))
+    record, description = last_run
+    is_new = description is NOT_STARTED or (record is None and _has_only_imported_keys(runtime))
     if record is None:
-        message = add_schedule_advice(runtime.config.source, message)
-    detail, _, hint = message.removeprefix("rotator ").removeprefix("last ran ").partition(": ")
-    yield CheckResult("last run", True, detail, hint, warning=bool(hint) and not is_new)
+        description = add_schedule_advice(runtime.config.source, description)
+    hint = description.advice
+    yield CheckResult("last run", True, description.state, hint, warning=bool(hint) and not is_new)
 
 
 def _has_only_imported_keys(runtime: Runtime) -> bool:
@@ -585,9 +586,8 @@ def _check_targets(
             yield CheckResult("installation", False, question, attention=True)
         if report.listing is not None and runtime.vault is not None:
             yield from _check_peer_ledger_access(runtime, report.listing)
-        if report.missing_group_warning is not None:
-            detail, _, hint = report.missing_group_warning.partition(": ")
-            yield CheckResult("customers", True, detail, hint, warning=True)
+        if problem := report.missing_group_warning:
+            yield CheckResult("customers", True, problem.cause, problem.advice, warning=True)
         primary_groups = [group.name for group in runtime.config.groups if group.is_primary]
         yield from check_served_keys(runtime.context(), report, named_rows, primary_groups)
     except ServiceError as error:

@@ -8,7 +8,7 @@ import shlex
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from rotator.adapters.clock import SystemClock
@@ -28,6 +28,7 @@ from rotator.adapters.scheduler.systemd import (
     SystemdScheduler,
     is_systemd_running,
 )
+from rotator.core.model.liveness import RunDescription
 from rotator.services.connection import current_user
 
 HARDENED_TIMER = "rotator-once.timer"
@@ -65,14 +66,15 @@ def find_schedules(config: Path) -> list[Schedule]:
     return [*installed, *find_manual_schedules(config, host)]
 
 
-def add_schedule_advice(config: Path, missing_run_message: str) -> str:
-    """Return a message about a missing run, with other advice if a schedule is installed."""
+def add_schedule_advice(config: Path, missing_run: RunDescription) -> RunDescription:
+    """Return the description of a missing run, with other advice if a schedule is installed."""
     if not (schedules := find_schedules(config)):
-        return missing_run_message
-    return (
-        f"{missing_run_message.partition(': ')[0]}: wait for {schedules[0].description}; if no run "
-        f"starts within {INTERVAL_MINUTES} minutes, run `rotator service install`"
+        return missing_run
+    advice = (
+        f"wait for {schedules[0].description}; if no run starts within {INTERVAL_MINUTES} minutes, "
+        "run `rotator service install`"
     )
+    return replace(missing_run, advice=advice)
 
 
 def list_installed(host: Host) -> Iterator[tuple[Scheduler, InstalledSchedule]]:

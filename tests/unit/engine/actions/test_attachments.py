@@ -274,7 +274,7 @@ def test_a_missing_permission_blocks_rotation_only_if_the_key_has_a_known_attach
         harness.process.boot()
         harness.run(request=ROTATE_NOW)
         assert (served_hash(harness) == old) is (harness is known)
-        assert "lacks a permission" in (describe_missing_permissions(harness.context) or "")
+        assert "lacks a permission" in str(describe_missing_permissions(harness.context))
 
 
 def test_a_key_that_reports_a_guardrail_is_not_replaced_by_a_key_without_it() -> None:
@@ -546,5 +546,5 @@ def test_a_known_missing_permission_is_reported_although_a_later_probe_fails(mon
         raise errors.pop(0)
 
     monkeypatch.setattr(harness.context.issuer, "attached", probe)
-    assert "lacks a permission" in (describe_missing_permissions(harness.context) or "")
+    assert "lacks a permission" in str(describe_missing_permissions(harness.context))
     assert not errors
