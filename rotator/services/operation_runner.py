@@ -121,7 +121,8 @@ def operate_on_targets(
     Raises:
         InvalidRequestError: a target does not have the key that was named.
     """
-    seconds, targets = operation_timeout(config, timeout), tuple(targets)
+    seconds = operation_timeout(config, timeout)
+    targets = tuple(targets)
     finish_target = caller.start_task("Targets", len(targets))
 
     def run_operation(target: Target) -> Outcome:

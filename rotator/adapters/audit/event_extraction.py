@@ -96,7 +96,9 @@ class AuditFileExtractor(_EventExtractor):
     def _extract_events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]:
         """Yield each event, and record a `tampered` or `torn` finding for any other lines."""
         strays: deque[bytes] = deque(maxlen=_MAX_TORN_LINES)
-        first_stray, number, raw = 1, 0, b""
+        first_stray = 1
+        number = 0
+        raw = b""
         for number, raw in enumerate(lines, 1):
             line = raw.removesuffix(b"\n")
             record = parse_event(line)

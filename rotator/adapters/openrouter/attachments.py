@@ -104,12 +104,11 @@ class AttachmentsApi:
         `destinations_using_key_names`.
         """
         operation = f"read which keys have a {kind.replace('_', ' ')}"
-        time_left, attachments = (
-            start_countdown(self._clock, operation, seconds),
-            dict[str, frozenset[Attachment]](),
-        )
+        time_left = start_countdown(self._clock, operation, seconds)
+        attachments = dict[str, frozenset[Attachment]]()
         scope = {"workspace_id": workspace} if workspace and kind.is_allowlist else {}
-        offset, total = 0, 1
+        offset = 0
+        total = 1
         while offset < total:
             query = {"limit": str(PAGE_SIZE), "offset": str(offset), **scope}
             rows, total = self._request(
@@ -132,7 +131,8 @@ class AttachmentsApi:
     def count_guardrail_assignments(self, seconds: float) -> int:
         """Return the listing's total; see `KeyIssuer.count_guardrail_assignments`."""
         kind = AttachmentKind.GUARDRAIL
-        operation, parse = "count the keys with a guardrail", partial(_parse_attachment_page, kind)
+        operation = "count the keys with a guardrail"
+        parse = partial(_parse_attachment_page, kind)
         _, total = self._request(operation, LISTING_PATHS[kind], parse, {"limit": "1"}, seconds)
         return total
 
@@ -141,7 +141,8 @@ class AttachmentsApi:
         if place.kind.is_allowlist:
             self._update_allowlist(place, lambda listed: listed | {key_hash}, seconds)
             return
-        operation, path = f"assign the {place} to a key", f"/guardrails/{place.id}/assignments/keys"
+        operation = f"assign the {place} to a key"
+        path = f"/guardrails/{place.id}/assignments/keys"
         body = {"key_hashes": [key_hash]}
         response = self._request(
             operation, path, _parse_success_body, seconds=seconds, method="POST", body=body
@@ -157,7 +158,8 @@ class AttachmentsApi:
         emptied.
         """
         if not place.kind.is_allowlist:
-            operation, body = f"remove a key from the {place}", {"key_hashes": [key_hash]}
+            operation = f"remove a key from the {place}"
+            body = {"key_hashes": [key_hash]}
             path = f"/guardrails/{place.id}/assignments/keys/remove"
             self._request(
                 operation, path, _parse_success_body, seconds=seconds, method="POST", body=body
@@ -195,7 +197,8 @@ class AttachmentsApi:
             TooLargeError: the allowlist is full.
         """
         operation = f"update the allowlist of the {attachment}"
-        time_left, deleted_keys = start_countdown(self._clock, operation, seconds), frozenset[str]()
+        time_left = start_countdown(self._clock, operation, seconds)
+        deleted_keys = frozenset[str]()
         path = _allowlist_path(attachment)
         field = _ALLOWLIST_FIELDS[attachment.kind]
         # The API has no check-and-set, so concurrent updates would overwrite each other. The lock
@@ -268,18 +271,18 @@ def _parse_attachment_page(
     """Return a page's rows and the total count, or None if the response is malformed."""
     body = result.success_body or {}
     parsed_rows: list[_AttachmentRow] = []
-    rows, total = body.get("data"), body.get("total_count")
+    rows = body.get("data")
+    total = body.get("total_count")
     if not isinstance(rows, list) or type(total) is not int:
         return None
     for row in rows:
         entry = row if isinstance(row, dict) else {}
         if kind.is_allowlist:
-            attachment_id, keys = (
-                entry.get("id"),
-                _get_allowlist_field(entry, _ALLOWLIST_FIELDS[kind]),
-            )
+            attachment_id = entry.get("id")
+            keys = _get_allowlist_field(entry, _ALLOWLIST_FIELDS[kind])
         else:
-            attachment_id, keys = entry.get("guardrail_id"), [entry.get("key_hash")]
+            attachment_id = entry.get("guardrail_id")
+            keys = [entry.get("key_hash")]
         if not is_valid_id(attachment_id) or not is_text_list(keys):
             return None
         parsed_rows.append((Attachment(kind, attachment_id), keys, entry))
@@ -311,10 +314,8 @@ def uses_key_name(destination: Mapping[str, Any]) -> bool:
     """Return whether an enabled destination filters by key name, or has the name in its S3 path."""
     if destination.get("enabled") is False:
         return False
-    config, filters = (
-        _as_object(destination.get("config")),
-        _as_object(destination.get("filter_rules")),
-    )
+    config = _as_object(destination.get("config"))
+    filters = _as_object(destination.get("filter_rules"))
     if "{apiKeyName}" in str(config.get("pathTemplate")):
         return True
     groups = _as_object_list(filters.get("groups")) if filters.get("enabled") is not False else []
@@ -325,7 +326,8 @@ def uses_key_name(destination: Mapping[str, Any]) -> bool:
 
 def _depends_on_name(rule: Mapping[str, Any]) -> bool:
     """Return whether a filter rule could stop matching when a rotation changes the key's name."""
-    operator, value = rule.get("operator"), str(rule.get("value"))
+    operator = rule.get("operator")
+    value = str(rule.get("value"))
     if rule.get("field") != "api_key_name" or operator in ("exists", "not_exists"):
         return False
     # Only the last part of a name that rotator gives changes from key to key.

@@ -195,8 +195,11 @@ def _confirm_text_overwrite(config: Config, overwrite: TextOverwrite, *, yes: bo
 
     First prints how to recover the text. With `yes` or without a terminal, returns True unasked.
     """
-    name, secret, version = overwrite.target.name, overwrite.target.secret, overwrite.version
-    field, path = shlex.quote(secret.field), shlex.quote(secret.path)
+    name = overwrite.target.name
+    secret = overwrite.target.secret
+    version = overwrite.version
+    field = shlex.quote(secret.field)
+    path = shlex.quote(secret.path)
     recovery = f"You can recover the text from version {version}: `vault kv get -version={version} -field={field} {path}`"
     if (file := config.locate_file(secret.path)) is not None:
         recovery = f"To keep the text, copy {file} first"
@@ -310,7 +313,8 @@ def _describe(target: TargetPreview, *, compromised: bool) -> str:
     row = target.row
     if target.prediction is not Prediction.ROTATE or not isinstance(row.plan.action, RotateKey):
         return f"{_INTRODUCTIONS[target.prediction]} {target.detail}"
-    new_key, served = row.plan.action.new_key, row.view.served
+    new_key = row.plan.action.new_key
+    served = row.view.served
     limit = (
         "no spending limit"
         if new_key.limit is None

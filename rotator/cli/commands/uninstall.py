@@ -62,7 +62,8 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
       rotator uninstall --dry-run
       rotator uninstall
     """
-    config, caller = session.load_config(), terminal_caller()
+    config = session.load_config()
+    caller = terminal_caller()
     if dry_run:
         _print_plan(config, preview_uninstall(config, caller))
         return exit_codes.DONE

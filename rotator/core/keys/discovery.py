@@ -99,7 +99,9 @@ def propose_targets(
         location for location in locations if location.is_only_key and location.key_hash in keys
     ]
     markers = {location: parse_marker(keys[location.key_hash].name) for location in in_account}
-    ours, others, customers = list[KeyLocation](), list[KeyLocation](), list[KeyLocation]()
+    ours = list[KeyLocation]()
+    others = list[KeyLocation]()
+    customers = list[KeyLocation]()
     for location in in_account:
         marker = markers[location]
         if marker is not None and (installation is None or marker.installation != installation.id):
@@ -118,7 +120,8 @@ def propose_targets(
     use_counts = Counter(location.key_hash for location in ours)
     targets = []
     for location in ours:
-        notes, key = warnings[location], keys[location.key_hash]
+        notes = warnings[location]
+        key = keys[location.key_hash]
         if use_counts[key.hash] > 1:
             advice = f"`rotator rotate {names[location]}` gives it {_describe_separate_key(key)}"
             notes = (*notes, f"its key is shared with other targets: {advice}")

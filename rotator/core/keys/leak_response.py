@@ -162,7 +162,8 @@ def choose_stop_strategy(leak: LeakAssessment) -> StopStrategy:
     another installation created it. Any other invalid key needs no action, unless it is listed and
     a target that rotator cannot check may serve it.
     """
-    role, target = leak.owner.role, leak.owner.target or ""
+    role = leak.owner.role
+    target = leak.owner.target or ""
     if leak.management_key_source is not None:
         replace_advice = f"Create a new management key at {MANAGEMENT_KEYS_URL}, and store it in the location that {leak.management_key_source} specifies."
         return ManualStrategy(
@@ -260,7 +261,8 @@ def describe_leak(leak: LeakAssessment) -> str:
 
 def _describe_owner(leak: LeakAssessment) -> str:
     """Return a sentence or two on whose key leaked and who may use it, or that it is gone."""
-    role, target = leak.owner.role, leak.owner.target or ""
+    role = leak.owner.role
+    target = leak.owner.target or ""
     owner = f"{target} (a customer)" if parse_customer_ref(target) else target
     if leak.management_key_source is not None:
         return f"It is rotator's own management key, from {leak.management_key_source}."

@@ -106,7 +106,8 @@ def decode_ledger(document: Mapping[str, Any], *, lenient: bool = False) -> Ledg
         LedgerDecodeError: the document is malformed, or has content that this release does not
             know.
     """
-    content, schema = dict(document), document.get("schema")
+    content = dict(document)
+    schema = document.get("schema")
     if type(schema) is not int or schema < 1:
         raise LedgerDecodeError("ledger.schema is missing or invalid")
     if schema > SCHEMA_VERSION and not lenient:
@@ -151,7 +152,8 @@ def _migrate_schema_1_retiring_key(entry: Any) -> Any:
     """
     if not isinstance(entry, Mapping):
         return entry
-    why, removal = entry.get("why"), RemovalMode.AFTER_GRACE
+    why = entry.get("why")
+    removal = RemovalMode.AFTER_GRACE
     if why in (Reason.NEVER_SERVED, Reason.COMPROMISED, Reason.RETIRED):
         removal = RemovalMode.AT_ONCE
     if why == Reason.LEFT_BEHIND:
@@ -245,7 +247,8 @@ def _build_decoder(annotation: Any, location: str, *, lenient: bool = False) -> 
         annotation: the type to decode.
         location: the value's path for error messages, such as ``ledger.served.hash``.
     """
-    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    origin = typing.get_origin(annotation)
+    arguments = typing.get_args(annotation)
     if origin in (types.UnionType, typing.Union):
         value_type = next(argument for argument in arguments if argument is not type(None))
         return _build_optional_decoder(_build_decoder(value_type, location, lenient=lenient))

@@ -186,10 +186,8 @@ class SpendingReading:
     def fieldwise_max(self, later: SpendingReading) -> SpendingReading:
         """Return the maximum of each counter, for a later reading that may lack some keys."""
         earlier = self.without_past_periods(later.seen_at)
-        credits_, byok = (
-            earlier.credits.fieldwise_max(later.credits),
-            earlier.byok.fieldwise_max(later.byok),
-        )
+        credits_ = earlier.credits.fieldwise_max(later.credits)
+        byok = earlier.byok.fieldwise_max(later.byok)
         return SpendingReading(later.seen_at, credits_, byok)
 
 

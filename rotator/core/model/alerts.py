@@ -116,7 +116,8 @@ def mark_alerts_sent(
     """
     updated: dict[str, dict[str, datetime]] = {}
     for subject in sent.keys() | current.keys():
-        sent_times, alert_set = sent.get(subject, {}), current.get(subject)
+        sent_times = sent.get(subject, {})
+        alert_set = current.get(subject)
         if alert_set is None:
             kept = {
                 name: sent_at

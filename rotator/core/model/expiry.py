@@ -29,7 +29,8 @@ def compute_renewal_time(target: Target, key: ServedKey) -> datetime | None:
     The time leaves room for the key's grace period and drain deadline. It is no earlier than about
     half of the key's lifetime, so that a short-lived key is not replaced continually.
     """
-    expires_at, access_ends = key.expires_at, target.key.ends
+    expires_at = key.expires_at
+    access_ends = target.key.ends
     if expires_at is None or (access_ends is not None and expires_at >= access_ends):
         return None
     earliest = key.minted_at + (expires_at - key.minted_at) * _MIN_LIFETIME_FRACTION

@@ -134,7 +134,8 @@ class LastRun:
         Raises:
             ValueError, TypeError, KeyError: the document is damaged.
         """
-        at, next_at = document["at"], document["next_at"]
+        at = document["at"]
+        next_at = document["next_at"]
         return cls(
             datetime.fromisoformat(at),
             str(document["host"]),

@@ -391,7 +391,8 @@ class Snapshot:
 
         Only Vault's clock decides the expiry, because it is the one clock that all processes share.
         """
-        claim, request = self.claim, self.request
+        claim = self.claim
+        request = self.request
         if claim is None:
             return False
         is_preempted = request is not None and request.can_preempt(claim, self.identity.holder)
@@ -448,7 +449,8 @@ class Snapshot:
 
         If the ledger records neither a served key nor a foreign value, any live version differs.
         """
-        served, value = self.ledger.served, self.secret.value
+        served = self.ledger.served
+        value = self.secret.value
         if served is not None and value is not None and value.sha256 != served.value_sha256:
             return True
         recorded = served or self.ledger.foreign

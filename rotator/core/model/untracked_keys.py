@@ -26,7 +26,8 @@ def is_untracked(snapshot: Snapshot, key: IssuedKey) -> bool:
 
     A key also does not count if another target serves it, or if its creation time is unknown.
     """
-    ledger, marker = snapshot.ledger, snapshot.find_own_marker(key)
+    ledger = snapshot.ledger
+    marker = snapshot.find_own_marker(key)
     if marker is None or key.created_at is None or ledger.accounts_for_key(key.hash, marker.nonce):
         return False
     # A creation that was in flight can complete a claim's timeout later, and clocks can differ.
@@ -59,7 +60,8 @@ def check_untracked_keys(snapshot: Snapshot) -> tuple[Finding, ...]:
     Normally the keys come from the ledger. Read-only commands cannot record them there, so they
     use their own key listing.
     """
-    ledger, listing = snapshot.observed_ledger.ledger, snapshot.listing
+    ledger = snapshot.observed_ledger.ledger
+    listing = snapshot.listing
     if ledger is None or ledger.claim is not None:
         return ()
     hashes = ledger.unexplained

@@ -30,7 +30,8 @@ def build_claim(
     Args:
         key: hash of the key to disable, delete or roll back to.
     """
-    timeout, ledger = snapshot.settings.claim_timeout, snapshot.ledger
+    timeout = snapshot.settings.claim_timeout
+    ledger = snapshot.ledger
     # After a failure, an emergency gets the full timeout, because slow services may be the cause.
     if reason in EMERGENCY_REASONS and ledger.failure is None:
         timeout = min(timeout, EMERGENCY_CLAIM_TIMEOUT)

@@ -40,7 +40,8 @@ def plan_deactivation(snapshot: Snapshot) -> Plan | None:
     their limits if the cause is an exhausted limit, and clean up. For a recorded deactivation, a
     read-only command gets only a finding.
     """
-    ledger, deactivation = snapshot.ledger, compute_deactivation(snapshot)
+    ledger = snapshot.ledger
+    deactivation = compute_deactivation(snapshot)
     if deactivation != ledger.paused:
         reason = deactivation.why if deactivation is not None else Reason.RESUMED
         return Plan(reason, UpdateLedger(edits.SetDeactivation(deactivation)), urgent=True)
@@ -51,7 +52,8 @@ def plan_deactivation(snapshot: Snapshot) -> Plan | None:
         return Plan.from_blocker(finding)
     # A leaked key cannot be replaced now. Mark it, so that resuming the target does not enable it.
     if (request := snapshot.request) is not None and request.compromised:
-        leaked_keys, served = ledger.list_tracked_keys(), ledger.served
+        leaked_keys = ledger.list_tracked_keys()
+        served = ledger.served
         if request.single_key:  # the leaked key may be an old key instead of the served key
             leaked_keys = (served,) if served and not request.is_rotation_done(ledger) else ()
         if any(not key.compromised and not _is_left_behind(key) for key in leaked_keys):

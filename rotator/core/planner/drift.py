@@ -256,7 +256,8 @@ def _find_keys_needing_grace_restart(snapshot: Snapshot) -> frozenset[str]:
     any skipped version is unreadable or the secret is deleted, all retiring keys qualify. A
     disabled key never qualifies once such restarts have doubled its quarantine.
     """
-    ledger, last_version = snapshot.ledger, snapshot.ledger.get_last_observed_version()
+    ledger = snapshot.ledger
+    last_version = snapshot.ledger.get_last_observed_version()
     skipped = (
         list_intermediate_versions(snapshot, last_version) if last_version is not None else None
     )
@@ -286,7 +287,8 @@ def _was_secret_history_deleted(snapshot: Snapshot) -> bool:
     Another target of the same secret may have recreated it already. Then the version that held the
     served key does not exist, or does not hold that key.
     """
-    secret, served = snapshot.secret, snapshot.ledger.served
+    secret = snapshot.secret
+    served = snapshot.ledger.served
     if served is None or secret.version == 0:
         return secret.version == 0
     if secret.version == served.secret_version:
@@ -311,10 +313,8 @@ def _plan_record_value(
     is_key_missing = served is None and snapshot.access is AccessState.ACTIVE
     # Set `vacant` only for an active target. Older releases reject a ledger with that field, and an
     # ended target never gets the new key that clears it.
-    restart_grace_for, vacant = (
-        _find_keys_needing_grace_restart(snapshot),
-        snapshot.secret.version if is_key_missing else None,
-    )
+    restart_grace_for = _find_keys_needing_grace_restart(snapshot)
+    vacant = snapshot.secret.version if is_key_missing else None
     lost_limit = detect_lost_limit(snapshot, served) if served is not None else None
     edit = edits.RecordSecretDrift(
         served,
@@ -344,7 +344,8 @@ def _plan_record_foreign_value(snapshot: Snapshot) -> Plan | None:
     )
     if foreign == recorded:
         return None
-    reason, restart_grace_for = Reason.FOREIGN_REPLACED, _find_keys_needing_grace_restart(snapshot)
+    reason = Reason.FOREIGN_REPLACED
+    restart_grace_for = _find_keys_needing_grace_restart(snapshot)
     edit = edits.RecordSecretDrift(None, foreign, reason, snapshot.latest_now, restart_grace_for)
     return Plan(Reason.FOREIGN_VALUE, UpdateLedger(edit))
 
@@ -356,8 +357,11 @@ def _plan_record_put_back(snapshot: Snapshot, served: ServedKey) -> Plan:
     scheduled rotations. Restoring the last served key after the field was empty or foreign does not
     count, because that undoes no rotation.
     """
-    ledger, now, hold = snapshot.ledger, snapshot.now, None
-    previous_put_back, last_retired = ledger.put_back, ledger.find_last_retired_key()
+    ledger = snapshot.ledger
+    now = snapshot.now
+    hold = None
+    previous_put_back = ledger.put_back
+    last_retired = ledger.find_last_retired_key()
     restores_last_key = (
         ledger.served is None and last_retired is not None and last_retired.hash == served.hash
     )

@@ -14,7 +14,8 @@ from rotator.core.reasons import EMERGENCY_REASONS
 
 def is_ledger_stale(snapshot: Snapshot) -> bool:
     """Return whether the secret may hold a different key than the ledger records as served."""
-    served, value = snapshot.ledger.served, snapshot.secret.value
+    served = snapshot.ledger.served
+    value = snapshot.secret.value
     if served is not None and value is not None:
         return value.sha256 != served.value_sha256
     return has_secret_drifted(snapshot)
@@ -35,7 +36,8 @@ def find_replaced_key(ledger: Ledger, recorded: str | None) -> str | None:
 
 def has_unrecorded_replacement(snapshot: Snapshot) -> bool:
     """Return whether this process published an emergency replacement but could not record it."""
-    claim, value = snapshot.claim, snapshot.secret.value
+    claim = snapshot.claim
+    value = snapshot.secret.value
     if claim is None or value is None or value.sha256 is None:
         return False
     is_own = claim.holder == snapshot.identity.holder and claim.reason in EMERGENCY_REASONS
@@ -49,7 +51,8 @@ def find_exposed_keys(snapshot: Snapshot) -> tuple[str, ...]:
     The key in the secret comes first, unless it is this process's replacement or a known foreign
     value. Keys that were left behind at a former path are excluded.
     """
-    ledger, value = snapshot.observed_ledger.ledger, snapshot.secret.value
+    ledger = snapshot.observed_ledger.ledger
+    value = snapshot.secret.value
     hashes = [value.sha256] if value is not None and value.sha256 is not None else []
     if has_unrecorded_replacement(snapshot):
         hashes = []

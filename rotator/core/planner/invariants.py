@@ -197,7 +197,8 @@ def _check_limit_change(snapshot: Snapshot, action: SetKeyLimit) -> str | None:
 
     The target alone must control the key's limit, and must stay within the configured limit.
     """
-    ledger, configured_limit = snapshot.observed_ledger.ledger, snapshot.target.key.limit
+    ledger = snapshot.observed_ledger.ledger
+    configured_limit = snapshot.target.key.limit
     if snapshot.claim is not None:
         return "another change is in progress"
     if (
@@ -278,7 +279,8 @@ def _check_removal(snapshot: Snapshot, action: DisableOldKey | DeleteOldKey) -> 
     Returns the violated invariant, or None. The key must not be served anywhere, which is the only
     condition for disabling a compromised key.
     """
-    key, ledger = action.claim.key, snapshot.ledger
+    key = action.claim.key
+    ledger = snapshot.ledger
     entry = ledger.find_retiring_key(key) if key is not None else None
     if entry is None or key is None or (ledger.served is not None and ledger.served.hash == key):
         return "only a retiring key is removed"
@@ -306,7 +308,8 @@ def _check_removal_timing(
     Returns the violated invariant, or None. A key that is due for immediate removal may always be
     disabled.
     """
-    policy, now = get_retirement_policy(snapshot), snapshot.earliest_now
+    policy = get_retirement_policy(snapshot)
+    now = snapshot.earliest_now
     lookup = snapshot.lookups.get(entry.hash)
     key = lookup.key if lookup is not None else None
     if isinstance(action, DeleteOldKey):

@@ -47,7 +47,8 @@ def build_served_key(
     now = snapshot.now
     # With a creation time in the future, the key would never become due.
     minted_at = min(key.created_at or now, now)
-    published_at, marker = snapshot.secret.created_time or now, parse_marker(key.name)
+    published_at = snapshot.secret.created_time or now
+    marker = parse_marker(key.name)
     return ServedKey(
         hash=key.hash,
         value_sha256=value_sha256 or key.hash,

@@ -49,7 +49,8 @@ def add_kv_refresh(snapshot: Snapshot, plan: Plan) -> Plan:
     is_busy = plan.action is not None or plan.needs or snapshot.claim is not None
     if is_busy or snapshot.observed_ledger.ledger is None or snapshot.request is not None:
         return plan
-    observed_ledger, secret = snapshot.observed_ledger, snapshot.secret
+    observed_ledger = snapshot.observed_ledger
+    secret = snapshot.secret
     secret_due = (
         compute_refresh_time(secret.created_time, secret.deletion_time)
         if _holds_active_served_key(snapshot)

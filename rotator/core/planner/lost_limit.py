@@ -99,7 +99,8 @@ def _plan_record_terms(snapshot: Snapshot) -> Plan | None:
     if the key listing shows no change or is missing, if the target has a configured limit, or if
     the key is borrowed.
     """
-    served, listing = snapshot.ledger.served, snapshot.listing
+    served = snapshot.ledger.served
+    listing = snapshot.listing
     if served is None or listing is None or snapshot.target.key.limit is not None:
         return None
     if served.is_read_only:
@@ -123,7 +124,8 @@ def _plan_report_or_clear(snapshot: Snapshot) -> Plan | None:
     the previous key's limit was removed too. Before a report, the plan requests lookups of both
     keys. Returns None if there is nothing to report or clear.
     """
-    lost, served = snapshot.ledger.lost_limit, snapshot.ledger.served
+    lost = snapshot.ledger.lost_limit
+    served = snapshot.ledger.served
     if lost is None:
         return None
     is_expired = (

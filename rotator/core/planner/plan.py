@@ -180,7 +180,8 @@ def _collect_account_findings(snapshot: Snapshot) -> tuple[Finding, ...]:
     findings: tuple[Finding, ...] = (
         (Finding(Reason.WORKSPACE_UNKNOWN, f"Workspace: {unknown}."),) if unknown else ()
     )
-    ledger, target = snapshot.observed_ledger.ledger, snapshot.target
+    ledger = snapshot.observed_ledger.ledger
+    target = snapshot.target
     if ledger is not None and target.is_configured:
         findings += tuple(filter(None, [check_missing_restrictions(ledger, target.name)]))
     return (*findings, *check_untracked_keys(snapshot))
@@ -243,7 +244,8 @@ def _plan_missing_attachments(snapshot: Snapshot, idle_plan: Plan) -> Plan:
     if no repair is needed or possible now, with an earlier wake time if the repair is backing off.
     It also returns `idle_plan` during an operator's request, and for a read-only command.
     """
-    missing, backoff = check_missing_attachments(snapshot), check_backoff(snapshot)
+    missing = check_missing_attachments(snapshot)
+    backoff = check_backoff(snapshot)
     is_command = snapshot.request is not None or not snapshot.may_read_values
     if missing is None or missing.key is None or is_command:
         return idle_plan
@@ -297,7 +299,8 @@ def _plan_orphaned_keys(snapshot: Snapshot) -> Plan | None:
     """
     if snapshot.listing is None or not snapshot.may_read_values:
         return None
-    ledger, is_configured = snapshot.ledger, snapshot.target.is_configured
+    ledger = snapshot.ledger
+    is_configured = snapshot.target.is_configured
     # A "?" marks the nonce of an attempt whose key may have been served.
     attempted_nonces = {nonce.removeprefix("?") for nonce in ledger.abandoned}
     never_served: list[IssuedKey] = []
@@ -447,7 +450,8 @@ def _plan_rotation(snapshot: Snapshot) -> Plan:
     # An operator's request takes precedence, because its reason can bypass holds and backoff.
     reason = due_reason if is_requested else replace_reason or due_reason
     if reason is None:
-        wake_at, access_ends = due.at if due is not None else None, snapshot.target.key.ends
+        wake_at = due.at if due is not None else None
+        access_ends = snapshot.target.key.ends
         if wake_at is None and access_ends is not None:
             wake_at = snapshot.now + (access_ends - snapshot.earliest_now)
         wake_at = wake_at + VAULT_CLOCK_RESOLUTION if wake_at is not None else None
@@ -508,7 +512,8 @@ def _has_pending_disable_expired(snapshot: Snapshot) -> bool:
 
     The result is False if no disable was claimed, and during an operator's request.
     """
-    served, written_at = snapshot.ledger.served, snapshot.observed_ledger.created_time
+    served = snapshot.ledger.served
+    written_at = snapshot.observed_ledger.created_time
     if served is None or written_at is None or not served.disable_claimed or snapshot.request:
         return False
     return snapshot.vault_now - written_at >= _MAX_DISABLE_IN_FLIGHT
@@ -557,7 +562,8 @@ def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None
     """
     if reason in EMERGENCY_REASONS:
         return None
-    held, served = check_target_held(snapshot), snapshot.ledger.served
+    held = check_target_held(snapshot)
+    served = snapshot.ledger.served
     if reason is Reason.PUT_BACK_COMPROMISED:
         # A hold must not keep a leaked key working. If no disable was ever claimed for the key, the
         # emergency rotation was interrupted and must be finished.

@@ -104,7 +104,8 @@ def _plan_rotation_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
     fences the secret if possible. The attempt's key loses its grace period only if there is a
     fence, and either the secret is unchanged or an operator reports a leak.
     """
-    value, served = snapshot.secret.value, snapshot.ledger.served
+    value = snapshot.secret.value
+    served = snapshot.ledger.served
     digest = value.sha256 if value is not None else None
     if digest is not None and (served is None or digest != served.value_sha256):
         # A key's hash is normally the digest of its value. The claim records any exception.
@@ -121,7 +122,8 @@ def _plan_rotation_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
             return _build_recovery_plan(
                 claim, edits.PromoteKey(_build_promoted_key(snapshot, claim, lookup.key))
             )
-    fence, request = _can_fence(snapshot), snapshot.request
+    fence = _can_fence(snapshot)
+    request = snapshot.request
     is_secret_unchanged = claim.is_based_on(snapshot.secret.version, snapshot.secret.created_time)
     cause = FailureCause(
         Reason.CLAIM_EXPIRED, f"Process {claim.holder} held the claim ({claim.kind})."
@@ -162,7 +164,8 @@ def _plan_rollback_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
     Dropping the rollback fences the secret if possible, and restarts the old key's grace period if
     the key is still retiring.
     """
-    ledger, value = snapshot.ledger, snapshot.secret.value
+    ledger = snapshot.ledger
+    value = snapshot.secret.value
     entry = ledger.find_retiring_key(claim.key) if claim.key else None
     if entry is None:
         return _build_recovery_plan(claim, edits.ReleaseClaim(), fence=_can_fence(snapshot))

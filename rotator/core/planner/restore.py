@@ -212,7 +212,8 @@ def _may_have_lost_newer_key(target: _Target, kept: str) -> bool:
 
 def _decide_without_key(target: _Target) -> RestoreAction:
     """Return how a target continues that has no working key whose value is known."""
-    snapshot, paused = target.snapshot, target.ledger.paused
+    snapshot = target.snapshot
+    paused = target.ledger.paused
     newest = target.keys.get(max(target.keys, key=target.age_order, default=""))
     is_disabled = newest is not None and newest.disabled
     is_served_key_disabled = target.evidence.has_file and newest and newest.hash == target.field
@@ -261,7 +262,8 @@ def rebuild_ledger(
     The snapshot must show the secret as the decision requires it.
     """
     target = _Target(snapshot, evidence)
-    backup, now = target.ledger, snapshot.latest_now
+    backup = target.ledger
+    now = snapshot.latest_now
     if snapshot.observed_ledger.ledger is None and decision.action is RestoreAction.LEAVE:
         return None
     # The claim's holder has long finished, and failures and findings are about the past.
@@ -328,7 +330,8 @@ def mark_disabled_keys(ledger: Ledger, keys: Mapping[str, IssuedKey], now: datet
 
 def _build_served_key(target: _Target, decision: RestoreDecision) -> ServedKey | None:
     """Return the record of the key in the secret, or None if the secret has no key of the target."""
-    snapshot, previous = target.snapshot, target.ledger.served
+    snapshot = target.snapshot
+    previous = target.ledger.served
     if target.field is None or target.has_foreign_value:
         return None
     record = target.records.get(target.field)
@@ -392,7 +395,8 @@ def _record_deleted_keys(target: _Target, ledger: Ledger) -> Ledger:
 
     That includes an unknown key that is alone in one of the `files`, so that the file is repaired.
     """
-    snapshot, now = target.snapshot, target.snapshot.latest_now
+    snapshot = target.snapshot
+    now = target.snapshot.latest_now
     for digest in _list_only_keys(file.digests for file in select_delivery_files(snapshot)):
         if digest in target.evidence.deleted and not ledger.tracks_key(digest):
             key = IssuedKey(digest, "", True, limits_known=False)

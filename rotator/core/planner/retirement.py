@@ -85,8 +85,10 @@ def _plan_retiring_key(
     longer knows is recorded as deleted.
     """
     # Only a direct lookup may justify a removal. A key listing can be too old to show recent use.
-    now, lookup = snapshot.earliest_now, snapshot.lookups.get(entry.hash)
-    desired, drain_reading = compute_desired_state(snapshot, entry), None
+    now = snapshot.earliest_now
+    lookup = snapshot.lookups.get(entry.hash)
+    desired = compute_desired_state(snapshot, entry)
+    drain_reading = None
     if desired.why is Reason.SECRET_RECREATED and (
         invalid_plan := _plan_if_invalid(snapshot, entry)
     ):
@@ -113,7 +115,8 @@ def _plan_retiring_key(
         return Plan(
             desired.why, _build_reading_update(snapshot, entry, drain_reading), findings=findings
         )
-    until, deadline = desired.until, entry.get_drain_deadline(get_retirement_policy(snapshot))
+    until = desired.until
+    deadline = entry.get_drain_deadline(get_retirement_policy(snapshot))
     if until is not None and _should_take_readings(snapshot, entry, desired, served_key_blocker):
         baseline_at = compute_baseline_reading_time(entry, get_retirement_policy(snapshot), now)
         is_baseline_due = baseline_at is not None and baseline_at <= now

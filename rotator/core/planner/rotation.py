@@ -47,7 +47,9 @@ def compute_rotation_due(snapshot: Snapshot) -> RotationDue | None:
     A rotation is due now if an operator requested it, if the field is empty, or if the served key
     is compromised or came with a copied ledger. Otherwise the schedule or the key's expiry decides.
     """
-    ledger, now, earliest_now = snapshot.ledger, snapshot.now, snapshot.earliest_now
+    ledger = snapshot.ledger
+    now = snapshot.now
+    earliest_now = snapshot.earliest_now
     if ledger.paused is not None:
         return None
     if requested := _find_requested_reason(snapshot):
@@ -64,15 +66,14 @@ def compute_rotation_due(snapshot: Snapshot) -> RotationDue | None:
     if served.borrowed and served.claimed_at is not None:
         return RotationDue(now, Reason.BORROWED)
     scheduled = _compute_scheduled_due(snapshot, served, earliest_now)
-    wait, reason = (
-        max(scheduled.at - earliest_now, _compute_min_age_wait(snapshot)),
-        scheduled.reason,
-    )
+    wait = max(scheduled.at - earliest_now, _compute_min_age_wait(snapshot))
+    reason = scheduled.reason
     if renewal_time := compute_renewal_time(snapshot.target, served):
         until_renewal = renewal_time - snapshot.vault_now
         # If both times have passed, the expiry wins, because it makes the rotation urgent.
         if until_renewal < max(wait, timedelta()):
-            wait, reason = until_renewal, Reason.EXPIRING
+            wait = until_renewal
+            reason = Reason.EXPIRING
     if (access_ends := snapshot.target.key.ends) is not None and access_ends - earliest_now <= wait:
         return None
     return RotationDue(now + max(wait, timedelta()), reason)
@@ -144,7 +145,8 @@ def _find_requested_reason(snapshot: Snapshot) -> Reason | None:
     Returns None if there is no such request, or if the field holds a foreign value that the request
     may not overwrite.
     """
-    request, ledger = snapshot.request, snapshot.ledger
+    request = snapshot.request
+    ledger = snapshot.ledger
     if request is None or request.adopt or request.deliver:
         return None
     if ledger.foreign is not None and not request.overwrite_foreign:
@@ -179,7 +181,8 @@ def build_new_key_spec(snapshot: Snapshot, old_key: IssuedKey | None) -> NewKeyS
     Args:
         old_key: the predecessor as OpenRouter reports it; None if there is none or it was deleted.
     """
-    settings, predecessor = snapshot.target.key, find_predecessor(snapshot)
+    settings = snapshot.target.key
+    predecessor = find_predecessor(snapshot)
     terms = predecessor.terms if predecessor is not None else None
     if old_key is None and predecessor is not None and terms is not None:
         old_key = _reconstruct_deleted_key(snapshot, predecessor, terms)
@@ -190,10 +193,8 @@ def build_new_key_spec(snapshot: Snapshot, old_key: IssuedKey | None) -> NewKeyS
     elif predecessor is not None and terms is None and settings.limit is None:
         return None
     terms = terms or KeyTerms(None, None, False, None)
-    reset, include_byok = (
-        settings.resolve_limit_reset(terms.limit_reset),
-        settings.include_byok_in_limit,
-    )
+    reset = settings.resolve_limit_reset(terms.limit_reset)
+    include_byok = settings.include_byok_in_limit
     budget = build_configured_budget(snapshot, terms)
     limit = budget.compute_new_key_limit().amount if budget is not None else terms.limit
     all_keys_observed = all(

@@ -135,7 +135,8 @@ class TargetStatus:
     @property
     def is_due_early(self) -> bool:
         """Whether the policy's `spread` schedules the next rotation before `every` has passed."""
-        policy, served = self.target.policy, self.served
+        policy = self.target.policy
+        served = self.served
         if self.due_why is not Reason.EVERY or not policy.spread or policy.every is None:
             return False
         if served is None or self.next_due is None:
@@ -279,11 +280,13 @@ def _collect_observed_findings(
 
 def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
     """Yield a finding if an active target's served key is disabled, deleted or expired."""
-    ledger, target = snapshot.observed_ledger.ledger, snapshot.target
+    ledger = snapshot.observed_ledger.ledger
+    target = snapshot.target
     served = ledger.served if ledger is not None and ledger.paused is None else None
     if served is None or snapshot.served_key_accepted or not target.is_configured:
         return
-    lookup, now = snapshot.find_lookup(served.hash), snapshot.vault_now
+    lookup = snapshot.find_lookup(served.hash)
+    now = snapshot.vault_now
     cause = find_invalid_reason(lookup.key, now) if lookup is not None else None
     if cause is None and served.expires_at is not None and served.expires_at <= now:
         cause = Reason.EXPIRED
@@ -299,7 +302,8 @@ def _check_key_removed(snapshot: Snapshot) -> Iterator[Finding]:
 
     A new target that is waiting for its first key gets no finding.
     """
-    ledger, target = snapshot.observed_ledger.ledger, snapshot.target
+    ledger = snapshot.observed_ledger.ledger
+    target = snapshot.target
     if (
         ledger is None
         or ledger.served
@@ -391,7 +395,8 @@ def _describe_consumer_impact(snapshot: Snapshot) -> str:
 
 def _compute_max_age_time(snapshot: Snapshot) -> datetime | None:
     """Return when an active target's served key reaches the policy's `max_age`, or None."""
-    served, max_age = snapshot.served, snapshot.target.policy.max_age
+    served = snapshot.served
+    max_age = snapshot.target.policy.max_age
     if served is None or snapshot.ledger.paused is not None or max_age is None:
         return None
     return served.due_from + max_age

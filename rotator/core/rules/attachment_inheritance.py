@@ -19,10 +19,8 @@ def find_attachment_source(snapshot: Snapshot) -> TrackedKey | None:
     Returns None if there is no such key, or if the configuration names both a guardrail and a
     different workspace, because attachments apply only within their own workspace.
     """
-    predecessor, settings = (
-        snapshot.ledger.served or snapshot.ledger.find_last_retired_key(),
-        snapshot.target.key,
-    )
+    predecessor = snapshot.ledger.served or snapshot.ledger.find_last_retired_key()
+    settings = snapshot.target.key
     if predecessor is None or (
         settings.guardrail and settings.workspace_id not in (None, predecessor.workspace)
     ):
@@ -46,7 +44,8 @@ def resolve_configured_guardrail(snapshot: Snapshot) -> str | None:
 
     If the setting is absent, the guardrail that was configured for the previous key still applies.
     """
-    configured, source = snapshot.target.key.guardrail, find_attachment_source(snapshot)
+    configured = snapshot.target.key.guardrail
+    source = find_attachment_source(snapshot)
     return source.guardrail if configured is None and source is not None else configured or None
 
 
@@ -56,7 +55,8 @@ def has_guardrail_changed(snapshot: Snapshot) -> bool:
     A change of the workspace at the same time does not count, because it applies to the next key.
     The result is False if no key is served.
     """
-    served, workspace = snapshot.ledger.served, snapshot.target.key.workspace_id
+    served = snapshot.ledger.served
+    workspace = snapshot.target.key.workspace_id
     if served is None or workspace not in (None, served.workspace):
         return False
     return _to_guardrail_set(resolve_configured_guardrail(snapshot)) != _to_guardrail_set(
@@ -72,18 +72,18 @@ def find_missing_attachments(snapshot: Snapshot) -> frozenset[Attachment]:
     served = snapshot.ledger.served
     if served is None:
         return frozenset()
-    actual, recorded = (
-        snapshot.attachments.get(served.hash, frozenset()),
-        frozenset(served.attached),
-    )
-    predecessor, decided = snapshot.ledger.find_last_retired_key(), actual | recorded
+    actual = snapshot.attachments.get(served.hash, frozenset())
+    recorded = frozenset(served.attached)
+    predecessor = snapshot.ledger.find_last_retired_key()
+    decided = actual | recorded
     expected = (
         _compute_inherited_attachments(snapshot, predecessor)
         if predecessor is not None
         else frozenset()
     )
     if served.unguarded:  # the recorded attachments may never have been applied
-        expected, decided = merge_attachments(expected, recorded), actual - recorded
+        expected = merge_attachments(expected, recorded)
+        decided = actual - recorded
     return filter_compatible(expected, decided) - actual
 
 
@@ -93,11 +93,9 @@ def _compute_inherited_attachments(snapshot: Snapshot, source: TrackedKey) -> fr
     A newly configured guardrail replaces the previously configured one, but not a guardrail that an
     operator assigned manually.
     """
-    observed, previous_guardrail, configured = (
-        snapshot.attachments,
-        _to_guardrail_set(source.guardrail),
-        resolve_configured_guardrail(snapshot),
-    )
+    observed = snapshot.attachments
+    previous_guardrail = _to_guardrail_set(source.guardrail)
+    configured = resolve_configured_guardrail(snapshot)
     inherited = observed.get(source.hash, frozenset())
     if (
         _to_guardrail_set(configured) != previous_guardrail

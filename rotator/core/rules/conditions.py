@@ -52,8 +52,10 @@ def check_foreign_value(snapshot: Snapshot) -> Finding | None:
     ledger = snapshot.observed_ledger.ledger
     if ledger is None or ledger.foreign is None:
         return None
-    target, request = snapshot.target, snapshot.request
-    flags, is_leak = "--overwrite-foreign", request is not None and request.compromised
+    target = snapshot.target
+    request = snapshot.request
+    flags = "--overwrite-foreign"
+    is_leak = request is not None and request.compromised
     if is_leak:
         flags = f"--compromised {flags}"
     command = f"`rotator rotate {target.name} {flags}`"
@@ -119,7 +121,8 @@ def check_access_expired(snapshot: Snapshot) -> Finding | None:
     That is the case if the key expired before rotator adopted it, or if 0.3.0 marked it as
     temporary. rotator does not replace such a key unless the target sets `expires_in` or `ends`.
     """
-    served, settings = snapshot.ledger.served, snapshot.target.key
+    served = snapshot.ledger.served
+    settings = snapshot.target.key
     if served is None or served.expires_at is None or served.expires_at > snapshot.earliest_now:
         return None
     expired_before_adoption = (
@@ -185,7 +188,8 @@ def check_rotation_backoff(snapshot: Snapshot) -> Finding | None:
 
     A failed hook or attachment repair delays only the removal of old keys.
     """
-    finding, failure = check_backoff(snapshot), snapshot.ledger.failure
+    finding = check_backoff(snapshot)
+    failure = snapshot.ledger.failure
     ignored_reasons = (Reason.HOOK_FAILED, Reason.UNGUARDED)
     return None if failure is not None and failure.reason in ignored_reasons else finding
 
@@ -210,10 +214,8 @@ def check_missing_attachments(snapshot: Snapshot) -> Finding | None:
     if served is None or served.is_read_only or not snapshot.target.is_configured:
         return None
     is_recent = snapshot.vault_now - served.published_at < ATTACHMENT_REPAIR_PERIOD
-    should_compare, guardrail_changed = (
-        served.claimed_at is not None and is_recent,
-        has_guardrail_changed(snapshot),
-    )
+    should_compare = served.claimed_at is not None and is_recent
+    guardrail_changed = has_guardrail_changed(snapshot)
     if (
         not served.unguarded
         and not guardrail_changed
@@ -232,7 +234,9 @@ _ROUTINE_BLOCKERS = frozenset({Reason.SERVED_TWICE, Reason.CONTESTED, Reason.NOT
 
 def compute_blocker_expiry(snapshot: Snapshot, blocker: Finding) -> datetime | None:
     """Return the local time at which a finding stops blocking, or None if it has no set end."""
-    failure, hold, served = snapshot.ledger.failure, snapshot.hold, snapshot.served
+    failure = snapshot.ledger.failure
+    hold = snapshot.hold
+    served = snapshot.served
     if blocker.reason is Reason.BACKING_OFF and failure is not None:
         return _get_next_retry_time(snapshot, failure)
     if blocker.reason is Reason.HELD and hold is not None and hold.until is not None:
@@ -271,7 +275,8 @@ def _is_covered_by_adoption(snapshot: Snapshot) -> bool:
     protects those keys again. It does not lapse for a key whose successor it adopted, because that
     successor proves that the key came back with a backup.
     """
-    adopted_at, served = snapshot.identity.adopted_until, snapshot.ledger.served
+    adopted_at = snapshot.identity.adopted_until
+    served = snapshot.ledger.served
     if adopted_at is None or served is None or served.minted_at > adopted_at:
         return False
     return snapshot.vault_now <= adopted_at + timedelta(days=1) or any(

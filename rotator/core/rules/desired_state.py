@@ -38,11 +38,10 @@ def compute_desired_state(
     Args:
         drain_reading: a current lookup of a retiring key, which may prove that the key is unused.
     """
-    now, deactivation = (
-        snapshot.earliest_now,
-        snapshot.ledger.paused or compute_deactivation(snapshot),
-    )
-    is_leaked, lookup = is_compromised(snapshot, key.hash), snapshot.find_lookup(key.hash)
+    now = snapshot.earliest_now
+    deactivation = snapshot.ledger.paused or compute_deactivation(snapshot)
+    is_leaked = is_compromised(snapshot, key.hash)
+    lookup = snapshot.find_lookup(key.hash)
     if isinstance(key, ServedKey):
         if key.is_read_only:
             return DesiredState(KeyState.UNCHANGED, None, Reason.BORROWED)
@@ -88,7 +87,8 @@ def is_compromised(snapshot: Snapshot, key: str) -> bool:
     It is if this target's ledger or a peer's marks it, or if the operator's emergency request
     covers it. A request for the whole target covers every key until the rotation is done.
     """
-    ledger, request = snapshot.observed_ledger.ledger, snapshot.request
+    ledger = snapshot.observed_ledger.ledger
+    request = snapshot.request
     records = [
         record for record in (ledger.list_tracked_keys() if ledger else ()) if record.hash == key
     ]
@@ -113,7 +113,8 @@ def compute_deactivation(snapshot: Snapshot) -> Deactivation | None:
     The recorded deactivation, or None, is returned unchanged if the target is no longer configured,
     or if a newer release recorded a reason that this release does not know.
     """
-    recorded, access = snapshot.ledger.paused, snapshot.access
+    recorded = snapshot.ledger.paused
+    access = snapshot.access
     # Keep the record if the target has no settings any more, or if a newer release gave a reason
     # that this release does not know. In both cases, it is unknown when the deactivation ends.
     if not snapshot.target.is_configured or (

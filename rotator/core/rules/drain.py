@@ -213,7 +213,8 @@ def _is_only_awaiting_reading(entry: RetiringKey, policy: RetirementPolicy) -> b
     Such a key is not blocked even after its deadline, because a monthly cron job, for example,
     cannot take the second reading any sooner.
     """
-    drained_at, used_at = compute_spending_drained_time(entry, policy), entry.last_used_at
+    drained_at = compute_spending_drained_time(entry, policy)
+    used_at = entry.last_used_at
     if drained_at is None or used_at is None or entry.looked_at is None or entry.first_since:
         return False
     return entry.looked_at < drained_at and used_at <= entry.since + policy.grace
@@ -323,7 +324,8 @@ def compute_stage_with_peers(
     """
     now = snapshot.earliest_now
     stages = [compute_stage(entry, get_retirement_policy(snapshot), now, lookup)]
-    is_disabled, has_grace = entry.disabled_at is not None, entry.removal is RemovalMode.AFTER_GRACE
+    is_disabled = entry.disabled_at is not None
+    has_grace = entry.removal is RemovalMode.AFTER_GRACE
     for peer in snapshot.peer_entries.get(entry.hash, ()):
         peer_key = peer.key
         if (

@@ -27,7 +27,8 @@ def may_have_lost_predecessor(snapshot: Snapshot) -> bool:
 
     Customers are left out, because an import would list the account's keys for each of them.
     """
-    adopted_until, request = snapshot.identity.adopted_until, snapshot.request
+    adopted_until = snapshot.identity.adopted_until
+    request = snapshot.request
     if adopted_until is None or request is None or request.compromised or snapshot.target.group:
         return False
     return snapshot.ledger.first_seen - adopted_until < _RECOVERY_PERIOD
@@ -41,7 +42,8 @@ def is_routine_rotation(snapshot: Snapshot, reason: Reason) -> bool:
 
 def check_blocking_restrictions(snapshot: Snapshot) -> Finding | None:
     """Return a finding if the served key has a restriction that a new key would lack."""
-    ledger, name = snapshot.ledger, snapshot.target.name
+    ledger = snapshot.ledger
+    name = snapshot.target.name
     if ledger.served is None or not (blocking := get_blocking_restrictions(ledger)):
         return None
     detail = (

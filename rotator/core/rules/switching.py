@@ -80,7 +80,8 @@ def has_new_key_spent(snapshot: Snapshot) -> bool:
     `last_used_at` alone is no proof, because rotator's own test of a key may move it. Neither is
     the spending of a key that was in use before it was served, as after a rollback.
     """
-    served, key = snapshot.served, find_served_key(snapshot)
+    served = snapshot.served
+    key = find_served_key(snapshot)
     return served is not None and served.claimed_at is not None and bool(key and key.usage)
 
 

@@ -162,13 +162,12 @@ class Budget:
         anything from what the other keys have left up to the whole limit is acceptable.
         """
         current = inf if key.limit is None else key.limit
-        spent_by_key, lowest, highest = (
-            self.spent_by_key.get(key.hash) or 0.0,
-            self.limit_amount,
-            self.limit_amount,
-        )
+        spent_by_key = self.spent_by_key.get(key.hash) or 0.0
+        lowest = self.limit_amount
+        highest = self.limit_amount
         if self.is_exhausted():
-            lowest, highest = 0.0, min(self.limit_amount, floor_to_cents(spent_by_key))
+            lowest = 0.0
+            highest = min(self.limit_amount, floor_to_cents(spent_by_key))
             if current <= min(self.limit_amount, spent_by_key):
                 highest = current  # the key already cannot spend any more
         elif not self.is_spending_known():
@@ -210,7 +209,9 @@ def build_configured_budget(
         inherit_from: the key, or its recorded terms, that supplies the limit's period and BYOK
             setting if the configuration omits them.
     """
-    settings, ledger, now = snapshot.target.key, snapshot.ledger, snapshot.earliest_now
+    settings = snapshot.target.key
+    ledger = snapshot.ledger
+    now = snapshot.earliest_now
     if settings.limit is None or not snapshot.target.is_configured:
         return None
     limit = _resolve_limit(settings, inherit_from)
@@ -329,7 +330,8 @@ def build_served_key_budget(snapshot: Snapshot) -> Budget | None:
     The result is also None if the key or its limit was not observed. A reading from before the
     current period, or from its first `RESET_LAG`, counts as 0.
     """
-    key, now = get_observed_served_key(snapshot), snapshot.earliest_now
+    key = get_observed_served_key(snapshot)
+    now = snapshot.earliest_now
     if snapshot.served is None or key is None or key.limit is None or not key.limits_known:
         return None
     limit = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
@@ -369,7 +371,8 @@ def should_deactivate_for_limit(snapshot: Snapshot) -> bool:
     either a reset of the limit, or a listing that covers all of the target's keys and shows budget
     left, so that missing data never re-enables a key.
     """
-    ledger, settings = snapshot.ledger, snapshot.target.key
+    ledger = snapshot.ledger
+    settings = snapshot.target.key
     if settings.over_limit is not OverLimitAction.DISABLE:
         return False
     budget = get_enforced_budget(snapshot)

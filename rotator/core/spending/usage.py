@@ -253,11 +253,9 @@ class UsageSnapshot:
         """
         if not self.keys or not other.keys:
             return self if self.keys else other
-        keys, targets, at = (
-            dict(self.keys),
-            dict(self.targets),
-            max(self.observed_at, other.observed_at),
-        )
+        keys = dict(self.keys)
+        targets = dict(self.targets)
+        at = max(self.observed_at, other.observed_at)
         retention_start = _get_retention_start(self.observed_at)
         for hash_prefix, theirs in other.keys.items():
             ours = keys.get(hash_prefix)
@@ -309,7 +307,8 @@ class UsageSnapshot:
     def from_json(cls, document: Mapping[str, Any]) -> UsageSnapshot:
         """Decode the output of `to_json`. Raises ValueError, TypeError or KeyError if invalid."""
         at = datetime.fromisoformat(document["at"])
-        allowances, keys = document.get("allowances", {}), document.get("keys", {})
+        allowances = document.get("allowances", {})
+        keys = document.get("keys", {})
         return cls(
             at,
             {
@@ -453,11 +452,9 @@ def advance_usage(
     for key_hash, (spent, is_final) in _collect_key_readings(
         at, keys, ledgers, retention_start
     ).items():
-        previous, marker_target, key = (
-            base.get_key_usage(key_hash),
-            marker_targets.get(key_hash),
-            keys.get(key_hash),
-        )
+        previous = base.get_key_usage(key_hash)
+        marker_target = marker_targets.get(key_hash)
+        key = keys.get(key_hash)
         if previous is not None and key is None and previous.spent.seen_at >= spent.seen_at:
             continue
         if previous is not None and _is_ahead(previous.spent, spent):
@@ -524,7 +521,8 @@ def _find_double_counted_spending(
 
 def _is_ahead(stored: SpendingReading, listed: SpendingReading) -> bool:
     """Return whether a stored total exceeds a listed one, except by an old release's rounding."""
-    stored_total, total = stored.credits.total or 0.0, listed.credits.total or 0.0
+    stored_total = stored.credits.total or 0.0
+    total = listed.credits.total or 0.0
     return stored_total > total and stored_total != _round_amount(total, _LEGACY_DECIMALS)
 
 
@@ -563,7 +561,8 @@ def _collect_key_readings(
     A key that rotator deleted after `since` gets the reading that its ledger recorded before the
     deletion, because there may have been no listing after the key's last use.
     """
-    readings, is_near_reset = {}, is_near_daily_reset(at)
+    readings = {}
+    is_near_reset = is_near_daily_reset(at)
     for key_hash, key in keys.items():
         spent = _round_reading(SpendingReading(at, key.credits, key.byok))
         is_final = find_invalid_reason(key, at) is not None
@@ -610,10 +609,8 @@ def compute_last_period(
     for name in after.targets:
         if name not in before.targets and not before.keys:
             continue  # without a baseline, older spending cannot be told from this period's
-        earlier, later = (
-            replace(before, observed_at=observed_before).get_target_spending(name),
-            after.get_target_spending(name),
-        )
+        earlier = replace(before, observed_at=observed_before).get_target_spending(name)
+        later = after.get_target_spending(name)
         amount = SpendAmount(
             _compute_closed_period_spend(length, earlier.credits, later.credits),
             _compute_closed_period_spend(length, earlier.byok, later.byok),

@@ -68,12 +68,10 @@ from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 _EMERGENCY_STEP_SECONDS = EMERGENCY_WAIT_SECONDS / 2
 """The timeout of each of the two best-effort steps: reading the attachments and applying them."""
 
-_READ_TIMEOUT_SECONDS, _REPAIR_TIMEOUT_SECONDS, _DETACH_TIMEOUT_SECONDS, _MIN_TIMEOUT_SECONDS = (
-    300.0,
-    60.0,
-    10.0,
-    0.1,
-)
+_READ_TIMEOUT_SECONDS = 300.0
+_REPAIR_TIMEOUT_SECONDS = 60.0
+_DETACH_TIMEOUT_SECONDS = 10.0
+_MIN_TIMEOUT_SECONDS = 0.1
 _NEW_KEY_LAG_SECONDS = 15.0
 """For how long a 400 response about a newly created key counts as transient."""
 
@@ -111,7 +109,8 @@ def _read_deleted_key_attachments(attempt: ActionAttempt, timeout: float) -> Att
     Raises:
         ServiceError: a listing failed.
     """
-    context, snapshot = attempt.context, attempt.snapshot
+    context = attempt.context
+    snapshot = attempt.snapshot
     if (old_key := find_attachment_source(snapshot)) is None:
         return _get_recorded_attachments(attempt)
     workspace = snapshot.target.key.workspace_id or old_key.workspace
@@ -133,7 +132,8 @@ def note_lost_predecessor(attempt: ActionAttempt, *, unguarded: bool) -> bool:
     """
     if not is_predecessor_lost(attempt):
         return unguarded
-    wait_budget, workspace = attempt.context.wait_budget, attempt.candidate_key.key.workspace_id
+    wait_budget = attempt.context.wait_budget
+    workspace = attempt.candidate_key.key.workspace_id
     if not unguarded:
         try:
             with wait_budget.charge_wait(only_on_error=True):
@@ -178,7 +178,8 @@ def _read_attachment_listings(
             which the new key would silently lose.
         ServiceError: a listing failed.
     """
-    context, snapshot = attempt.context, attempt.snapshot
+    context = attempt.context
+    snapshot = attempt.snapshot
     workspace = snapshot.target.key.workspace_id or old_key.workspace
     listings = read_attachment_listings(
         context, workspace, timeout, since=published_at_monotonic(context, snapshot)
@@ -264,7 +265,8 @@ def _compute_new_key_attachments(
     attached = merge_policies(
         get_ledger_attachments(listings, attempt.snapshot.ledger), policies_by_key
     )
-    snapshot, served = replace(attempt.snapshot, attachments=attached), attempt.snapshot.served
+    snapshot = replace(attempt.snapshot, attachments=attached)
+    served = attempt.snapshot.served
     if served is not None and served.unguarded:
         # The served key's repair has not run yet. Include what it lacks, or the rotation would lose
         # those attachments for good.
@@ -281,7 +283,8 @@ def _has_guardrail_budget(attempt: ActionAttempt) -> bool:
     This authenticates with the served key, so it works without the management key's permissions. It
     cannot detect a guardrail or policy that has no budget.
     """
-    context, secret = attempt.context, attempt.snapshot.target.secret
+    context = attempt.context
+    secret = attempt.snapshot.target.secret
     value = extract_key(context.secrets.read(secret.path).fields, secret)
     caller = context.issuer.whoami(value) if value is not None else None
     return caller is not None and caller.has_guardrail_budget
@@ -291,7 +294,8 @@ def _get_recorded_attachments(
     attempt: ActionAttempt, listed: Iterable[Attachment] = ()
 ) -> Attachments:
     """Return the next key's attachments from `listed`, the cache and the ledger, in that order."""
-    snapshot, old_key = attempt.snapshot, find_attachment_source(attempt.snapshot)
+    snapshot = attempt.snapshot
+    old_key = find_attachment_source(attempt.snapshot)
     if old_key is None:
         return compute_next_key_attachments(snapshot)
     known = merge_attachments(snapshot.attachments.get(old_key.hash, ()), old_key.attached)
@@ -314,7 +318,8 @@ def attach_key(
     Raises:
         ServiceError: an attachment was rejected, or did not take effect in time.
     """
-    context, issuer = attempt.context, attempt.context.issuer
+    context = attempt.context
+    issuer = attempt.context.issuer
     started_at = context.clock.monotonic()
     deadline = started_at + timeout
     just_created = attempt.claim is not None and attempt.claim.kind is ClaimKind.ROTATE
@@ -376,7 +381,8 @@ def attach_best_effort(attempt: ActionAttempt) -> bool:
     Returns:
         Whether the key may still lack some attachments.
     """
-    wait_budget, key = attempt.context.wait_budget, attempt.candidate_key.key
+    wait_budget = attempt.context.wait_budget
+    key = attempt.candidate_key.key
     may_be_incomplete = _inherit_best_effort(attempt)
     if not attempt.attachments:
         return may_be_incomplete
@@ -398,7 +404,8 @@ def _inherit_best_effort(attempt: ActionAttempt) -> bool:
     After a failed read, the attempt keeps what is known so far, at least from the ledger and the
     cache.
     """
-    clock, wait_budget = attempt.context.clock, attempt.context.wait_budget
+    clock = attempt.context.clock
+    wait_budget = attempt.context.wait_budget
     attempt.attachments = _get_recorded_attachments(attempt)
     if find_attachment_source(attempt.snapshot) is None:
         return False
@@ -443,7 +450,8 @@ def _read_opt_outs(
 
 def _find_lost_opt_outs(attempt: ActionAttempt, served: ServedKey) -> frozenset[Restriction]:
     """Return the opt-outs that only the served key's predecessor has, from the cached lookups."""
-    old_key, cache = attempt.snapshot.ledger.find_last_retired_key(), attempt.context.fleet.policies
+    old_key = attempt.snapshot.ledger.find_last_retired_key()
+    cache = attempt.context.fleet.policies
     old = cache.get_lookup(old_key.hash) if old_key is not None else None
     new = cache.get_lookup(served.hash)
     if old is None or new is None:
@@ -463,18 +471,19 @@ def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
     Raises:
         ActionFailedError: a request to OpenRouter failed, so the key may still lack attachments.
     """
-    context, snapshot, ledger = attempt.context, attempt.snapshot, attempt.snapshot.ledger
-    served, guardrail_changed = ledger.served, has_guardrail_changed(snapshot)
+    context = attempt.context
+    snapshot = attempt.snapshot
+    ledger = attempt.snapshot.ledger
+    served = ledger.served
+    guardrail_changed = has_guardrail_changed(snapshot)
     # The planner repairs only a served key.
     assert served is not None
     if guardrail_changed:
         # A change of the configuration can affect thousands of targets at the same time.
         acquire_write_permit(attempt)
     try:
-        force_refresh, since = (
-            served.unguarded or not guardrail_changed,
-            published_at_monotonic(context, snapshot),
-        )
+        force_refresh = served.unguarded or not guardrail_changed
+        since = published_at_monotonic(context, snapshot)
         listings = read_attachment_listings(
             context,
             served.workspace,
@@ -498,10 +507,10 @@ def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
         wanted_guardrails = filter_guardrails(
             compute_next_key_attachments(snapshot) if guardrail_changed else current
         )
-        to_attach, to_detach = (
-            merge_attachments(find_missing_attachments(snapshot), wanted_guardrails - current),
-            filter_guardrails(current) - wanted_guardrails,
+        to_attach = merge_attachments(
+            find_missing_attachments(snapshot), wanted_guardrails - current
         )
+        to_detach = filter_guardrails(current) - wanted_guardrails
         for disabled_key in (entry for entry in ledger.retiring if entry.disabled_at is not None):
             if to_attach & get_key_attachments(listings, disabled_key.hash):
                 # An emergency leaves the disabled key on its allowlists, and a full allowlist

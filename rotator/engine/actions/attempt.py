@@ -324,10 +324,8 @@ class ActionAttempt:
                 and self.observed_ledger.ledger is not None
                 and self.observed_ledger.ledger.claim is not None
             ):
-                self.claim, self.claim_written_at = (
-                    self.observed_ledger.ledger.claim,
-                    write_started_at,
-                )
+                self.claim = self.observed_ledger.ledger.claim
+                self.claim_written_at = write_started_at
             return
         raise ActionFailedError(Reason.CONFLICT, is_expected=True)
 
@@ -409,7 +407,8 @@ class ActionAttempt:
             CheckAndSetConflictError: the secret has changed since `base_version`.
             ServiceError: the write failed.
         """
-        path, secrets = self.snapshot.target.secret.path, self.context.secrets
+        path = self.snapshot.target.secret.path
+        secrets = self.context.secrets
         written = run_audited(
             self.context,
             self.build_intent(
@@ -432,7 +431,9 @@ class ActionAttempt:
         fails if another process has written in the meantime. Key lookups, and the listing's entries
         for changed keys, are dropped so that the planner requests them again.
         """
-        context, snapshot, observed_ledger = self.context, self.snapshot, self.observed_ledger
+        context = self.context
+        snapshot = self.snapshot
+        observed_ledger = self.observed_ledger
         served = observed_ledger.ledger.served if observed_ledger.ledger is not None else None
         secret = self.written_secret or snapshot.secret
         if (
@@ -499,11 +500,9 @@ class ActionAttempt:
         head and a configured target's retirement policy. For a configured target without `files` and
         `published` hooks, it marks the served key as announced.
         """
-        context, target, base_version = (
-            self.context,
-            self.snapshot.target,
-            self.observed_ledger.version,
-        )
+        context = self.context
+        target = self.snapshot.target
+        base_version = self.observed_ledger.version
         event = self.build_intent(
             LedgerChange,
             edit.audit_name,
@@ -552,7 +551,8 @@ class ActionAttempt:
 
     def _encode_document(self, ledger: Ledger) -> Mapping[str, Any]:
         """Return a ledger's document for storage, keeping fields that only newer rotators know."""
-        document, previous = encode_ledger(ledger), self.observed_ledger
+        document = encode_ledger(ledger)
+        previous = self.observed_ledger
         if previous.raw_document is None or previous.ledger is None:
             return document
         merged: Mapping[str, Any] = merge_preserving_unknown_fields(

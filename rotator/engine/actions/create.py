@@ -68,11 +68,13 @@ def report_lost_settings(attempt: ActionAttempt, *, emergency: bool) -> None:
     lookup of the old key. Except in an `emergency`, a suspected loss is first confirmed by looking
     up the new key, and nothing is reported if that fails.
     """
-    context, predecessor = attempt.context, find_predecessor(attempt.snapshot)
+    context = attempt.context
+    predecessor = find_predecessor(attempt.snapshot)
     lookup = attempt.snapshot.find_lookup(predecessor.hash) if predecessor is not None else None
     if lookup is None or lookup.key is None:
         return
-    old_key, warnings = lookup.key, context.fleet.inheritance
+    old_key = lookup.key
+    warnings = context.fleet.inheritance
     new_key = attempt.candidate_key.key
     if not warnings.has_unreported_settings(find_lost_settings(old_key, new_key)):
         return

@@ -37,7 +37,8 @@ def deactivate_key(attempt: ActionAttempt, action: DeactivateKey) -> None:
         ActionFailedError: the key is used elsewhere, another target is rolling back to it, or the
             request failed. The claim is released, unless the outcome of the request is unknown.
     """
-    key_hash, name = action.claim.key, attempt.snapshot.target.name
+    key_hash = action.claim.key
+    name = attempt.snapshot.target.name
     # The planner always names the key in the claim.
     assert key_hash is not None
     # A command that has just started does not know yet which keys other targets serve.
@@ -84,9 +85,11 @@ def disable_keys_by_name(context: Context, target: Target, disabled_keys: set[st
         ServiceError: a request to OpenRouter failed.
         AuditUnavailableError: the audit trail could not be written.
     """
-    workspace, identity = target.key.workspace_id, context.identity
+    workspace = target.key.workspace_id
+    identity = context.identity
     account = list_account_keys(context, frozenset({workspace} if workspace else ()))
-    has_keys, target_names = False, (target.name, *target.sibling_targets)
+    has_keys = False
+    target_names = (target.name, *target.sibling_targets)
     for key in account.keys.values():
         marker = parse_marker(key.name)
         if (

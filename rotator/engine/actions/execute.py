@@ -142,7 +142,8 @@ def _to_action_error(
     """Return the error as an `ActionFailedError`. A shutdown does not count as a failure."""
     if isinstance(error, ActionFailedError):
         return error
-    cause, is_shutdown = to_failure_cause(error), isinstance(error, ShutdownRequestedError)
+    cause = to_failure_cause(error)
+    is_shutdown = isinstance(error, ShutdownRequestedError)
     return ActionFailedError(
         cause.reason, cause.detail, retry_after=cause.retry_after, is_expected=is_shutdown
     )
@@ -200,10 +201,8 @@ def record_unreadable_secret(context: Context, target: Target) -> None:
     if observation is None or observation.snapshot.observed_ledger.error is not None:
         return
     snapshot = observation.snapshot
-    mark_unreadable, ledger = (
-        edits.set_unreadable_since(snapshot.vault_now),
-        snapshot.observed_ledger.ledger,
-    )
+    mark_unreadable = edits.set_unreadable_since(snapshot.vault_now)
+    ledger = snapshot.observed_ledger.ledger
     if ledger is None or ledger.unread_since is None:
         create_ledger = edits.CreateLedger(mark_unreadable.apply(build_empty_ledger(snapshot)))
         _try_edit_ledger(

@@ -75,10 +75,12 @@ def _is_limit_contested(attempt: ActionAttempt, action: SetKeyLimit) -> bool:
 
     That is assumed once this process has set the same limit on the key twice within a day.
     """
-    lookup, amount = attempt.snapshot.find_lookup(action.key), action.limit.amount
+    lookup = attempt.snapshot.find_lookup(action.key)
+    amount = action.limit.amount
     current_limit = lookup.key.limit if lookup is not None and lookup.key is not None else None
     lowers = amount is not None and (current_limit is None or current_limit > amount)
-    history, now = attempt.context.fleet.limit_history, attempt.context.clock.monotonic()
+    history = attempt.context.fleet.limit_history
+    now = attempt.context.clock.monotonic()
     return (
         lowers and history.count_recent_writes(action.key, action.limit, now) >= _MAX_DAILY_REPEATS
     )
@@ -94,7 +96,8 @@ def report_limit_warning(attempt: ActionAttempt, edit: RecordLimitWarning) -> No
         AuditUnavailableError: the audit event could not be written.
     """
     attempt.edit_ledger(edit)
-    warning, name = edit.warning, attempt.snapshot.target.name
+    warning = edit.warning
+    name = attempt.snapshot.target.name
     log.warning(
         "target %s has spent %d%% of its limit: %s of %s",
         name, warning.share, format_money(warning.spent), format_exact_money(warning.limit),
@@ -123,7 +126,8 @@ def report_byok_warning(attempt: ActionAttempt, edit: RecordByokWarning) -> None
         AuditUnavailableError: the audit event could not be written.
     """
     attempt.edit_ledger(edit)
-    warning, name = edit.warning, attempt.snapshot.target.name
+    warning = edit.warning
+    name = attempt.snapshot.target.name
     log.warning(
         "target %s has spent %s including BYOK, but its limit of %s does not count BYOK: "
         "set `include_byok_in_limit = true` to enforce the limit on both",
@@ -151,7 +155,8 @@ def report_lost_limit(attempt: ActionAttempt, edit: MarkLostLimitReported) -> No
         ActionFailedError, ServiceError: the ledger could not be written.
         AuditUnavailableError: the audit event could not be written.
     """
-    ledger, name = attempt.snapshot.ledger, attempt.snapshot.target.name
+    ledger = attempt.snapshot.ledger
+    name = attempt.snapshot.target.name
     # The planner has checked both.
     assert ledger.lost_limit is not None
     assert ledger.served is not None

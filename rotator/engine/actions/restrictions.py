@@ -35,7 +35,8 @@ def hold_routine_rotation(attempt: ActionAttempt, opt_outs: frozenset[Restrictio
     Raises:
         ActionFailedError: the rotation is held. The next plan reports that.
     """
-    snapshot, served = attempt.snapshot, attempt.snapshot.ledger.served
+    snapshot = attempt.snapshot
+    served = attempt.snapshot.ledger.served
     if opt_outs and served is not None and is_routine_rotation(snapshot, attempt.reason):
         attempt.edit_ledger(RecordBlockingRestrictions(served.hash, opt_outs))
         raise ActionFailedError(Reason.READ_STALE, is_expected=True)
@@ -52,10 +53,8 @@ def is_predecessor_lost(attempt: ActionAttempt) -> bool:
         return _overwrites_unknown_key(attempt) or any(
             key.attached for key in snapshot.ledger.deleted[-1:]
         )
-    lookup, entry = (
-        snapshot.find_lookup(predecessor.hash),
-        snapshot.ledger.find_retiring_key(predecessor.hash),
-    )
+    lookup = snapshot.find_lookup(predecessor.hash)
+    entry = snapshot.ledger.find_retiring_key(predecessor.hash)
     is_orphan = entry is not None and entry.why is Reason.ORPHANED
     return is_orphan or (lookup is not None and lookup.key is None)
 
@@ -68,7 +67,8 @@ def find_unknown_limit(attempt: ActionAttempt, spec: NewKeySpec) -> frozenset[Re
 
 def _overwrites_unknown_key(attempt: ActionAttempt) -> bool:
     """Return whether the field has a key that the account lacks, for example a deleted one."""
-    foreign, value = attempt.snapshot.ledger.foreign, attempt.observation.secret_value
+    foreign = attempt.snapshot.ledger.foreign
+    value = attempt.observation.secret_value
     if foreign is None or foreign.manages or value is None:
         return False
     return API_KEY_PATTERN.fullmatch(value.reveal()) is not None

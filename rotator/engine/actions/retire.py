@@ -87,10 +87,8 @@ def disable_old_key(attempt: ActionAttempt, action: DisableOldKey) -> None:
         lambda: attempt.context.issuer.set_disabled(entry.hash, disabled=True),
         precondition=lambda: _require_fresh_read(attempt, read_at),
     )
-    propagation_seconds, was_enabled = (
-        result.propagation_seconds,
-        attempt.snapshot.is_key_valid(entry.hash),
-    )
+    propagation_seconds = result.propagation_seconds
+    was_enabled = attempt.snapshot.is_key_valid(entry.hash)
     record_propagation(attempt.context, intent, propagation_seconds, was_enabled=was_enabled)
     # An operator or a pipeline takes no claim, and may have written the key back into the secret
     # between the last read and the disable.
@@ -394,7 +392,8 @@ def _require_not_served(
             the plan was made, or the checks took too long.
     """
     attempt.require_claim_time()
-    context, target = attempt.context, attempt.snapshot.target
+    context = attempt.context
+    target = attempt.snapshot.target
     read_at = context.clock.monotonic()
     current = context.secrets.read(action.secret.path)
     if context.clock.monotonic() - read_at > _freshness_window_seconds(attempt):

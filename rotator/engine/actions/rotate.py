@@ -96,7 +96,7 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
     is_served_key_unusable = attempt.urgent and attempt.reason is not Reason.EXPIRING
     emergency = is_served_key_unusable or action.mark_compromised is not None
     # Read before the claim, because this can take longer than the claim lasts.
-    attempt.attachments, unguarded = () if emergency else read_inherited_attachments(attempt), False
+    attempt.attachments = () if emergency else read_inherited_attachments(attempt)
     # The claim stores the nonce that is part of the new key's name. After a crash or a lost
     # response, the nonce identifies the key in a listing.
     attempt.acquire_claim(action.claim, mark_compromised=action.mark_compromised)
@@ -106,14 +106,17 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
         unguarded = attach_best_effort(attempt)
     else:
         _attach_new_key(attempt)
+        unguarded = False
     unguarded = note_lost_predecessor(attempt, unguarded=unguarded)
     _verify_key(attempt)
     attempt.missing_restrictions |= find_unknown_limit(attempt, action.new_key)
     record_missing_restrictions(attempt)
     # Publish before recording. The promotion starts the old key's grace period, which must not run
     # while applications can still read only the old key.
-    snapshot, candidate = _publish_key(attempt), attempt.candidate_key
-    claimed_at, digest = attempt.held_claim.started_at, intern_value(candidate.secret.sha256())
+    snapshot = _publish_key(attempt)
+    candidate = attempt.candidate_key
+    claimed_at = attempt.held_claim.started_at
+    digest = intern_value(candidate.secret.sha256())
     served = build_served_key(snapshot, candidate.key, value_sha256=digest, claimed_at=claimed_at)
     served = replace(served, attached=attempt.attachments, unguarded=unguarded)
     served = replace(served, guardrail=resolve_configured_guardrail(attempt.snapshot))
@@ -145,7 +148,8 @@ def execute_rollback(attempt: ActionAttempt, action: RollBackKey) -> None:
     unguarded = attach_best_effort(attempt)
     _verify_key(attempt)
     record_missing_restrictions(attempt)
-    snapshot, key = _publish_key(attempt), attempt.candidate_key.key
+    snapshot = _publish_key(attempt)
+    key = attempt.candidate_key.key
     entry = snapshot.ledger.find_retiring_key(key.hash)
     # The planner rolls back only to a retiring key.
     assert entry is not None
@@ -258,7 +262,8 @@ def _create_new_key(attempt: ActionAttempt, spec: NewKeySpec, *, emergency: bool
         if error.reason in CREATE_REJECTED_REASONS:
             context.rate_limiter.record_create_rejection(error.cause.detail)
         raise
-    minted, claim = attempt.candidate_key, attempt.held_claim
+    minted = attempt.candidate_key
+    claim = attempt.held_claim
     # A key that differs from the request must not be published: a higher limit would lift the old
     # one, and another workspace would hide the key from our listings.
     if detail := describe_spec_mismatch(spec, minted.key):
@@ -299,7 +304,8 @@ def _attach_new_key(attempt: ActionAttempt) -> None:
     except ServiceError as error:
         if isinstance(error, RejectedError):
             attempt.context.rate_limiter.record_create_rejection(str(error))
-        reason, retry_after = Reason.NOT_GUARDED, error.retry_after
+        reason = Reason.NOT_GUARDED
+        retry_after = error.retry_after
         raise ActionFailedError(
             reason, str(error), retry_after=retry_after, closing_edit=_build_abandon_edit(attempt)
         ) from None
@@ -311,15 +317,14 @@ def _read_previous_value(attempt: ActionAttempt, action: RollBackKey) -> MintedK
     Raises:
         ActionFailedError: that version no longer contains the key.
     """
-    secret, key_hash = attempt.snapshot.target.secret, action.claim.key
+    secret = attempt.snapshot.target.secret
+    key_hash = action.claim.key
     # A rollback's claim always names its key.
     assert key_hash is not None
     old_version = attempt.context.secrets.read(secret.path, action.version)
     value = extract_key(old_version.fields, secret)
-    entry, key = (
-        attempt.snapshot.ledger.find_retiring_key(key_hash),
-        attempt.snapshot.lookups[key_hash].key,
-    )
+    entry = attempt.snapshot.ledger.find_retiring_key(key_hash)
+    key = attempt.snapshot.lookups[key_hash].key
     # The planner rolls back only to a retiring key that it has looked up.
     assert entry is not None
     assert key is not None
@@ -384,7 +389,8 @@ def _verify_key(attempt: ActionAttempt) -> None:
         ActionFailedError: the key was not accepted, and is abandoned. If the served key fails the
             same check, the reason is an outage and not a bad key.
     """
-    candidate, context = attempt.candidate_key, attempt.context
+    candidate = attempt.candidate_key
+    context = attempt.context
     event = attempt.build_intent(KeyVerify, "verify", key_hash=candidate.key.hash)
 
     def probe_with_retries() -> None:
@@ -447,7 +453,8 @@ def _publish_key(attempt: ActionAttempt) -> Snapshot:
         ActionFailedError: the field was changed, Vault rejected the write, or conflicts persisted
             (the key is abandoned); or Vault stayed unavailable (the claim stays for recovery).
     """
-    secret, delays = attempt.snapshot.target.secret, iter_retry_delays(_RETRY_DELAYS_SECONDS)
+    secret = attempt.snapshot.target.secret
+    delays = iter_retry_delays(_RETRY_DELAYS_SECONDS)
     conflicts = 0
     written: ObservedSecret | None = None
     while written is None:

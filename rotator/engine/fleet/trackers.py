@@ -30,9 +30,11 @@ class DeadKeyTracker:
         self, dead_targets: Iterable[str], unknown_workspaces: Iterable[str]
     ) -> None:
         """Replace the state with what a listing of the account's keys shows."""
-        targets, workspaces = set(dead_targets), frozenset(unknown_workspaces)
+        targets = set(dead_targets)
+        workspaces = frozenset(unknown_workspaces)
         with self._lock:
-            self._targets, self._unknown_workspaces = targets, workspaces
+            self._targets = targets
+            self._unknown_workspaces = workspaces
 
     def mark_dead(self, target: str) -> None:
         """Record that a target's served key is invalid."""

@@ -47,7 +47,9 @@ def confirm_published(
         old_hash: hash of the key that was served before the operation.
         result_code: the result if the check passes. Otherwise the outcome is a failure.
     """
-    context, target, served = operation.context, operation.target, ledger.served
+    context = operation.context
+    target = operation.target
+    served = ledger.served
     assert served is not None  # callers only ask about a ledger that has a served key
 
     def unconfirmed(reason: Reason, detail: str) -> Outcome:
@@ -55,7 +57,8 @@ def confirm_published(
 
     observed = report.snapshot.secret if report is not None and report.snapshot else None
     if observed is not None and observed.value is not None:
-        version, digest = observed.version, observed.value.sha256
+        version = observed.version
+        digest = observed.value.sha256
     else:
         try:
             secret = context.secrets.read(target.secret.path)
@@ -63,7 +66,8 @@ def confirm_published(
             detail = f"done, but the secret could not be read back: {error}"
             return unconfirmed(Reason.UNAVAILABLE, detail)
         value = extract_key(secret.fields, target.secret)
-        version, digest = secret.version, value.sha256() if value is not None else None
+        version = secret.version
+        digest = value.sha256() if value is not None else None
     if digest != served.value_sha256:
         detail = f"done, but version {version} of the secret already holds another value"
         return unconfirmed(Reason.FIELD_CHANGED, detail)

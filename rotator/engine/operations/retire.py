@@ -30,7 +30,8 @@ def retire_keys(operation: Operation, prefix: str | None) -> Outcome:
         ServiceError: a request to Vault or OpenRouter failed.
         UnknownKeyError: the prefix matches no retiring key, or more than one.
     """
-    context, target = operation.context, operation.target
+    context = operation.context
+    target = operation.target
     ledger = observe_with_ledger(context, target).snapshot.ledger
     selected = ledger.retiring
     if prefix is not None:

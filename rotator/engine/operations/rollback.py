@@ -51,7 +51,8 @@ def roll_back_key(operation: Operation, prefix: str | None) -> Outcome:
     Raises:
         UnknownKeyError: the prefix matches no key, or more than one.
     """
-    context, target = operation.context, operation.target
+    context = operation.context
+    target = operation.target
     # The planner rejects a key that another target uses, so it has to know the other targets.
     observe_stale_peers(context, target.name)
     scan_peer_ledgers(context, EMERGENCY_WAIT_SECONDS)
@@ -83,7 +84,8 @@ def _check_idle(operation: Operation, report: ReconcileReport) -> Snapshot | Out
 
     Any finding counts as blocking. None means that the caller must reconcile again.
     """
-    plan, snapshot = report.plan, report.snapshot
+    plan = report.plan
+    snapshot = report.snapshot
     if plan is None or snapshot is None or plan.action is not None:
         return None
     if plan.reason is Reason.CLAIMED or plan.needs:
@@ -103,7 +105,8 @@ def _select_key(operation: Operation, snapshot: Snapshot, prefix: str | None) ->
     Without `prefix`, `choose_rollback_key` decides, and its finding becomes the outcome. If the
     served key has changed since the command began, the outcome is `ATTENTION` instead.
     """
-    ledger, old_hash = snapshot.ledger, baseline_key(snapshot.request)
+    ledger = snapshot.ledger
+    old_hash = baseline_key(snapshot.request)
     served = ledger.served.hash if ledger.served is not None else None
     if prefix is not None:
         key = resolve_key_prefix(operation.target, ledger, prefix)
@@ -136,7 +139,8 @@ def _check_rolled_back(
     Args:
         earlier_failure: the failure that the ledger recorded before the rollback, which is ignored.
     """
-    ledger, plan = report.ledger, report.plan
+    ledger = report.ledger
+    plan = report.plan
     if ledger is not None and ledger.served is not None and ledger.served.hash == key_hash:
         if not ledger.served.compromised:
             return confirm_published(operation, report, ledger, old_hash, ResultCode.ROLLED_BACK)

@@ -36,7 +36,8 @@ def check_management_key_lookup(run: SelftestRun) -> Iterator[AssumptionResult]:
     The listing has shown that the key is valid. The response's fields are stored in
     `run.management_key`.
     """
-    check, response = SelftestCheck.MANAGEMENT_KEY_LOOKUP, run.calls.read(run.probe.current_key)
+    check = SelftestCheck.MANAGEMENT_KEY_LOOKUP
+    response = run.calls.read(run.probe.current_key)
     run.management_key = data = response.data
     if not data:
         yield check.failed(f"the key can list keys, but GET /key returned {response.summary}")
@@ -81,7 +82,8 @@ def check_listing(run: SelftestRun) -> Iterator[AssumptionResult]:
         if len(first) < 2:
             raise NotApplicableError("the workspace has fewer than two keys")
         # As in rotator's own listing, the next page begins with the last key of this one.
-        following, again = run.list_hashes(len(first) - 1), run.list_hashes()
+        following = run.list_hashes(len(first) - 1)
+        again = run.list_hashes()
         if [key for key in first if key in again] != [key for key in again if key in first]:
             yield SelftestCheck.LISTING_ORDER.failed(
                 "two listings had the same keys in different orders"

@@ -91,7 +91,8 @@ def run_selftest(
     Raises:
         ServiceError: the keys cannot be listed, so nothing was created.
     """
-    started_at, started = calls.clock.now(), calls.clock.monotonic()
+    started_at = calls.clock.now()
+    started = calls.clock.monotonic()
     keys = ThrowawayKeys(probe, calls, run_id)
     results: dict[SelftestCheck, AssumptionResult] = {}
     interrupted = False

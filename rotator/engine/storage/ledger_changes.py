@@ -70,10 +70,8 @@ def is_snapshot_outdated(snapshot: Snapshot, changes: LedgerChanges) -> bool:
 
     Only the index `changes` is consulted, so the result is False for a target that it lacks.
     """
-    changed_at, observed_version_time = (
-        changes.get(snapshot.target.name),
-        snapshot.observed_ledger.created_time,
-    )
+    changed_at = changes.get(snapshot.target.name)
+    observed_version_time = snapshot.observed_ledger.created_time
     return changed_at is not None and (
         observed_version_time is None or observed_version_time < changed_at
     )

@@ -47,7 +47,8 @@ def write_liveness(context: Context, *, rules_digest: str, is_daemon: bool) -> f
         can_write_audit = False
     try:
         record = context.ledgers.read(LIVENESS_DOCUMENT)
-        now, previous = record.vault_time, _decode_last_run(record)
+        now = record.vault_time
+        previous = _decode_last_run(record)
         is_unchanged = previous is not None and (
             previous.can_write_audit,
             previous.rules_digest,
@@ -77,7 +78,8 @@ def mark_daemon_stopped(context: Context) -> None:
     """
     with suppress(ServiceError):
         record = context.ledgers.read(LIVENESS_DOCUMENT)
-        previous, now = _decode_last_run(record), record.vault_time
+        previous = _decode_last_run(record)
+        now = record.vault_time
         if (
             previous is not None
             and previous.host == context.identity.host

@@ -28,7 +28,8 @@ def record_propagation(
             request is repeated after a lost response.
     """
     assert intent.key_hash is not None
-    propagation, now = context.propagation, context.clock.monotonic()
+    propagation = context.propagation
+    now = context.clock.monotonic()
     if seconds is not None:
         propagation.record(intent.key_hash, seconds, now)
     elif was_enabled and not propagation.has_deadline(intent.key_hash):

@@ -159,7 +159,8 @@ class _Demo:
             seconds=30,
         )
         fault = self._sandbox.faults.add(delay_response)
-        suspect, since = None, 0.0
+        suspect = None
+        since = 0.0
         while True:
             yield
             candidate = (
@@ -167,7 +168,8 @@ class _Demo:
             )
             # An ordinary response may still be in flight, so require the same key on two ticks.
             if candidate != suspect:
-                suspect, since = candidate, time.monotonic()
+                suspect = candidate
+                since = time.monotonic()
             elif candidate is not None:
                 # A single interrupted rotation is easier to follow, so let the others finish.
                 key_hash, name = candidate

@@ -102,7 +102,8 @@ def plan_add(given: PlanInput) -> AddPlan:
 
 def _plan_file_targets(given: PlanInput, warnings: list[str]) -> list[TargetPlan]:
     """Return a plan for each target that has a key in the files, and append to `warnings`."""
-    name, inventory = given.request.name, given.inventory
+    name = given.request.name
+    inventory = given.inventory
     assignments = assign_keys(given.files, inventory, name)
     warnings += assignments.warnings
     plans = []
@@ -163,7 +164,8 @@ def _plan_existing_target(
     Args:
         takeover: the hash of a key in one of the target's files that becomes its served key.
     """
-    target, ledger = stored.configured, stored.ledger
+    target = stored.configured
+    ledger = stored.ledger
     served_key = takeover or stored.served_key
     files = dict.fromkeys(match.file for match in matches)
     moved = (find_same_file(file, target.imported_from if target else ()) for file in files)
@@ -214,7 +216,9 @@ def _list_leak_warnings(stored: StoredTarget, matches: Sequence[KeyMatch]) -> It
 
 def _plan_push_target(given: PlanInput) -> TargetPlan:
     """Return the plan for the target that ``--push`` is for."""
-    name, prefix, inventory = given.request.name, given.request.replaces, given.inventory
+    name = given.request.name
+    prefix = given.request.replaces
+    inventory = given.inventory
     assert name is not None
     stored = inventory.store.targets.get(name)
     if stored is None:
@@ -296,7 +300,8 @@ def _plan_hook_change(
     given: PlanInput, name: str, hooks: Mapping[int, HookTable]
 ) -> HookChange | None:
     """Return the requested hook and the existing hook that it repeats or replaces, or None."""
-    request, path = given.request, given.environ.get("PATH", "").strip() or os.defpath
+    request = given.request
+    path = given.environ.get("PATH", "").strip() or os.defpath
     if request.push is not None:
         hook = ShellHook(name, request.push, str(request.directory), path)
     elif request.restart is not None:

@@ -134,7 +134,8 @@ def add_application(
         AddRefusedError, ManualStepsRequiredError, ConfigurationError: nothing was changed.
         AddFailedError, ServiceError, AuditUnavailableError: the request can be repeated.
     """
-    account, resolve_access = Account(caller.warn), cache(console.resolve_access)
+    account = Account(caller.warn)
+    resolve_access = cache(console.resolve_access)
 
     def propose() -> _Proposal:
         return _propose(request, environ, resolve_access, account, caller)
@@ -145,7 +146,8 @@ def add_application(
     if proposal.plan.has_work:
         with lock_config(request.config_file, caller.warn):
             # Another `add`, or a rotation, may have run while the operator was reading.
-            confirmed, proposal = proposal.plan, propose()
+            confirmed = proposal.plan
+            proposal = propose()
             if proposal.plan != confirmed:
                 caller.warn("the configuration or the keys have changed in the meantime")
                 console.confirm(proposal.plan)
@@ -240,8 +242,10 @@ def _configure(
     caller: Caller,
 ) -> Config:
     """Write the secrets, the ledgers and then the configuration, and return the configuration."""
-    plan, setup = proposal.plan, proposal.setup
-    base, previous = setup.text, None if setup.initial is not None else setup.text
+    plan = proposal.plan
+    setup = proposal.setup
+    base = setup.text
+    previous = None if setup.initial is not None else setup.text
     file = setup.config.source
     try:
         if setup.initial is not None:
@@ -340,7 +344,8 @@ def predict_rotation(
     plan: TargetPlan, target: Target, config: Config, inventory: Inventory
 ) -> datetime | None:
     """Return when a target is next rotated, or None if it is on hold or has a problem."""
-    now, stored = inventory.now, inventory.store.targets.get(plan.name)
+    now = inventory.now
+    stored = inventory.store.targets.get(plan.name)
     ledger = stored.ledger if stored is not None else None
     if plan.problem or (ledger is not None and ledger.hold is not None):
         return None

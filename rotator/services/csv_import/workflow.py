@@ -210,7 +210,8 @@ def resolve_ids(
     rows: dict[str, CustomerRow] = {}
     problems = list(customer_file.problems)
     for customer, row in customer_file.rows.items():
-        resolved, error = customer, None
+        resolved = customer
+        error = None
         if customer not in existing and customer not in confirmed_new_ids:
             matches = by_canonical.get(_canonical_id(customer), [])
             if match_ids and len(matches) == 1:

@@ -320,7 +320,8 @@ def evaluate_verification(output: str) -> Verification:
         return Verification(
             tuple(map(sanitize_message, quoted)) or ("the command printed nothing",)
         )
-    failures, warnings = [], []
+    failures = []
+    warnings = []
     for check in checks:
         message = f"{check['name']}: {check['detail']}"
         message += f"; {check['hint']}" if check["hint"] else ""

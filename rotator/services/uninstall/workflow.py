@@ -177,7 +177,8 @@ def _make_plan(runtime: Runtime, caller: Caller, *, allow_daemon: bool) -> Unins
         raise OperatorActionRequiredError(context.operator_question)
     ledgers = _read_ledgers(context.ledgers, documents, config.daemon.workers)
     now = runtime.clock.now()
-    due, kept = list[OldKeyEntry](), list[OldKeyEntry]()
+    due = list[OldKeyEntry]()
+    kept = list[OldKeyEntry]()
     for entry in list_old_keys(ledgers, runtime.issuer, caller):
         policy = ledgers[entry.target].policy
         is_due = liveness is not None and compute_stage(entry.key, policy, now).is_due(now)
@@ -238,7 +239,8 @@ def _execute_plan(
     No old key is removed if the plan has no liveness record. If removing old keys raises an error,
     the documents are kept.
     """
-    context, workers = runtime.context(), runtime.config.daemon.workers
+    context = runtime.context()
+    workers = runtime.config.daemon.workers
     runtime.audit_start(context)
     audit_command(context, "uninstall", None, current_operator())
     if plan.has_liveness_record:

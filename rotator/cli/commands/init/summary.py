@@ -41,7 +41,8 @@ def _print_contents(file: Path, targets: Sequence[ProposedTarget], remark: str) 
 
 def _print_state_notes(result: InitResult) -> None:
     """Print notes on the state path: existing installations, and who can write to it."""
-    state, mount = result.state, result.dedicated_mount
+    state = result.state
+    mount = result.dedicated_mount
     if state.installation is not None:
         echo(
             f"{state.prefix} contains the state of the rotator instance {state.instance}, and the new configuration uses that state. "
@@ -151,7 +152,8 @@ def print_import_next_steps(
 
 def _print_switchover(switchover: Switchover) -> None:
     """Print which variables to remove from an application's file, and how to load the new file."""
-    path, variables = str(switchover.file), format_names(switchover.variables)
+    path = str(switchover.file)
+    variables = format_names(switchover.variables)
     echo()
     if switchover.source is None:
         echo(
