@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import partial
 
 from rotator.core.keys.marker import parse_marker
 from rotator.core.ledger import edits
@@ -13,13 +12,13 @@ from rotator.core.model.snapshot import ObservedValue
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError, acquire_write_permit
+from rotator.engine.actions.direct import change_key_without_claim
 from rotator.engine.actions.retire import abort_on_conflicting_claim
 from rotator.engine.context import Context
 from rotator.engine.observation.key_listing import list_account_keys
 from rotator.engine.observation.observe import find_unmanaged_refs
 from rotator.engine.observation.peer_ledgers import observe_stale_peers
 from rotator.engine.rate_limiter import WritePriority
-from rotator.engine.storage.audit import run_audited
 from rotator.engine.storage.propagation import record_propagation
 from rotator.errors import CheckAndSetConflictError
 from rotator.events import KeyDisable, Phase, SecretWithdraw
@@ -111,10 +110,7 @@ def disable_keys_by_name(context: Context, target: Target, disabled_keys: set[st
             )
             context.rate_limiter.acquire(WritePriority.URGENT)
             disabled_keys.add(key.hash)
-            disable = partial(context.issuer.set_disabled, key.hash, disabled=True)
-            record_propagation(
-                context, event, run_audited(context, event, disable).propagation_seconds
-            )
+            change_key_without_claim(context, key, event)
     return has_keys
 
 

@@ -45,6 +45,20 @@ def set_key_disabled(
     )
     context.rate_limiter.acquire(WritePriority.URGENT)
     intent = event_type(phase=Phase.INTENT, op=f"{operation_id}/{verb}", key_hash=key.hash)
+    change_key_without_claim(context, key, intent)
+
+
+def change_key_without_claim(
+    context: Context, key: IssuedKey, intent: KeyDisable | KeyEnable
+) -> None:
+    """Disable or enable a key as the intent says, audit that, and record a disable's propagation.
+
+    The caller must have waited for the rate limiter.
+
+    Raises:
+        ServiceError, AuditUnavailableError: see `set_key_disabled`.
+    """
+    disabled = isinstance(intent, KeyDisable)
     updated = run_audited(
         context, intent, lambda: context.issuer.set_disabled(key.hash, disabled=disabled)
     )
