@@ -484,7 +484,9 @@ class _SharedObservation:
         for target in self._with_row():
             snapshot = target.observation.snapshot
             if snapshot.observed_ledger.ledger is not None:
-                target.next_attachments = compute_next_key_attachments(snapshot)
+                target.next_attachments = compute_next_key_attachments(
+                    snapshot.ledger, snapshot.target.key, snapshot.attachments
+                )
 
     def build_report(self) -> StatusReport:
         """Plan each reported or named target, and return the rows, the most serious state first."""

@@ -10,8 +10,7 @@ from datetime import datetime, timedelta
 
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import ServedKey, TrackedKey
-from rotator.core.model.snapshot import Snapshot
-from rotator.core.target import NO_EXPIRY, Target
+from rotator.core.target import NO_EXPIRY, KeySettings, Target
 
 _MIN_LIFETIME_FRACTION = 0.49
 """The fraction of its lifetime before which a key is not replaced because of its expiry.
@@ -37,20 +36,19 @@ def compute_renewal_time(target: Target, key: ServedKey) -> datetime | None:
     return max(earliest, expires_at - target.policy.grace - target.policy.drain.deadline)
 
 
-def compute_new_key_expiry(snapshot: Snapshot, predecessor: TrackedKey | None) -> datetime | None:
+def compute_new_key_expiry(
+    settings: KeySettings, latest_now: datetime, predecessor: TrackedKey | None
+) -> datetime | None:
     """Return the expiry for a key that is created now, in whole seconds, or None for no expiry.
 
     The key gets the configured or inherited lifetime, and expires no later than access ends. The
     lifetime counts from the later of the two clocks, because with a clock that is a day behind, the
     key could expire before its replacement is due.
     """
-    settings = snapshot.target.key
     lifetime = settings.expires_in or (
         _get_inherited_lifetime(predecessor) if predecessor is not None else None
     )
-    lifetime_ends = (
-        None if lifetime is None or lifetime == NO_EXPIRY else snapshot.latest_now + lifetime
-    )
+    lifetime_ends = None if lifetime is None or lifetime == NO_EXPIRY else latest_now + lifetime
     candidates = [
         end.replace(microsecond=0) for end in (lifetime_ends, settings.ends) if end is not None
     ]

@@ -98,7 +98,7 @@ def schedule_repair(record: DeliveryRecord, target: str, now: datetime) -> Deliv
 def _is_delivery_needed(snapshot: Snapshot) -> bool:
     """Return whether a delivery is pending, or a file has an old key that no longer works."""
     return snapshot.ledger.is_delivery_pending or any(
-        has_invalid_old_key(snapshot, file) for file in select_delivery_files(snapshot)
+        has_invalid_old_key(snapshot, file) for file in select_delivery_files(snapshot.files)
     )
 
 
@@ -148,7 +148,7 @@ def _needs_lookup(snapshot: Snapshot, served: ServedKey) -> bool:
 
 def _build_action(snapshot: Snapshot, served: ServedKey) -> DeliverKey:
     """Return the action that delivers the served key, without the steps that are done."""
-    files = select_delivery_files(snapshot)
+    files = select_delivery_files(snapshot.files)
     # A rollback publishes a key again, so the hash alone does not identify a delivery.
     publication = f"{served.hash} {served.published_at.isoformat()}"
     progress = snapshot.delivery_record.progress
@@ -217,7 +217,7 @@ def _list_outdated_files(snapshot: Snapshot) -> list[str]:
     """Return the paths in `files` that lack the served key."""
     served = snapshot.ledger.served
     assert served is not None
-    files = select_delivery_files(snapshot)
+    files = select_delivery_files(snapshot.files)
     return [file.path for file in files if served.value_sha256 not in file.digests]
 
 

@@ -469,7 +469,9 @@ def diagnose_served_key(snapshot: Snapshot) -> tuple[Reason | None, Plan | None]
         if any(key.hash == served.hash and key.disable_claimed for key in sibling_keys):
             # rotator disabled the key while the customer was in another group.
             return Reason.DISABLED, None
-    if access_expired := check_access_expired(snapshot):
+    if access_expired := check_access_expired(
+        snapshot.ledger, snapshot.target, snapshot.earliest_now
+    ):
         return None, Plan.from_blocker(access_expired)
     reason = find_invalid_reason(lookup.key, snapshot.earliest_now)
     if reason is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from rotator.core.ledger import edits
+from rotator.core.ledger.model import Ledger
 from rotator.core.model.actions import Finding, Plan, RotateKey, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
@@ -36,7 +37,7 @@ def find_incident(snapshot: Snapshot, plan: Plan) -> Finding | None:
                 f"{_RESTART_ADVICE}"
             )
             return Finding(plan.reason, detail, served.hash)
-        case RotateKey() if served is None and _was_key_removed(snapshot):
+        case RotateKey() if served is None and _was_key_removed(snapshot.observed_ledger.ledger):
             detail = (
                 f"The key was removed from {snapshot.target.secret}, so rotator has created a new "
                 "key. Restart any application that started without a key."
@@ -52,9 +53,8 @@ def _has_failed_unexpectedly(snapshot: Snapshot, reason: Reason) -> bool:
     return is_invalid and not snapshot.serves_removed_key()
 
 
-def _was_key_removed(snapshot: Snapshot) -> bool:
+def _was_key_removed(ledger: Ledger | None) -> bool:
     """Return whether another writer removed the served key. Only that sets `Ledger.vacant`."""
-    ledger = snapshot.observed_ledger.ledger
     if ledger is None or ledger.vacant is None:
         return False
     last_retired = ledger.find_last_retired_key()

@@ -37,10 +37,12 @@ Each `_check_*` function returns a description of the violated invariant, or Non
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from datetime import datetime
 from math import inf
 
 from rotator.core.ledger.edits import AbandonAttempt, CreateLedger, LedgerEdit, PromoteKey
-from rotator.core.ledger.model import Claim, ClaimKind, RemovalMode, RetiringKey
+from rotator.core.ledger.model import Claim, ClaimKind, RemovalMode, RetiringKey, ServedKey
 from rotator.core.model.actions import (
     Action,
     DeactivateKey,
@@ -56,7 +58,7 @@ from rotator.core.model.actions import (
     UpdateLedger,
     WithdrawField,
 )
-from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, Snapshot
+from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, PeerEntry, Snapshot
 from rotator.core.reasons import SCHEDULED_REASONS, Reason
 from rotator.core.rules.drain import (
     RetirementStage,
@@ -64,7 +66,7 @@ from rotator.core.rules.drain import (
     get_retirement_policy,
 )
 from rotator.core.scheduling.schedule import get_min_rotation_age
-from rotator.core.target import AccessState, DeadlineAction
+from rotator.core.target import AccessState, DeadlineAction, RotationPolicy
 from rotator.errors import InvariantViolationError
 
 
@@ -97,7 +99,7 @@ def _find_violation(snapshot: Snapshot, action: Action) -> str | None:
             )
             is_served = served is not None and served.hash == key
             is_compromised = is_served and served is not None and served.compromised
-            if is_compromised or _is_compromised_in_peer_ledger(snapshot, key):
+            if is_compromised or _is_compromised_in_peer_ledger(snapshot.peer_entries, key):
                 return "a key that leaked is not enabled"
             return None if is_served else "only a served key is enabled"
         case SetKeyLimit():
@@ -106,13 +108,14 @@ def _find_violation(snapshot: Snapshot, action: Action) -> str | None:
             served = snapshot.ledger.served
             if served is None or served.hash != key:
                 return "only the served key is delivered"
-            is_leaked = served.compromised or _is_compromised_in_peer_ledger(snapshot, key)
+            is_leaked_elsewhere = _is_compromised_in_peer_ledger(snapshot.peer_entries, key)
+            is_leaked = served.compromised or is_leaked_elsewhere
             return "a key that leaked is not delivered" if is_leaked else None
         case RecoverClaim():
             return _check_claim_recovery(snapshot, action)
         case RotateKey(claim):
             return _check_new_claim(snapshot, claim, ClaimKind.ROTATE) or _check_rotation(
-                snapshot, claim.reason
+                snapshot.ledger.served, snapshot.target.policy, snapshot.vault_now, claim.reason
             )
         case RollBackKey(claim):
             return _check_new_claim(snapshot, claim, ClaimKind.ROLLBACK) or _check_rollback(
@@ -141,16 +144,17 @@ def _find_violation(snapshot: Snapshot, action: Action) -> str | None:
             )
 
 
-def _check_rotation(snapshot: Snapshot, reason: Reason) -> str | None:
+def _check_rotation(
+    served: ServedKey | None, policy: RotationPolicy, vault_now: datetime, reason: Reason
+) -> str | None:
     """Return a violation if a scheduled rotation would replace a just-published key, else None.
 
     An adopted key is exempt, because it may be much older than its publication.
     """
-    served = snapshot.ledger.served
     if reason not in SCHEDULED_REASONS or served is None or served.claimed_at is None:
         return None
-    age = snapshot.vault_now - served.published_at
-    is_too_young = -VAULT_CLOCK_RESOLUTION <= age < get_min_rotation_age(snapshot.target.policy)
+    age = vault_now - served.published_at
+    is_too_young = -VAULT_CLOCK_RESOLUTION <= age < get_min_rotation_age(policy)
     return "the served key is younger than any schedule allows" if is_too_young else None
 
 
@@ -230,7 +234,7 @@ def _check_rollback(snapshot: Snapshot, action: RollBackKey) -> str | None:
         return "a delete of this key was claimed once"
     if snapshot.served_by_peers.get(key):
         return "another target serves this key"
-    if _is_compromised_in_peer_ledger(snapshot, key):
+    if _is_compromised_in_peer_ledger(snapshot.peer_entries, key):
         return "another ledger says that this key leaked"
     if snapshot.ledger.foreign is not None or not snapshot.secret.live:
         return "nothing is served over a foreign value or without a live version"
@@ -239,9 +243,11 @@ def _check_rollback(snapshot: Snapshot, action: RollBackKey) -> str | None:
     return None
 
 
-def _is_compromised_in_peer_ledger(snapshot: Snapshot, key: str) -> bool:
+def _is_compromised_in_peer_ledger(
+    peer_entries: Mapping[str, tuple[PeerEntry, ...]], key: str
+) -> bool:
     """Return whether another target's ledger marks the key with this hash as compromised."""
-    return any(peer.key.compromised for peer in snapshot.peer_entries.get(key, ()))
+    return any(peer.key.compromised for peer in peer_entries.get(key, ()))
 
 
 def _check_deactivation(snapshot: Snapshot, claim: Claim) -> str | None:

@@ -189,7 +189,7 @@ def _collect_account_findings(snapshot: Snapshot) -> tuple[Finding, ...]:
 
 def _choose_plan(snapshot: Snapshot) -> Plan:
     """Run the steps that the module docstring lists, and return the first plan."""
-    if unusable := check_ledger_unusable(snapshot):
+    if unusable := check_ledger_unusable(snapshot.observed_ledger):
         return Plan.from_blocker(unusable)
     # This precedes the claim check because applications may be failing. The process that disabled
     # the key may have crashed with the claim, and waiting for its timeout would prolong the outage.
@@ -466,7 +466,7 @@ def _plan_rotation(snapshot: Snapshot) -> Plan:
         if rollback is not None:
             return replace(rollback, reason=reason)
     # The new key inherits its settings, so they come from a lookup and not from an older listing.
-    predecessor = find_predecessor(snapshot)
+    predecessor = find_predecessor(snapshot.ledger)
     if predecessor is None and snapshot.listing is None and may_have_lost_predecessor(snapshot):
         return Plan(reason, needs=(NeedKeyListing(),))
     lookup = snapshot.lookups.get(predecessor.hash) if predecessor is not None else None
@@ -582,8 +582,8 @@ def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None
     )
     if can_wait and (shared := check_key_served_twice(snapshot)):
         return shared
-    if is_routine_rotation(snapshot, reason) and (
-        restricted := check_blocking_restrictions(snapshot)
+    if is_routine_rotation(snapshot.request, reason) and (
+        restricted := check_blocking_restrictions(snapshot.ledger, snapshot.target.name)
     ):
         return restricted
     if reason in SCHEDULED_REASONS and (contested := check_field_contested(snapshot)):

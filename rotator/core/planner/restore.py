@@ -115,7 +115,7 @@ class _Target:
         self.records = {key.hash: key for key in (*ledger.deleted, *ledger.list_tracked_keys())}
         value = snapshot.secret.value
         self.field = self.to_hash(value.sha256) if value and value.sha256 else None
-        files = (file.digests for file in select_delivery_files(snapshot))
+        files = (file.digests for file in select_delivery_files(snapshot.files))
         self.copies = sorted(map(self.to_hash, evidence.damaged_file.union(*files)))
         self.keys = {key.hash: key for key in evidence.keys.values() if self._may_be_served(key)}
 
@@ -203,7 +203,7 @@ def _may_have_lost_newer_key(target: _Target, kept: str) -> bool:
     that is about to be retired.
     """
     newer = target.list_newer(kept)
-    has_unreadable_file = any(file.problem for file in select_delivery_files(target.snapshot))
+    has_unreadable_file = any(file.problem for file in select_delivery_files(target.snapshot.files))
     if (target.is_pushed or has_unreadable_file) and any(map(target.works, newer)):
         return True
     is_confirmed = kept in target.copies or (target.evidence.has_file and kept == target.field)
@@ -397,7 +397,7 @@ def _record_deleted_keys(target: _Target, ledger: Ledger) -> Ledger:
     """
     snapshot = target.snapshot
     now = target.snapshot.latest_now
-    for digest in _list_only_keys(file.digests for file in select_delivery_files(snapshot)):
+    for digest in _list_only_keys(file.digests for file in select_delivery_files(snapshot.files)):
         if digest in target.evidence.deleted and not ledger.tracks_key(digest):
             key = IssuedKey(digest, "", True, limits_known=False)
             entry = build_retiring_key(key, ledger.secret, since=now, why=Reason.ORPHANED)
@@ -434,7 +434,7 @@ def _choose_announced_key(
         return "" if may_be_behind else backup.announced
     # The backup does not show whether this key's delivery succeeded. Only spending proves that an
     # application has switched to the key. Otherwise it is delivered again.
-    files = select_delivery_files(target.snapshot)
+    files = select_delivery_files(target.snapshot.files)
     is_in_files = all(served.value_sha256 in file.digests for file in files)
     is_imported = not served.minted_by_us and backup.served is None
     is_used = bool(target.keys[served.hash].usage) and not target.is_pushed

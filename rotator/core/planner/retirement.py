@@ -48,6 +48,7 @@ from rotator.core.rules.spending_readings import (
 )
 from rotator.core.rules.switching import LIKELY_CAUSES, is_awaiting_switch
 from rotator.core.scheduling.windows import find_next_opening
+from rotator.core.target import Target
 
 
 def plan_retirement(snapshot: Snapshot, blocker: Finding | None = None) -> Plan:
@@ -102,7 +103,7 @@ def _plan_retiring_key(
     if desired.is_due(now):
         if blocker := _find_retirement_blocker(snapshot, entry, desired, served_key_blocker):
             return Plan.from_blocker(blocker, wake_at=compute_blocker_expiry(snapshot, blocker))
-        allowed_at = _find_next_allowed_time(snapshot, entry, desired)
+        allowed_at = _find_next_allowed_time(snapshot.target, snapshot.earliest_now, entry, desired)
         if allowed_at > now:
             return Plan(Reason.NOT_DUE, wake_at=_to_local_wake_time(snapshot, allowed_at))
         if lookup is None:
@@ -250,7 +251,7 @@ def _find_retirement_blocker(
         return None
     if (
         blocker := check_foreign_value(snapshot)
-        or check_no_live_version(snapshot)
+        or check_no_live_version(snapshot.secret, snapshot.ledger)
         or check_clock_skew(snapshot)
     ):
         return blocker
@@ -274,16 +275,16 @@ def build_unreadable_peers_finding(names: Collection[str]) -> Finding:
 
 
 def _find_next_allowed_time(
-    snapshot: Snapshot, entry: RetiringKey, desired: DesiredState
+    target: Target, earliest_now: datetime, entry: RetiringKey, desired: DesiredState
 ) -> datetime:
     """Return when the policy's windows and blackouts next allow a drain check or a disable.
 
     They do not apply to a delete, an immediate removal, or a target that is no longer configured.
     """
     is_immediate = entry.removal is RemovalMode.AT_ONCE
-    if desired.state is KeyState.DELETED or is_immediate or not snapshot.target.is_configured:
-        return snapshot.earliest_now
-    return find_next_opening(snapshot.target.policy, snapshot.earliest_now)
+    if desired.state is KeyState.DELETED or is_immediate or not target.is_configured:
+        return earliest_now
+    return find_next_opening(target.policy, earliest_now)
 
 
 def _plan_missing_key(snapshot: Snapshot, entry: RetiringKey) -> Plan:

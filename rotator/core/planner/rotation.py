@@ -9,9 +9,10 @@ from rotator.core.formatting import format_timestamp
 from rotator.core.keys.marker import KeyMarker
 from rotator.core.keys.model import IssuedKey, KeyLimit, NewKeySpec, clamp_limit
 from rotator.core.ledger.edits import MarkCompromised
-from rotator.core.ledger.model import ClaimKind, KeyTerms, ServedKey, TrackedKey
+from rotator.core.ledger.model import ClaimKind, KeyTerms, Ledger, ServedKey, TrackedKey
 from rotator.core.model.actions import Finding, RotateKey
 from rotator.core.model.expiry import compute_new_key_expiry, compute_renewal_time
+from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, Snapshot
 from rotator.core.planner.claims import build_claim
 from rotator.core.planner.key_records import extract_key_terms
@@ -28,6 +29,7 @@ from rotator.core.spending.limits import (
     count_against_limit,
     get_key_remaining_limit,
 )
+from rotator.core.target import RotationPolicy
 
 _OVERDUE_AFTER = timedelta(days=2)
 """How late a rotation must be to count as overdue. A daily cron job may miss one run."""
@@ -52,7 +54,7 @@ def compute_rotation_due(snapshot: Snapshot) -> RotationDue | None:
     earliest_now = snapshot.earliest_now
     if ledger.paused is not None:
         return None
-    if requested := _find_requested_reason(snapshot):
+    if requested := _find_requested_reason(snapshot.request, snapshot.ledger):
         return RotationDue(now, requested)
     if ledger.foreign is not None:
         return None
@@ -66,7 +68,8 @@ def compute_rotation_due(snapshot: Snapshot) -> RotationDue | None:
     if served.borrowed and served.claimed_at is not None:
         return RotationDue(now, Reason.BORROWED)
     scheduled = _compute_scheduled_due(snapshot, served, earliest_now)
-    wait = max(scheduled.at - earliest_now, _compute_min_age_wait(snapshot))
+    min_age_wait = _compute_min_age_wait(served, snapshot.target.policy, snapshot.vault_now)
+    wait = max(scheduled.at - earliest_now, min_age_wait)
     reason = scheduled.reason
     if renewal_time := compute_renewal_time(snapshot.target, served):
         until_renewal = renewal_time - snapshot.vault_now
@@ -123,7 +126,9 @@ def check_access_ending(snapshot: Snapshot) -> Finding | None:
     return Finding(Reason.TEMPORARY, f"That is {format_timestamp(access_ends)}.")
 
 
-def _compute_min_age_wait(snapshot: Snapshot) -> timedelta:
+def _compute_min_age_wait(
+    served: ServedKey | None, policy: RotationPolicy, vault_now: datetime
+) -> timedelta:
     """Return the time until a rotated key is old enough for any schedule; zero or less if it is.
 
     This prevents a rotation loop when the local clock or OpenRouter's is wrong. Only Vault's clock
@@ -131,22 +136,19 @@ def _compute_min_age_wait(snapshot: Snapshot) -> timedelta:
     the key might otherwise never be replaced. There is also no wait without a served key, or for a
     key that did not come from a rotation.
     """
-    served = snapshot.ledger.served
     if served is None or served.claimed_at is None:
         return timedelta()
-    age = snapshot.vault_now - served.published_at
+    age = vault_now - served.published_at
     was_set_back = age < -VAULT_CLOCK_RESOLUTION
-    return timedelta() if was_set_back else get_min_rotation_age(snapshot.target.policy) - age
+    return timedelta() if was_set_back else get_min_rotation_age(policy) - age
 
 
-def _find_requested_reason(snapshot: Snapshot) -> Reason | None:
+def _find_requested_reason(request: OperatorRequest | None, ledger: Ledger) -> Reason | None:
     """Return the reason for a rotation that an operator requested and that is still to be done.
 
     Returns None if there is no such request, or if the field holds a foreign value that the request
     may not overwrite.
     """
-    request = snapshot.request
-    ledger = snapshot.ledger
     if request is None or request.adopt or request.deliver:
         return None
     if ledger.foreign is not None and not request.overwrite_foreign:
@@ -160,14 +162,14 @@ def _find_requested_reason(snapshot: Snapshot) -> Reason | None:
     return Reason.REQUESTED
 
 
-def find_predecessor(snapshot: Snapshot) -> TrackedKey | None:
+def find_predecessor(ledger: Ledger) -> TrackedKey | None:
     """Return the key whose settings the next key inherits, or None if the ledger tracks none.
 
     That is the served key. If the field was emptied, holds a foreign value or has moved to another
     path, it is the key that was served last. Otherwise, deleting a version by accident or moving
     the secret would remove a spending limit.
     """
-    return snapshot.ledger.served or snapshot.ledger.find_last_retired_key()
+    return ledger.served or ledger.find_last_retired_key()
 
 
 def build_new_key_spec(snapshot: Snapshot, old_key: IssuedKey | None) -> NewKeySpec | None:
@@ -182,7 +184,7 @@ def build_new_key_spec(snapshot: Snapshot, old_key: IssuedKey | None) -> NewKeyS
         old_key: the predecessor as OpenRouter reports it; None if there is none or it was deleted.
     """
     settings = snapshot.target.key
-    predecessor = find_predecessor(snapshot)
+    predecessor = find_predecessor(snapshot.ledger)
     terms = predecessor.terms if predecessor is not None else None
     if old_key is None and predecessor is not None and terms is not None:
         old_key = _reconstruct_deleted_key(snapshot, predecessor, terms)
@@ -227,7 +229,7 @@ def build_new_key_spec(snapshot: Snapshot, old_key: IssuedKey | None) -> NewKeyS
         limit=clamp_limit(limit),
         limit_reset=reset,
         include_byok_in_limit=terms.include_byok_in_limit if include_byok is None else include_byok,
-        expires_at=compute_new_key_expiry(snapshot, predecessor),
+        expires_at=compute_new_key_expiry(snapshot.target.key, snapshot.latest_now, predecessor),
         workspace_id=workspace,
         creator_user_id=terms.creator_user_id if settings.inherit_creator else None,
         tags=terms.tags,

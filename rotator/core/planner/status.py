@@ -262,7 +262,9 @@ def _collect_observed_findings(
         yield foreign
     if not any(finding.state is TargetState.REFUSED for finding in plan.findings):
         yield from _check_served_key_rejected(snapshot)
-        yield from _check_key_removed(snapshot)
+        yield from _check_key_removed(
+            snapshot.observed_ledger.ledger, snapshot.target, snapshot.access
+        )
     deactivation = snapshot.ledger.paused if snapshot.observed_ledger.ledger is not None else None
     if deactivation is not None and not any(
         finding.reason is deactivation.why for finding in plan.findings
@@ -297,13 +299,13 @@ def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
         yield Finding(cause, detail, served.hash)
 
 
-def _check_key_removed(snapshot: Snapshot) -> Iterator[Finding]:
+def _check_key_removed(
+    ledger: Ledger | None, target: Target, access: AccessState
+) -> Iterator[Finding]:
     """Yield a finding if an active target's key was removed from the secret and not yet replaced.
 
     A new target that is waiting for its first key gets no finding.
     """
-    ledger = snapshot.observed_ledger.ledger
-    target = snapshot.target
     if (
         ledger is None
         or ledger.served
@@ -316,7 +318,7 @@ def _check_key_removed(snapshot: Snapshot) -> Iterator[Finding]:
     if (
         last_retired is not None
         and last_retired.why is Reason.WITHDRAWN
-        and snapshot.access is AccessState.ACTIVE
+        and access is AccessState.ACTIVE
     ):
         yield Finding(
             last_retired.why, f"To create a new key now, run `rotator rotate {target.name}`."

@@ -10,24 +10,30 @@ from datetime import datetime, timedelta
 
 from rotator.core.formatting import format_timestamp
 from rotator.core.keys.model import MANAGEMENT_KEYS_URL
-from rotator.core.ledger.model import FailureRecord
+from rotator.core.ledger.model import FailureRecord, Ledger
 from rotator.core.model.actions import Finding
 from rotator.core.model.expiry import compute_renewal_time, format_end_access_hint
-from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, Snapshot
+from rotator.core.model.snapshot import (
+    VAULT_CLOCK_RESOLUTION,
+    ObservedLedger,
+    ObservedSecret,
+    Snapshot,
+)
 from rotator.core.reasons import Reason
 from rotator.core.rules.attachment_inheritance import (
     find_missing_attachments,
     has_guardrail_changed,
 )
 from rotator.core.rules.desired_state import is_compromised
+from rotator.core.target import Target
 
 
-def check_ledger_unusable(snapshot: Snapshot) -> Finding | None:
+def check_ledger_unusable(observed_ledger: ObservedLedger) -> Finding | None:
     """Return a finding if the ledger is damaged or was written by a newer release."""
-    error = snapshot.observed_ledger.error
+    error = observed_ledger.error
     if error is None:
         return None
-    return Finding(error, snapshot.observed_ledger.error_detail)
+    return Finding(error, observed_ledger.error_detail)
 
 
 def check_claim_in_progress(snapshot: Snapshot) -> Finding | None:
@@ -115,26 +121,24 @@ def check_field_contested(snapshot: Snapshot) -> Finding | None:
     return Finding(Reason.CONTESTED, detail)
 
 
-def check_access_expired(snapshot: Snapshot) -> Finding | None:
+def check_access_expired(ledger: Ledger, target: Target, earliest_now: datetime) -> Finding | None:
     """Return a finding if the served key has expired, and that may have been meant to end access.
 
     That is the case if the key expired before rotator adopted it, or if 0.3.0 marked it as
     temporary. rotator does not replace such a key unless the target sets `expires_in` or `ends`.
     """
-    served = snapshot.ledger.served
-    settings = snapshot.target.key
-    if served is None or served.expires_at is None or served.expires_at > snapshot.earliest_now:
+    served = ledger.served
+    settings = target.key
+    if served is None or served.expires_at is None or served.expires_at > earliest_now:
         return None
-    expired_before_adoption = (
-        not served.minted_by_us and served.expires_at <= snapshot.ledger.first_seen
-    )
+    expired_before_adoption = not served.minted_by_us and served.expires_at <= ledger.first_seen
     has_expiry_settings = settings.expires_in is not None or settings.ends is not None
     if has_expiry_settings or not (expired_before_adoption or served.temporary):
         return None
     detail = (
         f"It expired at {format_timestamp(served.expires_at)}. To create a new key, run "
-        f"`rotator rotate {snapshot.target.name}`. If access should end instead, use "
-        f"{format_end_access_hint(snapshot.target, served.expires_at)}."
+        f"`rotator rotate {target.name}`. If access should end instead, use "
+        f"{format_end_access_hint(target, served.expires_at)}."
     )
     return Finding(Reason.ACCESS_OVER, detail, served.hash)
 
@@ -147,12 +151,12 @@ def check_clock_skew(snapshot: Snapshot) -> Finding | None:
     return Finding(Reason.CLOCKS_DISAGREE, f"The local clock's offset is {seconds:+.0f} s.")
 
 
-def check_no_live_version(snapshot: Snapshot) -> Finding | None:
+def check_no_live_version(secret: ObservedSecret, ledger: Ledger) -> Finding | None:
     """Return a finding if the secret is deleted or missing, unless the target has ended.
 
     An operator may restore a version that holds an old key, so old keys must keep working.
     """
-    is_missing = not (snapshot.secret.live or snapshot.ledger.has_ended())
+    is_missing = not (secret.live or ledger.has_ended())
     return Finding(Reason.NO_LIVE_VERSION) if is_missing else None
 
 
@@ -215,11 +219,14 @@ def check_missing_attachments(snapshot: Snapshot) -> Finding | None:
         return None
     is_recent = snapshot.vault_now - served.published_at < ATTACHMENT_REPAIR_PERIOD
     should_compare = served.claimed_at is not None and is_recent
-    guardrail_changed = has_guardrail_changed(snapshot)
+    guardrail_changed = has_guardrail_changed(snapshot.ledger, snapshot.target.key)
     if (
         not served.unguarded
         and not guardrail_changed
-        and not (should_compare and find_missing_attachments(snapshot))
+        and not (
+            should_compare
+            and find_missing_attachments(snapshot.ledger, snapshot.target.key, snapshot.attachments)
+        )
     ):
         return None
     is_expected = guardrail_changed and not served.unguarded and snapshot.ledger.failure is None

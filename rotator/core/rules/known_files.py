@@ -79,7 +79,7 @@ def check_files(snapshot: Snapshot) -> Iterator[Finding]:
         return
     if snapshot.claim is not None or snapshot.has_version_changed():
         return
-    for file in select_delivery_files(snapshot):
+    for file in select_delivery_files(snapshot.files):
         if problem := describe_unusable_file(snapshot, file):
             yield Finding(Reason.FILE_UNUSABLE, problem)
             continue
@@ -96,9 +96,9 @@ def check_files(snapshot: Snapshot) -> Iterator[Finding]:
                 yield Finding(Reason.OLD_KEY_IN_FILE, detail, key.hash)
 
 
-def select_delivery_files(snapshot: Snapshot) -> tuple[ObservedFile, ...]:
+def select_delivery_files(files: Iterable[ObservedFile]) -> tuple[ObservedFile, ...]:
     """Return the observed files that are in the target's `files`."""
-    return tuple(file for file in snapshot.files if not file.is_source)
+    return tuple(file for file in files if not file.is_source)
 
 
 def check_known_copy(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:

@@ -15,6 +15,7 @@ from rotator.core.ledger.restriction_notes import (
     get_missing_restrictions,
 )
 from rotator.core.model.actions import Finding
+from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import SCHEDULED_REASONS, Reason
 
@@ -34,16 +35,14 @@ def may_have_lost_predecessor(snapshot: Snapshot) -> bool:
     return snapshot.ledger.first_seen - adopted_until < _RECOVERY_PERIOD
 
 
-def is_routine_rotation(snapshot: Snapshot, reason: Reason) -> bool:
+def is_routine_rotation(request: OperatorRequest | None, reason: Reason) -> bool:
     """Return whether a rotation can wait: it is scheduled, or is part of `rotate --all`."""
-    is_named = snapshot.request is not None and snapshot.request.names_target
+    is_named = request is not None and request.names_target
     return reason in SCHEDULED_REASONS or (reason is Reason.REQUESTED and not is_named)
 
 
-def check_blocking_restrictions(snapshot: Snapshot) -> Finding | None:
+def check_blocking_restrictions(ledger: Ledger, name: str) -> Finding | None:
     """Return a finding if the served key has a restriction that a new key would lack."""
-    ledger = snapshot.ledger
-    name = snapshot.target.name
     if ledger.served is None or not (blocking := get_blocking_restrictions(ledger)):
         return None
     detail = (

@@ -21,11 +21,12 @@ from rotator.core.keys.attachments import (
 )
 from rotator.core.keys.restrictions import LISTED_RESTRICTIONS, Restriction, to_opt_outs
 from rotator.core.ledger.edits import RecordAttachments
-from rotator.core.ledger.model import ClaimKind, RetiringKey, ServedKey, TrackedKey
+from rotator.core.ledger.model import ClaimKind, Ledger, RetiringKey, ServedKey, TrackedKey
 from rotator.core.ledger.restriction_notes import (
     RecordMissingRestrictions,
     get_missing_restrictions,
 )
+from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.attachment_inheritance import (
     compute_next_key_attachments,
@@ -34,6 +35,7 @@ from rotator.core.rules.attachment_inheritance import (
     has_guardrail_changed,
     resolve_configured_guardrail,
 )
+from rotator.core.target import KeySettings
 from rotator.engine.actions.attempt import (
     ActionAttempt,
     ActionFailedError,
@@ -92,12 +94,14 @@ def read_inherited_attachments(attempt: ActionAttempt) -> Attachments:
         ActionFailedError: the rotation is held, because the next key would lack an opt-out.
         ServiceError: the old key's attachments could not be read.
     """
-    if (old_key := _find_existing_predecessor(attempt)) is None:
+    if (old_key := _find_existing_predecessor(attempt.snapshot)) is None:
         return _read_deleted_key_attachments(attempt, _READ_TIMEOUT_SECONDS)
     listings = _read_attachment_listings(attempt, old_key, _READ_TIMEOUT_SECONDS, emergency=False)
     policies_by_key = _read_guardrail_policies(attempt, old_key, listings, _READ_TIMEOUT_SECONDS)
     hold_routine_rotation(attempt, attempt.missing_restrictions)
-    return _compute_new_key_attachments(attempt, listings, policies_by_key)
+    return _compute_new_key_attachments(
+        attempt.snapshot.ledger, attempt.snapshot.target.key, listings, policies_by_key
+    )
 
 
 def _read_deleted_key_attachments(attempt: ActionAttempt, timeout: float) -> Attachments:
@@ -111,7 +115,7 @@ def _read_deleted_key_attachments(attempt: ActionAttempt, timeout: float) -> Att
     """
     context = attempt.context
     snapshot = attempt.snapshot
-    if (old_key := find_attachment_source(snapshot)) is None:
+    if (old_key := find_attachment_source(snapshot.ledger, snapshot.target.key)) is None:
         return _get_recorded_attachments(attempt)
     workspace = snapshot.target.key.workspace_id or old_key.workspace
     since = published_at_monotonic(context, snapshot)
@@ -149,13 +153,13 @@ def note_lost_predecessor(attempt: ActionAttempt, *, unguarded: bool) -> bool:
     return True
 
 
-def _find_existing_predecessor(attempt: ActionAttempt) -> TrackedKey | None:
+def _find_existing_predecessor(snapshot: Snapshot) -> TrackedKey | None:
     """Return the key to inherit from, with its current workspace, or None if it does not exist.
 
     This makes no request. A key that the snapshot has not looked up is assumed to exist.
     """
-    old_key = find_attachment_source(attempt.snapshot)
-    lookup = attempt.snapshot.find_lookup(old_key.hash) if old_key is not None else None
+    old_key = find_attachment_source(snapshot.ledger, snapshot.target.key)
+    lookup = snapshot.find_lookup(old_key.hash) if old_key is not None else None
     if old_key is None or lookup is None:
         return old_key
     if lookup.key is None:
@@ -254,7 +258,8 @@ def _read_guardrail_policies(
 
 
 def _compute_new_key_attachments(
-    attempt: ActionAttempt,
+    ledger: Ledger,
+    settings: KeySettings,
     listings: AttachmentListings,
     policies_by_key: Mapping[str, frozenset[Attachment]],
 ) -> Attachments:
@@ -262,19 +267,16 @@ def _compute_new_key_attachments(
 
     If the served key is unguarded, the result includes the attachments that it still lacks.
     """
-    attached = merge_policies(
-        get_ledger_attachments(listings, attempt.snapshot.ledger), policies_by_key
-    )
-    snapshot = replace(attempt.snapshot, attachments=attached)
-    served = attempt.snapshot.served
+    attached = merge_policies(get_ledger_attachments(listings, ledger), policies_by_key)
+    served = ledger.served
     if served is not None and served.unguarded:
         # The served key's repair has not run yet. Include what it lacks, or the rotation would lose
         # those attachments for good.
         repaired = merge_attachments(
-            find_missing_attachments(snapshot), attached.get(served.hash, ())
+            find_missing_attachments(ledger, settings, attached), attached.get(served.hash, ())
         )
-        snapshot = replace(snapshot, attachments={**attached, served.hash: repaired})
-    return compute_next_key_attachments(snapshot)
+        attached = {**attached, served.hash: repaired}
+    return compute_next_key_attachments(ledger, settings, attached)
 
 
 def _has_guardrail_budget(attempt: ActionAttempt) -> bool:
@@ -294,13 +296,15 @@ def _get_recorded_attachments(
     attempt: ActionAttempt, listed: Iterable[Attachment] = ()
 ) -> Attachments:
     """Return the next key's attachments from `listed`, the cache and the ledger, in that order."""
-    snapshot = attempt.snapshot
-    old_key = find_attachment_source(attempt.snapshot)
+    ledger = attempt.snapshot.ledger
+    settings = attempt.snapshot.target.key
+    cached = attempt.snapshot.attachments
+    old_key = find_attachment_source(ledger, settings)
     if old_key is None:
-        return compute_next_key_attachments(snapshot)
-    known = merge_attachments(snapshot.attachments.get(old_key.hash, ()), old_key.attached)
+        return compute_next_key_attachments(ledger, settings, cached)
+    known = merge_attachments(cached.get(old_key.hash, ()), old_key.attached)
     known = merge_attachments(listed, known)
-    return compute_next_key_attachments(replace(snapshot, attachments={old_key.hash: known}))
+    return compute_next_key_attachments(ledger, settings, {old_key.hash: known})
 
 
 def attach_key(
@@ -407,7 +411,7 @@ def _inherit_best_effort(attempt: ActionAttempt) -> bool:
     clock = attempt.context.clock
     wait_budget = attempt.context.wait_budget
     attempt.attachments = _get_recorded_attachments(attempt)
-    if find_attachment_source(attempt.snapshot) is None:
+    if find_attachment_source(attempt.snapshot.ledger, attempt.snapshot.target.key) is None:
         return False
     timeout = wait_budget.attempt_timeout(_EMERGENCY_STEP_SECONDS)
     deadline = clock.monotonic() + timeout
@@ -417,18 +421,23 @@ def _inherit_best_effort(attempt: ActionAttempt) -> bool:
 
     try:
         with wait_budget.charge_wait(only_on_error=True):
-            if (old_key := _find_existing_predecessor(attempt)) is None:
+            if (old_key := _find_existing_predecessor(attempt.snapshot)) is None:
                 attempt.attachments = _read_deleted_key_attachments(attempt, timeout)
                 return False
             listings = _read_attachment_listings(attempt, old_key, timeout, emergency=True)
             # If no time is left for the policies, the key still gets what the listings show.
             attempt.attachments = _compute_new_key_attachments(
-                attempt, listings, {old_key.hash: filter_policies(old_key.attached)}
+                attempt.snapshot.ledger,
+                attempt.snapshot.target.key,
+                listings,
+                {old_key.hash: filter_policies(old_key.attached)},
             )
             policies_by_key = _read_guardrail_policies(
                 attempt, old_key, listings, remaining(), emergency=True
             )
-            attempt.attachments = _compute_new_key_attachments(attempt, listings, policies_by_key)
+            attempt.attachments = _compute_new_key_attachments(
+                attempt.snapshot.ledger, attempt.snapshot.target.key, listings, policies_by_key
+            )
             # The key of a rollback may have the same opt-outs already.
             restored = attempt.snapshot.ledger.find_retiring_key(attempt.candidate_key.key.hash)
             if restored is not None and attempt.missing_restrictions:
@@ -473,9 +482,10 @@ def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
     """
     context = attempt.context
     snapshot = attempt.snapshot
-    ledger = attempt.snapshot.ledger
+    ledger = snapshot.ledger
+    settings = snapshot.target.key
     served = ledger.served
-    guardrail_changed = has_guardrail_changed(snapshot)
+    guardrail_changed = has_guardrail_changed(ledger, settings)
     # The planner repairs only a served key.
     assert served is not None
     if guardrail_changed:
@@ -499,16 +509,15 @@ def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
         policies_by_key = look_up_policies(
             context, listings, (served, ledger.find_last_retired_key()), _READ_TIMEOUT_SECONDS
         )
-        snapshot = replace(
-            snapshot,
-            attachments=merge_policies(get_ledger_attachments(listings, ledger), policies_by_key),
-        )
+        attached = merge_policies(get_ledger_attachments(listings, ledger), policies_by_key)
         current = get_key_attachments(listings, served.hash) | policies_by_key[served.hash]
         wanted_guardrails = filter_guardrails(
-            compute_next_key_attachments(snapshot) if guardrail_changed else current
+            compute_next_key_attachments(ledger, settings, attached)
+            if guardrail_changed
+            else current
         )
         to_attach = merge_attachments(
-            find_missing_attachments(snapshot), wanted_guardrails - current
+            find_missing_attachments(ledger, settings, attached), wanted_guardrails - current
         )
         to_detach = filter_guardrails(current) - wanted_guardrails
         for disabled_key in (entry for entry in ledger.retiring if entry.disabled_at is not None):
@@ -553,7 +562,7 @@ def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
     known = merge_attachments(current, {*served.attached} - to_detach)
     attempt.edit_ledger(
         RecordAttachments(
-            edit.key, tuple(sorted(known - deleted)), resolve_configured_guardrail(snapshot)
+            edit.key, tuple(sorted(known - deleted)), resolve_configured_guardrail(ledger, settings)
         )
     )
 

@@ -69,7 +69,7 @@ def report_lost_settings(attempt: ActionAttempt, *, emergency: bool) -> None:
     up the new key, and nothing is reported if that fails.
     """
     context = attempt.context
-    predecessor = find_predecessor(attempt.snapshot)
+    predecessor = find_predecessor(attempt.snapshot.ledger)
     lookup = attempt.snapshot.find_lookup(predecessor.hash) if predecessor is not None else None
     if lookup is None or lookup.key is None:
         return

@@ -238,7 +238,7 @@ class _Delivery:
         """
         observation = self._attempt.observation
         observation.snapshot = inspect_known_files(self._context, observation.snapshot)
-        for file in select_delivery_files(observation.snapshot):
+        for file in select_delivery_files(observation.snapshot.files):
             if file.path in self._progress.files and has_invalid_old_key(
                 observation.snapshot, file
             ):

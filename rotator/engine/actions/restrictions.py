@@ -37,7 +37,7 @@ def hold_routine_rotation(attempt: ActionAttempt, opt_outs: frozenset[Restrictio
     """
     snapshot = attempt.snapshot
     served = attempt.snapshot.ledger.served
-    if opt_outs and served is not None and is_routine_rotation(snapshot, attempt.reason):
+    if opt_outs and served is not None and is_routine_rotation(snapshot.request, attempt.reason):
         attempt.edit_ledger(RecordBlockingRestrictions(served.hash, opt_outs))
         raise ActionFailedError(Reason.READ_STALE, is_expected=True)
 
@@ -48,7 +48,7 @@ def is_predecessor_lost(attempt: ActionAttempt) -> bool:
     An orphan is only the newest key that a lost ledger has left, and may not have been served last.
     """
     snapshot = attempt.snapshot
-    predecessor = find_predecessor(snapshot)
+    predecessor = find_predecessor(snapshot.ledger)
     if predecessor is None:
         return _overwrites_unknown_key(attempt) or any(
             key.attached for key in snapshot.ledger.deleted[-1:]
@@ -61,7 +61,8 @@ def is_predecessor_lost(attempt: ActionAttempt) -> bool:
 
 def find_unknown_limit(attempt: ActionAttempt, spec: NewKeySpec) -> frozenset[Restriction]:
     """Return `LIMIT` if a key without a limit replaces one of which no ledger has a record."""
-    is_unknown = find_predecessor(attempt.snapshot) is None and _overwrites_unknown_key(attempt)
+    predecessor = find_predecessor(attempt.snapshot.ledger)
+    is_unknown = predecessor is None and _overwrites_unknown_key(attempt)
     return frozenset({Restriction.LIMIT} if is_unknown and spec.limit is None else ())
 
 

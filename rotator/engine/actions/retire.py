@@ -281,7 +281,7 @@ def _require_peers_known(attempt: ActionAttempt, entry: RetiringKey, *, emergenc
             refresh_peer_ledgers(attempt.context, attempt.snapshot.target.name, entry.hash)
         )
     if unavailable_peers and not emergency:
-        raise _build_peer_wait_error(attempt, unavailable_peers)
+        raise _build_peer_wait_error(attempt.context.settings.claim_timeout, unavailable_peers)
 
 
 def abort_on_conflicting_claim(attempt: ActionAttempt, *kinds: ClaimKind) -> None:
@@ -300,17 +300,15 @@ def abort_on_conflicting_claim(attempt: ActionAttempt, *kinds: ClaimKind) -> Non
         key_hash = attempt.held_claim.key or ""
         peer_claims = refresh_peer_ledgers(attempt.context, attempt.snapshot.target.name, key_hash)
         if conflicting := [name for name, kind in peer_claims.items() if kind in kinds]:
-            raise _build_peer_wait_error(attempt, conflicting)
+            raise _build_peer_wait_error(attempt.context.settings.claim_timeout, conflicting)
 
 
 def _build_peer_wait_error(
-    attempt: ActionAttempt, peer_names: Collection[str]
+    claim_timeout: timedelta, peer_names: Collection[str]
 ) -> ActionFailedError:
     """Return the error that releases our claim, if any, and defers the action for other targets."""
     detail = build_unreadable_peers_finding(peer_names).detail
-    retry_after = min(
-        _PEER_RETRY_SECONDS, attempt.context.settings.claim_timeout.total_seconds() / 4
-    )
+    retry_after = min(_PEER_RETRY_SECONDS, claim_timeout.total_seconds() / 4)
     return ActionFailedError(
         Reason.OTHERS_UNREAD,
         detail,

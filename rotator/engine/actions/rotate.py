@@ -64,7 +64,7 @@ from rotator.errors import (
     TransientError,
 )
 from rotator.events import KeyCreate, KeyEnable, KeyVerify, SecretPublish
-from rotator.ports import MintedKey, SecretVersion
+from rotator.ports import KeyIssuer, MintedKey, SecretVersion
 from rotator.secret import Secret, SecretFields
 
 _CREATE_REASON_OVERRIDES = {
@@ -118,8 +118,8 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
     claimed_at = attempt.held_claim.started_at
     digest = intern_value(candidate.secret.sha256())
     served = build_served_key(snapshot, candidate.key, value_sha256=digest, claimed_at=claimed_at)
-    served = replace(served, attached=attempt.attachments, unguarded=unguarded)
-    served = replace(served, guardrail=resolve_configured_guardrail(attempt.snapshot))
+    guardrail = resolve_configured_guardrail(attempt.snapshot.ledger, attempt.snapshot.target.key)
+    served = replace(served, attached=attempt.attachments, unguarded=unguarded, guardrail=guardrail)
     _record_promotion(
         attempt, edits.PromoteKey(keep_last_observed_version(snapshot.ledger, served))
     )
@@ -395,7 +395,7 @@ def _verify_key(attempt: ActionAttempt) -> None:
 
     def probe_with_retries() -> None:
         delays = iter_retry_delays(_RETRY_DELAYS_SECONDS)
-        while (probe_error := _probe_key(attempt, candidate.secret)) is not None:
+        while (probe_error := _probe_key(attempt.context.issuer, candidate.secret)) is not None:
             delay = next(delays)
             if attempt.claim_seconds_left(0.5) < delay or context.is_stopping():
                 raise probe_error
@@ -413,10 +413,10 @@ def _verify_key(attempt: ActionAttempt) -> None:
         ) from None
 
 
-def _probe_key(attempt: ActionAttempt, secret: Secret) -> ServiceError | None:
+def _probe_key(issuer: KeyIssuer, secret: Secret) -> ServiceError | None:
     """Authenticate at OpenRouter with a key, and return the error, or None if the key works."""
     try:
-        caller = attempt.context.issuer.whoami(secret)
+        caller = issuer.whoami(secret)
     except ServiceError as error:
         return error
     if caller is None:
@@ -490,7 +490,7 @@ def _write_key_to_secret(attempt: ActionAttempt, secret: SecretRef) -> ObservedS
     written. If the secret has changed since the claim, see `_rebase_claim_or_abandon`.
     """
     current = attempt.context.secrets.read(secret.path)
-    if _contains_candidate_key(attempt, secret, current):
+    if _contains_candidate_key(attempt.candidate_key, secret, current):
         # An earlier try succeeded. Its response was lost, or a proxy repeated the request and
         # turned our own write into a conflict.
         return build_observed_secret(current, secret)
@@ -531,10 +531,10 @@ def _rebase_claim_or_abandon(
 
 
 def _contains_candidate_key(
-    attempt: ActionAttempt, secret: SecretRef, version: SecretVersion
+    candidate: MintedKey, secret: SecretRef, version: SecretVersion
 ) -> bool:
     """Return whether the field `secret` contains the candidate key in this version."""
-    return field_contains_key(version.fields, secret, attempt.candidate_key.secret.sha256())
+    return field_contains_key(version.fields, secret, candidate.secret.sha256())
 
 
 def _confirm_publish(attempt: ActionAttempt, secret: SecretRef, written: ObservedSecret) -> None:
@@ -555,7 +555,7 @@ def _confirm_publish(attempt: ActionAttempt, secret: SecretRef, written: Observe
     if current.version != written.version:
         # An older version is a stale read. A newer one is left to the next reconcile.
         return
-    if not _contains_candidate_key(attempt, secret, current):
+    if not _contains_candidate_key(attempt.candidate_key, secret, current):
         detail = f"{secret} version {current.version} does not read back as it was written"
         raise ActionFailedError(Reason.PUBLISH_UNKNOWN, detail)
     attempt.written_secret = replace(

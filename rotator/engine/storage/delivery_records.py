@@ -13,6 +13,7 @@ from rotator.engine.context import Context
 from rotator.engine.storage.documents import write_document
 from rotator.engine.storage.usage_reports import spend_document_name
 from rotator.errors import STORE, TransientError
+from rotator.ports import LedgerStore
 
 _MAX_WRITE_ATTEMPTS = 5
 
@@ -22,13 +23,13 @@ def delivery_document_name(target: str) -> str:
     return spend_document_name(f"delivery-{target}")
 
 
-def read_delivery_record(context: Context, target: str) -> DeliveryRecord:
+def read_delivery_record(ledgers: LedgerStore, target: str) -> DeliveryRecord:
     """Return a target's record, which is empty if there is none.
 
     Raises:
         ServiceError: the read failed.
     """
-    return _decode(context.ledgers.read(delivery_document_name(target)).document)
+    return _decode(ledgers.read(delivery_document_name(target)).document)
 
 
 def update_delivery_record(

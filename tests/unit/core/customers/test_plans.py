@@ -19,7 +19,7 @@ from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.rules.attachment_inheritance import compute_next_key_attachments
 from rotator.core.target import AccessState, KeySettings
-from tests.unit.core.builders import DAY, HOUR, NOW, A, ledger, served, snapshot
+from tests.unit.core.builders import DAY, HOUR, NOW, A, ledger, served
 from tests.unit.core.customers.test_sync import FAST, GROUP
 
 PRO = CustomerPlan(limit=50.0, limit_reset="monthly", policy="fast")
@@ -71,9 +71,7 @@ def test_the_next_key_gets_the_new_plans_guardrail_unless_one_was_attached_manua
         stored_ledger = ledger(served=served(guardrail="cheap"))
         return {
             attachment.id
-            for attachment in compute_next_key_attachments(
-                snapshot(stored_ledger, target=customer, attachments=has)
-            )
+            for attachment in compute_next_key_attachments(stored_ledger, customer.key, has)
         }
 
     assert next_key("free", "cheap") == {"cheap"}
