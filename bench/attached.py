@@ -13,8 +13,8 @@ from collections import Counter
 from pathlib import Path
 
 from bench.servers import FIELD
+from rotator.sandbox.config import write_config
 from rotator.sandbox.openrouter import ALLOWLIST_FIELDS
-from rotator.sandbox.samples import write_config
 from rotator.sandbox.server import Sandbox
 
 

@@ -22,7 +22,7 @@ import hvac
 
 from bench.servers import FIELD, Servers, start_servers
 from rotator.adapters.clock import SystemClock
-from rotator.sandbox.samples import write_config
+from rotator.sandbox.config import write_config
 from rotator.sandbox.server import Sandbox
 
 THREADS = 8  # rotator's default

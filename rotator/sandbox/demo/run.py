@@ -15,6 +15,7 @@ from typing import Any
 
 from rotator.cli.app import cli
 from rotator.core.keys.marker import parse_marker
+from rotator.sandbox.config import AUDIT_FILE_NAME, write_config
 from rotator.sandbox.demo.audit_events import (
     DAEMON_TARGET,
     AuditFollower,
@@ -32,7 +33,6 @@ from rotator.sandbox.demo.screen import Screen
 from rotator.sandbox.demo.story import describe_crash, describe_recovery
 from rotator.sandbox.demo.targets import SETTINGS, create_consumers, create_initial_keys
 from rotator.sandbox.faults import Fault, FaultKind
-from rotator.sandbox.samples import AUDIT_FILE_NAME, write_config
 from rotator.sandbox.server import Sandbox
 
 _TICK_SECONDS = 0.1
