@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -54,6 +54,9 @@ from rotator.services.customers.group_summary import (
     MAX_CUSTOMER_LOOKUPS,
     GroupSummary,
     find_targets_with_working_key,
+    find_working_key,
+    is_at_limit,
+    read_customer_statuses,
     summarize_group,
 )
 from rotator.services.schedule.lookup import add_schedule_advice
@@ -638,19 +641,6 @@ def _is_noteworthy(row: StatusRow) -> bool:
     return exceeds_limit or row.state not in _ROUTINE_STATES
 
 
-def _customers_at_limit(
-    listing: AccountListing, targets: Iterable[Target], now: datetime
-) -> Iterator[str]:
-    """Yield the active customers whose newest working key in the listing has reached its limit."""
-    for target in targets:
-        keys = (listing.keys[key_hash] for key_hash in listing.keys_by_target.get(target.name, ()))
-        working = [key for key in keys if find_invalid_reason(key, now) is None]
-        if working and target.access is AccessState.ACTIVE:
-            newest = max(working, key=lambda key: key.created_at or now)
-            if newest.is_limit_exhausted:
-                yield target.name
-
-
 def _build_status_report(
     runtime: Runtime, warn: Callable[[str], None], request: StatusRequest
 ) -> StatusReport:
@@ -674,7 +664,7 @@ def _build_status_report(
     report = replace(report, question=runtime.question(context, report.listing))
     if names:
         return replace(report, customer_settings=_find_customer_settings(runtime, names))
-    return _summarize_customers(runtime, context, report, observes_all=observes_all)
+    return _summarize_customers(runtime, context, report, warn, observes_all=observes_all)
 
 
 def build_check_report(
@@ -695,7 +685,7 @@ def build_check_report(
     else:
         report = check_targets(context, config, config.targets, names, targets if names else ())
     report = replace(report, question=runtime.question(context, report.listing))
-    return _summarize_customers(runtime, context, report, observes_all=observes_all)
+    return _summarize_customers(runtime, context, report, warn, observes_all=observes_all)
 
 
 def _load_targets(
@@ -724,7 +714,12 @@ def _find_customer_settings(runtime: Runtime, names: Collection[str]) -> dict[st
 
 
 def _summarize_customers(
-    runtime: Runtime, context: Context, report: StatusReport, *, observes_all: bool
+    runtime: Runtime,
+    context: Context,
+    report: StatusReport,
+    warn: Callable[[str], None],
+    *,
+    observes_all: bool,
 ) -> StatusReport:
     """Add each group's summary, and a warning about customers whose group is not configured.
 
@@ -748,30 +743,47 @@ def _summarize_customers(
             _LOST_GROUP_HINT,
         )
         report = replace(report, missing_group_warning=warning if without_group else None)
-    working: frozenset[str] | None = None
-    rows = report.rows
+    working: set[str] | None = None
     if observes_all:
-        working = frozenset(row.target.name for row in rows if row.state is not TargetState.NEW)
-    elif report.listing is not None:
-        working = find_targets_with_working_key(report.listing, report.now)
-        at_limit = _customers_at_limit(report.listing, runtime.customers.targets(), report.now)
-        report = replace(report, customers_at_limit=tuple(at_limit))
-        active = (
-            target for target in runtime.customers.targets() if target.access is AccessState.ACTIVE
+        statuses = {row.target.name: row.view for row in report.rows}
+        working = {row.target.name for row in report.rows if row.state is not TargetState.NEW}
+    else:
+        statuses = read_customer_statuses(
+            context, tuple(runtime.customers.targets()), report.listing, config.daemon.workers, warn
         )
-        unexplained = {target.name: target for target in active if target.name not in working}
-        # The listing cannot show that an operator suspended a customer, or that the customer's key
-        # was created for another group, so observe these customers individually.
-        if 0 < len(unexplained) <= MAX_CUSTOMER_LOOKUPS:
-            rows = observe_targets(context, config, tuple(unexplained.values()), unexplained).rows
-            explained_states = _ROUTINE_STATES - {TargetState.NEW}
-            working |= {row.target.name for row in rows if row.state in explained_states}
-    customer_lists = runtime.customers.customer_lists()
+        if report.listing is not None:
+            working, at_limit = _classify_keys(context, config, statuses.values(), report.listing)
+            report = replace(report, customers_at_limit=at_limit)
     writes_per_minute = config.openrouter.writes_per_minute
-    suspended = {row.target.name for row in rows if row.state is TargetState.SUSPENDED}
     served_by = runtime.customers.served_by_siblings()
     groups = (
-        summarize_group(customer_list, working, report.now, writes_per_minute, served_by, suspended)
-        for customer_list in customer_lists
+        summarize_group(customer_list, statuses, working, report.now, writes_per_minute, served_by)
+        for customer_list in runtime.customers.customer_lists()
     )
     return replace(report, groups=tuple(groups))
+
+
+def _classify_keys(
+    context: Context, config: Config, customers: Iterable[TargetStatus], listing: AccountListing
+) -> tuple[set[str], tuple[str, ...]]:
+    """Return the active customers who have their key, and those of them who are at their limit."""
+    now = context.clock.now()
+    working: set[str] = set()
+    at_limit: list[str] = []
+    unlisted: dict[str, Target] = {}
+    for status in customers:
+        name = status.target.name
+        if status.access is not AccessState.ACTIVE:
+            continue
+        key = find_working_key(status, listing, now)
+        if is_at_limit(status, key):
+            at_limit.append(name)
+        elif key is not None:
+            working.add(name)
+        elif status.served is not None and status.served.hash not in listing.keys:
+            unlisted[name] = status.target
+    # A key that the listing lacks was deleted, or is in a workspace that the group no longer uses.
+    if 0 < len(unlisted) <= MAX_CUSTOMER_LOOKUPS:
+        rows = observe_targets(context, config, tuple(unlisted.values()), unlisted).rows
+        working.update(row.target.name for row in rows if row.state is TargetState.OK)
+    return working.union(at_limit), tuple(at_limit)

@@ -7,7 +7,7 @@ severe finding determines the target's state.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime
 
@@ -20,7 +20,7 @@ from rotator.core.planner.retirement import check_retiring_key
 from rotator.core.planner.rotation import check_overdue, compute_rotation_due
 from rotator.core.reasons import REJECTING_STATES, SEVERITY_BY_STATE, Reason, Severity, TargetState
 from rotator.core.rules.conditions import check_foreign_value, check_key_served_twice
-from rotator.core.rules.desired_state import compute_desired_state
+from rotator.core.rules.desired_state import compute_desired_state, compute_effective_access
 from rotator.core.rules.drain import (
     RetirementProgress,
     RetirementStage,
@@ -92,6 +92,7 @@ class TargetStatus:
         failure: the current failure, or None.
         findings: the conditions to report to operators.
         observed_at: when the target was observed, or None if it was not.
+        sibling_ledgers: a customer's ledgers in other groups that use the same field.
     """
 
     target: Target
@@ -110,6 +111,12 @@ class TargetStatus:
     findings: tuple[Finding, ...] = ()
     observed_at: datetime | None = None
     served_use: ServedKeyUse | None = None
+    sibling_ledgers: tuple[Ledger, ...] = ()
+
+    @property
+    def access(self) -> AccessState:
+        """The effective access. `state` cannot tell it, because a hold or a failure comes first."""
+        return compute_effective_access(self.target.access, self.ledger, self.sibling_ledgers)
 
     @property
     def served(self) -> ServedKey | None:
@@ -188,6 +195,22 @@ class TargetStatus:
         return replace(self, state=most_severe, findings=findings)
 
 
+@dataclass(frozen=True, slots=True)
+class CustomerCounts:
+    """The number of customers, by effective access and by target state."""
+
+    by_access: Counter[AccessState]
+    by_state: Counter[TargetState]
+
+
+def count_customers(customers: Collection[TargetStatus]) -> CustomerCounts:
+    """Return the counts that `status`, `check`, the status page and the metrics show for a group."""
+    return CustomerCounts(
+        Counter(customer.access for customer in customers),
+        Counter(customer.state for customer in customers),
+    )
+
+
 def build_target_status(
     snapshot: Snapshot, plan: Plan, failure: FailureRecord | None = None
 ) -> TargetStatus:
@@ -247,6 +270,7 @@ def build_target_status(
         failure=failure,
         findings=tuple(dict.fromkeys((*planned, *observed))),
         observed_at=snapshot.now,
+        sibling_ledgers=snapshot.sibling_ledgers,
         served_use=ServedKeyUse(served_key.last_used_at, has_new_key_spent(snapshot))
         if served_key is not None
         else None,

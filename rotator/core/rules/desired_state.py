@@ -6,10 +6,11 @@ act now is decided separately, from holds, windows, claims, clocks and other use
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 
 from rotator.core.keys.model import IssuedKey
-from rotator.core.ledger.model import Deactivation, RemovalMode, RetiringKey, ServedKey
+from rotator.core.ledger.model import Deactivation, Ledger, RemovalMode, RetiringKey, ServedKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import DesiredState, KeyState, compute_stage_with_peers
@@ -102,6 +103,39 @@ def is_compromised(snapshot: Snapshot, key: str) -> bool:
     return not request.is_rotation_done(ledger)
 
 
+def find_manual_suspension(
+    ledger: Ledger | None, sibling_ledgers: Iterable[Ledger]
+) -> Deactivation | None:
+    """Return an operator's suspension: a lock in another group's ledger, or else the target's own."""
+    for sibling in sibling_ledgers:
+        if sibling.paused is not None and sibling.paused.locked:
+            return sibling.paused
+    recorded = ledger.paused if ledger is not None else None
+    return recorded if recorded is not None and recorded.by else None
+
+
+def compute_effective_access(
+    configured: AccessState, ledger: Ledger | None, sibling_ledgers: Iterable[Ledger] = ()
+) -> AccessState:
+    """Return the access to report: active only if both the settings and the ledgers allow it.
+
+    The ledger overrides an active entry in the customer list during an operator's suspension, and
+    until rotator has enabled the keys of a customer who was reactivated in the list. A customer who
+    has reached a spending limit is active.
+
+    Args:
+        configured: the access according to the customer list or the configuration.
+        sibling_ledgers: the same customer's ledgers in other groups that use the same field.
+    """
+    if configured is not AccessState.ACTIVE:
+        return configured
+    if find_manual_suspension(ledger, sibling_ledgers) is not None:
+        return AccessState.SUSPENDED
+    if ledger is None or not ledger.is_suspended_or_ended():
+        return AccessState.ACTIVE
+    return AccessState.ENDED if ledger.has_ended() else AccessState.SUSPENDED
+
+
 def compute_deactivation(snapshot: Snapshot) -> Deactivation | None:
     """Return the deactivation that the ledger should record now, or None if the target is active.
 
@@ -121,12 +155,7 @@ def compute_deactivation(snapshot: Snapshot) -> Deactivation | None:
         recorded is not None and recorded.why is Reason.LEDGER_NEWER
     ):
         return recorded
-    locks = (
-        sibling.paused
-        for sibling in snapshot.sibling_ledgers
-        if sibling.paused and sibling.paused.locked
-    )
-    manual = next(locks, recorded if recorded and recorded.by else None)
+    manual = find_manual_suspension(snapshot.ledger, snapshot.sibling_ledgers)
     if manual and not manual.locked and access is not AccessState.ACTIVE:
         manual = None  # the customer list has caught up, and decides from now on
     reason = _DEACTIVATION_REASON_BY_ACCESS.get(access) or (Reason.SUSPENDED if manual else None)

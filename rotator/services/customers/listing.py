@@ -3,24 +3,34 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass, replace
+from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime
 
 from rotator.config import Config
 from rotator.core.customers.group import Group
 from rotator.core.customers.settings import Customer
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.status import TargetStatus
+from rotator.core.rules.desired_state import find_manual_suspension
 from rotator.core.spending.limits import plan_limits
 from rotator.core.spending.thresholds import BudgetUsage, compute_budget_usage
 from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context
+from rotator.engine.observation.key_listing import list_account_keys
 from rotator.engine.observation.key_watch import observe_targets_with_listing
 from rotator.errors import ServiceError
 from rotator.services.connection import Caller, open_runtime
 from rotator.services.customers.changes import require_customer_ref
-from rotator.services.customers.group_summary import MAX_CUSTOMER_LOOKUPS
+from rotator.services.customers.group_summary import (
+    MAX_CUSTOMER_LOOKUPS,
+    read_customer_statuses,
+    resolve_roster_statuses,
+    select_with_ledger,
+)
 from rotator.services.errors import InvalidRequestError
 from rotator.services.selection import resolve_group
+from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 
 
@@ -42,8 +52,8 @@ class ListedCustomer:
     """One customer of a listing.
 
     Attributes:
-        settings: the settings in the roster. The state is "suspended" if the ledger records an
-            operator's suspension, whatever the roster says.
+        settings: the settings in the roster.
+        access: the effective access, which also depends on the ledger.
         usage: spending against the limit, or None if it was not looked up.
         served_by: the target of another group, if that group serves the customer's key.
         may_differ_from_list: whether the customer list may have other settings, because of a
@@ -52,6 +62,7 @@ class ListedCustomer:
 
     id: str
     settings: Customer
+    access: AccessState
     target: Target
     usage: BudgetUsage | None
     served_by: str | None
@@ -92,7 +103,8 @@ def list_customers(
         InvalidRequestError: the group is unknown, or has too many customers to filter by spending.
         ServiceError: the customer list could not be read.
     """
-    group, min_percent = resolve_group(config, request.group_name), request.min_spent_percent
+    group = resolve_group(config, request.group_name)
+    min_percent = request.min_spent_percent
     with open_runtime(config, Mode.READ_STORE, caller) as runtime:
         context = runtime.context()
         runtime.customers.sync(context)
@@ -112,26 +124,35 @@ def list_customers(
         ]
         now = context.clock.now()
         snapshots = observe_customers(context, served_here, caller)
+        serving = served_here
+        if group.sibling_names:  # Only the registry's targets name their siblings.
+            names = {served_by.get(target.name, target.name) for target in targets.values()}
+            serving = [target for target in runtime.customers.targets() if target.name in names]
+        statuses = resolve_roster_statuses(
+            group, roster, _read_statuses(runtime, context, serving, caller), served_by
+        )
 
     deferred = {customer for sync_result in sync_results for customer in sync_result.deferred_stops}
     invalid = {customer for sync_result in sync_results for customer in sync_result.errors}
     customers = []
     for customer in sorted(roster.customers):
-        settings, snapshot = roster.customers[customer], snapshots.get(customer)
+        status = statuses[customer]
+        snapshot = snapshots.get(customer)
         usage = compute_budget_usage(snapshot) if snapshot is not None else None
         if min_percent is not None and 100 * (usage.spent_fraction if usage else 0.0) < min_percent:
             continue
-        is_suspended = snapshot is not None and _is_suspended_by_operator(snapshot)
+        is_overridden = status.target.access is AccessState.ACTIVE and bool(
+            find_manual_suspension(status.ledger, status.sibling_ledgers)
+        )
         customers.append(
             ListedCustomer(
                 id=customer,
-                settings=replace(settings, access=AccessState.SUSPENDED)
-                if is_suspended
-                else settings,
+                settings=roster.customers[customer],
+                access=status.access,
                 target=targets[customer],
                 usage=usage,
                 served_by=served_by.get(targets[customer].name),
-                may_differ_from_list=is_suspended or customer in deferred or customer in invalid,
+                may_differ_from_list=is_overridden or customer in deferred or customer in invalid,
             )
         )
     outdated = (
@@ -140,6 +161,20 @@ def list_customers(
     return CustomerListing(
         group, tuple(customers), tuple(sorted(invalid)), tuple(sorted(outdated)), now
     )
+
+
+def _read_statuses(
+    runtime: Runtime, context: Context, targets: Collection[Target], caller: Caller
+) -> dict[str, TargetStatus]:
+    """Return the status of the customers, as far as it decides their effective access."""
+    active = {target.name for target in targets if target.access is AccessState.ACTIVE}
+    listing = None
+    if len(select_with_ledger(context, active)) > MAX_CUSTOMER_LOOKUPS:
+        # The listing only saves reading most ledgers, so the result is complete without it.
+        with suppress(ServiceError):
+            listing = list_account_keys(context, runtime.installation_config().workspaces)
+    workers = runtime.config.daemon.workers
+    return read_customer_statuses(context, targets, listing, workers, caller.warn)
 
 
 def observe_customers(
@@ -160,9 +195,3 @@ def observe_customers(
     return {
         require_customer_ref(snapshot.target.name).customer_id: snapshot for snapshot in snapshots
     }
-
-
-def _is_suspended_by_operator(snapshot: Snapshot) -> bool:
-    """Return whether the target's ledger records a deactivation that names an operator."""
-    deactivation = snapshot.ledger.paused
-    return deactivation is not None and bool(deactivation.by)

@@ -20,6 +20,7 @@ from rotator.core.formatting import (
 )
 from rotator.core.keys.model import KeySelfInfo
 from rotator.core.model.actions import Finding
+from rotator.core.planner.status import count_customers
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.spending.thresholds import compute_budget_usage
 from rotator.core.target import AccessState
@@ -41,8 +42,6 @@ _INTENTIONAL_REJECTION_LABELS = {
     TargetState.ENDED: "ended",
     TargetState.OVER_LIMIT: "at their spending limit",
 }
-
-_DEACTIVATED_ACCESS = (AccessState.SUSPENDED, AccessState.ENDED)
 
 
 def check_served_keys(
@@ -95,26 +94,12 @@ def check_served_keys(
         detail = f"Vault will automatically delete the key of {format_names(auto_deleted)}, unless rotator rewrites the secret in time"
         hint = "set delete_version_after to 0s for that secret or its engine"
         yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
-    working = sum(1 for row in report.rows if _has_usable_key(row))
     yield from _check_limits(report.rows)
-    counts = Counter(
-        state for row in report.rows if (state := _intentional_rejection_state(row)) is not None
-    )
-    counts += Counter({TargetState.OVER_LIMIT: len(report.customers_at_limit)})
-    working -= len(report.customers_at_limit)
-    for group in report.groups:
-        # The customers of a large group have no rows, so count them from the group's summary.
-        if not any(row.target.group == group.name for row in report.rows):
-            working += (
-                group.counts[AccessState.ACTIVE]
-                - len(group.without_key)
-                - group.pending_first_keys[0]
-            )
-            counts += Counter(
-                {TargetState(access): group.counts[access] for access in _DEACTIVATED_ACCESS}
-            )
+    working, counts = _count_targets(report)
     intentional = "".join(
-        f"; {count} {_INTENTIONAL_REJECTION_LABELS[state]}" for state, count in counts.items()
+        f"; {counts[state]} {label}"
+        for state, label in _INTENTIONAL_REJECTION_LABELS.items()
+        if counts[state]
     )
     if unadopted := [row.target.name for row in report.rows if row.is_new and row.has_secret]:
         detail = f"not checked for {format_names(unadopted)}, because rotator has not adopted their keys yet"
@@ -173,13 +158,32 @@ def _has_usable_key(row: StatusRow) -> bool:
     return row.view.served is not None and healthy
 
 
-def _intentional_rejection_state(row: StatusRow) -> TargetState | None:
-    """Return the state that rejects requests on purpose: suspended, ended, over limit, or None.
+def _is_at_limit(row: StatusRow) -> bool:
+    """Return whether an active target has reached its limit, which its state may not show."""
+    is_spent = any(finding.state is TargetState.OVER_LIMIT for finding in row.view.rejections)
+    return is_spent and row.view.access is AccessState.ACTIVE
 
-    The row's own state may be a more serious one, which would hide this state.
-    """
-    states = {finding.state for finding in row.view.rejections}
-    return next((state for state in _INTENTIONAL_REJECTION_LABELS if state in states), None)
+
+def _count_targets(report: StatusReport) -> tuple[int, Counter[TargetState]]:
+    """Return how many targets have a working key, and how many are rejected on purpose, by cause."""
+    by_access = count_customers([row.view for row in report.rows]).by_access
+    working = sum(
+        _has_usable_key(row) and row.view.access is AccessState.ACTIVE for row in report.rows
+    )
+    groups_with_rows = {row.target.group for row in report.rows}
+    for group in report.groups:
+        # The customers of a large group have no rows, so count them from the group's summary.
+        if group.name not in groups_with_rows:
+            by_access += group.served_counts
+            without_key = len(group.without_key) + group.pending_first_keys[0]
+            working += group.served_counts[AccessState.ACTIVE] - without_key
+    at_limit = sum(map(_is_at_limit, report.rows)) + len(report.customers_at_limit)
+    rejected = {
+        TargetState.SUSPENDED: by_access[AccessState.SUSPENDED],
+        TargetState.ENDED: by_access[AccessState.ENDED],
+        TargetState.OVER_LIMIT: at_limit,
+    }
+    return working - len(report.customers_at_limit), +Counter(rejected)
 
 
 def _check_limits(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
@@ -202,7 +206,8 @@ def _find_key_problem(row: StatusRow) -> CheckResult | None:
     An unreadable target, a rejected key, a management key or an empty field is a failure. A
     compromised or expiring key that still works is a warning.
     """
-    name, status = row.target.name, row.view
+    name = row.target.name
+    status = row.view
     status_hint = f"`rotator status {name}` shows details"
     if row.error is not None:
         hint = suggest_fix(row.error, "its `secret`")
@@ -283,10 +288,8 @@ def _check_operator_findings(rows: Iterable[StatusRow]) -> Iterator[CheckResult]
                 )
     for finding, names in targets_by_finding.items():
         hint = finding.detail or f"`rotator status {names[0]}` shows details"
-        detail, is_foreign = (
-            f"{format_names(names)}: {finding.reason.meaning}",
-            finding.state is TargetState.FOREIGN,
-        )
+        detail = f"{format_names(names)}: {finding.reason.meaning}"
+        is_foreign = finding.state is TargetState.FOREIGN
         yield CheckResult(
             _CHECK_NAME, not is_foreign, detail, hint, warning=not is_foreign, attention=is_foreign
         )
@@ -301,11 +304,7 @@ def _check_named_targets(
     or low budget are warnings. An active target whose key is unusable for another reason gets no
     result. `primary_groups` only selects the hint.
     """
-    enabled = [
-        row.target
-        for row in rows
-        if _has_usable_key(row) or _intentional_rejection_state(row) is TargetState.OVER_LIMIT
-    ]
+    enabled = [row.target for row in rows if _has_usable_key(row) or _is_at_limit(row)]
     usage_by_target = (
         {
             snapshot.target.name: compute_budget_usage(snapshot)
@@ -315,11 +314,14 @@ def _check_named_targets(
         else {}
     )
     for row in rows:
-        name, usage = row.target.name, usage_by_target.get(row.target.name)
-        rejection_state = _intentional_rejection_state(row)
-        is_deactivated = rejection_state in (TargetState.SUSPENDED, TargetState.ENDED)
-        access = AccessState(str(rejection_state)) if is_deactivated else row.target.access
-        if access is not AccessState.ACTIVE:
+        name = row.target.name
+        usage = usage_by_target.get(name)
+        access = row.view.access
+        if access is not AccessState.ACTIVE and _has_usable_key(row):
+            detail = f"{name} is {access}, but its key is not disabled yet"
+            hint = "`rotator run --once` disables it now"
+            yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
+        elif access is not AccessState.ACTIVE:
             detail = f"{name} is {access}, so all its keys are disabled"
             resume = f"`rotator customer resume {name}` enables them"
             hint = f"`rotator history {name}` shows who made the change, and {resume}"

@@ -198,7 +198,7 @@ def test_list_shows_remaining_budgets_and_works_without_them_if_openrouter_is_un
 
 
 @pytest.mark.usefixtures("fixed_date")
-def test_listing_hundreds_of_customers_makes_no_openrouter_calls(stand: Stand) -> None:
+def test_listing_hundreds_of_new_customers_makes_no_openrouter_calls(stand: Stand) -> None:
     patch(stand, **{f"c{index}": {} for index in range(201)})
     stand.sandbox.calls.reset()
     listed = stand.call("member", "list").stdout

@@ -107,13 +107,14 @@ def _print_table(listing: CustomerListing) -> None:
 
 def _table_cells(listing: CustomerListing, customer: ListedCustomer) -> dict[str, str]:
     """Return a customer's row of the table, by column title."""
-    settings, usage = customer.settings, customer.usage
+    settings = customer.settings
+    usage = customer.usage
     limit = format_configured_limit(customer.target.key)
     if (increase := listing.group.effective_increase(settings)) is not None:
         limit += f" until {increase.until:%Y-%m-%d}"
     return {
         "CUSTOMER": customer.id,
-        "STATE": str(settings.access),
+        "STATE": str(customer.access),
         "SINCE": format_time_ago(settings.since, listing.now),
         "PLAN": settings.plan or "-",
         "LIMIT": limit,
@@ -133,7 +134,7 @@ def _format_remaining(customer: ListedCustomer) -> str:
         return "?"
     if usage.remaining:
         return "no limit" if usage.remaining == inf else format_money(usage.remaining)
-    is_exhausted = customer.settings.access is AccessState.ACTIVE and usage.spent_fraction >= 1
+    is_exhausted = customer.access is AccessState.ACTIVE and usage.spent_fraction >= 1
     return f"nothing {format_until_reset(usage.resets_at)}" if is_exhausted else "nothing"
 
 
@@ -197,11 +198,12 @@ def _customer_json(listing: CustomerListing, customer: ListedCustomer) -> dict[s
         can_spend: what the served key can still spend until its limit resets. It is 0 if the key is
             disabled, and null if there are more than 200 customers
     """
-    settings, target = customer.settings, customer.target
+    settings = customer.settings
+    target = customer.target
     increase = listing.group.effective_increase(settings)
     return {
         "name": customer.id,
-        "state": str(settings.access),
+        "state": str(customer.access),
         "since": settings.since.isoformat(),
         "limit": encode_setting(target.key.limit),
         "limit_reset": target.key.resolve_limit_reset(None),
