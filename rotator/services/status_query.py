@@ -41,6 +41,7 @@ from rotator.engine.observation.observe import (
     satisfy_needs,
     sync_with_fleet,
 )
+from rotator.engine.observation.peer_ledgers import select_possible_peers
 from rotator.engine.observation.resolve_plan import resolve_plan
 from rotator.engine.spend_monitor import find_current_spend_anomalies, read_credit
 from rotator.engine.storage.incidents import read_incidents
@@ -655,7 +656,9 @@ def _build_status_report(
     names = request.names
     context, targets = _load_targets(runtime, warn, names)
     observes_all = request.all_customers or _has_few_customers(config, targets)
-    if not names and not observes_all:
+    if names:
+        targets = select_possible_peers(context, targets, names=names)
+    elif not observes_all:
         targets = config.targets
     if request.preview:
         report = preview_targets(context, config, targets, names, request.rotation)
@@ -683,7 +686,8 @@ def build_check_report(
     if observes_all:
         report = check_targets(context, config, targets, names)
     else:
-        report = check_targets(context, config, config.targets, names, targets if names else ())
+        peers = select_possible_peers(context, targets, names=names) if names else ()
+        report = check_targets(context, config, config.targets, names, peers)
     report = replace(report, question=runtime.question(context, report.listing))
     return _summarize_customers(runtime, context, report, warn, observes_all=observes_all)
 

@@ -18,6 +18,8 @@ class Needs(Flag):
     """The command may change keys, so the embedded store's clock is first set by OpenRouter's."""
     INSTANCE_NAME = auto()
     """The command may add a missing instance name to the installation record."""
+    ALL_TARGETS = auto()
+    """The command observes every target anyway, so a search for shared keys would save nothing."""
 
     KEY_CHANGES = MANAGEMENT_KEY | WRITES | OPENROUTER_TIME
 
@@ -62,8 +64,8 @@ class Mode(StrEnum):
     ROTATE = "rotate", Needs.KEY_CHANGES
     UNINSTALL = "uninstall", Needs.KEY_CHANGES
 
-    RUN = "run", Needs.KEY_CHANGES | Needs.INSTANCE_NAME
-    RUN_ONCE = "run --once", Needs.KEY_CHANGES | Needs.INSTANCE_NAME
+    RUN = "run", Needs.KEY_CHANGES | Needs.INSTANCE_NAME | Needs.ALL_TARGETS
+    RUN_ONCE = "run --once", Needs.KEY_CHANGES | Needs.INSTANCE_NAME | Needs.ALL_TARGETS
 
 
 def resolve_needs(mode: Mode | str) -> Needs:

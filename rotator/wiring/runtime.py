@@ -41,7 +41,7 @@ from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.storage.audit import append_audit_event
 from rotator.engine.storage.write_quota import MIN_WRITES_TO_SYNC, sync_write_count
 from rotator.errors import AuditUnavailableError, OperatorActionRequiredError, ServiceError
-from rotator.ports import AuditSink, Clock, LedgerStore, UnsettledIntent
+from rotator.ports import AuditSink, Clock, KeySearch, LedgerStore, UnsettledIntent
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
 from rotator.wiring.credentials import (
     ManagementKeyProvider,
@@ -281,6 +281,8 @@ class Runtime:
             fleet=self.fleet,
             wait_budget=self.wait_budget,
         )
+        if isinstance(self.secrets, KeySearch) and Needs.ALL_TARGETS not in self.needs:
+            context = replace(context, key_search=self.secrets)
         return replace(context, refresh_target=partial(self.customers.refresh_target, context))
 
     def _build_identity(self, installation: Installation) -> ProcessIdentity:

@@ -10,7 +10,7 @@ import errno
 import os
 import shutil
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
@@ -79,6 +79,30 @@ class StoreDirectory:
                 return FileContent(file.read(MAX_FILE_BYTES), status.st_mtime)
         finally:
             os.close(descriptor)
+
+    def find_changed(self, expected: Mapping[str, bytes | None]) -> set[str]:
+        """Return the files that have other content than expected, or that cannot be read.
+
+        A missing file does not count. None means that no file is expected. This is for thousands of
+        files, so it opens each subdirectory only once, and raises no error.
+        """
+        names_by_folder: dict[str, list[str]] = {}
+        for name in expected:
+            names_by_folder.setdefault(name.rpartition("/")[0], []).append(name)
+        changed: set[str] = set()
+        for names in names_by_folder.values():
+            try:
+                with self._open_parent(names[0]) as (parent, _):
+                    changed.update(
+                        name
+                        for name in names
+                        if _has_changed(parent, name.rpartition("/")[2], expected[name])
+                    )
+            except FileNotFoundError:
+                continue
+            except OSError:
+                changed.update(names)
+        return changed
 
     def stage(self, name: str, data: bytes) -> None:
         """Write the next content of a file to disk, beside the file. `install` activates it.
@@ -168,6 +192,21 @@ class StoreDirectory:
                 parent = os.open(folder, _OPEN_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
                 opened.callback(os.close, parent)
             yield parent, leaf
+
+
+def _has_changed(parent: int, leaf: str, expected: bytes | None) -> bool:
+    """Return whether a file in the open directory `parent` exists, and may differ from `expected`.
+
+    The content is compared, because an edit can keep both the size and the modification time.
+    """
+    try:
+        descriptor = os.open(leaf, _OPEN_FILE, dir_fd=parent)
+        try:
+            return expected is None or os.read(descriptor, len(expected) + 1) != expected
+        finally:
+            os.close(descriptor)
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError)
 
 
 def _staged_name(leaf: str) -> str:
@@ -304,7 +343,8 @@ def _copy_read_access(parent: int, leaf: str, descriptor: int) -> None:
             os.fchmod(descriptor, _PRIVATE_FILE | stat.S_IRGRP)
         return
     try:
-        status, acl = os.fstat(current), _read_acl(current)
+        status = os.fstat(current)
+        acl = _read_acl(current)
     finally:
         os.close(current)
     readers = status.st_mode & (stat.S_IRGRP | stat.S_IROTH)

@@ -14,8 +14,9 @@ version, like a write to Vault from outside. Files are only changed under the da
 
 from __future__ import annotations
 
+import json
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
@@ -25,6 +26,7 @@ from rotator.adapters.embedded.database import Database
 from rotator.adapters.embedded.errors import translate_os_error
 from rotator.adapters.embedded.files import FileContent
 from rotator.adapters.embedded.versions import Versions
+from rotator.core.ledger.codec import extract_key_hashes
 from rotator.core.model.incidents import (
     INCIDENTS_DOCUMENT,
     Incident,
@@ -32,7 +34,7 @@ from rotator.core.model.incidents import (
     decode_incidents,
     encode_incidents,
 )
-from rotator.core.target import FILE_SUFFIX
+from rotator.core.target import FILE_SUFFIX, SecretRef
 from rotator.env_file import (
     UnquotableValueError,
     can_represent,
@@ -67,7 +69,7 @@ class _ExpectedFile(NamedTuple):
 
 
 class EmbeddedSecretStore:
-    """Implements `rotator.ports.SecretStore`."""
+    """Implements `rotator.ports.SecretStore` and `rotator.ports.KeySearch`."""
 
     def __init__(
         self,
@@ -163,6 +165,56 @@ class EmbeddedSecretStore:
         with self._writing(f"write {path}", path):
             self._directory.check_replaceable(f"{path}{FILE_SUFFIX}")
 
+    def search_ledgers(self, folder: str) -> dict[str, tuple[str, ...] | None]:
+        """Return the hashes of the keys in each ledger below a folder, or None if it is damaged."""
+        with self._database.reading(f"search {folder}") as connection:
+            return {
+                name.removeprefix(folder): None if text is None else extract_key_hashes(text)
+                for name, text in self._state_versions.iter_current_texts(connection, folder)
+            }
+
+    def search_fields(
+        self, fields: Collection[SecretRef]
+    ) -> dict[SecretRef, tuple[str, ...] | None]:
+        """Return the digests of the keys in each field, both in the database and in its file.
+
+        The result is None for a damaged version, and for a file that `read` would reject. Unlike
+        `read`, this neither imports an edit nor restores a file.
+        """
+        paths = {field.path for field in fields}
+        with self._database.reading("search the secrets") as connection:
+            texts = dict(self._versions.iter_current_texts(connection))
+            contents = dict(connection.execute("SELECT path, content FROM files"))
+        # The files are read last, so that a concurrent write shows as a changed file.
+        changed = self._directory.find_changed(
+            {f"{path}{FILE_SUFFIX}": contents.get(path) for path in paths}
+        )
+        sources = {
+            path: self._read_sources(
+                path, texts.get(path, "{}"), is_changed=f"{path}{FILE_SUFFIX}" in changed
+            )
+            for path in paths
+        }
+        return {field: _digest_keys(sources[field.path], field.field) for field in fields}
+
+    def _read_sources(
+        self, path: str, text: str | None, *, is_changed: bool
+    ) -> tuple[SecretFields, ...] | None:
+        """Return the fields of a secret's current version and of its changed file, if readable.
+
+        Both count, because the file may be an edit, or outdated after a crash.
+        """
+        document = None if text is None else json.loads(text)
+        if not isinstance(document, dict):
+            return None
+        try:
+            file = self._directory.read(f"{path}{FILE_SUFFIX}") if is_changed else None
+            if file is None:
+                return (SecretFields(document),)
+            return SecretFields(document), SecretFields(self._parse_edit(path, file, is_known=True))
+        except (OSError, ServiceError):
+            return None
+
     def _read(self, path: str, version: int | None) -> LedgerRecord:
         """Return a version's record (the current one for None), after syncing file and database.
 
@@ -233,14 +285,36 @@ class EmbeddedSecretStore:
     ) -> bytes:
         """Record an edited file as the next version, and return its content.
 
-        An edit that changes no field creates no version. A file that is malformed raises
-        `RejectedError`, and one that was just truncated raises `TransientError`. `expected` is None
-        for a file that rotator has no record of. Fields that a file cannot represent are carried
-        over from the current version.
+        An edit that changes no field creates no version. `expected` is None for a file that rotator
+        has no record of. Fields that a file cannot represent are carried over from the current
+        version. Raises the errors of `_parse_edit`.
         """
-        operation, location = f"read {path}", self.locate_file(path)
+        in_edit = self._parse_edit(path, file, is_known=expected is not None)
+        current = self._versions.read(connection, path)
+        # Fields that a file cannot represent were never in it, so the edit did not remove them.
+        in_file = parse_env_file(expected.content.decode()) if expected is not None else {}
+        document: dict[str, Any] = {
+            name: value
+            for name, value in (current.document or {}).items()
+            if name not in in_file and not can_represent(name, value)
+        }
+        document |= in_edit
+        if document != current.document:
+            self._versions.append(connection, path, document, current.version)
+        _write_expected_file(connection, path, _ExpectedFile(file.data, None))
+        return file.data
+
+    def _parse_edit(self, path: str, file: FileContent, *, is_known: bool) -> Mapping[str, str]:
+        """Return the variables of an edited file. `is_known` means that rotator has a record of it.
+
+        Raises:
+            RejectedError: the file is malformed.
+            TransientError: a known file was just truncated.
+        """
+        operation = f"read {path}"
+        location = self.locate_file(path)
         age = self._clock.now().timestamp() - file.modified_at
-        if expected is not None and not file.data and abs(age) < _EDITOR_SECONDS:
+        if is_known and not file.data and abs(age) < _EDITOR_SECONDS:
             raise TransientError(STORE, operation, f"{location} is being written")
         text = file.data.decode(errors="replace")
         if "\0" in text or text.encode() != file.data:
@@ -252,19 +326,7 @@ class EmbeddedSecretStore:
             detail = f"line {line} of {location} is not of the form NAME=value"
             advice = "correct the line (is a quote missing?), or delete the file to restore it"
             raise RejectedError(STORE, operation, detail, advice)
-        current = self._versions.read(connection, path)
-        # Fields that a file cannot represent were never in it, so the edit did not remove them.
-        in_file = parse_env_file(expected.content.decode()) if expected is not None else {}
-        document: dict[str, Any] = {
-            name: value
-            for name, value in (current.document or {}).items()
-            if name not in in_file and not can_represent(name, value)
-        }
-        document |= parse_env_file(text)
-        if document != current.document:
-            self._versions.append(connection, path, document, current.version)
-        _write_expected_file(connection, path, _ExpectedFile(file.data, None))
-        return file.data
+        return parse_env_file(text)
 
     def _stage(
         self, connection: sqlite3.Connection, path: str, current: bytes | None, fields: SecretFields
@@ -307,6 +369,17 @@ class EmbeddedSecretStore:
             yield
         except OSError as error:
             raise translate_os_error(operation, self.locate_file(path), error) from None
+
+
+def _digest_keys(sources: tuple[SecretFields, ...] | None, field: str) -> tuple[str, ...] | None:
+    """Return the SHA-256 of each key in one field of the sources, or None if they are unknown."""
+    if sources is None:
+        return None
+    digests: list[str] = []
+    for source in sources:
+        if (text := source.get_secret(field)) is not None:
+            digests += [key.sha256() for key in text.extract_keys() or (text,)]
+    return tuple(digests)
 
 
 def _read_expected_file(connection: sqlite3.Connection, path: str) -> _ExpectedFile | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from typing import Any, Literal
 
@@ -70,7 +70,8 @@ class Versions:
         if current != cas:
             detail = f"another writer was first: version {current} is current, not {cas}"
             raise CheckAndSetConflictError(STORE, f"write {path}", detail)
-        now, number = self._now(), cas + 1
+        now = self._now()
+        number = cas + 1
         connection.execute(
             "INSERT INTO versions VALUES (?, ?, ?, ?, ?)", (*key, number, now.isoformat(), text)
         )
@@ -88,6 +89,22 @@ class Versions:
             (self._kind, prefix, f"{prefix}\U0010ffff"),
         )
         return tuple(path for (path,) in rows)
+
+    def iter_current_texts(
+        self, connection: sqlite3.Connection, prefix: str = ""
+    ) -> Iterator[tuple[str, str | None]]:
+        """Yield the path and the current JSON text of each document that begins with a prefix.
+
+        The text is None if the version is damaged. Deleted documents are left out.
+        """
+        # The inner query needs only the index, so that no old version is loaded.
+        yield from connection.execute(
+            "SELECT path, CASE WHEN typeof(document) = 'text' AND json_valid(document)"
+            " THEN document END FROM versions WHERE document IS NOT NULL AND rowid IN ("
+            " SELECT id FROM (SELECT rowid AS id, max(number) FROM versions"
+            " WHERE kind = ? AND path >= ? AND path < ? GROUP BY path))",
+            (self._kind, prefix, f"{prefix}\U0010ffff"),
+        )
 
     def remove(self, connection: sqlite3.Connection, path: str) -> None:
         """Delete a document with all its versions."""

@@ -10,6 +10,7 @@ and `rotator.core.ledger.unknown_fields` preserves the rest when the ledger is w
 
 from __future__ import annotations
 
+import re
 import types
 import typing
 from collections.abc import Callable, Iterable, Mapping
@@ -75,6 +76,9 @@ _POLICIES_FIELD = "policies"
 _JSON_SCALAR_TYPES = frozenset({str, int, float, bool})
 """Types that need no conversion for JSON."""
 
+_KEY_HASH = re.compile(r'"hash": ?"([^"]+)"')
+"""The stored `TrackedKey.hash` in the JSON text of a ledger."""
+
 
 class LedgerDecodeError(ValueError):
     """The document is not a ledger that this release can decode.
@@ -122,6 +126,14 @@ def decode_ledger(document: Mapping[str, Any], *, lenient: bool = False) -> Ledg
             f"ledger.claim.{_REQUIRED_CLAIM_FIELD[claim.kind]} is missing in a {claim.kind} claim"
         )
     return _mark_limits_kept(ledger) if schema == 1 else ledger
+
+
+def extract_key_hashes(text: str) -> tuple[str, ...]:
+    """Return the hashes of the served, retiring and deleted keys in a ledger's JSON text.
+
+    This is many times faster than decoding, and also works for a ledger that cannot be decoded.
+    """
+    return tuple(_KEY_HASH.findall(text))
 
 
 def _migrate_schema_1(content: dict[str, Any]) -> dict[str, Any]:

@@ -41,7 +41,7 @@ def deactivate_key(attempt: ActionAttempt, action: DeactivateKey) -> None:
     # The planner always names the key in the claim.
     assert key_hash is not None
     # A command that has just started does not know yet which keys other targets serve.
-    observe_stale_peers(attempt.context, name, EMERGENCY_WAIT_SECONDS)
+    observe_stale_peers(attempt.context, name, [key_hash], EMERGENCY_WAIT_SECONDS)
     entry = next(
         tracked
         for tracked in attempt.snapshot.ledger.list_tracked_keys()

@@ -150,7 +150,9 @@ def enable_served_key(attempt: ActionAttempt, action: EnableServedKey) -> None:
         ServiceError: a request failed.
     """
     # The key may have been disabled because it leaked from another target that shares it.
-    observe_stale_peers(attempt.context, attempt.snapshot.target.name, EMERGENCY_WAIT_SECONDS)
+    observe_stale_peers(
+        attempt.context, attempt.snapshot.target.name, [action.key], EMERGENCY_WAIT_SECONDS
+    )
     scan_peer_ledgers(attempt.context, EMERGENCY_WAIT_SECONDS)
     refresh_peer_ledgers(attempt.context, attempt.snapshot.target.name, action.key)
     if is_compromised(attempt.snapshot_with_current_peers(action.key), action.key):
@@ -268,7 +270,9 @@ def _require_peers_known(attempt: ActionAttempt, entry: RetiringKey, *, emergenc
             Reason.OTHERS_UNREAD, detail, retry_after=_PEER_RETRY_SECONDS, is_expected=True
         )
     timeout = EMERGENCY_WAIT_SECONDS if emergency else None
-    unavailable_peers = observe_stale_peers(attempt.context, attempt.snapshot.target.name, timeout)
+    unavailable_peers = observe_stale_peers(
+        attempt.context, attempt.snapshot.target.name, [entry.hash], timeout
+    )
     if not (emergency or entry.never_served):
         if not unavailable_peers:
             scan_error = scan_peer_ledgers(attempt.context)

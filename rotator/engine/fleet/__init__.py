@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from rotator.core.target import Target
 from rotator.engine.fleet.caches import (
     AttachmentCache,
+    KeyLocationCache,
     PeerScan,
     PlanCache,
     PolicyCache,
@@ -35,6 +36,7 @@ class Fleet:
 
     index: KeyIndex = field(default_factory=KeyIndex)
     peer_scan: PeerScan = field(default_factory=PeerScan)
+    key_locations: KeyLocationCache = field(default_factory=KeyLocationCache)
     dead_keys: DeadKeyTracker = field(default_factory=DeadKeyTracker)
     usage: UsageCache = field(default_factory=UsageCache)
     attachments: AttachmentCache = field(default_factory=AttachmentCache)
@@ -52,6 +54,7 @@ class Fleet:
         return cls(KeyIndex(targets, complete=complete))
 
     def configure(self, targets: Iterable[Target], *, complete: bool | None = None) -> None:
-        """Replace the configured targets (see `KeyIndex.configure`), and drop cached plans."""
+        """Replace the configured targets (see `KeyIndex.configure`), and drop what they outdate."""
         self.index.configure(targets, complete=complete)
+        self.key_locations.clear()
         self.plans.clear()  # Otherwise the snapshots of removed targets would stay in memory.

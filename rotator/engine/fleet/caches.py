@@ -256,6 +256,48 @@ class PeerScan:
             self._last_result = PeerScanResult(started_at, error)
 
 
+@dataclass(frozen=True, slots=True)
+class KeyLocations:
+    """The result of one search of the store for the keys of all configured targets.
+
+    Attributes:
+        started_at: the monotonic time at which the search started.
+        keys: by target, the hashes of the keys in its ledger and in its field.
+        unknown: the targets that the search could not read, which may have any other key too.
+    """
+
+    started_at: float
+    keys: Mapping[str, tuple[str, ...]]
+    unknown: frozenset[str]
+
+
+class KeyLocationCache:
+    """Lets all workers share one search for keys."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._single_flight = SingleFlight()
+        self._locations: KeyLocations | None = None
+
+    def single_flight(self) -> AbstractContextManager[bool]:
+        """Return a context manager that admits one worker at a time to search."""
+        return self._single_flight.acquire(None)
+
+    def get(self, since: float) -> KeyLocations | None:
+        """Return the last search, or None unless it started at or after the time `since`."""
+        with self._lock:
+            locations = self._locations
+        return locations if locations is not None and locations.started_at >= since else None
+
+    def store(self, locations: KeyLocations) -> None:
+        with self._lock:
+            self._locations = locations
+
+    def clear(self) -> None:
+        with self._lock:
+            self._locations = None
+
+
 class UsageCache:
     """The latest usage of the whole account, and that of workspaces that were listed on demand.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable, Mapping
+from itertools import chain
 from math import inf
 
 from rotator.core.ledger import edits
@@ -11,7 +12,7 @@ from rotator.core.ledger.model import Ledger, RetiringKey, TrackedKey
 from rotator.core.model.snapshot import PeerEntry
 from rotator.core.target import AccessState, RotationPolicy, SecretRef, Target
 
-_MAX_CANARY_KEYS = 3
+MAX_CANARY_KEYS = 3
 
 
 class KeyIndex:
@@ -35,6 +36,7 @@ class KeyIndex:
         self._entries_by_key: dict[str, dict[str, PeerEntry]] = {}
         self._entry_keys_by_target: dict[str, tuple[str, ...]] = {}
         self._references_by_key: dict[str, dict[SecretRef, str]] = {}
+        self._unobserved_canaries: Mapping[str, str] = {}
         self.configure(targets)
 
     # Configured targets
@@ -50,7 +52,8 @@ class KeyIndex:
         with self._lock:
             if complete is not None:
                 self._complete = complete
-            previous, self._targets = self._targets, {target.name: target for target in targets}
+            previous = self._targets
+            self._targets = {target.name: target for target in targets}
             self._target_by_secret = {target.secret: name for name, target in self._targets.items()}
             for name, old in previous.items():
                 new = self._targets.get(name)
@@ -162,6 +165,11 @@ class KeyIndex:
         serving = {key_hash: self.other_targets_serving(key_hash, target) for key_hash in hashes}
         return {key_hash: names for key_hash, names in serving.items() if names}
 
+    def record_canaries(self, served_key_by_target: Mapping[str, str]) -> None:
+        """Offer a few served keys to `canary_keys`, in a process that observes only some targets."""
+        with self._lock:
+            self._unobserved_canaries = served_key_by_target
+
     def canary_keys(self, target: str) -> tuple[str, ...]:
         """Return a few keys that other targets serve.
 
@@ -170,10 +178,11 @@ class KeyIndex:
         """
         with self._lock:
             canaries: list[str] = []
-            for name, key_hash in self._served_key_by_target.items():
+            served = chain(self._served_key_by_target.items(), self._unobserved_canaries.items())
+            for name, key_hash in served:
                 if name != target and key_hash not in canaries:
                     canaries.append(key_hash)
-                if len(canaries) == _MAX_CANARY_KEYS:
+                if len(canaries) == MAX_CANARY_KEYS:
                     break
             return tuple(canaries)
 

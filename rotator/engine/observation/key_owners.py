@@ -11,6 +11,7 @@ from rotator.core.planner.emergency import is_ledger_stale
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.observation.observe import observe_with_value
+from rotator.engine.observation.peer_ledgers import select_possible_peers
 from rotator.errors import ServiceError
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 
@@ -19,7 +20,7 @@ def find_owners_for_key(context: Context, targets: Collection[Target], key: Issu
     """Return an index of key owners, searching for one key's owner for at most a few seconds.
 
     The target in the key's marker is checked first. Only if it does not know the key are all
-    targets checked, for as long as an emergency may wait.
+    targets that may have it checked, for as long as an emergency may wait.
 
     The result has the owners of all keys of the checked targets, and may lack this key.
     """
@@ -28,11 +29,12 @@ def find_owners_for_key(context: Context, targets: Collection[Target], key: Issu
         target for target in targets if marker is not None and target.name == marker.target
     ]
     owners = find_owners(context, named_targets)
-    return (
-        owners
-        if key.hash in owners.known
-        else find_owners(context, targets, EMERGENCY_WAIT_SECONDS)
-    )
+    if key.hash in owners.known:
+        return owners
+    # The marker's target stays, because the result must say whether that target is unreadable.
+    names = [target.name for target in named_targets]
+    candidates = select_possible_peers(context, targets, names=names, key_hashes=[key.hash])
+    return find_owners(context, candidates, EMERGENCY_WAIT_SECONDS)
 
 
 def find_owners(
@@ -61,7 +63,8 @@ def find_owners(
         except ServiceError as error:
             log.warning("target %s: %s", target.name, error)
             return
-        ledger, value = snapshot.observed_ledger.ledger, snapshot.secret.value
+        ledger = snapshot.observed_ledger.ledger
+        value = snapshot.secret.value
         # An unusable ledger may track old keys, so its target still counts as unchecked.
         if snapshot.observed_ledger.error is None:
             unreadable.discard(target.name)

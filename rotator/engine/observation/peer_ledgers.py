@@ -5,35 +5,129 @@ A peer can be in this configuration, or in another one that uses the same state 
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
 from contextlib import suppress
+from itertools import islice
 
 from rotator.core.ledger.model import Claim, ClaimKind
 from rotator.core.target import Target
 from rotator.engine.context import Context, ledger_document_name, log
+from rotator.engine.fleet.caches import KeyLocations
+from rotator.engine.fleet.key_index import MAX_CANARY_KEYS
 from rotator.engine.observation.observe import observe_with_value, parse_ledger_record
 from rotator.errors import STORE, RejectedError, ServiceError, TransientError, UnauthorizedError
+from rotator.ports import KeySearch
+
+
+def select_possible_peers(
+    context: Context,
+    targets: Iterable[Target],
+    *,
+    names: Collection[str] = (),
+    key_hashes: Collection[str] = (),
+) -> tuple[Target, ...]:
+    """Return those of `targets` that must be observed to know who uses some keys.
+
+    With a `KeySearch`, these are the targets whose field or ledger has one of the keys, and the
+    targets that the search could not read. Without one, or if the search fails, all are returned.
+
+    Applications' own files need no search: a key in such a file counts only for a target whose
+    ledger lists the key.
+
+    Args:
+        names: targets whose keys are meant. These targets are selected too.
+        key_hashes: further keys.
+    """
+    if (locations := _locate_keys(context)) is None:
+        return tuple(targets)
+    index = context.fleet.index
+    keys = {*key_hashes, *(key for name in names for key in locations.keys.get(name, ()))}
+    selected = {*names, *locations.unknown}
+    for key in keys:
+        # A target that had the key when it was last observed must be observed without it.
+        selected |= index.other_targets_serving(key, "") | index.targets_listing_key(key)
+    return tuple(
+        target
+        for target in targets
+        if target.name in selected
+        or target.name not in locations.keys
+        or not keys.isdisjoint(locations.keys[target.name])
+    )
+
+
+def _locate_keys(context: Context) -> KeyLocations | None:
+    """Return the keys of all configured targets, or None if the store cannot be searched.
+
+    Like the observation of a peer, one search is valid for a resync interval, so that a command
+    that changes many keys searches only once. A failure is logged, not raised.
+    """
+    if context.key_search is None:
+        return None
+    cache = context.fleet.key_locations
+    with cache.single_flight():
+        since = context.clock.monotonic() - context.settings.resync.total_seconds()
+        if (locations := cache.get(since)) is not None:
+            return locations
+        try:
+            locations = _search_store(context, context.key_search)
+        except ServiceError as error:
+            log.warning("failed to search for shared keys, will read each target: %s", error)
+            return None
+        cache.store(locations)
+        return locations
+
+
+def _search_store(context: Context, search: KeySearch) -> KeyLocations:
+    """Search the ledgers and the fields of all configured targets, and record some canary keys."""
+    started_at = context.clock.monotonic()
+    targets = context.fleet.index.all_targets()
+    # The ledgers come first, as in `observe`: a key is published before its ledger records it.
+    ledgers = search.search_ledgers(ledger_document_name(""))
+    fields = search.search_fields([target.secret for target in targets])
+    keys: dict[str, tuple[str, ...]] = {}
+    unknown: set[str] = set()
+    served: dict[str, str] = {}
+    for target in targets:
+        in_ledger = ledgers.get(target.name, ())
+        in_field = fields[target.secret]
+        keys[target.name] = (*(in_ledger or ()), *(in_field or ()))
+        if in_ledger is None or in_field is None:
+            unknown.add(target.name)
+        elif in_field and in_field[0] in in_ledger:
+            served[target.name] = in_field[0]
+    # Without other targets' keys, a target whose keys were all deleted would seem to be in another
+    # account. One more than needed, because a target's own key does not count.
+    context.fleet.index.record_canaries(dict(islice(served.items(), MAX_CANARY_KEYS + 1)))
+    return KeyLocations(started_at, keys, frozenset(unknown))
 
 
 def observe_stale_peers(
-    context: Context, target_name: str, timeout: float | None = None
+    context: Context, target_name: str, key_hashes: Collection[str], timeout: float | None = None
 ) -> tuple[str, ...]:
     """Observe the other configured targets that were last observed over a resync interval ago.
 
     This updates the index of served keys. It takes two requests to Vault for each such target, or
     three if its secret has changed.
 
-    Targets that were never observed are included. A failed read is logged, not raised.
+    Targets that were never observed are included, unless `select_possible_peers` rules out that
+    they share a key. A failed read is logged, not raised.
 
     Args:
         target_name: the target that is being reconciled, which is skipped.
+        key_hashes: the keys that are about to change. The target's other keys count too.
         timeout: the seconds after which no more targets are read, or None to read all.
 
     Returns:
         The names of the targets whose served key is still not known for certain.
     """
-    clock, index = context.clock, context.fleet.index
+    clock = context.clock
+    index = context.fleet.index
+    since = clock.monotonic() - context.settings.resync.total_seconds()
+    if not (stale := index.targets_not_observed_since(since, excluding=target_name)):
+        return ()
+    peers = select_possible_peers(context, stale, names=[target_name], key_hashes=key_hashes)
+    # The timeout starts after the search, so that a large store does not use it up.
     started_at = clock.monotonic()
-    since = started_at - context.settings.resync.total_seconds()
 
     def observe_peer(target: Target) -> None:
         if timeout is not None and clock.monotonic() - started_at > timeout:
@@ -43,11 +137,11 @@ def observe_stale_peers(
         except ServiceError as error:
             log.warning("target %s: %s", target.name, error)
 
-    if stale_peers := index.targets_not_observed_since(since, excluding=target_name):
-        context.run_in_parallel(observe_peer, stale_peers, timeout)
-    return tuple(
-        peer.name for peer in index.targets_not_observed_since(since, excluding=target_name)
-    )
+    if not peers:
+        return ()
+    context.run_in_parallel(observe_peer, peers, timeout)
+    unobserved = {target.name for target in index.targets_not_observed_since(since)}
+    return tuple(peer.name for peer in peers if peer.name in unobserved)
 
 
 _NO_TIMEOUT_SECONDS = 3600.0
@@ -88,7 +182,9 @@ def _scan_if_stale(context: Context, timeout: float) -> ServiceError | None:
     The caller holds the single-flight lock. A scan that fails with a transient error is not
     recorded, so that the next call repeats it.
     """
-    fleet, started_at, folder = context.fleet, context.clock.monotonic(), ledger_document_name("")
+    fleet = context.fleet
+    started_at = context.clock.monotonic()
+    folder = ledger_document_name("")
     last_scan = fleet.peer_scan.last_result
     if started_at - last_scan.started_at < context.settings.resync.total_seconds():
         return last_scan.error

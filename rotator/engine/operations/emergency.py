@@ -163,14 +163,16 @@ class _EmergencyRotation:
         Returns:
             The outcome, or None to reconcile again.
         """
-        operation, context = self._operation, self._operation.context
+        operation = self._operation
+        context = self._operation.context
         if (ledger := ledger_if_rotated(report)) is None:
             if report.ledger is not None and report.ledger.is_suspended_or_ended():
                 return self._check_deactivated(report, report.ledger)
             return check_blocked(operation, report, fail_fast=self._fail_fast)
         request = report.request
         assert request is not None  # otherwise the ledger would not count as rotated
-        is_stale, leaked = may_serve_leaked_key(report), _keys_to_disable(ledger, request)
+        is_stale = may_serve_leaked_key(report)
+        leaked = _keys_to_disable(ledger, request)
         self._rotated_ledger = None if is_stale else ledger
         if unflagged := [key.hash for key in leaked if not (key.compromised or key.never_served)]:
             # These keys were already retiring, or another process's ordinary rotation was first.
@@ -197,12 +199,14 @@ class _EmergencyRotation:
         Returns:
             The outcome, or None if the leaked keys still have to be disabled by another reconcile.
         """
-        operation, context = self._operation, self._operation.context
-        hashes, baseline = tuple(key.hash for key in leaked), baseline_key(request)
+        operation = self._operation
+        context = self._operation.context
+        hashes = tuple(key.hash for key in leaked)
+        baseline = baseline_key(request)
         old = baseline if request.single_key else find_replaced_key(ledger, baseline)
         all_disabled = all(key.disabled_at is not None for key in leaked)
         read_context = self._follow_up_context if all_disabled else context
-        unread = observe_stale_peers(read_context, operation.name, EMERGENCY_WAIT_SECONDS)
+        unread = observe_stale_peers(read_context, operation.name, hashes, EMERGENCY_WAIT_SECONDS)
         if shared := context.fleet.index.find_shared_keys(operation.name, hashes):
             blocked = self._replace_in_other_targets(*next(iter(shared.items())))
             served = ledger.served
@@ -227,7 +231,7 @@ class _EmergencyRotation:
         """
         operation = self._operation
         hashes = tuple(key.hash for key in ledger.list_tracked_keys() if key.compromised)
-        observe_stale_peers(self._follow_up_context, operation.name, EMERGENCY_WAIT_SECONDS)
+        observe_stale_peers(self._follow_up_context, operation.name, hashes, EMERGENCY_WAIT_SECONDS)
         if shared := operation.context.fleet.index.find_shared_keys(operation.name, hashes):
             return self._replace_in_other_targets(*next(iter(shared.items())))
         if (outcome := check_blocked(operation, report, fail_fast=self._fail_fast)) is not None:
@@ -246,7 +250,8 @@ class _EmergencyRotation:
         Returns:
             None on success, or an outcome that names the first target that still serves the key.
         """
-        operation, context = self._operation, self._operation.context
+        operation = self._operation
+        context = self._operation.context
         first_failure: Outcome | None = None
         targets = context.fleet.index.find_targets(names)
         for index, target in enumerate(targets):
@@ -296,7 +301,8 @@ class _EmergencyRotation:
         Also yields a warning if parts of the configuration were left out. This may scan the ledgers
         of other configurations.
         """
-        target, index = self._operation.target, self._operation.context.fleet.index
+        target = self._operation.target
+        index = self._operation.context.fleet.index
         has_unread_peers = (
             scan_peer_ledgers(self._follow_up_context, EMERGENCY_WAIT_SECONDS) is not None
         )

@@ -54,7 +54,7 @@ def roll_back_key(operation: Operation, prefix: str | None) -> Outcome:
     context = operation.context
     target = operation.target
     # The planner rejects a key that another target uses, so it has to know the other targets.
-    observe_stale_peers(context, target.name)
+    observe_stale_peers(context, target.name, ())
     scan_peer_ledgers(context, EMERGENCY_WAIT_SECONDS)
     snapshot: Snapshot | Outcome = run_until(
         operation, OperatorRequest(rollback=RollbackSelection()), partial(_check_idle, operation)

@@ -214,7 +214,7 @@ class KeyStopper:
             result: the result so far.
             failed_target: a target to skip, because its rotation has just failed.
         """
-        unreadable = observe_stale_peers(self._context, failed_target)
+        unreadable = observe_stale_peers(self._context, failed_target, [self._key.issued.hash])
         serving = self._context.fleet.index.other_targets_serving(
             self._key.issued.hash, failed_target
         )
@@ -242,7 +242,8 @@ class KeyStopper:
 
     def _delete(self) -> None:
         """Delete the key. Its spending is audited first, because OpenRouter forgets it."""
-        key, target = self._key.issued, self._key.leak.owner.target
+        key = self._key.issued
+        target = self._key.leak.owner.target
         monthly = f"{format_money(key.credits.monthly)} of it this month"
         spending = f"deletes it; it had spent {format_money(key.credits.total)}, {monthly}"
         audit_command(self._context, "leaked", target, current_operator(), spending, key.hash)

@@ -266,13 +266,13 @@ def test_a_command_checks_what_other_targets_serve_just_before_a_removal(problem
 def test_a_peer_is_observed_again_only_after_the_resync_interval() -> None:
     harness, _ = _harness_with_drained_key()
     _boot(harness)
-    assert observe_stale_peers(harness.context, "app") == ()
+    assert observe_stale_peers(harness.context, "app", ()) == ()
     calls = len(harness.faults.calls)
     harness.clock.advance(harness.context.settings.resync)
-    assert observe_stale_peers(harness.context, "app") == ()
+    assert observe_stale_peers(harness.context, "app", ()) == ()
     assert len(harness.faults.calls) == calls
     harness.clock.advance(timedelta(seconds=1))
-    assert observe_stale_peers(harness.context, "app") == ()
+    assert observe_stale_peers(harness.context, "app", ()) == ()
     # The last read is of the known files, because the peer has an old key after its grace period.
     assert harness.faults.calls[calls:] == [
         "vault.read_ledger",
