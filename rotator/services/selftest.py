@@ -17,7 +17,7 @@ from rotator.engine.selftest.throwaway import MAX_LIMIT_DOLLARS, name_prefix
 from rotator.services.errors import CancelledError
 from rotator.services.standalone import StandaloneAccess
 from rotator.wiring import new_id
-from rotator.wiring.selftest import load_openrouter_access
+from rotator.wiring.standalone import load_openrouter_access
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,15 +1,19 @@
-"""Wiring for commands that run with only a management key, without a configuration file."""
+"""Wiring for commands that need only OpenRouter: `selftest`, and those without a configuration."""
 
 from __future__ import annotations
 
+import os
 import sys
+from contextlib import closing
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
 from rotator.adapters.audit import StreamAuditTrail
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
+from rotator.config import Config, SecretResolver
 from rotator.core.model.snapshot import PlannerSettings, ProcessIdentity
 from rotator.engine.context import Context
 from rotator.engine.rate_limiter import RateLimiter
@@ -17,7 +21,9 @@ from rotator.errors import STORE, RejectedError
 from rotator.network.failures import OPTION_ADVICE
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
-from rotator.wiring.runtime import new_id
+from rotator.wiring.credentials import resolve_proxy_url
+from rotator.wiring.mode import Mode
+from rotator.wiring.runtime import create_runtime, new_id
 
 _PLACEHOLDER_INSTANCE = "none"
 _WRITES_PER_MINUTE = 60
@@ -57,7 +63,8 @@ class _UnconfiguredStore:
 
 def create_standalone_context(issuer: KeyIssuer) -> Context:
     """Return a context for disabling keys without a store. Audit events go to standard output."""
-    clock, store = SystemClock(), _UnconfiguredStore()
+    clock = SystemClock()
+    store = _UnconfiguredStore()
     return Context(
         clock=clock,
         issuer=issuer,
@@ -69,3 +76,27 @@ def create_standalone_context(issuer: KeyIssuer) -> Context:
         rate_limiter=RateLimiter(clock, _WRITES_PER_MINUTE, lambda: False, None),
         new_id=new_id,
     )
+
+
+def load_openrouter_access(config: Config) -> tuple[OpenRouterSettings, Secret]:
+    """Return the OpenRouter connection settings and the management key, for `rotator selftest`.
+
+    That command needs neither ledgers nor an audit trail. The key is read only once, so that
+    deleting the test keys never depends on Vault.
+
+    Raises:
+        ConfigurationError, ServiceError: the management key cannot be read.
+    """
+    table = config.openrouter
+    resolver = SecretResolver(os.environ)
+    settings = OpenRouterSettings(
+        base_url=table.base_url,
+        timeout=table.timeout,
+        proxy=partial(resolve_proxy_url, table.proxy, resolver, "openrouter.proxy"),
+        ca_cert=table.ca_cert,
+    )
+    setting = "openrouter.management_key"
+    if table.management_key.vault is None:
+        return settings, resolver.read(table.management_key, setting)
+    with closing(create_runtime(config, mode=Mode.READ_ACCOUNT)) as runtime:
+        return settings, runtime.secret_resolver.read(table.management_key, setting)

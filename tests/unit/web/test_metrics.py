@@ -117,7 +117,7 @@ def test_process_metrics_match_those_of_the_library(clock: FakeClock) -> None:
 def test_without_proc_only_the_process_metrics_are_missing(
     clock: FakeClock, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr("rotator.web.process_metrics.PROC_SELF", tmp_path / "missing")
+    monkeypatch.setattr("rotator.web.metrics.PROC_SELF", tmp_path / "missing")
     assert {line.name.partition("_")[0] for line in scrape(fleet(1), clock)} == {"rotator"}
 
 
