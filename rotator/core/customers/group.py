@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import floor, inf
@@ -251,17 +251,21 @@ class Group:
 
     def build_target(self, name: str, customer: Customer) -> Target:
         """Build the target of the customer with the id `name`."""
-        secret = SecretRef(self.secret.replace(CUSTOMER_PLACEHOLDER, name), self.field)
-        policy, key = (
-            self.resolve_policy(customer),
-            intern_value(self.resolve_key_settings(customer)),
-        )
-        return Target(str(CustomerRef(self.name, name)), secret, policy, key, customer.access)
+        return self._build_target(name, customer, intern_value(self.resolve_key_settings(customer)))
 
     def build_targets(self, roster: Roster) -> Iterator[Target]:
         """Yield a target for each customer in the roster."""
+        keys: dict[Hashable, KeySettings] = {}
         for name, customer in roster.customers.items():
-            yield self.build_target(name, customer)
+            if (fingerprint := customer.fingerprint()) not in keys:
+                keys[fingerprint] = intern_value(self.resolve_key_settings(customer))
+            yield self._build_target(name, customer, keys[fingerprint])
+
+    def _build_target(self, name: str, customer: Customer, key: KeySettings) -> Target:
+        """Build a customer's target from key settings that are already resolved."""
+        secret = SecretRef(self.secret.replace(CUSTOMER_PLACEHOLDER, name), self.field)
+        policy = self.resolve_policy(customer)
+        return Target(str(CustomerRef(self.name, name)), secret, policy, key, customer.access)
 
 
 def groups_sharing_list(groups: Iterable[Group], group: Group) -> tuple[Group, ...]:

@@ -6,7 +6,7 @@ roster. This module has the roster's model, its JSON encoding and its size limit
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
@@ -87,6 +87,12 @@ class Roster:
     synced_version: int = field(default=0, compare=False)
     stale_write: StaleWrite | None = None
 
+    def select(self, customer_ids: Iterable[str]) -> Roster:
+        """Return a roster with only these customers. Unknown ids are skipped."""
+        return Roster(
+            {name: self.customers[name] for name in customer_ids if name in self.customers}
+        )
+
     def find_lookalike_ids(self, names: Iterable[str]) -> dict[str, str]:
         """Return a map from new ids to existing ids that differ only in case or leading zeros.
 
@@ -132,9 +138,12 @@ def fit_to_size_limit(
     An oversized roster could not be written at all, which would block every change. Suspensions and
     ends are always accepted, and changes to existing customers take precedence over new customers.
     """
-    old, new = _encode_customers(before), _encode_customers(result.roster)
+    if result.roster.customers == before.customers:
+        return result  # Only a change can be rejected, and most syncs find none.
+    new = _encode_customers(result.roster)
     if len(new) <= MAX_SECRET_ENTRIES and measure_json_bytes(new) <= max_bytes:
         return result
+    old = _encode_customers(before)
     entries = {name: entry for name, entry in old.items() if name in new}
     free_bytes = max_bytes - _STOP_RESERVE_BYTES - measure_json_bytes(entries)
     rejected: dict[str, str] = {}
@@ -159,7 +168,13 @@ def fit_to_size_limit(
 
 def _encode_customers(roster: Roster) -> dict[str, Any]:
     """Return the stored form of each customer, by id."""
-    return {name: _encode_customer(customer) for name, customer in roster.customers.items()}
+    settings: dict[Hashable, dict[str, Any]] = {}
+    entries = {}
+    for name, customer in roster.customers.items():
+        if (fingerprint := customer.fingerprint()) not in settings:
+            settings[fingerprint] = _encode_settings(customer)
+        entries[name] = _encode_access(customer) | settings[fingerprint]
+    return entries
 
 
 def next_scheduled_change(roster: Roster, now: datetime) -> datetime | None:
@@ -201,11 +216,9 @@ def encode_roster(
             was written with.
         max_bytes: the store's size limit.
     """
-    released_at, customers, stale_write = (
-        roster.released_at,
-        _encode_customers(roster),
-        roster.stale_write,
-    )
+    released_at = roster.released_at
+    customers = _encode_customers(roster)
+    stale_write = roster.stale_write
     document: dict[str, Any] = {
         "schema": ROSTER_SCHEMA_VERSION,
         "released_at": _encode_timestamp(released_at) if released_at is not None else None,
@@ -236,12 +249,18 @@ def encode_roster(
     return document
 
 
-def _encode_customer(customer: Customer) -> dict[str, Any]:
-    """Encode a customer for the stored roster, omitting the settings that are not set."""
+def _encode_access(customer: Customer) -> dict[str, Any]:
+    """Encode a customer's state and its times for the stored roster."""
     since, stopped_at = customer.since, customer.stopped_at
     document: dict[str, Any] = {"state": str(customer.access), "since": _encode_timestamp(since)}
     if stopped_at != _default_stopped_at(customer.access, since):
         document["stopped_at"] = _encode_timestamp(stopped_at) if stopped_at is not None else None
+    return document
+
+
+def _encode_settings(customer: Customer) -> dict[str, Any]:
+    """Encode the rest of a customer for the stored roster, omitting settings that are not set."""
+    document: dict[str, Any] = {}
     settings = {name: encode_setting(getattr(customer, name)) for name in SETTING_PARSERS}
     if customer.limit_reset in _RESETS_STORED_AS_PERIOD:
         # Use a separate field, because 0.2.0 would send these values to OpenRouter.
@@ -286,6 +305,12 @@ def decode_roster(document: Mapping[str, Any], version: int = 0) -> Roster:
     if roster is None or document.get("schema") != ROSTER_SCHEMA_VERSION:
         raise ValueError("the roster is damaged, or a newer rotator wrote it: upgrade this rotator")
     return roster
+
+
+def has_stored_customer(document: Mapping[str, Any], customer_id: str) -> bool:
+    """Return whether a stored roster has a customer, without decoding or validating it."""
+    customers = document.get("members")
+    return isinstance(customers, Mapping) and customer_id in customers
 
 
 def _decode_customer(value: Any) -> Customer:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Hashable, Mapping
+from dataclasses import dataclass, field, fields
 from datetime import datetime
 from functools import lru_cache
 from math import inf
+from operator import attrgetter
 from typing import Any, Final, Literal, cast
 
 from rotator.core.keys.marker import CUSTOMER_ID_PATTERN
@@ -78,6 +79,23 @@ class Customer:
     limit_increase: LimitIncrease | None = None
     capped: bool = False
     schedules: Mapping[str, str] = field(default_factory=dict)
+
+    def fingerprint(self) -> Hashable:
+        """Return a value that is equal for customers who differ only in `since` and `stopped_at`.
+
+        Thousands of customers usually have a few fingerprints, so whatever follows from their
+        settings needs to be computed only a few times.
+        """
+        return _get_hashable_settings(self), str(self.schedules)
+
+
+_get_hashable_settings = attrgetter(
+    *(
+        attribute.name
+        for attribute in fields(Customer)
+        if attribute.name not in ("since", "stopped_at", "schedules")
+    )
+)
 
 
 class InvalidSettingError(ValueError):

@@ -76,7 +76,8 @@ def extend_write_history(before: Roster, after: Roster) -> tuple[ListWrite, ...]
     write = {
         name: previous
         for name, customer in after.customers.items()
-        if customer != (existing := before.customers.get(name))
+        if customer is not (existing := before.customers.get(name))
+        and customer != existing
         and (previous := _to_list_entry(existing)) != _to_list_entry(customer)
     }
     return (*before.write_history, write)[-_MAX_WRITE_HISTORY:] if write else before.write_history

@@ -11,12 +11,12 @@ approves them, so that one bad write cannot cut off all customers.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Hashable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from math import inf
-from typing import Any
+from typing import Any, NamedTuple
 
 from rotator.core.customers.group import Group
 from rotator.core.customers.roster import Roster, SyncResult
@@ -29,6 +29,7 @@ from rotator.core.customers.settings import (
     DEFAULT,
     INHERIT_RESET,
     PLAN_CONTROLLED_SETTINGS,
+    SETTING_NAMES,
     UNKNOWN_POLICY_MESSAGE,
     Customer,
     InvalidSettingError,
@@ -50,6 +51,7 @@ _DAY = timedelta(days=1)
 RAISE_MAX_LIMIT_HINT = "to allow more, raise max_limit in rotator's configuration"
 _MIN_USABLE_LIMIT_USD = 1.0
 """A lower limit is spent after a few requests, so it stops a customer like a suspension."""
+_LONG_AGO = datetime.min.replace(tzinfo=UTC)
 
 
 class _RemainingLimitError(InvalidSettingError):
@@ -84,57 +86,40 @@ def sync_roster(
         spent: recent spending by id. It is needed if `may_lower_limits` is true, and to validate a
             high lifetime limit.
     """
-    limit_increases, spent = limit_increases or {}, spent or {}
+    limit_increases = limit_increases or {}
+    spent = spent or {}
     after: dict[str, Customer] = {}
     errors: dict[str, str] = {}
     stops: dict[str, Customer] = {}
     overridden: list[str] = []
     over_max_limit: list[str] = []
+    unchanged = _UnchangedCustomers(group, now)
     for name in dict.fromkeys((*before.customers, *fields)):
-        previous = _advance_schedules(group, name, before.customers.get(name), now)
-        try:
-            customer = _sync_customer(
-                group, name, fields.get(name, {}), previous, now, spent.get(name)
+        stored = before.customers.get(name)
+        entry = fields.get(name, {})
+        is_named = name in exempt_ids or name in limit_increases
+        evaluation = None if stored is None or is_named else unchanged.find(name, entry, stored)
+        if evaluation is None:
+            evaluation = _evaluate_customer(
+                group,
+                name,
+                entry,
+                stored,
+                now,
+                spending=spent.get(name),
+                is_exempt=name in exempt_ids,
+                limit_increases=limit_increases,
             )
-            stops_later = _has_new_scheduled_stop(
-                group, name, fields.get(name, {}), previous, customer, now, spent.get(name)
-            )
-            if name in limit_increases:
-                customer = _apply_limit_increase(group, customer, limit_increases[name])
-        except InvalidSettingError as error:
-            errors[name] = str(error)
-            if isinstance(error, _RemainingLimitError):
-                over_max_limit.append(name)
-            if previous is None:
-                continue
-            customer = group.apply_plan(_apply_stop_only(previous, fields.get(name, {}), now))
-            stops_later = False
-        else:
-            if group.is_primary and _has_overridden_settings(group, customer, fields.get(name, {})):
-                overridden.append(name)
-        if name in exempt_ids:
-            customer = replace(customer, stopped_at=None)
-        elif previous is not None:
-            if _is_stopped_by_change(group, previous, customer, spent.get(name), now):
-                stops[name], customer = replace(customer, stopped_at=now), previous
-            elif stops_later:
-                # Defer only the schedule. What takes effect today may have been paid for.
-                kept_schedules = {
-                    setting: schedule
-                    for setting, schedule in previous.schedules.items()
-                    if setting in customer.schedules
-                }
-                stops[name], customer = (
-                    replace(customer, stopped_at=now),
-                    replace(customer, schedules=kept_schedules),
-                )
-            elif (
-                _MIN_USABLE_LIMIT_USD
-                <= group.effective_limit(customer)
-                > group.effective_limit(previous)
-            ):
-                customer = replace(customer, stopped_at=None)
-        after[name] = customer
+        if evaluation.customer is not None:
+            after[name] = evaluation.customer
+        if evaluation.stopped is not None:
+            stops[name] = evaluation.stopped
+        if evaluation.error is not None:
+            errors[name] = str(evaluation.error)
+        if isinstance(evaluation.error, _RemainingLimitError):
+            over_max_limit.append(name)
+        if evaluation.is_overridden:
+            overridden.append(name)
     missing = tuple(name for name in before.customers if name not in fields)
     for name in missing:
         if _can_forget(group, before.customers[name], now):
@@ -165,6 +150,114 @@ def sync_roster(
     )
 
 
+class _Evaluation(NamedTuple):
+    """The result of syncing one customer, before `max_ended` is applied.
+
+    Attributes:
+        customer: the customer without any new stop, or None for a new customer with an error.
+        stopped: the customer if a new stop is accepted, or None if there is no new stop.
+        error: why the list entry is invalid, or None.
+        is_overridden: whether the entry has a setting that is ignored because of plans.
+    """
+
+    customer: Customer | None
+    stopped: Customer | None = None
+    error: InvalidSettingError | None = None
+    is_overridden: bool = False
+
+
+def _evaluate_customer(
+    group: Group,
+    name: str,
+    entry: Any,
+    stored: Customer | None,
+    now: datetime,
+    *,
+    spending: SpendingReading | None = None,
+    is_exempt: bool = False,
+    limit_increases: Mapping[str, LimitIncrease | None] = EMPTY_MAPPING,
+) -> _Evaluation:
+    """Apply a list entry, the plan and due schedules to one customer, who is new if not `stored`.
+
+    Args:
+        is_exempt: whether an operator named the customer, so that a stop applies immediately.
+    """
+    previous = _advance_schedules(group, name, stored, now)
+    error = None
+    try:
+        customer = _sync_customer(group, name, entry, previous, now, spending)
+        stops_later = _has_new_scheduled_stop(group, name, entry, previous, customer, now, spending)
+        if name in limit_increases:
+            customer = _apply_limit_increase(group, customer, limit_increases[name])
+    except InvalidSettingError as invalid:
+        error = invalid
+        if previous is None:
+            return _Evaluation(None, error=error)
+        customer = group.apply_plan(_apply_stop_only(previous, entry, now))
+        stops_later = is_overridden = False
+    else:
+        is_overridden = group.is_primary and _has_overridden_settings(group, customer, entry)
+    stopped = None
+    if is_exempt:
+        customer = replace(customer, stopped_at=None)
+    elif previous is not None and customer != previous:
+        if _is_stopped_by_change(group, previous, customer, spending, now):
+            stopped = replace(customer, stopped_at=now)
+            customer = previous
+        elif stops_later:
+            stopped = replace(customer, stopped_at=now)
+            # Defer only the schedule. What takes effect today may have been paid for.
+            kept_schedules = {
+                setting: schedule
+                for setting, schedule in previous.schedules.items()
+                if setting in customer.schedules
+            }
+            customer = replace(customer, schedules=kept_schedules)
+        elif (
+            _MIN_USABLE_LIMIT_USD
+            <= group.effective_limit(customer)
+            > group.effective_limit(previous)
+        ):
+            customer = replace(customer, stopped_at=None)
+    return _Evaluation(customer, stopped, error, is_overridden)
+
+
+class _UnchangedCustomers:
+    """Recognizes the customers whom one sync leaves as they are, without evaluating each of them.
+
+    Customers with the same stored settings and the same settings in their entries have the same
+    result, so only one sample of them is evaluated. Their spending is irrelevant: it can make an
+    invalid limit valid, or turn a change into a stop, but an unchanged customer has neither.
+    """
+
+    def __init__(self, group: Group, now: datetime) -> None:
+        self._group = group
+        self._now = now
+        self._samples: dict[Hashable, _Evaluation | None] = {}
+
+    def find(self, name: str, entry: Any, stored: Customer) -> _Evaluation | None:
+        """Return the result for an unchanged customer, or None if they have to be evaluated."""
+        try:
+            values = tuple(map(_parse_entry(name, entry).get, SETTING_NAMES))
+            # With the types, because `true` equals 1, but only the latter is a valid limit.
+            key = stored.fingerprint(), values, *map(type, values)
+            is_known = key in self._samples
+        except (InvalidSettingError, TypeError):  # A list or an object as a value is unhashable.
+            return None
+        if not is_known:
+            self._samples[key] = self._evaluate_sample(name, entry, stored)
+        sample = self._samples[key]
+        return None if sample is None else _Evaluation(stored, None, None, sample.is_overridden)
+
+    def _evaluate_sample(self, name: str, entry: Any, stored: Customer) -> _Evaluation | None:
+        """Return the result for a customer with these settings if it is no change, or else None."""
+        # The sync never sets these times, so a change to either shows, whatever a customer's are.
+        sample = replace(stored, since=_LONG_AGO, stopped_at=_LONG_AGO)
+        evaluation = _evaluate_customer(self._group, name, entry, sample, self._now)
+        is_unchanged = evaluation == _Evaluation(sample, is_overridden=evaluation.is_overridden)
+        return evaluation if is_unchanged else None
+
+
 def _limit_settings(customer: Customer) -> tuple[object, ...]:
     """Return the customer's plan, limit and reset period, for comparison."""
     return customer.plan, customer.limit, customer.limit_reset
@@ -180,6 +273,7 @@ def may_lower_limits(group: Group, before: Roster, after: Roster) -> bool:
     pairs = ((previous, after.customers.get(name)) for name, previous in before.customers.items())
     return any(
         customer is not None
+        and customer is not previous
         and (limit := group.effective_limit(customer)) >= _MIN_USABLE_LIMIT_USD
         and (
             limit < group.effective_limit(previous)
@@ -307,6 +401,18 @@ def _sync_customer(
     return group.apply_cap(customer) if changed else customer
 
 
+def _parse_entry(name: str, entry: Any) -> Mapping[str, Any]:
+    """Return the fields of a list entry, after checking the id and the names of the fields.
+
+    Raises:
+        InvalidSettingError: the id is invalid, the entry is no object, or a setting is misspelled.
+    """
+    validate_customer_id(name)
+    settings = parse_settings(entry)
+    reject_misspelled_settings(settings)
+    return settings
+
+
 def _apply_settings(
     group: Group,
     name: str,
@@ -324,9 +430,7 @@ def _apply_settings(
     Raises:
         InvalidSettingError: the id or the entry is invalid.
     """
-    validate_customer_id(name)
-    settings = parse_settings(entry)
-    reject_misspelled_settings(settings)
+    settings = _parse_entry(name, entry)
     customer = previous or Customer(AccessState.ACTIVE, now, limit_reset=INHERIT_RESET)
     specified = {setting: value for setting, value in settings.items() if value is not None}
     schedules = {
