@@ -252,15 +252,16 @@ class CustomerRegistry:
                 these customers already has an invalid setting, or a list is full.
             ServiceError: a request to Vault or OpenRouter failed.
         """
-        roster, now = self.roster(group), context.clock.now()
+        roster = self.roster(group)
+        now = context.clock.now()
         # New customers all go into the last list. Reject too many before evaluating each of them.
         if len(settings.keys() - roster.customers.keys()) > MAX_SECRET_ENTRIES:
             raise CustomerValidationError({group.members[-1]: LIST_FULL_MESSAGE})
-        # First validate the requested settings on their own.
+        # First validate the requested settings on their own. Other customers cannot affect that.
         requested = sync_roster_with_usage(
             context,
             group,
-            roster,
+            roster.select(settings),
             settings,
             now,
             release_deferred=True,
@@ -288,14 +289,15 @@ class CustomerRegistry:
         for path, list_settings in self._split_by_path(group, settings):
             secret, changed = read_and_merge_settings(context, group, path, list_settings)
             merged_fields = {**reveal_list_fields(secret), **changed}
-            list_roster, vault_now = self._roster_for_path(group, path), secret.vault_time
+            # This takes the whole list, because `max_ended` also counts the other customers' stops.
+            list_roster = self._roster_for_path(group, path)
             deferred_stops += sync_roster_with_usage(
-                context, group, list_roster, merged_fields, vault_now
+                context, group, list_roster, merged_fields, secret.vault_time
             ).deferred_stops
             result = sync_roster_with_usage(
                 context,
                 group,
-                roster,
+                roster.select(changed),
                 changed,
                 now,
                 release_deferred=True,
@@ -473,7 +475,8 @@ class CustomerRegistry:
         `secret` is the list's current version, and `changed` has the new entries by customer id.
         """
         old_fields = reveal_list_fields(secret)
-        new_fields, roster = {**old_fields, **changed}, self._roster_for_path(group, path)
+        new_fields = {**old_fields, **changed}
+        roster = self._roster_for_path(group, path)
         requested = sync_roster(
             group,
             roster,
@@ -500,20 +503,13 @@ class CustomerRegistry:
 
         New customers go into the last list. Paths that get no settings are skipped.
         """
-        lists_by_customer = _index_lists_by_customer(self._lists_for_group(group.name))
-        for path in group.members:
-            list_settings = {
-                customer_id: customer_settings
-                for customer_id, customer_settings in settings.items()
-                if (
-                    lists_by_customer[customer_id].path
-                    if customer_id in lists_by_customer
-                    else group.members[-1]
-                )
-                == path
-            }
-            if list_settings:
-                yield path, list_settings
+        lists = self._lists_for_group(group.name)
+        by_path: dict[str, dict[str, Mapping[str, Any]]] = {path: {} for path in group.members}
+        for customer_id, customer_settings in settings.items():
+            customer_list = _find_customer_list(lists, customer_id)
+            path = customer_list.path if customer_list is not None else group.members[-1]
+            by_path[path][customer_id] = customer_settings
+        yield from ((path, selected) for path, selected in by_path.items() if selected)
 
     def _lists_for_group(self, group_name: str) -> tuple[CustomerList, ...]:
         return tuple(
@@ -524,36 +520,22 @@ class CustomerRegistry:
 
     def roster(self, group: Group) -> Roster:
         """Return one roster with the customers of all of a group's lists."""
-        lists_by_customer = _index_lists_by_customer(self._lists_for_group(group.name))
-        return Roster(
-            {
-                customer_id: customer_list.sync_result.roster.customers[customer_id]
-                for customer_id, customer_list in lists_by_customer.items()
-            }
-        )
+        lists = self._lists_for_group(group.name)
+        customers: dict[str, Customer] = {}
+        for customer_list in lists:
+            listed = customer_list.sync_result.roster.customers
+            duplicates = customers.keys() & listed.keys()
+            customers |= listed
+            for customer_id in duplicates:
+                applicable = _find_customer_list(lists, customer_id) or customer_list
+                customers[customer_id] = applicable.sync_result.roster.customers[customer_id]
+        return Roster(customers)
 
 
 def _log_ignored_stops(before: CustomerList | None, after: CustomerList) -> None:
     """Log each customer's ignored stop once, when it first appears."""
     for warning in after.ignored_stop_warnings(before.ignored_stops if before else ()):
         log.warning("%s: %s", after.group.name, warning)
-
-
-def _index_lists_by_customer(lists: tuple[CustomerList, ...]) -> Mapping[str, CustomerList]:
-    """Return, by customer id, the list whose settings apply to that customer."""
-    customer_ids = dict.fromkeys(
-        customer_id
-        for customer_list in lists
-        for customer_id in customer_list.sync_result.roster.customers
-    )
-    matches = (
-        (customer_id, _find_customer_list(lists, customer_id)) for customer_id in customer_ids
-    )
-    return {
-        customer_id: customer_list
-        for customer_id, customer_list in matches
-        if customer_list is not None
-    }
 
 
 def _find_customer_list(lists: tuple[CustomerList, ...], customer_id: str) -> CustomerList | None:

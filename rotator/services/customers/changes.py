@@ -247,8 +247,9 @@ def check_mass_stop(
     Raises:
         _UnconfirmedMassStopError: too many customers would be stopped.
     """
+    named = roster.select(settings).customers
     baseline = Roster(
-        {customer: replace(state, stopped_at=None) for customer, state in roster.customers.items()}
+        {customer: replace(state, stopped_at=None) for customer, state in named.items()}
     )
     after = sync_roster_with_usage(
         context,

@@ -177,3 +177,18 @@ def test_a_process_with_a_wrong_clock_does_not_end_a_limit_increase() -> None:
         assert process.sync(process_context)
         assert limits(process) == {100.0}
         assert not process.sync(process_context)
+
+
+def test_another_customers_invalid_schedule_does_not_block_a_change() -> None:
+    vault, context = vault_and_context()
+    registry = CustomerRegistry(
+        [replace(SHOP, plans={**SHOP.plans, "old": CustomerPlan(5.0)})], writable=True
+    )
+    day = context.clock.now() + 3 * DAY
+    vault.put("secret/shop", {"acme": {"plan": f"pro until {day:%Y-%m-%d} then old"}})
+    registry.sync(context)
+    registry.configure([SHOP])
+    registry.sync(context)
+    assert registry.write_settings(context, SHOP, {"new": {"plan": "pro"}}) == {}
+    with pytest.raises(CustomerValidationError, match="acme: plan must be"):
+        registry.preview_changes(context, SHOP, {"acme": {"state": "active"}})
