@@ -20,6 +20,7 @@ from rotator.core.customers.roster import (
     decode_roster,
     encode_roster,
     fit_to_size_limit,
+    has_stored_customer,
     next_scheduled_change,
 )
 from rotator.core.customers.settings import (
@@ -267,6 +268,20 @@ def read_customer_list(context: Context, group: Group, path: str) -> CustomerLis
     return _evaluate_customer_list(context, group, path, _read_roster(context, group, path)[1])
 
 
+def find_mentioned_ids(context: Context, group: Group, ids: Collection[str]) -> set[str]:
+    """Return those of the ids that a group's customer lists or rosters contain. Evaluates nobody.
+
+    Raises:
+        ServiceError: a request failed.
+    """
+    mentioned: set[str] = set()
+    for path in group.members:
+        roster = context.ledgers.read(roster_document_name(group, path)).document or {}
+        entries = reveal_list_fields(context.secrets.read(path))
+        mentioned |= {name for name in ids if name in entries or has_stored_customer(roster, name)}
+    return mentioned
+
+
 def sync_customer_list(
     context: Context,
     group: Group,
@@ -422,7 +437,9 @@ def _evaluate_customer_list(
         if settings
         else (context.secrets.read(path), {})
     )
-    fields, now, repaired_fields = reveal_list_fields(secret), secret.vault_time, None
+    fields = reveal_list_fields(secret)
+    now = secret.vault_time
+    repaired_fields = None
     replayed = stored_roster
     if replayed.stale_write is not None and replayed.stale_write.is_expired(now):
         replayed = replace(replayed, stale_write=None)
@@ -464,7 +481,8 @@ def _evaluate_customer_list(
         stale_write=stale_write,
     )
     result = replace(result, roster=roster)
-    live, next_change_at = secret.fields is not None, next_scheduled_change(roster, now)
+    live = secret.fields is not None
+    next_change_at = next_scheduled_change(roster, now)
     ignored_stops = find_ignored_stops(result, fields) if group.is_primary else {}
     return CustomerList(
         group,
@@ -628,7 +646,8 @@ def _write_roster(
         group=group.name,
         added=len(new_customers.keys() - old_customers.keys()),
         changed=sum(
-            new_customers[name] != old_customers[name]
+            new_customers[name] is not old_customers[name]
+            and new_customers[name] != old_customers[name]
             for name in new_customers.keys() & old_customers.keys()
         ),
         removed=len(old_customers.keys() - new_customers.keys()),

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from rotator.config import Config
 from rotator.core.customers.group import groups_sharing_list
 from rotator.core.target import CustomerRef, parse_customer_ref
+from rotator.engine.customers.store import find_mentioned_ids
 from rotator.errors import ServiceError
 from rotator.services.connection import Caller, open_runtime, with_short_vault_timeout
 from rotator.services.errors import InvalidRequestError
@@ -38,7 +39,7 @@ def expand_customer_ids(
     if not ids or not config.groups or config.ignored:
         return tuple(names)
     try:
-        customers = [ref for ref in _read_customers(config, caller) if ref.customer_id in ids]
+        customers = _find_customers(config, ids, caller)
     except ServiceError as error:
         # The command decides what an unknown name means: `history` works without the store.
         caller.warn(f"failed to look up {', '.join(sorted(ids))} in the customer lists: {error}")
@@ -57,10 +58,23 @@ def expand_customer_ids(
     return tuple(expanded)
 
 
-def _read_customers(config: Config, caller: Caller) -> list[CustomerRef]:
-    """Return the customers of all groups, including those whose settings are invalid."""
+def _find_customers(config: Config, ids: Collection[str], caller: Caller) -> list[CustomerRef]:
+    """Return the customers of all groups that have these ids, even if their settings are invalid.
+
+    The command loads the customer lists itself, so this normally only searches them for the ids.
+    """
     with open_runtime(with_short_vault_timeout(config), Mode.READ_STORE, caller) as runtime:
-        runtime.customers.sync(runtime.context())
-        names = [target.name for target in runtime.customers.targets()]
-        names += describe_invalid_customers(runtime)
-    return [ref for ref in map(parse_customer_ref, names) if ref is not None]
+        context = runtime.context()
+        customers: list[CustomerRef] = []
+        lists_by_id: dict[str, set[tuple[str, ...]]] = {}
+        for group in config.groups:
+            for customer_id in find_mentioned_ids(context, group, ids):
+                customers.append(CustomerRef(group.name, customer_id))
+                lists_by_id.setdefault(customer_id, set()).add(group.members)
+        if all(len(lists) == 1 for lists in lists_by_id.values()):
+            return customers
+        # A customer may have moved. Only a sync shows which of the groups still have a target.
+        runtime.customers.sync(context)
+        names = {target.name for target in runtime.customers.targets()}
+        names.update(describe_invalid_customers(runtime))
+    return [customer for customer in customers if str(customer) in names]

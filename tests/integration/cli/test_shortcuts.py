@@ -8,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from rotator.cli.app import cli
+from rotator.engine.customers import registry
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.test_customers import GROUP, patch
 from tests.support.stand import Stand
@@ -87,6 +88,26 @@ def test_an_id_in_two_groups_is_ambiguous(stand: Stand):
     result = stand.call("rotate", "acme")
     assert result.exit_code == 2
     assert "name customers/acme or team/acme" in result.stderr
+
+
+def test_an_id_names_the_serving_target_of_a_customer_who_moved_between_groups(stand: Stand):
+    stand.write([], more=GROUP + GROUP.replace("customers", "team"))
+    stand.call("customer", "add", "customers/acme")
+    stand.call("customer", "end", "customers/acme")
+    stand.call("customer", "add", "team/acme")
+    assert [row["name"] for row in stand.document("status", "acme")["targets"]] == ["team/acme"]
+
+
+def test_an_id_is_found_in_the_list_or_the_roster_without_a_second_load(stand: Stand, monkeypatch):
+    stand.write([], more=GROUP)
+    stand.call("customer", "add", "unlisted")
+    stand.sandbox.vault.write("customers", {"new": {}})
+    read, reads = registry.read_customer_list, []
+    monkeypatch.setattr(
+        registry, "read_customer_list", lambda *args: reads.append(1) or read(*args)
+    )
+    names = [row["name"] for row in stand.document("status", "unlisted", "new")["targets"]]
+    assert (sorted(names), len(reads)) == (["customers/new", "customers/unlisted"], 1)
 
 
 def test_a_dry_run_predicts_the_rotation_and_changes_nothing(stand: Stand):
