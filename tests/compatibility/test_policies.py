@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.stages import Program
-from tests.integration.cli.test_policies import TAGS, adopt, newest, output
+from tests.integration.cli.test_policies import EMERGENCY, TAGS, adopt, newest, output
 from tests.support.stand import Stand
 
 
@@ -36,7 +36,7 @@ def test_release_4_replaces_a_leaked_key_and_this_version_restores_its_policy(
 def test_the_previous_release_rotates_a_target_with_a_note_about_a_restriction(stand, released):
     account, first = stand.sandbox.account, adopt(stand)
     account.opt_out(account.add_policy("budget", default=True), first)
-    output(stand, "rotate", "app")
+    output(stand, *EMERGENCY)
     output(stand, "status", code=3)
     second = stand.served("app")
 

@@ -87,8 +87,10 @@ def plan_first_ledger(snapshot: Snapshot) -> Plan | None:
             served = replace(
                 served, disable_claimed=snapshot.find_own_marker(lookup.key) is not None
             )
-        # Applications already have this key, so the hooks do not run for it.
-        ledger = replace(ledger, served=served, announced=served.hash)
+        # Applications already have an imported key, so the hooks do not run for it. If rotator
+        # created the key, the lost ledger was the only record of whether its delivery succeeded.
+        must_deliver = served.minted_by_us and snapshot.delivers_key
+        ledger = replace(ledger, served=served, announced="" if must_deliver else served.hash)
         return Plan(Reason.FIRST_SEEN, UpdateLedger(edits.CreateLedger(ledger)))
     foreign = _build_foreign_value(snapshot, snapshot.now)
     return Plan(

@@ -554,7 +554,7 @@ def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None
     * A key that several targets share blocks scheduled rotations and `rotate --all`, because each
       target's new key would get the whole limit. It does not block the replacement of a key that is
       invalid or about to expire.
-    * So does a restriction that the new key would lack, with the same exceptions.
+    * So does a restriction that the new key would lack, which also blocks `rotate NAME`.
     * A contested field blocks only scheduled rotations.
     * A hold blocks everything else, except a request that names the target, and the replacement of
       a compromised key that still works or that rotator has not yet tried to disable.
@@ -582,7 +582,7 @@ def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None
     )
     if can_wait and (shared := check_key_served_twice(snapshot)):
         return shared
-    if is_routine_rotation(snapshot.request, reason) and (
+    if is_routine_rotation(reason) and (
         restricted := check_blocking_restrictions(snapshot.ledger, snapshot.target.name)
     ):
         return restricted

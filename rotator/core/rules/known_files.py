@@ -64,7 +64,11 @@ def describe_unusable_file(snapshot: Snapshot, file: ObservedFile) -> str:
     location = snapshot.secret_file or str(snapshot.target.secret)
     advice = f"Copy the served key from {location} into the file"
     if file.digests and snapshot.secret_file is not None:
-        advice += f", or run `rotator add {shlex.quote(file.path)}` to serve the file's key instead"
+        # This comes first, because the file's key has restrictions that the served key may lack.
+        advice = (
+            f"To serve the file's key, run `rotator add {shlex.quote(file.path)}`. Otherwise, copy "
+            f"the served key from {location} into the file"
+        )
     return f"{file.path} has no key of this target. {advice}."
 
 

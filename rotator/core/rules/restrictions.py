@@ -15,7 +15,6 @@ from rotator.core.ledger.restriction_notes import (
     get_missing_restrictions,
 )
 from rotator.core.model.actions import Finding
-from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import SCHEDULED_REASONS, Reason
 
@@ -35,10 +34,9 @@ def may_have_lost_predecessor(snapshot: Snapshot) -> bool:
     return snapshot.ledger.first_seen - adopted_until < _RECOVERY_PERIOD
 
 
-def is_routine_rotation(request: OperatorRequest | None, reason: Reason) -> bool:
-    """Return whether a rotation can wait: it is scheduled, or is part of `rotate --all`."""
-    is_named = request is not None and request.names_target
-    return reason in SCHEDULED_REASONS or (reason is Reason.REQUESTED and not is_named)
+def is_routine_rotation(reason: Reason) -> bool:
+    """Return whether a rotation can wait, because it replaces a key that works and has not leaked."""
+    return reason in SCHEDULED_REASONS or reason is Reason.REQUESTED
 
 
 def check_blocking_restrictions(ledger: Ledger, name: str) -> Finding | None:
@@ -47,8 +45,8 @@ def check_blocking_restrictions(ledger: Ledger, name: str) -> Finding | None:
         return None
     detail = (
         f"It has {describe_restrictions(blocking)}. In OpenRouter's console, assign the key a "
-        f"policy of its own instead, then run `rotator release {name}`. Or run "
-        f"`rotator rotate {name}`, and opt the new key out immediately."
+        f"policy of its own instead, then run `rotator release {name}`. Or create the next "
+        "key there yourself, opt it out, and write it to the target's secret."
     )
     return Finding(Reason.NOT_COPYABLE, detail, ledger.served.hash)
 

@@ -11,8 +11,8 @@ from collections.abc import Collection
 from itertools import chain
 
 from rotator.core.keys.attachments import Attachment, AttachmentKind, filter_guardrails
-from rotator.core.keys.model import NewKeySpec
 from rotator.core.keys.restrictions import LISTED_RESTRICTIONS, Restriction, find_possibly_missing
+from rotator.core.ledger.model import RetiringKey, TrackedKey
 from rotator.core.ledger.restriction_notes import (
     RecordBlockingRestrictions,
     RecordMissingRestrictions,
@@ -35,9 +35,8 @@ def hold_routine_rotation(attempt: ActionAttempt, opt_outs: frozenset[Restrictio
     Raises:
         ActionFailedError: the rotation is held. The next plan reports that.
     """
-    snapshot = attempt.snapshot
     served = attempt.snapshot.ledger.served
-    if opt_outs and served is not None and is_routine_rotation(snapshot.request, attempt.reason):
+    if opt_outs and served is not None and is_routine_rotation(attempt.reason):
         attempt.edit_ledger(RecordBlockingRestrictions(served.hash, opt_outs))
         raise ActionFailedError(Reason.READ_STALE, is_expected=True)
 
@@ -50,24 +49,34 @@ def is_predecessor_lost(attempt: ActionAttempt) -> bool:
     snapshot = attempt.snapshot
     predecessor = find_predecessor(snapshot.ledger)
     if predecessor is None:
-        return _overwrites_unknown_key(attempt) or any(
+        return _follows_unknown_key(attempt) or any(
             key.attached for key in snapshot.ledger.deleted[-1:]
         )
     lookup = snapshot.find_lookup(predecessor.hash)
-    entry = snapshot.ledger.find_retiring_key(predecessor.hash)
-    is_orphan = entry is not None and entry.why is Reason.ORPHANED
-    return is_orphan or (lookup is not None and lookup.key is None)
+    return _is_orphan(predecessor) or (lookup is not None and lookup.key is None)
 
 
-def find_unknown_limit(attempt: ActionAttempt, spec: NewKeySpec) -> frozenset[Restriction]:
-    """Return `LIMIT` if a key without a limit replaces one of which no ledger has a record."""
-    predecessor = find_predecessor(attempt.snapshot.ledger)
-    is_unknown = predecessor is None and _overwrites_unknown_key(attempt)
-    return frozenset({Restriction.LIMIT} if is_unknown and spec.limit is None else ())
+def find_unknown_limit(attempt: ActionAttempt) -> frozenset[Restriction]:
+    """Return `LIMIT` if no limit is configured, and the last served key's limit is unknown."""
+    snapshot = attempt.snapshot
+    predecessor = find_predecessor(snapshot.ledger)
+    is_unknown = _follows_unknown_key(attempt) if predecessor is None else _is_orphan(predecessor)
+    is_configured = snapshot.target.key.limit is not None
+    return frozenset({Restriction.LIMIT} if is_unknown and not is_configured else ())
 
 
-def _overwrites_unknown_key(attempt: ActionAttempt) -> bool:
-    """Return whether the field has a key that the account lacks, for example a deleted one."""
+def _is_orphan(key: TrackedKey) -> bool:
+    return isinstance(key, RetiringKey) and key.why is Reason.ORPHANED
+
+
+def _follows_unknown_key(attempt: ActionAttempt) -> bool:
+    """Return whether the application of a target without a recorded key has had a key before.
+
+    That key is in the application's own file, or it is in the field and the account lacks it.
+    """
+    target = attempt.snapshot.target
+    if target.files or target.imported_from:
+        return True
     foreign = attempt.snapshot.ledger.foreign
     value = attempt.observation.secret_value
     if foreign is None or foreign.manages or value is None:

@@ -109,7 +109,7 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
         unguarded = False
     unguarded = note_lost_predecessor(attempt, unguarded=unguarded)
     _verify_key(attempt)
-    attempt.missing_restrictions |= find_unknown_limit(attempt, action.new_key)
+    attempt.missing_restrictions |= find_unknown_limit(attempt)
     record_missing_restrictions(attempt)
     # Publish before recording. The promotion starts the old key's grace period, which must not run
     # while applications can still read only the old key.

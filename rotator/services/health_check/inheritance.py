@@ -55,7 +55,7 @@ def _check_opt_outs(fleet: Fleet, ledgers: dict[str, Ledger]) -> Iterator[CheckR
         "which new keys inherit"
     )
     for kinds, names in will_lose.items():
-        detail = f"{format_names(names)}: the key is opted out of {describe_opt_outs(kinds)}, but the next key would not be, so it is not rotated on schedule"
+        detail = f"{format_names(names)}: the key is opted out of {describe_opt_outs(kinds)}, but the next key would not be, so its rotation is held"
         yield CheckResult("policies", True, detail, hint, warning=True)
     for kinds, names in has_lost.items():
         detail = f"{format_names(names)}: the old key was opted out of {describe_opt_outs(kinds)}, but the served key is not"

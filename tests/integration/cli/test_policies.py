@@ -12,6 +12,8 @@ from tests.support.stand import Stand
 
 TAGS = [{"key": "team", "value": "search"}, {"key": "production", "value": None}]
 
+EMERGENCY = ("rotate", "app", "--compromised", "--yes")
+
 
 def adopt(stand: Stand, **fields: object) -> str:
     """Serve a key that was created in the console as the target "app", and return its hash."""
@@ -56,7 +58,9 @@ def test_an_opt_out_is_reported_before_during_and_after_a_rotation(stand: Stand)
     account.opt_out(account.add_policy("budget", default=True), old)
     output(stand, "run", "--once")
     assert "opted out of the default budget policy, but the next key" in output(stand, "check")
-    assert "an opt-out from the default budget policy" in output(stand, "rotate", "app")
+    assert "an opt-out from the default budget" in output(stand, "rotate", "app", code=3)
+    assert stand.served("app") == old
+    assert "an opt-out from the default budget policy" in output(stand, *EMERGENCY)
     assert "but the served key is not" in output(stand, "check")
     assert "`rotator release app`" in output(stand, "status", code=3)
     output(stand, "release", "app")

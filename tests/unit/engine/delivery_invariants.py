@@ -23,12 +23,13 @@ is checked before an old key is disabled and before the next rotation would hide
 four exceptions:
 
 * A deployment has written the file since rotator did.
-* The ledger was created, or an operator replaced it, while the key was served. rotator assumes that
-  the application has the key that it finds in the secret.
+* An operator replaced the ledger while the key was served, or a new ledger found a key in the secret
+  that rotator did not create. rotator assumes that the application has that key.
 * A step of an earlier delivery took effect after another key was served. Its process repeats the
   newer delivery, but cannot do so if it crashes or suffers a fault first.
 * Two processes delivered the same key, and one changed a file after the other had restarted the
-  application. The ledger can record the delivery before the second restart, which a crash skips.
+  application. The ledger can record the delivery before the second restart, which a crash or a
+  fault of that process skips.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any
 
+from rotator.core.keys.marker import parse_marker
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger
 from rotator.core.ledger.edits import RecordDelivery
 from rotator.core.ledger.model import Ledger, RemovalMode
@@ -115,7 +117,7 @@ class DeliveryChecker:
         self._recorded_by: dict[str | None, str] = {}
         self._forgotten: set[tuple[str, str | None]] = set()
         applications.on_write = self._record_file
-        checker.on_ledger_change = self._record_new_ledger
+        checker.on_ledger_change = self._record_replaced_ledger
         if applications.hooks:  # otherwise no process is connected
             checker.on_call = self._before_call
 
@@ -139,9 +141,20 @@ class DeliveryChecker:
         self.applications.write(path, format_file(plaintext))
         self.deployed.add(path)
 
-    def _record_new_ledger(self, name: str) -> None:
-        """Record that a ledger is created or replaced, so that it knows of no pending delivery."""
+    def _record_replaced_ledger(self, name: str) -> None:
+        """Record that a ledger is replaced, so that it may know of no pending delivery."""
         self._forgotten.add((name, self._served_hash(name)))
+
+    def _record_new_ledger(self, name: str) -> None:
+        """Record that a ledger is created. It must deliver a key that rotator created, again."""
+        served = self._served_hash(name)
+        key = self._checker.account.keys.get(served or "")
+        marker = parse_marker(key.name) if key is not None else None
+        is_own = marker is not None and marker.installation == self._checker.installation
+        if not is_own:
+            self._forgotten.add((name, served))
+        elif self._document(name) is None:
+            self._forgotten.discard((name, served))
 
     # What the processes do and know.
 
@@ -290,7 +303,8 @@ class DeliveryChecker:
         step = self._awaiting_restart.get(name)
         if RESTART in hooks and step is not None and not self._is_excused(step, served):
             recorder = self._recorded_by.get(name, step.holder)
-            if recorder == step.holder or (recorder, served) not in self._restarts:
+            was_raced = recorder != step.holder and (recorder, served) in self._restarts
+            if not (was_raced and self._had_no_chance(step)):
                 return "its application was not restarted"
         is_current = PUSH not in hooks or applications.pushed.get(name) == served
         if not is_current and not self._is_excused(self._last_steps.get((name, PUSH.id)), served):
@@ -301,6 +315,10 @@ class DeliveryChecker:
         """Return whether a step was overtaken, and its process has had no chance to correct it."""
         if step is None or step.key == served or not step.is_overtaken:
             return False
+        return self._had_no_chance(step)
+
+    def _had_no_chance(self, step: _Step) -> bool:
+        """Return whether a step is recent, or its process has crashed or suffered a fault since."""
         disturbed_at = self.disturbed_at.get(step.holder)
         was_disturbed = disturbed_at is not None and disturbed_at >= step.started_at
         return was_disturbed or self._now() - step.applied_at < _REPEAT_WITHIN

@@ -21,7 +21,7 @@ from tests.unit.engine.delivery_harness import (
     roll_back,
     rotate,
 )
-from tests.unit.engine.faults import HOUR, intercept_calls, later
+from tests.unit.engine.faults import HOUR, intercept_calls, later, ledger_removed
 from tests.unit.engine.harness import operation
 
 
@@ -170,3 +170,17 @@ def test_a_key_that_is_deployed_during_a_slow_read_before_its_disable_stays_enab
     harness.run_for(3 * HOUR)
     assert harness.faults.hit
     assert harness.account.accepts(hash_key(harness.imported_key))
+
+
+def test_a_delivery_that_was_pending_in_a_lost_ledger_is_made_up_for() -> None:
+    harness = started(hooks=(PUSH,))
+
+    def fail(_: DeliveryHarness) -> None:
+        raise TransientError("hook", "push", "exit code 1")
+
+    before_first(harness, "hook.push", fail)
+    harness.run()
+    assert harness.applications.pushed["app"] != harness.served_hash()
+    ledger_removed(harness)
+    harness.run_for(HOUR)
+    assert harness.applications.pushed["app"] == harness.served_hash()

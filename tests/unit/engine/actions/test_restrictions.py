@@ -12,6 +12,7 @@ from rotator.core.ledger.model import MAX_ABANDONED_NONCES
 from rotator.core.ledger.restriction_notes import get_missing_restrictions
 from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.reasons import Reason
+from rotator.core.target import KeySettings
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.actions.test_attachments import (
     GUARDRAIL,
@@ -24,7 +25,8 @@ from tests.unit.engine.actions.test_attachments import (
     served_hash,
 )
 from tests.unit.engine.actions.test_guardrail_policies import BUDGET, recover
-from tests.unit.engine.harness import EngineHarness
+from tests.unit.engine.faults import ledger_removed
+from tests.unit.engine.harness import EngineHarness, target
 
 ROTATE_BY_NAME = OperatorRequest(names_target=True)
 
@@ -109,3 +111,29 @@ def test_the_notes_need_no_new_field_and_outlast_abandoned_attempts() -> None:
     for number in range(MAX_ABANDONED_NONCES + 1):
         ledger = ledger.with_abandoned_nonce(str(number))
     assert get_missing_restrictions(ledger) == {Restriction.BUDGET_OPT_OUT}
+
+
+def test_an_opt_out_holds_a_rotation_that_names_the_target() -> None:
+    harness = opted_out_harness()
+    harness.run(request=ROTATE_BY_NAME)
+    assert harness.account.minted == 1
+
+
+def test_a_first_key_for_an_application_that_had_a_key_may_lack_its_limit() -> None:
+    """The store was lost before the imported key's first rotation."""
+    imported = replace(target(), key=KeySettings(), imported_from=("/app/.env",))
+    harness = EngineHarness(targets=(imported,))
+    harness.run()
+    assert missing(harness) == {Restriction.LIMIT}
+
+
+def test_a_limit_that_is_inherited_from_an_orphan_may_be_outdated() -> None:
+    harness = EngineHarness(targets=(replace(target(), key=KeySettings()),))
+    harness.run()
+    harness.run(request=ROTATE_BY_NAME)
+    delete_served_key(harness)
+    ledger_removed(harness)
+    harness.run(full=True)
+    harness.run(request=OperatorRequest(names_target=True, overwrite_foreign=True))
+    assert harness.account.minted == 3
+    assert missing(harness) == {Restriction.LIMIT}
