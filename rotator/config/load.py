@@ -35,7 +35,6 @@ from rotator.config.schema import (
     VaultConfig,
 )
 from rotator.config.secrets import describe_read_error
-from rotator.config.store_validation import validate_embedded_store
 from rotator.config.targets import (
     DEFAULT_POLICY_NAME,
     GroupTable,
@@ -45,7 +44,7 @@ from rotator.config.targets import (
 )
 from rotator.config.toml_positions import KeyPath
 from rotator.core.customers.group import Group, groups_sharing_field
-from rotator.core.target import FILE_SUFFIX, RotationPolicy, Target
+from rotator.core.target import RotationPolicy, Target
 from rotator.errors import ConfigurationError
 from rotator.redaction import redact_bytes
 from rotator.regular_files import read_regular_file
@@ -124,7 +123,12 @@ class Config:
 
     def locate_file(self, secret_path: str) -> Path | None:
         """Return the file from which applications read a secret, or None if Vault is used."""
-        return None if self.store is None else self.store.path / f"{secret_path}{FILE_SUFFIX}"
+        return self.backend.locate_file(secret_path)
+
+    def with_backend_settings(self, **settings: object) -> Config:
+        """Return the configuration with other values in the store's table, without validation."""
+        table: Any = self.backend.model_copy(update=settings)
+        return replace(self, **{self.backend.kind.name: table})
 
     def require_vault(self) -> VaultConfig:
         """Return the ``[vault]`` table, for a step that only makes sense with Vault.
@@ -507,16 +511,14 @@ class _ConfigBuilder:
                 invalid_policies |= {name} if policy_problems else set()
         if self._store is not None:
             self.problems.extend(
-                validate_embedded_store(
+                validation.validate_embedded_store(
                     self._store.path, self._source, self._targets, self._groups, self._document
                 )
             )
         backend = self._vault or self._store
         if self._top_level and backend and backend.copy_of == self._top_level.instance:
             message = "is the same as `instance`: give the copy a different `instance` name"
-            self.problems.append(
-                ConfigProblem(("store" if self._store else "vault", "copy_of"), message)
-            )
+            self.problems.append(ConfigProblem((backend.kind.name, "copy_of"), message))
         self.problems.extend(
             validation.validate_connections(self._openrouter, self._vault, self._daemon)
         )

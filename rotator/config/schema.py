@@ -28,7 +28,9 @@ from pydantic import (
 
 from rotator.config import parsers
 from rotator.core.scheduling.durations import DURATION_SYNTAX, DurationSyntaxError, parse_duration
+from rotator.core.store_kind import EMBEDDED_STORE, VAULT_STORE, StoreKind
 from rotator.core.target import (
+    FILE_SUFFIX,
     NEVER_RESETS,
     NO_EXPIRY,
     Blackout,
@@ -357,15 +359,25 @@ class VaultConfig(ConfigTable):
     auth: Annotated[VaultAuth, Field(discriminator="method")]
     """The auth method and credentials with which rotator logs in to Vault."""
 
-    @property
-    def title(self) -> str:
-        """What messages call this store."""
-        return "Vault"
+    kind: ClassVar[StoreKind] = VAULT_STORE
 
     @property
     def location(self) -> str:
         """Where this store is."""
         return self.address
+
+    @property
+    def directories(self) -> tuple[Path, ...]:
+        """The directories on this machine that contain the store."""
+        return ()
+
+    def describe(self) -> str:
+        """Return what the store is and where, for an operator to recognize it."""
+        return f"{self.state} at {self.address}"
+
+    def locate_file(self, _secret_path: str, /) -> Path | None:
+        """Return None, because applications read their secrets from Vault itself."""
+        return None
 
 
 class StoreConfig(ConfigTable):
@@ -379,10 +391,7 @@ class StoreConfig(ConfigTable):
     timeout: PositiveDuration = timedelta(seconds=10)
     """How long to wait while another process has locked the database."""
 
-    @property
-    def title(self) -> str:
-        """What messages call this store."""
-        return "the embedded store"
+    kind: ClassVar[StoreKind] = EMBEDDED_STORE
 
     @property
     def location(self) -> str:
@@ -393,6 +402,19 @@ class StoreConfig(ConfigTable):
     def state(self) -> str:
         """Where rotator's state is. The installation records it, to notice a move or a copy."""
         return str(self.path)
+
+    @property
+    def directories(self) -> tuple[Path, ...]:
+        """The directories on this machine that contain the store."""
+        return (self.path,)
+
+    def describe(self) -> str:
+        """Return what the store is and where, for an operator to recognize it."""
+        return f"{self.kind.title} at {self.path}"
+
+    def locate_file(self, secret_path: str, /) -> Path | None:
+        """Return the file from which applications read a secret."""
+        return self.path / f"{secret_path}{FILE_SUFFIX}"
 
 
 class DaemonConfig(ConfigTable):

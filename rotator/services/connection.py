@@ -98,26 +98,15 @@ def open_runtime(
         ) as runtime,
     ):
         if may_write:
-            _warn_about_readable_store(config, caller)
+            # Failing instead would keep a leaked key in use.
+            for warning in runtime.backend.list_permission_warnings():
+                caller.warn(warning)
         try:
             yield runtime
         except (InvalidRequestError, CancelledError):
             _audit_stop(runtime, caller)
             raise
         _audit_stop(runtime, caller)
-
-
-def _warn_about_readable_store(config: Config, caller: Caller) -> None:
-    """Warn if other users can read the store. Failing instead would keep a leaked key in use.
-
-    Only the mode of the embedded store's directory is checked. With Vault, this does nothing.
-    """
-    if config.store is None:
-        return
-    from rotator.adapters.embedded.permissions import inspect_directory
-
-    if problem := inspect_directory(config.store.path):
-        caller.warn(f"{problem.detail}: run `{problem.command}`")
 
 
 def _audit_stop(runtime: Runtime, caller: Caller) -> None:
@@ -145,7 +134,7 @@ def open_emergency_context(runtime: Runtime, caller: Caller) -> tuple[Context, b
     except ServiceError as error:
         if not error.is_store_error:
             raise
-        caller.warn(f"continuing without {runtime.config.backend.title}: {error}")
+        caller.warn(f"continuing without {runtime.config.backend.kind.title}: {error}")
         return runtime.context(asks=False), False
 
 
@@ -154,10 +143,7 @@ def with_short_vault_timeout(config: Config) -> Config:
 
     With an embedded store, its timeout is shortened instead. A shorter timeout is kept.
     """
-    update = {"timeout": min(config.backend.timeout, _SHORT_VAULT_TIMEOUT)}
-    if config.store is not None:
-        return replace(config, store=config.store.model_copy(update=update))
-    return replace(config, vault=config.require_vault().model_copy(update=update))
+    return config.with_backend_settings(timeout=min(config.backend.timeout, _SHORT_VAULT_TIMEOUT))
 
 
 def map_in_threads(threads: int, function: Callable[[A], T], items: Iterable[A]) -> list[T]:

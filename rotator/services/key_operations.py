@@ -6,6 +6,7 @@ import os
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
+from itertools import filterfalse
 
 from rotator.config import Config
 from rotator.engine.installation import adopt_all_keys
@@ -52,11 +53,11 @@ def adopt_instance_keys(config: Config, caller: Caller) -> str:
     Raises:
         ServiceError, AuditUnavailableError: the decision could not be recorded.
     """
-    if config.store is not None and not os.path.lexists(config.store.path):
+    for lost_store in filterfalse(os.path.lexists, config.backend.directories):
         from rotator.services.init.embedded import write_secrets  # not needed with Vault
 
         # The audit trail, which is opened first, is usually in the lost directory.
-        write_secrets(config.store.path, {}, caller.warn)
+        write_secrets(lost_store, {}, caller.warn)
     with open_runtime(config, Mode.ADOPT, caller) as runtime:
         # Skip the ownership check, which would fail in exactly the situation that this resolves.
         context = runtime.context(asks=False)

@@ -194,9 +194,7 @@ def _rotate(
 
 def _require_unlocked_database(runtime: Runtime, _: Context) -> None:
     """Fail if the embedded store is locked, instead of retrying while a leaked key still works."""
-    if runtime.database is not None:
-        with runtime.database.writing("lock the database"):
-            pass
+    runtime.backend.require_unlocked()
 
 
 def _confirm_text_overwrites(

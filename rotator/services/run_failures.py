@@ -60,7 +60,10 @@ def report_store_failure(runtime: Runtime, caller: Caller, error: ServiceError) 
     if runtime.notifier is not None and error.is_store_error:
         with _warning_on_failure(caller):
             notify_store_unavailable(
-                runtime.notifier, runtime.context(asks=False), runtime.config.backend.title, error
+                runtime.notifier,
+                runtime.context(asks=False),
+                runtime.config.backend.kind.title,
+                error,
             )
 
 

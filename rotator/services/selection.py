@@ -56,8 +56,6 @@ def locate_target_file(config: Config, name: str) -> Path | None:
     The result is None with Vault, and for an unknown name. Whether the file or the customer exists
     is not checked.
     """
-    if config.store is None:
-        return None
     paths = [target.secret.path for target in config.targets if target.name == name]
     if (customer := parse_customer_ref(name)) is not None:
         paths += [

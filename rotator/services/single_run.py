@@ -148,7 +148,7 @@ def _reconcile_and_notify(runtime: Runtime, context: Context, caller: Caller) ->
             roster_warnings,
             credit,
             anomalies,
-            store_title=config.backend.title,
+            store_title=config.backend.kind.title,
         )
     refresh_shared_documents(context, config.groups)
     write_liveness(context, rules_digest=config.rules, is_daemon=False)

@@ -604,7 +604,7 @@ def _has_invalid_old_key(context: Context, observation: Observation) -> bool:
     """
     snapshot = observation.snapshot
     secret = snapshot.target.secret
-    if snapshot.settings.uses_vault:
+    if context.locate_file(secret.path) is None:
         return False
     key = extract_key(context.secrets.read(secret.path).fields, secret)
     return key is not None and any(

@@ -8,6 +8,7 @@ from typing import Any
 
 from rotator.adapters.vault import MountedPath
 from rotator.config import Config, parsers
+from rotator.config.schema import VaultConfig
 from rotator.errors import ConfigurationError
 from rotator.services.selection import resolve_group
 from rotator.wiring.vault_capabilities import (
@@ -82,21 +83,22 @@ def generate_vault_policy(config: Config, request: VaultPolicyRequest) -> VaultP
             cannot express a path.
         InvalidRequestError: the group does not exist.
     """
-    if config.vault is None:
+    if (vault := config.vault) is None:
         raise ConfigurationError((_explain_vault_is_needed(config, request),))
-    locate = _build_mount_locator(config, request.mounts)
+    locate = _build_mount_locator(config, vault, request.mounts)
     if request.sign_up_group is None:
-        rules = required_rules(config, locate, read_only=request.read_only)
-        optional = () if request.read_only else peer_ledger_rules(config, locate)
+        rules = required_rules(config, vault, locate, read_only=request.read_only)
+        optional = () if request.read_only else peer_ledger_rules(vault, locate)
         hint = "If another configuration has the same `vault.state`, uncomment these lines"
     else:
         rules = sign_up_rules(resolve_group(config, request.sign_up_group), locate)
-        optional = (spending_reader_rule(config, locate),)
+        optional = (spending_reader_rule(vault, locate),)
         hint = "To show customers what they spent, uncomment this line"
     if request.uninstall:
-        rules, optional = uninstall_rules(config, locate), ()
+        rules = uninstall_rules(config, vault, locate)
+        optional = ()
     _reject_templates((*rules, *optional))
-    return VaultPolicy(tuple(_format_header(config, request)), rules, optional, hint)
+    return VaultPolicy(tuple(_format_header(config, vault, request)), rules, optional, hint)
 
 
 def _explain_vault_is_needed(config: Config, request: VaultPolicyRequest) -> str:
@@ -113,7 +115,9 @@ def _explain_vault_is_needed(config: Config, request: VaultPolicyRequest) -> str
     )
 
 
-def _build_mount_locator(config: Config, mounts: Iterable[str]) -> Callable[[str], MountedPath]:
+def _build_mount_locator(
+    config: Config, vault: VaultConfig, mounts: Iterable[str]
+) -> Callable[[str], MountedPath]:
     """Return a function that splits a path after its mount.
 
     A mount ends at the first slash, unless the path is in one of `mounts`.
@@ -134,7 +138,7 @@ def _build_mount_locator(config: Config, mounts: Iterable[str]) -> Callable[[str
         return MountedPath(mount, path[len(mount) + 1 :])
 
     # Called for its side effect: it locates every path, so only unused mounts remain in `unused`.
-    required_rules(config, locate)
+    required_rules(config, vault, locate)
     if unused:
         names = ", ".join(sorted(unused))
         raise ConfigurationError((f"--mount: the configuration has no path in {names}",))
@@ -153,7 +157,9 @@ def _reject_templates(rules: Iterable[VaultPolicyRule]) -> None:
         raise ConfigurationError(problems)
 
 
-def _format_header(config: Config, request: VaultPolicyRequest) -> Iterator[str]:
+def _format_header(
+    config: Config, vault: VaultConfig, request: VaultPolicyRequest
+) -> Iterator[str]:
     """Yield the comment lines, without ``#``, that say whom the policy is for and its namespace."""
     subject = "rotator"
     if request.sign_up_group is not None:
@@ -161,8 +167,8 @@ def _format_header(config: Config, request: VaultPolicyRequest) -> Iterator[str]
     elif request.read_only:
         subject = "`rotator status`, `plan` and `spend`"
     yield f"Least-privilege Vault policy for {subject}, generated from {config.source}."
-    if config.require_vault().namespace is not None:
-        yield f"Write this policy in the namespace {config.require_vault().namespace}."
+    if vault.namespace is not None:
+        yield f"Write this policy in the namespace {vault.namespace}."
 
 
 def _format_rule(rule: VaultPolicyRule) -> str:

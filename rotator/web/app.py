@@ -136,9 +136,7 @@ class WebApp:
             case "/readyz":
                 if self._state.context is not None:
                     return WebResponse(200, b"ok\n")
-                if self._state.config.store is not None:
-                    return WebResponse(503, b"the embedded store is not open yet\n")
-                return WebResponse(503, b"not logged in to Vault yet\n")
+                return WebResponse(503, f"{self._state.config.backend.kind.not_ready}\n".encode())
             case "/metrics":
                 from rotator.web import metrics
 

@@ -23,6 +23,7 @@ from rotator.adapters.hooks import ConfiguredHooks, Hook
 from rotator.adapters.notify import Notifier
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
 from rotator.config import Config, SecretResolver
+from rotator.config.schema import VaultConfig
 from rotator.core.keys.installation import Installation, InstallationConfig, create_installation
 from rotator.core.ledger.model import AuditHead
 from rotator.core.model.snapshot import PlannerSettings, ProcessIdentity
@@ -41,7 +42,7 @@ from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.storage.audit import append_audit_event
 from rotator.engine.storage.write_quota import MIN_WRITES_TO_SYNC, sync_write_count
 from rotator.errors import AuditUnavailableError, OperatorActionRequiredError, ServiceError
-from rotator.ports import AuditSink, Clock, KeySearch, LedgerStore, UnsettledIntent
+from rotator.ports import AuditSink, Clock, LedgerStore, UnsettledIntent
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
 from rotator.wiring.credentials import (
     ManagementKeyProvider,
@@ -49,7 +50,7 @@ from rotator.wiring.credentials import (
     validate_credential_sources,
 )
 from rotator.wiring.mode import Mode, Needs, resolve_needs
-from rotator.wiring.stores import open_embedded_stores, open_vault_stores
+from rotator.wiring.stores import EmbeddedBackend, VaultBackend
 
 if TYPE_CHECKING:
     from rotator.adapters.embedded.database import Database
@@ -100,7 +101,7 @@ def build_planner_settings(config: Config, targets: int) -> PlannerSettings:
         adopt_over=daemon.adopt_over,
         max_dead=daemon.max_dead.get_max_affected(targets),
         resync=daemon.resync,
-        uses_vault=config.store is None,
+        store_kind=config.backend.kind,
     )
 
 
@@ -125,8 +126,7 @@ class Runtime:
 
     Attributes:
         mode: what the runtime was opened for, as passed to `create_runtime`.
-        vault: the client of Vault, or None if the embedded store is used.
-        database: the embedded store's database, or None if Vault is used.
+        backend: Vault or the embedded store. `secrets` and `ledgers` are its ports.
         stopping: returns whether the process has been asked to shut down.
         holder: the unique name of this process in claims and audit events.
         wait_budget: how much longer an emergency command may wait. Unlimited for other commands.
@@ -135,8 +135,7 @@ class Runtime:
     config: Config
     mode: Mode | str
     clock: Clock
-    vault: VaultClient | None
-    database: Database | None
+    backend: VaultBackend | EmbeddedBackend
     secrets: VaultSecretStore | EmbeddedSecretStore
     ledgers: VaultLedgerStore | EmbeddedLedgerStore
     issuer: OpenRouterIssuer
@@ -157,6 +156,16 @@ class Runtime:
     files: LocalApplicationFiles = field(
         default_factory=lambda: LocalApplicationFiles(_replace_atomically)
     )
+
+    @property
+    def vault(self) -> VaultClient | None:
+        """The client of Vault, or None. This is for other programs; rotator uses `backend`."""
+        return self.backend.vault
+
+    @property
+    def database(self) -> Database | None:
+        """The embedded store's database, or None. This is for other programs, like `vault`."""
+        return self.backend.database
 
     @property
     def needs(self) -> Needs:
@@ -191,24 +200,21 @@ class Runtime:
         Only `run` adds a missing instance name. With the embedded store, this may first ask
         OpenRouter for the time.
         """
-        self._set_embedded_clock()
+        self.backend.set_clock(self._fetch_openrouter_time)
         return open_installation(
             self._build_context(PLACEHOLDER_INSTALLATION),
             self.installation_config(),
             may_write_name=Needs.INSTANCE_NAME in self.needs,
         )
 
-    def _set_embedded_clock(self) -> None:
+    def _fetch_openrouter_time(self) -> None:
         """Ask OpenRouter for the time, which serves as the embedded store's clock.
 
-        Until the first response, the store has only this machine's clock. If that clock is ahead,
-        the first observation of a target would find its grace period over.
-
-        Nothing is sent if the time is known, if Vault is used, in an emergency, or for a command
-        that changes no keys. A failed request is ignored.
+        Nothing is sent if the time is known, in an emergency, or for a command that changes no
+        keys. A failed request is ignored.
         """
         is_emergency = self.wait_budget.remaining_seconds < inf
-        if self.database is None or is_emergency or Needs.OPENROUTER_TIME not in self.needs:
+        if is_emergency or Needs.OPENROUTER_TIME not in self.needs:
             return
         if self.issuer.current_time() is None:
             with suppress(ServiceError):  # The command's own requests report the failure.
@@ -253,7 +259,7 @@ class Runtime:
             config.backend.copy_of,
             config.backend.state,
             workspaces,
-            "[vault]" if config.store is None else "[store]",
+            config.backend.kind.table,
         )
 
     def _build_context(self, installation: Installation) -> Context:
@@ -277,12 +283,12 @@ class Runtime:
             files=self.files,
             is_config_complete=not self.config.ignored,
             locate_file=self.config.locate_file,
-            check_write=self.secrets.check_write,
+            check_write=self.backend.check_write,
             fleet=self.fleet,
             wait_budget=self.wait_budget,
         )
-        if isinstance(self.secrets, KeySearch) and Needs.ALL_TARGETS not in self.needs:
-            context = replace(context, key_search=self.secrets)
+        if Needs.ALL_TARGETS not in self.needs:
+            context = replace(context, key_search=self.backend.key_search)
         return replace(context, refresh_target=partial(self.customers.refresh_target, context))
 
     def _build_identity(self, installation: Installation) -> ProcessIdentity:
@@ -367,9 +373,7 @@ class Runtime:
     def close(self) -> None:
         """Close the clients and the audit file, and revoke the Vault tokens of rotator's logins."""
         self.issuer.close()
-        for connection in (self.vault, self.database):
-            if connection is not None:
-                connection.close()
+        self.backend.close()
         if hasattr(self.audit, "close"):  # Only file-backed sinks need closing.
             self.audit.close()
 
@@ -411,11 +415,12 @@ def create_runtime(
     customers = CustomerRegistry(config.groups, writable=not read_only)
     # This resolver cannot read from Vault, because it supplies what is needed to reach Vault.
     local_resolver = SecretResolver(os.environ)
-    stores = (
-        open_vault_stores(config, clock, wait_budget, local_resolver)
-        if config.store is None
-        else open_embedded_stores(
-            config.store,
+    table = config.backend
+    backend = (
+        VaultBackend(table, clock, wait_budget, local_resolver, config.daemon.workers)
+        if isinstance(table, VaultConfig)
+        else EmbeddedBackend(
+            table,
             clock,
             wait_budget,
             read_only=read_only,
@@ -424,7 +429,7 @@ def create_runtime(
             is_configured=fleet.index.has_secret_path,
         )
     )
-    resolver = SecretResolver(os.environ, stores.read_reference)
+    resolver = SecretResolver(os.environ, backend.read_reference)
     if mode != Mode.CHECK:  # `check` reports unreadable credentials among its own results.
         validate_credential_sources(config, resolver, mode)
     issuer: OpenRouterIssuer = OpenRouterIssuer(
@@ -444,10 +449,9 @@ def create_runtime(
         config=config,
         mode=mode,
         clock=clock,
-        vault=stores.vault,
-        database=stores.database,
-        secrets=stores.secrets,
-        ledgers=stores.ledgers,
+        backend=backend,
+        secrets=backend.secrets,
+        ledgers=backend.ledgers,
         issuer=issuer,
         audit=ReadOnlyAuditSink()
         if read_only

@@ -1,20 +1,21 @@
-"""Opens the store that a configuration names: Vault or the embedded one.
+"""The store that a configuration names, with everything that Vault and the embedded one do differently.
 
 Each adapter is imported only if it is used, because importing it costs start-up time and memory.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING
 
-from rotator.config import Config, SecretResolver
-from rotator.config.schema import StoreConfig
-from rotator.core.target import SecretRef
-from rotator.ports import Clock
+from rotator.config import SecretResolver
+from rotator.config.schema import StoreConfig, VaultConfig
+from rotator.core.reasons import Reason
+from rotator.core.target import SecretRef, fold_case
+from rotator.ports import Clock, KeySearch
 from rotator.secret import Secret
 from rotator.wait_budget import WaitBudget
 from rotator.wiring.credentials import resolve_proxy_url
@@ -23,102 +24,241 @@ if TYPE_CHECKING:
     from rotator.adapters.embedded.database import Database
     from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
     from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
+    from rotator.adapters.embedded.store import EmbeddedSettings
     from rotator.adapters.vault import VaultClient, VaultLedgerStore, VaultSecretStore
 
 
-@dataclass(frozen=True, slots=True)
-class Stores:
-    """Both store ports, and the connection behind them.
+class StoreBackend(ABC):
+    """Both store ports, and the operations in which the stores differ. Call `close` when done.
 
     Attributes:
         vault: the client of Vault, or None.
         database: the embedded store's database, or None.
-        read_reference: reads a credential that the configuration refers to with ``{ vault = … }``.
+        key_search: the store's cheap search for the targets that share a key, or None.
+        maintenance_name: the name of the daemon's job that calls `maintain`.
     """
 
     secrets: VaultSecretStore | EmbeddedSecretStore
     ledgers: VaultLedgerStore | EmbeddedLedgerStore
     vault: VaultClient | None = None
     database: Database | None = None
-    read_reference: Callable[[SecretRef], Secret | None] = lambda _: None
+    key_search: KeySearch | None = None
+    maintenance_name: str
+
+    @abstractmethod
+    def read_reference(self, ref: SecretRef, /) -> Secret | None:
+        """Read a credential that the configuration refers to with ``{ vault = … }``."""
+
+    @abstractmethod
+    def check_write(self, path: str, last_failure: Reason | None, /) -> None:
+        """Raise `ServiceError` if a write of a secret is bound to fail.
+
+        Args:
+            last_failure: why the target's last attempt failed, or None.
+        """
+
+    @abstractmethod
+    def set_clock(self, fetch_reference_time: Callable[[], None]) -> None:
+        """Call `fetch_reference_time` if the store needs OpenRouter's time as its clock."""
+
+    @abstractmethod
+    def require_unlocked(self) -> None:
+        """Raise `ServiceError` if another process keeps the whole store locked."""
+
+    @abstractmethod
+    def find_case_conflicts(
+        self, new_paths: Iterable[str], used: Iterable[str], /
+    ) -> dict[str, str]:
+        """Return, for each new secret's path that the store cannot keep apart, the other path.
+
+        Args:
+            used: paths that targets use, whether or not their secrets exist.
+        """
+
+    @abstractmethod
+    def list_permission_warnings(self) -> list[str]:
+        """Return a warning, with the fix, if other users of this machine can read the store."""
+
+    @abstractmethod
+    def maintain(self) -> None:
+        """Do the periodic work that the store needs even in an idle daemon."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Close the connections, and revoke the tokens of rotator's logins."""
 
 
-def open_vault_stores(
-    config: Config, clock: Clock, wait_budget: WaitBudget, resolver: SecretResolver
-) -> Stores:
-    """Return the secret and ledger stores on Vault, without sending a request.
+class VaultBackend(StoreBackend):
+    """The stores on Vault."""
 
-    Args:
-        resolver: reads the credentials that are needed to reach Vault.
-    """
-    from rotator.adapters.vault import (
-        VaultClient,
-        VaultLedgerStore,
-        VaultSecretStore,
-        VaultSettings,
-    )
-    from rotator.wiring.vault_login import build_vault_login
+    secrets: VaultSecretStore
+    vault: VaultClient
+    maintenance_name = "token renewal"
 
-    table = config.require_vault()
-    vault = VaultClient(
-        VaultSettings(
-            address=table.address,
-            namespace=table.namespace,
-            ca_cert=table.ca_cert,
-            client_cert=table.client_cert,
-            client_key=table.client_key,
-            tls_server_name=table.tls_server_name,
-            proxy=partial(resolve_proxy_url, table.proxy, resolver, "vault.proxy"),
-            timeout=table.timeout,
-        ),
-        build_vault_login(config, resolver),
-        clock,
-        threads=config.daemon.workers + 4,  # Extra threads for startup, resync and reload.
-        patience=wait_budget,
-    )
-    secrets = VaultSecretStore(vault)
-    return Stores(
-        secrets,
-        VaultLedgerStore(vault, table.state),
-        vault=vault,
-        read_reference=lambda ref: secrets.read_reference(ref.path, ref.field),
-    )
+    def __init__(
+        self,
+        table: VaultConfig,
+        clock: Clock,
+        wait_budget: WaitBudget,
+        resolver: SecretResolver,
+        workers: int,
+    ) -> None:
+        """Create the client and the ports, without sending a request.
+
+        Args:
+            resolver: reads the credentials that are needed to reach Vault.
+            workers: the number of threads that reconcile targets.
+        """
+        from rotator.adapters.vault import (
+            VaultClient,
+            VaultLedgerStore,
+            VaultSecretStore,
+            VaultSettings,
+        )
+        from rotator.wiring.vault_login import build_vault_login
+
+        self.table = table
+        self.vault = VaultClient(
+            VaultSettings(
+                address=table.address,
+                namespace=table.namespace,
+                ca_cert=table.ca_cert,
+                client_cert=table.client_cert,
+                client_key=table.client_key,
+                tls_server_name=table.tls_server_name,
+                proxy=partial(resolve_proxy_url, table.proxy, resolver, "vault.proxy"),
+                timeout=table.timeout,
+            ),
+            build_vault_login(table, resolver),
+            clock,
+            threads=workers + 4,  # Extra threads for startup, resync and reload.
+            patience=wait_budget,
+        )
+        self.secrets = VaultSecretStore(self.vault)
+        self.ledgers = VaultLedgerStore(self.vault, table.state)
+
+    def read_reference(self, ref: SecretRef, /) -> Secret | None:
+        return self.secrets.read_reference(ref.path, ref.field)
+
+    def check_write(self, path: str, last_failure: Reason | None, /) -> None:
+        """Ask Vault only after a rejection, so that a routine rotation costs no extra request."""
+        if last_failure is Reason.REFUSED:
+            self.secrets.check_write(path)
+
+    def set_clock(self, fetch_reference_time: Callable[[], None]) -> None:
+        """Do nothing, because Vault has its own clock."""
+
+    def require_unlocked(self) -> None:
+        """Do nothing, because no client can lock Vault."""
+
+    def find_case_conflicts(
+        self, _new_paths: Iterable[str], _used: Iterable[str], /
+    ) -> dict[str, str]:
+        """Return none, because Vault distinguishes upper and lower case."""
+        return {}
+
+    def list_permission_warnings(self) -> list[str]:
+        """Return none, because Vault's policies control access."""
+        return []
+
+    def maintain(self) -> None:
+        """Renew the token if it is due. Other calls do so too, but an idle daemon makes none."""
+        self.vault.stay_logged_in()
+
+    def close(self) -> None:
+        self.vault.close()
 
 
-def open_embedded_stores(
-    table: StoreConfig,
-    clock: Clock,
-    wait_budget: WaitBudget,
-    *,
-    read_only: bool,
-    reference_time: Callable[[], datetime | None],
-    is_customer_list: Callable[[str], bool],
-    is_configured: Callable[[str], bool],
-) -> Stores:
-    """Create the stores in a directory, without opening a file.
+class EmbeddedBackend(StoreBackend):
+    """The stores in a directory."""
 
-    Args:
-        read_only: whether the command changes nothing, and so must not create a missing store.
-        reference_time: returns OpenRouter's current time, if it is known.
-        is_customer_list: returns whether a path is that of a customer list, which gets no file.
-        is_configured: returns whether a target uses a path, so that its deleted file is restored.
-    """
-    from rotator.adapters.embedded.clock import read_store_time
-    from rotator.adapters.embedded.database import Database
-    from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
-    from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
+    secrets: EmbeddedSecretStore
+    database: Database
+    maintenance_name = "checkpoint"
 
-    database = Database(
-        table.path,
-        timeout=table.timeout.total_seconds(),
-        may_create=not read_only,
-        wait_budget=wait_budget,
-    )
-    now = partial(read_store_time, clock, reference_time)
-    return Stores(
-        EmbeddedSecretStore(
-            database, now, clock, lambda path: not is_customer_list(path), is_configured
-        ),
-        EmbeddedLedgerStore(database, now),
-        database=database,
-    )
+    def __init__(
+        self,
+        table: StoreConfig,
+        clock: Clock,
+        wait_budget: WaitBudget,
+        *,
+        read_only: bool,
+        reference_time: Callable[[], datetime | None],
+        is_customer_list: Callable[[str], bool],
+        is_configured: Callable[[str], bool],
+    ) -> None:
+        """Create the ports, without opening a file.
+
+        Args:
+            read_only: whether the command changes nothing, and so must not create a missing store.
+            reference_time: returns OpenRouter's current time, if it is known.
+            is_customer_list: returns whether a path is that of a customer list, which gets no file.
+            is_configured: returns whether a target uses a path, so that its deleted file is
+                restored.
+        """
+        from rotator.adapters.embedded.store import EmbeddedStore
+
+        self.database = build_embedded_settings(table).create_database(
+            may_create=not read_only, wait_budget=wait_budget
+        )
+        store = EmbeddedStore(
+            self.database,
+            clock,
+            reference_time=reference_time,
+            has_file=lambda path: not is_customer_list(path),
+            is_configured=is_configured,
+        )
+        self.secrets = store.secrets
+        self.ledgers = store.ledgers
+        self.key_search = store.secrets
+
+    def read_reference(self, _ref: SecretRef, /) -> Secret | None:
+        """Return None. The configuration rejects such references if Vault is not used."""
+        return None
+
+    def check_write(self, path: str, _last_failure: Reason | None, /) -> None:
+        """Always check the secret's file, because that costs no request."""
+        self.secrets.check_write(path)
+
+    def set_clock(self, fetch_reference_time: Callable[[], None]) -> None:
+        """Fetch OpenRouter's time, because the store has only this machine's clock until then.
+
+        If that clock is ahead, the first observation of a target would find its grace period over.
+        """
+        fetch_reference_time()
+
+    def require_unlocked(self) -> None:
+        with self.database.writing("lock the database"):
+            pass
+
+    def find_case_conflicts(
+        self, new_paths: Iterable[str], used: Iterable[str], /
+    ) -> dict[str, str]:
+        """Return the paths that differ only in case: some file systems give them the same file."""
+        spellings = {fold_case(path): path for path in (*used, *self.secrets.list_paths())}
+        return {
+            path: other
+            for path in new_paths
+            if (other := spellings.setdefault(fold_case(path), path)) != path
+        }
+
+    def list_permission_warnings(self) -> list[str]:
+        """Check only the mode of the store's directory."""
+        from rotator.adapters.embedded.permissions import inspect_directory
+
+        problem = inspect_directory(self.database.directory.path)
+        return [f"{problem.detail}: run `{problem.command}`"] if problem else []
+
+    def maintain(self) -> None:
+        """Close the connections, which empties the write-ahead log. The log contains old keys."""
+        self.database.close_connections()
+
+    def close(self) -> None:
+        self.database.close()
+
+
+def build_embedded_settings(table: StoreConfig) -> EmbeddedSettings:
+    """Return the adapter's settings for a ``[store]`` table."""
+    from rotator.adapters.embedded.store import EmbeddedSettings
+
+    return EmbeddedSettings(table.path, table.timeout.total_seconds())

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 
 from rotator.adapters.vault import MountedPath
 from rotator.config import Config
+from rotator.config.schema import VaultConfig
 from rotator.core.customers.group import CUSTOMER_PLACEHOLDER, Group
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.engine.context import ledger_document_name
@@ -55,7 +56,11 @@ class VaultPolicyRule:
 
 
 def required_rules(
-    config: Config, locate: Callable[[str], MountedPath], *, read_only: bool = False
+    config: Config,
+    vault: VaultConfig,
+    locate: Callable[[str], MountedPath],
+    *,
+    read_only: bool = False,
 ) -> tuple[VaultPolicyRule, ...]:
     """Return the least-privilege rules for a configuration, with one rule for each path.
 
@@ -64,7 +69,7 @@ def required_rules(
         read_only: return only what `status`, `plan` and `spend` need.
     """
     rules: dict[str, VaultPolicyRule] = {}
-    for rule in _iter_rules(config, locate):
+    for rule in _iter_rules(config, vault, locate):
         if not read_only:
             rules[rule.path] = _merge_rules(rules.get(rule.path), rule)
         elif rule.needed_for_read_only:
@@ -82,15 +87,16 @@ def required_rules(
 
 
 def uninstall_rules(
-    config: Config, locate: Callable[[str], MountedPath]
+    config: Config, vault: VaultConfig, locate: Callable[[str], MountedPath]
 ) -> tuple[VaultPolicyRule, ...]:
     """Return the rules for `uninstall`, which lists and deletes everything under `vault.state`.
 
     That includes the ledgers of targets that are no longer configured.
     """
-    state, purposes = locate(f"{config.require_vault().state}/*"), ("uninstall",)
+    state = locate(f"{vault.state}/*")
+    purposes = ("uninstall",)
     return (
-        *required_rules(config, locate),
+        *required_rules(config, vault, locate),
         VaultPolicyRule(state.data, WRITE_CAPABILITIES, purposes),
         VaultPolicyRule(state.metadata, ("delete", "list"), purposes),
         VaultPolicyRule(f"{state.mount}/metadata/", ("list",), purposes),
@@ -129,31 +135,29 @@ def sign_up_rules(
     )
 
 
-def spending_reader_rule(config: Config, locate: Callable[[str], MountedPath]) -> VaultPolicyRule:
+def spending_reader_rule(
+    vault: VaultConfig, locate: Callable[[str], MountedPath]
+) -> VaultPolicyRule:
     """Return the rule for a service that reads the usage report to show customers their spending.
 
     The path ends in a wildcard, because a large report is split into documents with a common
     prefix.
     """
-    report_path = locate(
-        f"{config.require_vault().state}/{spend_document_name(CURRENT_REPORT_NAME)}"
-    ).data
+    report_path = locate(f"{vault.state}/{spend_document_name(CURRENT_REPORT_NAME)}").data
     return VaultPolicyRule(
         f"{report_path}*", READ_CAPABILITIES, ("read what every target and customer spent",)
     )
 
 
 def peer_ledger_rules(
-    config: Config, locate: Callable[[str], MountedPath]
+    vault: VaultConfig, locate: Callable[[str], MountedPath]
 ) -> tuple[VaultPolicyRule, ...]:
     """Return the rules to list and read all ledgers, including those of unconfigured targets.
 
     The rules matter only if another configuration uses the same `vault.state`.
     """
-    ledgers, purposes = (
-        locate(f"{config.require_vault().state}/{ledger_document_name('*')}"),
-        ("other ledgers",),
-    )
+    ledgers = locate(f"{vault.state}/{ledger_document_name('*')}")
+    purposes = ("other ledgers",)
     return VaultPolicyRule(ledgers.metadata, ("list",), purposes), VaultPolicyRule(
         ledgers.data, READ_CAPABILITIES, purposes
     )
@@ -171,11 +175,14 @@ def _merge_rules(existing: VaultPolicyRule | None, rule: VaultPolicyRule) -> Vau
     )
 
 
-def _iter_rules(config: Config, locate: Callable[[str], MountedPath]) -> Iterator[VaultPolicyRule]:
+def _iter_rules(
+    config: Config, vault: VaultConfig, locate: Callable[[str], MountedPath]
+) -> Iterator[VaultPolicyRule]:
     """Yield a rule for each path that the configuration uses. A path can occur more than once."""
-    state = config.require_vault().state
+    state = vault.state
     for target in config.targets:
-        secret, purpose = locate(target.secret.path), (f"target {target.name}",)
+        secret = locate(target.secret.path)
+        purpose = (f"target {target.name}",)
         yield VaultPolicyRule(secret.data, WRITE_CAPABILITIES, purpose, needed_for_read_only=False)
         yield VaultPolicyRule(secret.metadata, READ_CAPABILITIES, purpose)
         yield VaultPolicyRule(
@@ -217,7 +224,7 @@ def _iter_rules(config: Config, locate: Callable[[str], MountedPath]) -> Iterato
             yield VaultPolicyRule(path, READ_CAPABILITIES, (setting,), needed_for_read_only=False)
     for path, capabilities in OWN_TOKEN_CAPABILITIES:
         yield VaultPolicyRule(path, capabilities, OWN_TOKEN_PURPOSE, needed_for_read_only=False)
-    auth = config.require_vault().auth
+    auth = vault.auth
     if auth.method == "approle" and not auth.wrapped:
         # The wildcard is harmless, because a lookup requires the secret ID itself.
         path = f"auth/{auth.mount}/role/+/secret-id/lookup"

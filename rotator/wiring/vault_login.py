@@ -15,14 +15,20 @@ from rotator.adapters.vault.login import (
     SecretIdUnwrapper,
     TokenLogin,
 )
-from rotator.config import Config, SecretResolver, SecretSource
-from rotator.config.schema import AppRoleAuth, CertAuth, JwtAuth, KubernetesAuth, TokenAuth
+from rotator.config import SecretResolver, SecretSource
+from rotator.config.schema import (
+    AppRoleAuth,
+    CertAuth,
+    JwtAuth,
+    KubernetesAuth,
+    TokenAuth,
+    VaultConfig,
+)
 from rotator.secret import Secret
 
 
-def build_vault_login(config: Config, resolver: SecretResolver) -> LoginMethod:
+def build_vault_login(vault: VaultConfig, resolver: SecretResolver) -> LoginMethod:
     """Return the Vault login method that ``vault.auth`` describes, without logging in."""
-    vault = config.require_vault()
     auth = vault.auth
     match auth:
         case TokenAuth():

@@ -18,7 +18,7 @@ from typing import BinaryIO
 
 from rotator.adapters.embedded.database import APPLICATION_ID, SCHEMA_VERSION, Database
 from rotator.adapters.embedded.errors import translate_sqlite_error, translating_os_errors
-from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
+from rotator.adapters.embedded.store import EmbeddedStore
 from rotator.errors import RejectedError, RotatorError
 from rotator.ports import Clock
 
@@ -96,7 +96,7 @@ def import_edits(
 
     Covers the secrets in the database and `paths`. A missing file is not recreated.
     """
-    secrets = EmbeddedSecretStore(database, clock.now, clock)
+    secrets = EmbeddedStore(database, clock).secrets
     errors = []
     for path in sorted({*secrets.list_paths(), *paths}.difference(customer_lists)):
         try:

@@ -11,7 +11,7 @@ import itertools
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
 from typing import BinaryIO
@@ -23,6 +23,7 @@ from rotator.adapters.embedded.files import StoreDirectory
 from rotator.adapters.embedded.gitignore import hide_from_git
 from rotator.adapters.embedded.lock import lock_exclusively
 from rotator.adapters.embedded.move_marker import reject_if_moved
+from rotator.adapters.embedded.store import EmbeddedSettings
 from rotator.core.target import FILE_SUFFIX
 from rotator.errors import RejectedError
 from rotator.ports import SecretStore
@@ -53,11 +54,11 @@ class StagedStore:
         path: the staging directory, which can be opened like any store.
     """
 
-    def __init__(self, store: Path, staging: Path, timeout: float) -> None:
-        """Remember the real store's directory, and an empty private directory for staging."""
+    def __init__(self, settings: EmbeddedSettings, staging: Path) -> None:
+        """Remember the real store's settings, and an empty private directory for staging."""
         self.path = staging
-        self._store = StoreDirectory(store)
-        self._timeout = timeout
+        self._store = StoreDirectory(settings.directory)
+        self._settings = settings
         self._real_content: dict[str, bytes] = {}
 
     def receive(self, stream: BinaryIO, log: Path | None) -> BackupContent:
@@ -79,7 +80,9 @@ class StagedStore:
             ServiceError: the store was moved, or cannot be written.
         """
         reject_if_moved(self._store)
-        with lock_exclusively(self._store, self._store.path / DATABASE_NAME, self._timeout):
+        with lock_exclusively(
+            self._store, self._store.path / DATABASE_NAME, self._settings.timeout
+        ):
             reject_if_moved(self._store)  # Again, because the lock may have waited for a move.
             yield
 
@@ -155,4 +158,5 @@ class StagedStore:
         return next(name for name in names if not os.path.lexists(self._store.path / name))
 
     def _open(self) -> closing[Database]:
-        return closing(Database(self.path, timeout=self._timeout, may_create=False))
+        settings = replace(self._settings, directory=self.path)
+        return closing(settings.create_database(may_create=False))

@@ -8,13 +8,13 @@ import sqlite3
 import stat
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from rotator.adapters.embedded.database import Database
 from rotator.adapters.embedded.errors import translating_os_errors
-from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
 from rotator.adapters.embedded.move_marker import MoveMarker, read_move_marker, write_move_marker
-from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
+from rotator.adapters.embedded.store import EmbeddedSettings, EmbeddedStore
 from rotator.core.target import FILE_SUFFIX
 from rotator.errors import STORE, RejectedError
 from rotator.ports import Clock
@@ -22,26 +22,20 @@ from rotator.ports import Clock
 _OPERATION = "move the store"
 
 
-class MovingStore:
+class MovingStore(EmbeddedStore):
     """The source of a move. Unlike every other user of a store, it ignores the move marker."""
 
     def __init__(
-        self, directory: Path, timeout: float, clock: Clock, customer_lists: Collection[str]
+        self, settings: EmbeddedSettings, clock: Clock, customer_lists: Collection[str]
     ) -> None:
-        self.database = Database(directory, timeout=timeout, may_create=False, allow_moved=True)
+        self._settings = settings
         self._configured_paths = frozenset[str]()
-        self.secrets = EmbeddedSecretStore(
-            self.database,
-            clock.now,
+        super().__init__(
+            settings.create_database(may_create=False, allow_moved=True),
             clock,
             has_file=lambda path: path not in customer_lists,
             is_configured=lambda path: path in self._configured_paths,
         )
-        self.ledgers = EmbeddedLedgerStore(self.database, clock.now)
-        self._timeout = timeout
-
-    def close(self) -> None:
-        self.database.close()
 
     def read_marker(self) -> MoveMarker | None:
         """Return the move marker, or None if no move has started."""
@@ -136,7 +130,9 @@ class MovingStore:
     @contextmanager
     def _open(self, directory: Path, *, may_create: bool) -> Iterator[Database]:
         """Yield the database of the store in another directory, and close it afterwards."""
-        database = Database(directory, timeout=self._timeout, may_create=may_create)
+        database = replace(self._settings, directory=directory).create_database(
+            may_create=may_create
+        )
         try:
             yield database
         finally:
@@ -157,7 +153,8 @@ def _iter_rows(connection: sqlite3.Connection) -> Iterator[tuple[str, tuple[obje
 
 def _digest_rows(database: Database) -> bytes | None:
     """Return a digest of a database's content, or None if it has no rows."""
-    digest, is_empty = hashlib.sha256(), True
+    digest = hashlib.sha256()
+    is_empty = True
     with database.reading(_OPERATION) as connection:
         for row in _iter_rows(connection):
             digest.update(repr(row).encode())

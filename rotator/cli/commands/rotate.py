@@ -161,7 +161,7 @@ def rotate(
             result = rotate_targets(config, request, caller, confirm, on_outcome)
     except ServiceError as error:
         if compromised and error.is_store_error:
-            warn(_STORE_UNAVAILABLE_WARNING.format(store=config.backend.title))
+            warn(_STORE_UNAVAILABLE_WARNING.format(store=config.backend.kind.title))
             return report_error(error)
         raise
     may_retry = result.blocked and compromised and not yes

@@ -135,14 +135,11 @@ def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
         "customer lists. Edits, end dates and temporary limits will no longer be applied",
         [path for group in config.groups for path in group.members],
     )
-    if config.store is not None:
-        echo(
-            f"- the secrets' files, from which applications read their keys: {config.store.path}",
-            indent=4,
-        )
+    for store in config.backend.directories:
+        echo(f"- the secrets' files, from which applications read their keys: {store}", indent=4)
         echo(
             "- the database, with the customer lists and earlier versions of the secrets. "
-            f"Applications do not need it: {config.store.path}/rotator.db",
+            f"Applications do not need it: {store}/rotator.db",
             indent=4,
         )
     _print_item("the audit trail", [str(config.audit.path or "standard output")])
@@ -198,13 +195,13 @@ def _print_other_keys(keys: Sequence[RemainingKey]) -> None:
 
 def _print_database_notice(config: Config) -> None:
     """Say that the embedded store's database still contains keys, and can be deleted."""
-    if config.store is None or not (database := config.store.path / "rotator.db").exists():
-        return
-    echo(
-        f"{database} still contains API keys, and applications do not need it. Unless another "
-        "configuration uses this store or you want to keep the customer lists, you can delete it, "
-        "together with rotator.db-wal and rotator.db-shm if they exist."
-    )
+    databases = (store / "rotator.db" for store in config.backend.directories)
+    for database in filter(Path.exists, databases):
+        echo(
+            f"{database} still contains API keys, and applications do not need it. Unless another "
+            "configuration uses this store or you want to keep the customer lists, you can delete it, "
+            "together with rotator.db-wal and rotator.db-shm if they exist."
+        )
 
 
 def _vault_cleanup_commands(leftovers: VaultLeftovers) -> Iterator[str]:
@@ -219,11 +216,9 @@ def _vault_cleanup_commands(leftovers: VaultLeftovers) -> Iterator[str]:
 
 def _contains_store(config: Config, directory: str) -> bool:
     """Return whether removing a directory, or a link to it, would affect the embedded store."""
-    if config.store is None:
-        return False
-    store = config.store.path
-    return store.is_relative_to(directory) or store.resolve().is_relative_to(
-        Path(directory).resolve()
+    return any(
+        store.is_relative_to(directory) or store.resolve().is_relative_to(Path(directory).resolve())
+        for store in config.backend.directories
     )
 
 

@@ -195,8 +195,7 @@ def confirm_or_abort(question: str, *, yes: bool) -> None:
 
 def print_installation(config: Config) -> None:
     """Print which instance and store a command is about to act on, before a major change."""
-    state = config.backend.state if config.store is None else config.store.title
-    warn(f"acting on instance {config.instance}, with {state} at {config.backend.location}")
+    warn(f"acting on instance {config.instance}, with {config.backend.describe()}")
 
 
 def complete_target(

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from rotator.core.formatting import format_names, quote_untrusted
 from rotator.core.keys.model import MANAGEMENT_KEYS_URL
 from rotator.core.keys.owner import KeyOwner, KeyRole
+from rotator.core.store_kind import StoreKind
 from rotator.core.target import SecretRef, parse_customer_ref
 
 
@@ -233,13 +234,12 @@ def format_forced_stop_advice(hashes: tuple[str, ...]) -> str:
     )
 
 
-def format_peer_scan_warning(*, uses_vault: bool) -> str:
+def format_peer_scan_warning(store_kind: StoreKind) -> str:
     """Return the warning that the ledgers of other configurations could not be searched."""
-    setting = "vault.state" if uses_vault else "store.path"
-    warning = f"if another configuration has the same `{setting}`, it may use the key, too: run `rotator check` there"
-    if uses_vault:
-        warning += " (rotator checks this itself if it has the permissions at the end of `rotator vault-policy`)"
-    return warning
+    return (
+        f"if another configuration has the same `{store_kind.state_setting}`, it may use the key, "
+        f"too: run `rotator check` there{store_kind.peer_scan_note}"
+    )
 
 
 def format_unmanaged_refs_advice(fields: Mapping[SecretRef, str]) -> str:

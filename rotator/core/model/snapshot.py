@@ -32,6 +32,7 @@ from rotator.core.ledger.model import (
 from rotator.core.model.application_files import DeliveryRecord, ObservedFile
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
+from rotator.core.store_kind import VAULT_STORE, StoreKind
 from rotator.core.target import AccessState, HookEvent, HookInfo, SecretRef, Target
 
 VAULT_CLOCK_RESOLUTION = timedelta(seconds=1)
@@ -78,14 +79,14 @@ class PlannerSettings:
         adopt_over: the period over which the rotations of overdue adopted keys are spread.
         max_dead: how many served keys may be invalid at once and still be replaced automatically.
         resync: the maximum age of the knowledge about other targets' keys when a key is disabled.
-        uses_vault: whether advice may refer to Vault. No decision depends on this.
+        store_kind: the wording of advice about the store. No decision depends on this.
     """
 
     claim_timeout: timedelta
     adopt_over: timedelta
     max_dead: int
     resync: timedelta = timedelta(hours=1)
-    uses_vault: bool = True
+    store_kind: StoreKind = VAULT_STORE
 
 
 @dataclass(frozen=True, slots=True)

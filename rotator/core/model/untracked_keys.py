@@ -71,7 +71,7 @@ def check_untracked_keys(snapshot: Snapshot) -> tuple[Finding, ...]:
         keys = (listing.keys[key_hash] for key_hash in find_untracked_keys(snapshot))
         hashes = tuple(key.hash for key in keys if key.created_at and key.created_at < cutoff)
     instance = snapshot.identity.instance
-    table = "[vault]" if snapshot.settings.uses_vault else "[store]"
+    table = snapshot.settings.store_kind.table
     detail = (
         "If the store was moved, stop rotator on the old server. Then, or if it was restored from a "
         "backup, run `rotator adopt --all`. If it was copied, for example "

@@ -329,11 +329,7 @@ def _plan_record_value(
         secret_recreated=is_key_missing and _was_secret_history_deleted(snapshot),
         lost_limit=lost_limit,
     )
-    advice = (
-        "In Vault, use `vault kv patch` to change one field without removing the others."
-        if snapshot.settings.uses_vault
-        else "When you edit the secret's file, keep the line with the key."
-    )
+    advice = snapshot.settings.store_kind.edit_advice
     findings = (Finding(reason, advice),) if is_key_missing else ()
     return Plan(reason, UpdateLedger(edit), findings=findings)
 

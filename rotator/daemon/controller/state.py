@@ -98,7 +98,7 @@ class DaemonState:
     @property
     def store_title(self) -> str:
         """What messages call the store: "Vault" or "the embedded store"."""
-        return self.config.backend.title
+        return self.config.backend.kind.title
 
     def may_act(self) -> bool:
         """Return whether the daemon is connected, has no Vault outage, and is not stopping."""

@@ -201,10 +201,10 @@ def _require_writable_secret(attempt: ActionAttempt) -> None:
     """
     snapshot = attempt.snapshot
     failure = snapshot.ledger.failure
-    if snapshot.settings.uses_vault and (failure is None or failure.reason is not Reason.REFUSED):
-        return
     try:
-        attempt.context.check_write(snapshot.target.secret.path)
+        attempt.context.check_write(
+            snapshot.target.secret.path, failure.reason if failure else None
+        )
     except RejectedError as error:
         raise ActionFailedError(
             Reason.REFUSED, str(error), closing_edit=edits.ReleaseClaim()

@@ -315,7 +315,7 @@ class _EmergencyRotation:
         if external_fields:
             yield format_unmanaged_refs_advice(external_fields)
         elif has_unread_peers and not all(key.minted_by_us for key in disabled):
-            yield format_peer_scan_warning(uses_vault=self._operation.context.settings.uses_vault)
+            yield format_peer_scan_warning(self._operation.context.settings.store_kind)
         if not index.is_complete:
             yield _INCOMPLETE_CONFIG_WARNING
 

@@ -12,6 +12,8 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import cache
+from itertools import filterfalse
+from pathlib import Path
 from typing import Protocol
 
 from rotator.config import Config
@@ -218,7 +220,7 @@ def _describe_new_store(plan: AddPlan, setup: Setup) -> AddPlan:
     The store's other targets are not configured. Their files and hooks are lost, so a rotation
     would leave their applications with an old key.
     """
-    assert setup.config.store is not None
+    (store,) = setup.config.backend.directories
     warnings = list(plan.warnings)
     if others := sorted(setup.store.targets.keys() - {target.name for target in plan.targets}):
         warnings.append(
@@ -228,7 +230,7 @@ def _describe_new_store(plan: AddPlan, setup: Setup) -> AddPlan:
         )
     return replace(
         plan,
-        new_store=setup.config.store.path,
+        new_store=store,
         continues_store=setup.store.installation is not None,
         warnings=tuple(warnings),
     )
@@ -257,9 +259,8 @@ def _configure(
         else:
             base = apply_network_changes(plan, base)
         config, text = apply_plan(plan, setup.config, base)
-        assert config.store is not None
-        if not config.store.path.exists():
-            write_secrets(config.store.path, {}, caller.warn)
+        for new_store in filterfalse(Path.exists, config.backend.directories):
+            write_secrets(new_store, {}, caller.warn)
     except OSError as error:
         raise AddFailedError(f"cannot write {error.filename}: {error.strerror}") from None
     _prepare_targets(proposal, config, console, caller)

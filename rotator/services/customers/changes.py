@@ -5,6 +5,8 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
+from itertools import chain
 from typing import Any, TypeVar
 
 from rotator.config import Config
@@ -12,7 +14,7 @@ from rotator.core.customers.group import CUSTOMER_PLACEHOLDER, Group
 from rotator.core.customers.roster import Roster
 from rotator.core.customers.settings import LimitIncrease
 from rotator.core.formatting import find_closest_match, format_names, format_timestamp
-from rotator.core.target import AccessState, CustomerRef, SecretRef, fold_case, parse_customer_ref
+from rotator.core.target import AccessState, CustomerRef, SecretRef, parse_customer_ref
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerValidationError
 from rotator.engine.customers.store import sync_roster_with_usage
@@ -121,28 +123,20 @@ def find_case_conflicts(runtime: Runtime, group: Group, ids: Iterable[str]) -> d
 
     Vault keeps such secrets apart, but the embedded store's files cannot.
     """
-    if runtime.database is None:
-        return {}
-    from rotator.adapters.embedded.secret_store import EmbeddedSecretStore  # not needed with Vault
-
-    assert isinstance(runtime.secrets, EmbeddedSecretStore)
     existing = runtime.customers.roster(group).customers
-    if not (new_ids := [customer for customer in ids if customer not in existing]):
+    locate = partial(group.secret.replace, CUSTOMER_PLACEHOLDER)
+    if not (
+        new_ids := {locate(customer): customer for customer in ids if customer not in existing}
+    ):
         return {}
-    paths = (
-        *(group.secret.replace(CUSTOMER_PLACEHOLDER, customer) for customer in existing),
-        *(target.secret.path for target in runtime.config.targets),
-        *runtime.secrets.list_paths(),
-    )
-    spellings, errors = {fold_case(path): path for path in paths}, {}
-    for customer in new_ids:
-        path = group.secret.replace(CUSTOMER_PLACEHOLDER, customer)
-        if (other := spellings.setdefault(fold_case(path), path)) != path:
-            errors[customer] = (
-                f'cannot add "{customer}": its secret differs from {other} only in case, and some '
-                "file systems would give both the same file. Use the same spelling, or another id"
-            )
-    return errors
+    used = chain(map(locate, existing), (target.secret.path for target in runtime.config.targets))
+    return {
+        new_ids[path]: (
+            f'cannot add "{new_ids[path]}": its secret differs from {other} only in case, and some '
+            "file systems would give both the same file. Use the same spelling, or another id"
+        )
+        for path, other in runtime.backend.find_case_conflicts(new_ids, used).items()
+    }
 
 
 def _describe_existing(group: Group, roster: Roster, ids: Collection[str]) -> list[str]:

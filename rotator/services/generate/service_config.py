@@ -103,7 +103,7 @@ def _plan_changes(
             yield path, _choose_reference(path, platform)
     if has_token and not keep_token:
         yield _AUTH, _choose_login(platform)
-    if config.store is not None and not config.store.path.is_relative_to(STATE_DIRECTORY):
+    if not all(store.is_relative_to(STATE_DIRECTORY) for store in config.backend.directories):
         yield ("store", "path"), str(STATE_DIRECTORY)
     if platform is not Platform.SYSTEMD:
         yield ("audit", "path"), "-"

@@ -159,11 +159,11 @@ def _warn(config: Config) -> Iterator[str]:
         for setting, value in table or ():
             if isinstance(value, Path) and (obstacle := _find_hidden_or_private(value)):
                 yield f"{name}.{setting}: {obstacle}"
-    written = {
-        "store.path": (config.store.path if config.store else None, STATE_DIRECTORY),
-        "audit.path": (config.audit.path, LOGS_DIRECTORY),
-    }
-    for setting, (location, directory) in written.items():
+    written = (
+        *(("store.path", store, STATE_DIRECTORY) for store in config.backend.directories),
+        ("audit.path", config.audit.path, LOGS_DIRECTORY),
+    )
+    for setting, location, directory in written:
         if location is not None and not any(
             map(location.is_relative_to, (STATE_DIRECTORY, LOGS_DIRECTORY))
         ):

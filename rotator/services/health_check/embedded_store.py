@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 
 from rotator.adapters.audit.writer import is_disk_full
@@ -13,18 +14,51 @@ from rotator.adapters.embedded.database import Database
 from rotator.adapters.embedded.file_system import find_network_file_system
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.target import Target
+from rotator.engine.observation.key_listing import AccountListing
 from rotator.env_file import find_systemd_difference
 from rotator.errors import ServiceError
-from rotator.services.health_check.result import CheckResult
-from rotator.services.health_check.served_keys import suggest_fix
+from rotator.services.health_check.result import CheckResult, compare_clocks, suggest_fix
 from rotator.wiring import Runtime
 from rotator.wiring.source_files import read_source_file
+from rotator.wiring.stores import EmbeddedBackend
 
 _MAX_REPORTED_FILES = 10
 """One `chmod -R` can expose the files of thousands of customers."""
 
 
-def check_database(database: Database) -> CheckResult:
+class EmbeddedChecks:
+    """Implements `StoreChecks` for the embedded store."""
+
+    def __init__(self, runtime: Runtime, backend: EmbeddedBackend) -> None:
+        self._runtime = runtime
+        self._database = backend.database
+
+    def check_access(self) -> tuple[list[CheckResult], bool]:
+        database = self._database
+        result = _check_database(database)
+        return [
+            result,
+            *_check_file_system(database),
+            *_check_store_permissions(database),
+        ], result.ok
+
+    def check_secrets(self) -> Iterable[CheckResult]:
+        return _check_secret_files(self._runtime, self._database)
+
+    def check_clocks(
+        self, now: datetime, _store_time: datetime, openrouter_time: datetime | None, /
+    ) -> CheckResult:
+        """Compare only OpenRouter's clock, which the store uses because it has none of its own."""
+        if openrouter_time is None:
+            return CheckResult("clocks", True, "not checked: OpenRouter's time is unknown")
+        return compare_clocks(now, {"OpenRouter": openrouter_time})
+
+    def check_peer_ledgers(self, _listing: AccountListing, /) -> Iterable[CheckResult]:
+        """Return nothing, because a user who can read the database can read every ledger."""
+        return ()
+
+
+def _check_database(database: Database) -> CheckResult:
     """Return a passing result if the database is intact and writable, or can be created.
 
     Otherwise the result is a failure, as it is for a full disk.
@@ -46,7 +80,7 @@ def check_database(database: Database) -> CheckResult:
     return CheckResult("store", True, f"{database.path} does not exist yet; rotator will create it")
 
 
-def check_file_system(database: Database) -> Iterator[CheckResult]:
+def _check_file_system(database: Database) -> Iterator[CheckResult]:
     """Warn if the store is on a network file system, as many home directories are."""
     directory = database.directory.path
     if kind := find_network_file_system(directory):
@@ -55,7 +89,7 @@ def check_file_system(database: Database) -> Iterator[CheckResult]:
         yield CheckResult("store", True, detail, hint, warning=True)
 
 
-def check_store_permissions(database: Database) -> Iterator[CheckResult]:
+def _check_store_permissions(database: Database) -> Iterator[CheckResult]:
     """Warn if other users can read the directory, and fail if they can read the database.
 
     Also fail if the database has the wrong owner. Yields nothing if there is no problem.
@@ -69,7 +103,7 @@ def check_store_permissions(database: Database) -> Iterator[CheckResult]:
         yield _report(problem, ok=False)
 
 
-def check_secret_files(runtime: Runtime, database: Database) -> Iterator[CheckResult]:
+def _check_secret_files(runtime: Runtime, database: Database) -> Iterator[CheckResult]:
     """Check that this user can publish each secret's file, and that not everybody can read it.
 
     Also checks each file's owner. Only the first problems are reported individually. A file that
@@ -78,7 +112,8 @@ def check_secret_files(runtime: Runtime, database: Database) -> Iterator[CheckRe
     and restores a missing file.
     """
     targets = (*runtime.config.targets, *runtime.customers.targets())
-    problems, files = list[CheckResult](), list[Path]()
+    problems: list[CheckResult] = []
+    files: list[Path] = []
     for path in dict.fromkeys(target.secret.path for target in targets):
         try:
             runtime.secrets.metadata(path)  # This compares the file with the database.

@@ -11,6 +11,11 @@ from rotator.core.keys.guardrail_policies import describe_opt_outs
 from rotator.core.keys.model import find_lost_settings
 from rotator.core.ledger.model import Ledger, TrackedKey
 from rotator.engine.fleet import Fleet
+from rotator.engine.observation.attachments import (
+    describe_missing_permissions,
+    find_full_allowlists,
+)
+from rotator.errors import ServiceError
 from rotator.services.health_check.result import CheckResult
 from rotator.services.status_query import MAX_POLICY_LOOKUPS, StatusReport, StatusRow
 from rotator.wiring import Runtime
@@ -19,7 +24,8 @@ from rotator.wiring import Runtime
 def check_inheritance(
     runtime: Runtime, report: StatusReport, named_rows: Collection[StatusRow]
 ) -> Iterator[CheckResult]:
-    """Yield warnings about opt-outs, unknown settings, and log destinations that use key names."""
+    """Yield warnings about attachments, opt-outs, unknown settings and log destinations."""
+    yield from _check_attachments(runtime)
     rows = (*report.rows, *named_rows)
     ledgers = {row.target.name: row.view.ledger for row in rows if row.view.ledger is not None}
     yield from _check_opt_outs(runtime.fleet, ledgers)
@@ -43,7 +49,8 @@ def _check_opt_outs(fleet: Fleet, ledgers: dict[str, Ledger]) -> Iterator[CheckR
         lookup = fleet.policies.get_lookup(key.hash) if key is not None else None
         return lookup.opted_out if lookup is not None else frozenset()
 
-    will_lose, has_lost = defaultdict(list), defaultdict(list)
+    will_lose = defaultdict(list)
+    has_lost = defaultdict(list)
     for name, ledger in ledgers.items():
         served = opted_out(ledger.served)
         if served:
@@ -75,7 +82,8 @@ def _check_lost_settings(report: StatusReport, ledgers: dict[str, Ledger]) -> It
     keys = report.listing.keys if report.listing is not None else {}
     lost: dict[str, frozenset[str]] = {}
     for name, ledger in ledgers.items():
-        served, retired = ledger.served, ledger.find_last_retired_key()
+        served = ledger.served
+        retired = ledger.find_last_retired_key()
         if served is None or retired is None or served.claimed_at is None:
             continue
         old, new = keys.get(retired.hash), keys.get(served.hash)
@@ -86,3 +94,25 @@ def _check_lost_settings(report: StatusReport, ledgers: dict[str, Ledger]) -> It
         detail = f"{format_names(lost)}: the served key lacks settings of the old key that rotator did not copy: {names}"
         hint = "set them on the served key at OpenRouter, and check for a newer release of rotator"
         yield CheckResult("key settings", True, detail, hint, warning=True)
+
+
+def _check_attachments(runtime: Runtime) -> Iterator[CheckResult]:
+    """Yield warnings about attachments that a new key cannot inherit, or nothing if all can be.
+
+    The causes are a missing permission, a full allowlist, or a logging setting that has no API.
+    """
+    context = runtime.context()
+    if problem := describe_missing_permissions(context):
+        yield CheckResult("guardrails", True, problem.cause, problem.advice, warning=True)
+    for allowlist in find_full_allowlists(context):
+        detail = f"the allowlist of the {allowlist} is full, so no key on it is rotated"
+        hint = "at OpenRouter, remove keys from the allowlist, or allow all keys, which grants access to every key of the workspace"
+        yield CheckResult("lists", True, detail, hint, warning=True)
+    try:
+        workspaces = runtime.issuer.list_workspaces().values()
+    except ServiceError:
+        return  # the management key may lack this permission
+    for workspace in (workspace for workspace in workspaces if workspace.logs_selected_keys):
+        detail = f"workspace {workspace.name} logs input and output of selected keys only"
+        hint = "at OpenRouter, select each new key there after a rotation, or log all keys, which stores the prompts of every key in the workspace"
+        yield CheckResult("logs", True, detail, hint, warning=True)

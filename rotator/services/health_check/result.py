@@ -1,8 +1,17 @@
-"""The result of one check."""
+"""The result of one check, and the wording that several checks share."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from rotator.core.formatting import format_age
+from rotator.core.model.snapshot import MAX_CLOCK_SKEW
+from rotator.errors import VAULT, RejectedError, ServiceError, UnauthorizedError
+
+EXPIRY_WARNING_PERIOD = timedelta(days=14)
+"""How long before one of rotator's own credentials expires the check warns."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,3 +33,39 @@ class CheckResult:
     hint: str = ""
     warning: bool = False
     attention: bool = False
+
+
+def suggest_fix(error: ServiceError, setting: str = "the setting") -> str:
+    """Return the next step after a failed request: the error's own advice, or else a default.
+
+    Args:
+        setting: the setting that determines the path of the request.
+    """
+    if isinstance(error, UnauthorizedError):  # without advice, the credential was unreadable
+        return error.advice or "put the secret there, or correct the setting"
+    if_rejected = f"correct {setting}"
+    if error.service == VAULT:
+        if_rejected += ", or create that path in Vault"
+    return error.advice or (if_rejected if isinstance(error, RejectedError) else "try again later")
+
+
+def compare_clocks(now: datetime, remote_times: Mapping[str, datetime]) -> CheckResult:
+    """Return a warning if another clock differs too much from this machine's, or else a pass.
+
+    Args:
+        remote_times: each clock's time by its name, beginning with the clock that the store uses.
+    """
+    skews = [
+        f"{name}'s clock is {format_age(abs(now - remote_time).total_seconds())} "
+        f"{'behind' if remote_time < now else 'ahead of'} this machine's"
+        for name, remote_time in remote_times.items()
+        if abs(now - remote_time) > MAX_CLOCK_SKEW
+    ]
+    if not skews:
+        *others, last = "this machine", *remote_times
+        return CheckResult("clocks", True, f"{', '.join(others)} and {last} agree on the time")
+    hint = (
+        "synchronize the clocks: no old key is disabled while this machine and "
+        f"{next(iter(remote_times))} disagree"
+    )
+    return CheckResult("clocks", True, ", ".join(skews), hint, warning=True)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
+from datetime import timedelta
 from math import inf
 
 from rotator.core.formatting import (
@@ -20,6 +21,7 @@ from rotator.core.formatting import (
 )
 from rotator.core.keys.model import KeySelfInfo
 from rotator.core.model.actions import Finding
+from rotator.core.model.expiry import find_legacy_access_end, format_end_access_hint
 from rotator.core.planner.status import count_customers
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.spending.thresholds import compute_budget_usage
@@ -27,9 +29,8 @@ from rotator.core.target import AccessState
 from rotator.engine.context import Context
 from rotator.engine.observation.key_watch import observe_targets_with_listing
 from rotator.engine.observation.observe import extract_key
-from rotator.errors import VAULT, RejectedError, ServiceError, TransientError, UnauthorizedError
-from rotator.services.health_check.result import CheckResult
-from rotator.services.health_check.upgrade import check_upgrade_effects
+from rotator.errors import RejectedError, ServiceError, TransientError
+from rotator.services.health_check.result import CheckResult, suggest_fix
 from rotator.services.status_query import StatusReport, StatusRow
 
 _MAX_PROBED_WORKSPACES = 10
@@ -114,21 +115,7 @@ def check_served_keys(
         yield CheckResult(
             _CHECK_NAME, True, f"{format_target_count(working)} with a working key{intentional}"
         )
-    yield from check_upgrade_effects(report)
-
-
-def suggest_fix(error: ServiceError, setting: str = "the setting") -> str:
-    """Return the next step after a failed request: the error's own advice, or else a default.
-
-    Args:
-        setting: the setting that determines the path of the request.
-    """
-    if isinstance(error, UnauthorizedError):  # without advice, the credential was unreadable
-        return error.advice or "put the secret there, or correct the setting"
-    if_rejected = f"correct {setting}"
-    if error.service == VAULT:
-        if_rejected += ", or create that path in Vault"
-    return error.advice or (if_rejected if isinstance(error, RejectedError) else "try again later")
+    yield from _check_upgrade_effects(report)
 
 
 def _is_wrong_account(context: Context, report: StatusReport) -> bool:
@@ -425,3 +412,22 @@ def _probe_served_key(context: Context, row: StatusRow) -> KeySelfInfo | None:
         # it must not be sent.
         return KeySelfInfo(is_management_key=False)
     return context.issuer.whoami(value)
+
+
+def _check_upgrade_effects(report: StatusReport) -> Iterator[CheckResult]:
+    """Yield a warning for each target whose behavior changes with the upgrade.
+
+    Each warning is derived from what an earlier release stored, and disappears once this release
+    has replaced that state. Operators run `check` before or after they restart the daemon, so the
+    wording must be true in both cases.
+    """
+    for row in report.rows:
+        name = row.target.name
+        if legacy_end := find_legacy_access_end(row.target, row.view.served, report.now):
+            detail = f"access continues after {legacy_end:%Y-%m-%d}, because its expiring key will be replaced"
+            hint = f"to end access instead: {format_end_access_hint(row.target, legacy_end + timedelta(days=1))}"
+            yield CheckResult("upgrade", True, f"{name}: {detail}", hint, warning=True)
+        if row.was_foreign:
+            detail = "the key inside its text is rotated from now on; the rest of the text is kept"
+            hint = f"if another application also reads that text, run `rotator hold {name} --why …`"
+            yield CheckResult("upgrade", True, f"{name}: {detail}", hint, warning=True)

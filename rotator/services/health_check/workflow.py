@@ -2,16 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
+from datetime import datetime
+from typing import Protocol
 
 from rotator.config import Config
 from rotator.core.formatting import pluralize
+from rotator.core.keys.installation import INSTALLATION_DOCUMENT
+from rotator.engine.observation.key_listing import AccountListing
+from rotator.errors import ServiceError
 from rotator.services.connection import Caller, open_runtime
-from rotator.services.health_check.connectivity import run_online_checks
-from rotator.services.health_check.result import CheckResult
+from rotator.services.health_check.embedded_store import EmbeddedChecks
+from rotator.services.health_check.inheritance import check_inheritance
+from rotator.services.health_check.local import check_local_setup
+from rotator.services.health_check.openrouter import (
+    check_credit,
+    check_management_key,
+    check_write_quota,
+)
+from rotator.services.health_check.result import CheckResult, suggest_fix
+from rotator.services.health_check.served_keys import check_served_keys
+from rotator.services.health_check.state import (
+    check_customers,
+    check_last_run,
+    find_operator_question,
+)
+from rotator.services.health_check.vault import VaultChecks
 from rotator.services.selection import validate_target_names
+from rotator.services.status_query import build_check_report
+from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
+from rotator.wiring.stores import VaultBackend
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +49,28 @@ class HealthCheckRequest:
     offline: bool = False
 
 
+class StoreChecks(Protocol):
+    """The checks that differ between Vault and the embedded store."""
+
+    def check_access(self) -> tuple[list[CheckResult], bool]:
+        """Return the results of the store's own checks, and whether later checks can use it."""
+        ...
+
+    def check_secrets(self) -> Iterable[CheckResult]:
+        """Check that each target's secret can be written. The customers must be loaded."""
+        ...
+
+    def check_clocks(
+        self, now: datetime, store_time: datetime, openrouter_time: datetime | None, /
+    ) -> CheckResult:
+        """Compare this machine's clock with the others. OpenRouter's time may be unknown."""
+        ...
+
+    def check_peer_ledgers(self, listing: AccountListing, /) -> Iterable[CheckResult]:
+        """Warn if keys belong to unconfigured targets whose ledgers rotator cannot read."""
+        ...
+
+
 def check_health(config: Config, request: HealthCheckRequest, caller: Caller) -> list[CheckResult]:
     """Return the result of each check, in the order in which they ran.
 
@@ -40,7 +84,7 @@ def check_health(config: Config, request: HealthCheckRequest, caller: Caller) ->
     results = _check_configuration(config)
     if not request.offline:
         with open_runtime(config, Mode.CHECK, caller) as runtime:
-            results += run_online_checks(runtime, request.names, caller.warn)
+            results += _run_online_checks(runtime, request.names, caller.warn)
     return results
 
 
@@ -51,3 +95,87 @@ def _check_configuration(config: Config) -> list[CheckResult]:
         summary += f" and {pluralize(len(config.groups), 'group')}"
     warnings = (CheckResult("configuration", True, text, warning=True) for text in config.warnings)
     return [CheckResult("configuration", True, summary), *warnings]
+
+
+def _run_online_checks(
+    runtime: Runtime, names: Collection[str], warn: Callable[[str], None]
+) -> list[CheckResult]:
+    """Run every check that needs a connection or a file, and return the results.
+
+    A check whose prerequisite failed is skipped, and has no result.
+
+    Args:
+        names: the targets whose served keys are tested individually.
+    """
+    results = check_local_setup(runtime)
+    store = _choose_store_checks(runtime)
+    store_results, store_usable = store.check_access()
+    results += store_results
+    if store_usable:
+        if runtime.config.groups:
+            results += check_customers(runtime)
+        results += store.check_secrets()
+    key_result, openrouter_time = check_management_key(runtime)
+    results.append(key_result)
+    if key_result.ok:
+        results += check_credit(runtime)
+    if store_usable:
+        results += [
+            _check_clocks(runtime, store, openrouter_time),
+            check_write_quota(runtime),
+            *check_last_run(runtime),
+        ]
+    if key_result.ok and store_usable:
+        results += _check_targets(runtime, store, names, warn)
+    return results
+
+
+def _choose_store_checks(runtime: Runtime) -> StoreChecks:
+    """Return the checks of the runtime's store."""
+    backend = runtime.backend
+    if isinstance(backend, VaultBackend):
+        return VaultChecks(runtime, backend)
+    return EmbeddedChecks(runtime, backend)
+
+
+def _check_clocks(
+    runtime: Runtime, store: StoreChecks, openrouter_time: datetime | None
+) -> CheckResult:
+    """Return the comparison of the clocks, which fails only if the store cannot be read."""
+    now = runtime.clock.now()
+    try:
+        store_time = runtime.ledgers.read(INSTALLATION_DOCUMENT).vault_time
+    except ServiceError as error:
+        hint = suggest_fix(error, runtime.config.backend.kind.state_setting)
+        return CheckResult("clocks", False, error.summary, hint)
+    return store.check_clocks(now, store_time, openrouter_time)
+
+
+def _check_targets(
+    runtime: Runtime, store: StoreChecks, names: Collection[str], warn: Callable[[str], None]
+) -> Iterator[CheckResult]:
+    """Observe the targets, and yield results for their attachments, ownership and served keys.
+
+    Also warns about unreadable peer ledgers, and about customers whose group is not configured. All
+    targets are checked. The keys of those in `names` are also probed individually. A failed request
+    ends these checks with a failing result, and is not raised.
+    """
+    try:
+        report = build_check_report(runtime, warn, names)
+        named_rows = report.named_rows
+        yield from check_inheritance(runtime, report, named_rows)
+        if question := find_operator_question(report):
+            yield CheckResult("installation", False, question, attention=True)
+        if report.listing is not None:
+            yield from store.check_peer_ledgers(report.listing)
+        if problem := report.missing_group_warning:
+            yield CheckResult("customers", True, problem.cause, problem.advice, warning=True)
+        primary_groups = [group.name for group in runtime.config.groups if group.is_primary]
+        yield from check_served_keys(runtime.context(), report, named_rows, primary_groups)
+    except ServiceError as error:
+        yield CheckResult(
+            "served keys",
+            False,
+            error.summary,
+            suggest_fix(error, runtime.config.backend.kind.state_setting),
+        )

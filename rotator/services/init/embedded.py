@@ -13,6 +13,7 @@ from pathlib import Path
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.embedded.gitignore import hide_from_git
 from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
+from rotator.adapters.embedded.store import EmbeddedStore
 from rotator.config import load, parse
 from rotator.config.generator import DEFAULT_FIELD, InitialConfig, render_config
 from rotator.config.parsers import parse_absolute_path
@@ -52,10 +53,9 @@ from rotator.services.init.lost_state import (
     find_unrecorded_keys,
     infer_installation,
 )
-from rotator.wait_budget import WaitBudget
 from rotator.wiring.source_files import digest_assigned_keys, parse_variables, read_source_file
 from rotator.wiring.state_path import choose_new_instance, resolve_instance_name
-from rotator.wiring.stores import open_embedded_stores
+from rotator.wiring.stores import build_embedded_settings
 
 _FIRST_TARGET_PATH = "secret/app"
 
@@ -250,19 +250,10 @@ def open_store(
     directory: Path, *, read_only: bool
 ) -> Iterator[tuple[EmbeddedSecretStore, LedgerStore]]:
     """Open the embedded store without a configuration, and yield its secrets and its ledgers."""
-    stores = open_embedded_stores(
-        StoreConfig.model_construct(path=directory),
-        SystemClock(),
-        WaitBudget(),
-        read_only=read_only,
-        reference_time=lambda: None,
-        is_customer_list=lambda _: False,
-        is_configured=lambda _: False,
-    )
-    assert stores.database is not None
-    assert isinstance(stores.secrets, EmbeddedSecretStore)
-    with closing(stores.database):
-        yield stores.secrets, stores.ledgers
+    settings = build_embedded_settings(StoreConfig.model_construct(path=directory))
+    database = settings.create_database(may_create=not read_only)
+    with closing(EmbeddedStore(database, SystemClock(), is_configured=lambda _: False)) as store:
+        yield store.secrets, store.ledgers
 
 
 def _plan_import(

@@ -57,7 +57,7 @@ def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]
         try:
             context, has_vault = open_emergency_context(runtime, caller)
         except OperatorActionRequiredError as error:
-            caller.warn(f"continuing without {config.backend.title}: {error}")
+            caller.warn(f"continuing without {config.backend.kind.title}: {error}")
             context, has_vault = runtime.context(asks=False), False
             needs_adoption = True
         runtime.audit_start(context)

@@ -19,7 +19,7 @@ from typing import BinaryIO
 from rotator.adapters.application_files import GitState, check_git
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.embedded import backup
-from rotator.adapters.embedded.database import DATABASE_FILES, DATABASE_NAME, Database
+from rotator.adapters.embedded.database import DATABASE_FILES, DATABASE_NAME
 from rotator.adapters.embedded.errors import translating_os_errors
 from rotator.adapters.embedded.lock import LOCK_NAME
 from rotator.adapters.embedded.move_marker import MARKER_NAME
@@ -28,6 +28,7 @@ from rotator.config.schema import StoreConfig
 from rotator.core.target import FILE_SUFFIX
 from rotator.errors import STORE, RejectedError
 from rotator.services.errors import CancelledError, InvalidRequestError
+from rotator.wiring.stores import build_embedded_settings
 
 _OPERATION = "back up the store"
 
@@ -139,7 +140,7 @@ def _take_snapshot(config: Config) -> Iterator[_Snapshot]:
     """Import manual edits, and yield a verified copy of the database."""
     store = require_embedded_store(config)
     nothing = f"there is no state to back up in {store.path}: check `store.path` in {config.source}"
-    database = Database(store.path, timeout=store.timeout.total_seconds(), may_create=False)
+    database = build_embedded_settings(store).create_database(may_create=False)
     with backup.scratch_directory(store.path) as scratch:
         file = scratch / DATABASE_NAME
         with closing(database):

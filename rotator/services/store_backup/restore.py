@@ -33,6 +33,7 @@ from rotator.services.store_backup.backup import require_embedded_store
 from rotator.services.store_backup.catch_up import CatchUpReport, catch_up, check_backup_matches
 from rotator.wiring import Runtime, create_runtime
 from rotator.wiring.mode import Mode
+from rotator.wiring.stores import build_embedded_settings
 
 _WAITING_DETAIL = "It has no working key after a restore, and gets none until an operator decides."
 
@@ -93,7 +94,7 @@ def restore_store(
     """
     table = require_embedded_store(config)
     with scratch_directory(table.path) as scratch:
-        staged = StagedStore(table.path, scratch, table.timeout.total_seconds())
+        staged = StagedStore(build_embedded_settings(table), scratch)
         plan = _receive(staged, source, table.path)
         with _open_staged(config, staged) as runtime:
             check_backup_matches(runtime)
@@ -133,8 +134,8 @@ def _receive(staged: StagedStore, source: Path | BinaryIO, store: Path) -> Resto
 @contextmanager
 def _open_staged(config: Config, staged: StagedStore) -> Iterator[Runtime]:
     """Yield a runtime on the staging directory. It is read-only, so it cannot change a key."""
-    table = require_embedded_store(config).model_copy(update={"path": staged.path})
-    with closing(create_runtime(replace(config, store=table), mode=Mode.READ_ACCOUNT)) as runtime:
+    staged_config = config.with_backend_settings(path=staged.path)
+    with closing(create_runtime(staged_config, mode=Mode.READ_ACCOUNT)) as runtime:
         yield runtime
 
 

@@ -17,6 +17,7 @@ from rotator.adapters.embedded.transfer import MovingStore
 from rotator.adapters.embedded.versions import KEPT_VERSIONS
 from rotator.adapters.vault.kv import is_same_json
 from rotator.config import Config
+from rotator.config.schema import VaultConfig
 from rotator.core.formatting import format_names
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger, encode_ledger
@@ -68,7 +69,9 @@ def move_to_vault(
         )
     # The runtime of the old configuration audits the move, so this one opens no audit trail.
     with open_runtime(vault_config, Mode.READ_STORE, caller) as runtime:
-        destination = _VaultDestination(runtime, has_same_rules=config.rules == vault_config.rules)
+        destination = _VaultDestination(
+            runtime, vault_config.vault, has_same_rules=config.rules == vault_config.rules
+        )
         return move_store(config, destination, caller, confirm)
 
 
@@ -176,12 +179,12 @@ def _read_versions(store: SecretStore, path: str, current: SecretVersion) -> lis
 class _VaultDestination:
     """Implements `Destination`."""
 
-    def __init__(self, runtime: Runtime, *, has_same_rules: bool) -> None:
-        table = runtime.config.require_vault()
+    def __init__(self, runtime: Runtime, table: VaultConfig, *, has_same_rules: bool) -> None:
         namespace = f" in the namespace {table.namespace}" if table.namespace else ""
         self.name = f"Vault at {table.address} (state at {table.state}{namespace})"
         self.command = "store move-to-vault"
-        self._runtime, self._state = runtime, table.state
+        self._runtime = runtime
+        self._state = table.state
         self._has_same_rules = has_same_rules
 
     def check(self, source: MovingStore, *, is_resumed: bool) -> tuple[str, ...]:
@@ -263,10 +266,12 @@ class _VaultDestination:
         Raises `OperatorActionRequiredError` if the token cannot write a path. A token that may not
         look up its own capabilities passes.
         """
-        vault, required = self._runtime.require_vault(), set(WRITE_CAPABILITIES)
+        vault = self._runtime.require_vault()
+        required = set(WRITE_CAPABILITIES)
         paths = [copy.path for copy in content.secrets]
         paths += [f"{self._state}/{name}" for name in content.documents]
-        paths, missing = [vault.locate(path).data for path in paths], list[str]()
+        paths = [vault.locate(path).data for path in paths]
+        missing: list[str] = []
         for start in range(0, len(paths), _PATHS_PER_CAPABILITY_REQUEST):
             granted = vault.capabilities(paths[start : start + _PATHS_PER_CAPABILITY_REQUEST]) or {}
             missing += [

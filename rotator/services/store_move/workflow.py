@@ -26,6 +26,7 @@ from rotator.events import LedgerChange, Phase
 from rotator.services.connection import Caller, current_operator, open_runtime
 from rotator.services.errors import CancelledError, InvalidRequestError
 from rotator.wiring.mode import Mode
+from rotator.wiring.stores import build_embedded_settings
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,8 +143,7 @@ def _open_source(config: Config) -> MovingStore:
             "give --config the configuration of the embedded store that you want to move"
         )
     lists = {path for group in config.groups for path in group.members}
-    timeout = config.store.timeout.total_seconds()
-    return MovingStore(config.store.path, timeout, SystemClock(), lists)
+    return MovingStore(build_embedded_settings(config.store), SystemClock(), lists)
 
 
 def _describe_missing_copy(source: MovingStore, destination: Destination) -> str:

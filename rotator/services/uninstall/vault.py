@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from rotator.adapters.vault import VaultLedgerStore
+from rotator.config.schema import VaultConfig
 from rotator.errors import OperatorActionRequiredError, RejectedError
 from rotator.wiring import Runtime
 from rotator.wiring.state_path import DEFAULT_MOUNT
@@ -27,24 +28,25 @@ class VaultLeftovers:
     policies: tuple[str, ...]
 
 
-def find_vault_leftovers(runtime: Runtime) -> VaultLeftovers:
+def find_vault_leftovers(runtime: Runtime, table: VaultConfig) -> VaultLeftovers:
     """Return the mount, role and policies that an administrator can remove after an uninstall.
 
     Only objects that this installation uses are included, because an object with the default name
     may belong to another installation.
     """
-    config, token = runtime.config, runtime.require_vault().token()
+    vault = runtime.require_vault()
+    token = vault.token()
     empty_mount = role_path = None
-    if config.require_vault().state.startswith(f"{DEFAULT_MOUNT}/"):
+    if table.state.startswith(f"{DEFAULT_MOUNT}/"):
         with suppress(RejectedError):
-            if not VaultLedgerStore(runtime.require_vault(), DEFAULT_MOUNT).names(""):
+            if not VaultLedgerStore(vault, DEFAULT_MOUNT).names(""):
                 empty_mount = DEFAULT_MOUNT
-    auth = config.require_vault().auth
+    auth = table.auth
     if auth.method == "approle" and token.role is not None:
         role_path = f"auth/{auth.mount}/role/{token.role}"
     policies: tuple[str, ...] = ()
     if "rotator" in token.policies:
-        policies = ("rotator", "sign-up") if config.groups else ("rotator",)
+        policies = ("rotator", "sign-up") if runtime.config.groups else ("rotator",)
     return VaultLeftovers(empty_mount, role_path, policies)
 
 

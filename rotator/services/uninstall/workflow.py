@@ -148,7 +148,7 @@ def remove_installation(
     if config.vault is None:
         return VaultLeftovers(empty_mount=None, role_path=None, policies=())
     with open_runtime(config, Mode.READ_STORE, caller) as runtime:
-        return find_vault_leftovers(runtime)
+        return find_vault_leftovers(runtime, config.vault)
 
 
 def _make_plan(runtime: Runtime, caller: Caller, *, allow_daemon: bool) -> UninstallPlan | None:

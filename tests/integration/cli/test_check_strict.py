@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.services.health_check import connectivity
+from rotator.services.health_check import local
 from tests.support.stand import Stand
 
 
@@ -13,7 +13,7 @@ def test_a_full_disk_fails_only_a_strict_check(
 ) -> None:
     stand.call("run", "--once")
     assert stand.call("check", "--strict").exit_code == 0
-    monkeypatch.setattr(connectivity, "is_disk_full", lambda _: True)
+    monkeypatch.setattr(local, "is_disk_full", lambda _: True)
     lenient, strict = stand.call("check"), stand.call("check", "--strict")
     assert (lenient.exit_code, strict.exit_code) == (0, 1)
     assert "is full" in strict.stdout

@@ -237,7 +237,7 @@ def test_check_fails_if_notifications_are_configured_but_apprise_is_missing(
 ) -> None:
     stand.environment["RECEIVER"] = "json://127.0.0.1:1/"
     stand.write(more='[notify]\nto = [{ env = "RECEIVER" }]\n')
-    monkeypatch.setattr("rotator.services.health_check.connectivity.find_spec", lambda _: None)
+    monkeypatch.setattr("rotator.services.health_check.local.find_spec", lambda _: None)
     checked = stand.call("check")
     assert checked.exit_code == 1
     assert "pip install apprise" in checked.stdout

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from rotator.adapters.vault.login import AppRoleLogin, CertLogin, JwtLogin, TokenLogin
+from rotator.adapters.vault.login import AppRoleLogin, CertLogin, JwtLogin, LoginMethod, TokenLogin
 from rotator.config import Config, SecretResolver, parse
 from rotator.wiring import credential_sources
-from rotator.wiring.vault_login import build_vault_login as login
+from rotator.wiring.vault_login import build_vault_login
 
 TEXT = """
 instance = "prod"
@@ -32,6 +32,10 @@ secret = "secret/a"
 
 def config(auth: str) -> Config:
     return parse(TEXT.replace("AUTH", auth).encode(), Path("config.toml"))
+
+
+def login(config: Config, resolver: SecretResolver) -> LoginMethod:
+    return build_vault_login(config.require_vault(), resolver)
 
 
 def secrets_of(auth: str) -> list[str]:

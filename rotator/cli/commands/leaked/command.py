@@ -37,6 +37,7 @@ from rotator.cli.common.standalone import (
 from rotator.cli.output import print_json, reserve_stdout_for_audit, warn
 from rotator.config import Config
 from rotator.core.keys.leak_response import format_peer_scan_warning
+from rotator.core.store_kind import EMBEDDED_STORE, StoreKind
 from rotator.errors import ConfigurationError
 from rotator.services.leak_response.candidates import MaskedKey, ShortId, find_candidates
 from rotator.services.leak_response.interaction import LeakCallbacks
@@ -139,8 +140,9 @@ def leaked(
         report = respond_to_leak(
             access, candidates, terminal_caller(interrupt), console.confirm, callbacks
         )
-    uses_vault = isinstance(access, Config) and access.store is None
-    _print_report(report, as_json=as_json, single_key=single_key, uses_vault=uses_vault)
+    # Without a configuration there is no Vault whose policy could help.
+    store_kind = access.backend.kind if isinstance(access, Config) else EMBEDDED_STORE
+    _print_report(report, as_json=as_json, single_key=single_key, store_kind=store_kind)
     codes = [*map(choose_exit_code, report.results)]
     if discard_late_input() or console.missed_input:
         warn(_LATE_INPUT_WARNING)
@@ -175,7 +177,9 @@ def _load_access(
         raise ConfigurationError((*error.problems, hint)) from None
 
 
-def _print_report(report: LeakReport, *, as_json: bool, single_key: bool, uses_vault: bool) -> None:
+def _print_report(
+    report: LeakReport, *, as_json: bool, single_key: bool, store_kind: StoreKind
+) -> None:
     """Print the final results, and warn if other ledgers could not all be searched for a key."""
     if as_json:
         print_json(build_json_document(report.results, single_key=single_key))
@@ -188,4 +192,4 @@ def _print_report(report: LeakReport, *, as_json: bool, single_key: bool, uses_v
         isinstance(result, KeyResult) and result.leak.peer_scan_incomplete
         for result in report.results
     ):
-        warn(format_peer_scan_warning(uses_vault=uses_vault))
+        warn(format_peer_scan_warning(store_kind))

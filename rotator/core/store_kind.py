@@ -1,0 +1,53 @@
+"""What messages say differently about Vault and the embedded store."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from rotator.errors import STORE, VAULT
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreKind:
+    """The wording for one kind of store. No decision depends on it.
+
+    Attributes:
+        name: the name of its configuration table, and of the service in its errors.
+        title: what a sentence calls the store.
+        state_setting: the setting that says where rotator's state is.
+        not_ready: why a daemon that has not opened the store is not ready.
+        edit_advice: how to edit a secret without removing its key.
+        peer_scan_note: what to add to the warning that other ledgers were not searched.
+    """
+
+    name: str
+    title: str
+    state_setting: str
+    not_ready: str
+    edit_advice: str
+    peer_scan_note: str = ""
+
+    @property
+    def table(self) -> str:
+        """The header of the store's configuration table, such as ``[vault]``."""
+        return f"[{self.name}]"
+
+
+VAULT_STORE = StoreKind(
+    name=VAULT,
+    title="Vault",
+    state_setting="vault.state",
+    not_ready="not logged in to Vault yet",
+    edit_advice="In Vault, use `vault kv patch` to change one field without removing the others.",
+    peer_scan_note=(
+        " (rotator checks this itself if it has the permissions at the end of "
+        "`rotator vault-policy`)"
+    ),
+)
+EMBEDDED_STORE = StoreKind(
+    name=STORE,
+    title="the embedded store",
+    state_setting="store.path",
+    not_ready="the embedded store is not open yet",
+    edit_advice="When you edit the secret's file, keep the line with the key.",
+)

@@ -1,0 +1,104 @@
+"""The checks of the OpenRouter account: the management key, the credits and the write quota."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+
+from rotator.core.formatting import format_age, format_money
+from rotator.core.keys.model import KeySelfInfo
+from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
+from rotator.engine.spend_monitor import read_credit
+from rotator.engine.storage.write_quota import QUOTA_WARNING_FRACTION, read_todays_write_count
+from rotator.errors import ServiceError, UnauthorizedError
+from rotator.services.health_check.result import EXPIRY_WARNING_PERIOD, CheckResult, suggest_fix
+from rotator.wiring import Runtime
+
+
+def check_management_key(runtime: Runtime) -> tuple[CheckResult, datetime | None]:
+    """Check that the management key works and may change keys. Also return OpenRouter's time.
+
+    The time is None if a request failed, or if the response had no time. A working key that expires
+    soon gives a warning.
+    """
+    name = "management key"
+    try:
+        key_info = runtime.issuer.whoami_management()
+        if key_info.is_management_key and not runtime.issuer.may_change_keys():
+            hint = "at OpenRouter, give it permission to read and write API keys, or create another management key"
+            detail = "it has no permission to change keys, so no target can get a new key"
+            return CheckResult(name, False, detail, hint, attention=True), key_info.server_time
+    except ServiceError as error:
+        is_rejected = isinstance(error, UnauthorizedError) and error.status is not None
+        return CheckResult(
+            name, False, error.detail, suggest_fix(error), attention=is_rejected
+        ), None
+    return _evaluate_management_key(name, key_info, runtime.clock.now()), key_info.server_time
+
+
+def _evaluate_management_key(name: str, key_info: KeySelfInfo, now: datetime) -> CheckResult:
+    """Return a failure if the key is not a management key, and a warning if it expires soon.
+
+    Otherwise the result passes. `name` is the name of the check, not of the key.
+    """
+    if not key_info.is_management_key:
+        hint = "an ordinary API key cannot create keys: create a management key at OpenRouter"
+        return CheckResult(name, False, "this is not a management key", hint, attention=True)
+    if key_info.expires_at is None:
+        return CheckResult(name, True, "accepted, does not expire")
+    remaining = key_info.expires_at - now
+    detail = f"accepted, expires in {format_age(remaining.total_seconds())}"
+    hint = (
+        "create a new management key before this one expires"
+        if remaining < EXPIRY_WARNING_PERIOD
+        else ""
+    )
+    return CheckResult(name, True, detail, hint, warning=remaining < EXPIRY_WARNING_PERIOD)
+
+
+def check_credit(runtime: Runtime) -> Iterator[CheckResult]:
+    """Check that the account's credits are not exhausted.
+
+    Yields a warning if the balance cannot be read, and nothing if the account has never bought
+    credits. Exhausted credits are a failure, and any other balance is a passing result.
+    """
+    try:
+        credit = read_credit(runtime.issuer, runtime.clock)
+    except ServiceError as error:
+        hint = "give the management key permission to read credits to enable this check"
+        yield CheckResult("credit", True, f"not checked: {error.summary}", hint, warning=True)
+        return
+    if credit is None:
+        return  # the account has never bought credits
+    if credit.is_exhausted:
+        detail = "the account's credits are exhausted, so OpenRouter rejects paid requests"
+        yield CheckResult("credit", False, detail, "buy credits at OpenRouter", attention=True)
+    else:
+        yield CheckResult("credit", True, f"{format_money(credit.remaining)} left")
+
+
+def check_write_quota(runtime: Runtime) -> CheckResult:
+    """Return a result with today's use of the write quota: a warning if it is nearly used up.
+
+    The check never fails: a count that cannot be read is a warning too.
+    """
+    name = "key changes"
+    quota = runtime.config.openrouter.writes_per_day
+    try:
+        used = read_todays_write_count(runtime.ledgers)
+    except ServiceError as error:
+        hint = suggest_fix(error, runtime.config.backend.kind.state_setting)
+        return CheckResult(name, True, f"not checked: {error.summary}", hint, warning=True)
+    # The stored count is a lower bound, because short commands do not record small counts.
+    detail = (
+        f"at least {used:,} of {quota:,} that OpenRouter allows today"
+        if used
+        else f"none recorded today; OpenRouter allows {quota:,} per day"
+    )
+    if used < QUOTA_WARNING_FRACTION * quota:
+        return CheckResult(name, True, detail)
+    hint = (
+        "`rotator plan --horizon 7d` forecasts the next days; scheduled rotations stop at "
+        f"{SCHEDULED_QUOTA_FRACTION:.0%} of the quota"
+    )
+    return CheckResult(name, True, detail, hint, warning=True)
