@@ -45,6 +45,8 @@ DESCRIPTIVE_COLUMNS = {
     "$49": ("Monthly", "Price", "MRR"),
     "10 GB": ("Quota", "Disk Quota"),
     "high": ("Budget",),
+    "17:00": ("End time",),
+    "none": ("Action",),
 }  # fmt: skip
 """Titles of columns that restrict no customer, by a typical value."""
 

@@ -30,7 +30,7 @@ _SUBJECT_WORDS = (
 )
 """Words that refer to the customer or to the API, and so leave a title's subject unchanged."""
 
-_ACCESS_WORDS = f"{STOPPED_PATTERN}|{ALLOWED_PATTERN}"
+_ACCESS_WORDS = f"{STOPPED_PATTERN}|{ALLOWED_PATTERN}|(?:can|may) use"
 _ACCESS_QUALIFIERS = "not?|flag|temporarily|permanently|yes|y|n|true|false"
 _TIME_QUALIFIERS = "at|on|in|after|since|from|date|day|days|hours|minutes|seconds|time|utc"
 _STATUS_WORDS = "status|state|subscription|membership|action|enroll?ment"
@@ -39,6 +39,8 @@ _FURTHER_STOPS = "none|no access|withdrawn|dropped|left|offboarded|lapsed|discon
 
 _COUNT = re.compile("[2-9]|[1-9][0-9]{1,3}")
 """A number that is neither a flag nor a date, as in a column ``Blocked`` that counts requests."""
+
+_TIME_OF_DAY = re.compile(r"(?i)\d\d?(?::\d\d){1,2}(?: ?[ap]m)?")
 
 _LIMIT_WORDS = (
     "budgets?|limit(?:s|e|es)?|caps?|quotas?|allowances?|allocation|ceiling|credits?|prepaid|funds"
@@ -62,7 +64,7 @@ _AMOUNT_VALUE = (
 _RELATED_WORDS = (
     rf"{_ACCESS_WORDS}|{EXPIRY_PATTERN}|end|status|state|\w*(?:{_LIMIT_WORDS})|{_MAXIMUM_WORDS}"
     f"|{_DOLLAR_WORDS}|{_OTHER_CURRENCY_WORDS}|{_PERIOD_WORDS}|{_PERIOD_VALUES}|spend|spending"
-    "|amount|balance|currency|tier|plan|policy"
+    "|amount|balance|currency|tier|plan|policy|cut ?off|exceed|threshold"
 )
 
 
@@ -118,7 +120,7 @@ def is_title_of_setting(title: str, setting: str) -> bool:
 def _find_expiry(words: str, cells: Collection[str]) -> Restriction | None:
     """Return a restriction if the column has the dates or durations after which access ends."""
     if _is_about(words, f"{EXPIRY_PATTERN}|end", f"{_TIME_QUALIFIERS}|{_ACCESS_WORDS}") and any(
-        re.search(r"\d", cell) for cell in cells
+        re.search(r"\d", cell) and not _TIME_OF_DAY.fullmatch(cell) for cell in cells
     ):
         advice = 'Write the date in the column state, as in "active until 2027-02-01 then ended"'
         return Restriction("an expiry date", None, advice)
@@ -137,6 +139,8 @@ def _find_access_rule(words: str, cells: Collection[str]) -> Restriction | None:
     if stops and not has_counts and _is_about(words, STOPPED_PATTERN, _TIME_QUALIFIERS):
         return _STATE_RESTRICTION
     is_status = is_flag or _is_about(words, _STATUS_WORDS, "stripe")
+    if words == "action":  # "none" means that nothing is to be done
+        cells = [cell for cell in cells if cell.lower() != "none"]
     return _STATE_RESTRICTION if is_status and any(map(_is_stop, cells)) else None
 
 

@@ -24,7 +24,7 @@ from tests.integration.cli.test_csv_reader import parse_errors
             "suspension", "Churned",
         )),
         ("disabled", "false", "=suspended"),
-        *((title, "no", "=active") for title in ("enabled", "is_active", "API access", "not blocked")),
+        *((title, "no", "=active") for title in ("enabled", "is_active", "API access", "Can use API", "not blocked")),
         *((title, "2027-01-31", "active until") for title in (
             "expires", "expires_at", "Expiry date", "Valid until", "End date", "trial_end",
         )),
