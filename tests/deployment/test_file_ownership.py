@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
+import pwd
 from pathlib import Path
+
+import pytest
 
 from rotator.adapters.audit import FileAuditTrail
 from rotator.adapters.clock import SystemClock
@@ -33,3 +36,21 @@ def test_check_warns_root_that_the_service_cannot_write_the_audit_trail(stand: S
     result = stand.call("check")
     assert result.exit_code == 0, result.output
     assert f"chown --reference={folder} {folder / 'audit.jsonl'}" in result.output.replace("\n", "")
+
+
+@pytest.mark.parametrize(
+    ("is_member", "mode", "code"), [(True, 0o640, 0), (False, 0o640, 1), (True, 0o600, 1)]
+)
+def test_check_fails_if_a_rotation_would_lock_a_file_s_owner_out(
+    embedded, monkeypatch, is_member, mode, code
+):
+    embedded.call("run", "--once")
+    (file,) = embedded.store.rglob("*.env")
+    owner = pwd.getpwnam("nobody")
+    os.chown(file, owner.pw_uid, owner.pw_gid if is_member else 12345)
+    file.chmod(mode)
+    # Root could keep the owner.
+    monkeypatch.setattr(os, "geteuid", lambda: 12345)
+    result = embedded.call("check")
+    assert "cannot keep that owner" in " ".join(result.output.split())
+    assert result.exit_code == code, result.output

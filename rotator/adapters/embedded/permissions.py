@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 import shlex
 import stat
 from pathlib import Path
@@ -83,6 +84,24 @@ def inspect_foreign_owner(file: Path) -> PermissionProblem | None:
     )
     # The group is left alone, because it may be what gives the application access.
     return PermissionProblem(detail, shlex.join(("chown", str(os.geteuid()), str(file))))
+
+
+def is_readable_without_ownership(file: Path) -> bool:
+    """Return whether a file's owner may still be able to read the file as a non-owner.
+
+    An ACL may suffice, and so may the groups of a user without an account, such as a container's.
+    """
+    try:
+        status = file.lstat()
+        if not status.st_mode & stat.S_IRGRP:
+            return bool(status.st_mode & stat.S_IROTH)
+        if hasattr(os, "listxattr") and "system.posix_acl_access" in os.listxattr(file):
+            return True
+        owner = pwd.getpwuid(status.st_uid)
+    except (OSError, KeyError):
+        return True
+    is_member = status.st_gid in os.getgrouplist(owner.pw_name, owner.pw_gid)
+    return is_member or bool(status.st_mode & stat.S_IROTH)
 
 
 def _read_mode(path: Path) -> int:

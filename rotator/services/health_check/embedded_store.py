@@ -128,7 +128,7 @@ def _check_secret_files(runtime: Runtime, database: Database) -> Iterator[CheckR
         if problem := permissions.inspect_owner(database.directory.path, file):
             problems.append(_report(problem, ok=False))
         if problem := permissions.inspect_foreign_owner(file):
-            problems.append(_report(problem, ok=True))
+            problems.append(_report(problem, ok=permissions.is_readable_without_ownership(file)))
         if problem := permissions.inspect_file_mode(file):
             problems.append(_report(problem, ok=True))
     yield from _shorten(sorted(dict.fromkeys(problems), key=lambda result: result.ok))
