@@ -8,10 +8,14 @@ from dataclasses import replace
 from datetime import timedelta
 
 from rotator.config import Config
-from rotator.daemon.notifications import notify_audit_unavailable, notify_store_unavailable
+from rotator.daemon.notifications import (
+    notify_audit_unavailable,
+    notify_configuration_error,
+    notify_store_unavailable,
+)
 from rotator.engine.context import Context
 from rotator.engine.storage.liveness import read_last_run, write_liveness
-from rotator.errors import AuditUnavailableError, RotatorError, ServiceError
+from rotator.errors import AuditUnavailableError, ConfigurationError, RotatorError, ServiceError
 from rotator.services.connection import Caller, open_runtime
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
@@ -65,6 +69,19 @@ def report_store_failure(runtime: Runtime, caller: Caller, error: ServiceError) 
                 runtime.config.backend.kind.title,
                 error,
             )
+
+
+def report_configuration_error(config: Config, caller: Caller, error: ConfigurationError) -> None:
+    """Send a notification about an invalid setting or an unreadable secret. A failure only warns.
+
+    Args:
+        config: the configuration, or as much of it as is valid.
+    """
+    if config.notify is None:
+        return
+    with _warning_on_failure(caller), open_runtime(config, Mode.WRITE_STORE, caller) as runtime:
+        if runtime.notifier is not None:
+            notify_configuration_error(runtime.notifier, runtime.context(asks=False), error)
 
 
 def _was_reported_recently(context: Context) -> bool:

@@ -51,6 +51,8 @@ class Mode(StrEnum):
     HOLD = "hold", Needs.WRITES
     RELEASE = "release", Needs.WRITES
     STORE = "store", Needs.WRITES | Needs.OPENROUTER_TIME
+    WRITE_STORE = HOLD
+    """Any write that needs no management key, by a process whose start is not audited."""
 
     ADD = "add", Needs.KEY_CHANGES
     ADOPT = "adopt", Needs.KEY_CHANGES

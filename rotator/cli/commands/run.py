@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -16,6 +17,8 @@ from rotator.cli.output import echo, print_json, short_hash, warn
 from rotator.core.formatting import pluralize
 from rotator.core.model.actions import summarize_actions
 from rotator.core.reasons import TargetState
+from rotator.errors import ConfigurationError
+from rotator.services.run_failures import report_configuration_error
 from rotator.services.single_run import (
     ReconciledTarget,
     RunNotStarted,
@@ -84,9 +87,15 @@ def _run_daemon(session: CliSession) -> int:
 
 def _run_once(session: CliSession, *, as_json: bool) -> int:
     """Reconcile all targets once, print the result, and return the exit code."""
-    config = session.load_config(log_level=None)
-    with InterruptFlag().catch_signals() as stopping:
-        result = reconcile_all_once(config, terminal_caller(stopping))
+    try:
+        config = session.load_config(log_level=None)
+        with InterruptFlag().catch_signals() as stopping:
+            result = reconcile_all_once(config, terminal_caller(stopping))
+    except ConfigurationError as error:
+        with suppress(ConfigurationError):  # not even the destinations can be read
+            valid_part = session.read_config_file(lenient=True)
+            report_configuration_error(valid_part, terminal_caller(), error)
+        raise
     if isinstance(result, RunNotStarted):  # cron's email may contain only this line
         warn(f"{result.error}; nothing was changed, and applications keep their keys")
         return exit_codes.FAILURE

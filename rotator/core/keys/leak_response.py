@@ -122,7 +122,8 @@ class OtherInstallationStrategy:
     def description(self) -> str:
         return (
             f"Run `rotator leaked` where that installation runs, so that {self.target} gets a new "
-            "key first."
+            "key first. If that installation is gone, run the command on a terminal and confirm "
+            f"the target's name, or delete the key at {CONSOLE_KEYS_URL}."
         )
 
     @property
@@ -212,7 +213,8 @@ def format_missing_key_advice(
         name = targets[0] if len(targets) == 1 else "NAME"
         return (
             f"{format_names(targets)} may have no working key now. If the state was lost, run "
-            f"`rotator adopt --all`, and then `rotator rotate {name} --overwrite-foreign`."
+            f"`rotator adopt --all`, and then `rotator rotate {name} --overwrite-foreign`, "
+            "and copy the new key into each file that it names."
         )
     warning = f"{format_names(targets)} may have no working key now. rotator publishes new keys as soon as it can"
     if len(targets) > 1:

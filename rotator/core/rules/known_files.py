@@ -66,7 +66,7 @@ def describe_unusable_file(snapshot: Snapshot, file: ObservedFile) -> str:
     if file.digests and snapshot.secret_file is not None:
         # This comes first, because the file's key has restrictions that the served key may lack.
         advice = (
-            f"To serve the file's key, run `rotator add {shlex.quote(file.path)}`. Otherwise, copy "
+            f"If the file's key works, run `rotator add {shlex.quote(file.path)}`. Otherwise, copy "
             f"the served key from {location} into the file"
         )
     return f"{file.path} has no key of this target. {advice}."

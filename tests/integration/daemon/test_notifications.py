@@ -547,3 +547,18 @@ def test_a_single_run_notifies_of_an_unwritable_audit_trail(
     assert "read-only" not in result.stderr
     (notification,) = receiver.messages
     assert "cannot write the audit trail: the disk is full" in notification["message"]
+
+
+@pytest.mark.parametrize(
+    ("valid", "invalid", "cause"),
+    [("STAND_MANAGEMENT_KEY", "UNSET", "UNSET"), ('"30d"', '"30x"', "every")],
+)
+def test_single_runs_notify_once_of_a_configuration_error(
+    stand, receiver, valid, invalid, cause
+) -> None:
+    text = f'{stand.path.read_text()}\n[notify]\nto = [{{ env = "NOTIFY_URL" }}]\n'
+    for is_valid in (True, False, False, True, False):
+        stand.path.write_text(text if is_valid else text.replace(valid, invalid))
+        result = stand.call("run", "--once", NOTIFY_URL=receiver.url)
+        assert result.exit_code == (0 if is_valid else 2), result.stderr
+    assert [cause in sent["message"] for sent in receiver.messages] == [True, True]
