@@ -5,32 +5,31 @@ repo_url: !ENV [REPOSITORY_URL, "https://github.com/OWNER/rotator"]
 edit_uri: ""
 
 nav:
-  - Getting started:
+  - Get started:
       - Overview: index.md
       - Quickstart: quickstart.md
-      - Quickstart with Vault: quickstart-vault.md
-      - Self-test: selftest.md
-  - How-to guides:
       - Use the key in your application: applications.md
+  - Install:
       - Run on a schedule: schedule.md
-      - Install with systemd or cron: install-systemd.md
-      - Install in a container: install-container.md
-      - Install on Kubernetes: install-kubernetes.md
-      - Read keys from Vault: consumers.md
+      - Install the hardened service: install-systemd.md
       - Deliver keys under the hardened service: delivery.md
-      - Revoke a leaked key: leaked-key.md
-      - Everyday operations: operations.md
-      - Notifications: notifications.md
-      - Back up and restore: backup.md
+      - Install in a container: install-container.md
       - Upgrade: upgrade.md
-      - Move to Vault: move-to-vault.md
       - Uninstall: uninstall.md
+      - Use Vault: vault.md
+      - Install on Kubernetes: install-kubernetes.md
+  - Operate:
+      - Operations: operations.md
+      - Monitoring and notifications: monitoring.md
+      - Revoke a leaked key: leaked-key.md
       - Spending: spending.md
-      - Customers: customers.md
-      - Customer plans: customer-plans.md
-      - Import customers: customer-import.md
+      - Back up and restore: backup.md
+  - Customers:
+      - Give each customer a key: customers.md
       - Customer sign-up: customer-signup.md
-      - Runbook: runbook.md
+  - Understand and fix:
+      - How it works, and guarantees: rotation.md
+      - Troubleshooting: runbook.md
   - Reference:
       - Commands: cli.md
       - Configuration: configuration.md
@@ -40,11 +39,9 @@ nav:
       - Reason codes: reasons.md
       - Limits: limits.md
       - Security and permissions: security.md
+      - Self-test: selftest.md
+      - Special cases: special-cases.md
       - Glossary: glossary.md
-  - Concepts:
-      - How a rotation works: rotation.md
-      - Guarantees and crash recovery: reliability.md
-      - The embedded store: embedded-store.md
 
 theme:
   name: material

@@ -3,6 +3,10 @@
 vault = hvac.Client(url="https://vault.example.com:8200", token=...)
 client = httpx.Client(auth=OpenRouterKey(vault, "secret", "apps/billing"))
 openrouter = OpenRouter(api_key="", client=client)  # the official SDK
+openai = OpenAI(api_key="unused", base_url="https://openrouter.ai/api/v1", http_client=client)
+
+Give `openai` a plain httpx.Client, as above. Since version 3, its DefaultHttpxClient is based on
+httpx2, which rejects this class.
 
 In an async application, read Vault as sign_up.py does, because hvac would block the event loop.
 """

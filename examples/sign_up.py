@@ -5,7 +5,7 @@ Requires Vault, fastapi, httpx and jinja2. Run it with:
 VAULT_ADDR=… VAULT_TOKEN=… ALLOWANCES_TOKEN=… uvicorn sign_up:app
 
 See `rotator docs customers` for the group and its plans, `rotator docs customer-signup` for the two
-Vault policies that VAULT_TOKEN needs, and `rotator docs spending` for ALLOWANCES_TOKEN.
+Vault policies that VAULT_TOKEN needs, and for ALLOWANCES_TOKEN.
 """
 
 import logging

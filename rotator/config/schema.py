@@ -338,7 +338,7 @@ class VaultConfig(ConfigTable):
     followed by a prefix.
     """
     copy_of: Name | None = None
-    """If this Vault is [a copy](backup.md#if-the-store-was-copied) of another, the
+    """If this Vault is [a copy](special-cases.md#if-the-store-was-copied) of another, the
     `instance` name of the original installation.
     """
     namespace: SingleLine | None = None
@@ -469,7 +469,7 @@ class HttpConfig(ConfigTable):
     """
     allowances: SecretSource | None = None
     """A reference to the token with which your web application can query
-    [what a customer has spent](spending.md#show-your-customers-what-they-spent).
+    [what a customer has spent](customer-signup.md#show-your-customers-what-they-spent).
     """
 
 

@@ -3,10 +3,34 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from rotator.resources import find_shipped_file
+
+_READING_ORDER = (
+    *("index", "quickstart", "applications", "schedule", "install-systemd", "delivery"),
+    *("install-container", "upgrade", "uninstall", "vault", "install-kubernetes", "operations"),
+    *("monitoring", "leaked-key", "spending", "backup", "customers", "customer-signup"),
+    *("rotation", "runbook"),
+)
+"""The pages of the guide, as in the site's navigation. All other pages are reference."""
+
+PAGE_ALIASES: Mapping[str, tuple[str, str]] = {
+    "consumers": ("vault", "read-the-key-from-vault"),
+    "customer-import": ("customers", "import-customers-from-a-csv-file"),
+    "customer-plans": ("customers", "change-a-plan"),
+    "embedded-store": ("special-cases", "the-embedded-store"),
+    "move-to-vault": ("vault", "move-to-vault"),
+    "notifications": ("monitoring", ""),
+    "quickstart-vault": ("vault", ""),
+    "reliability": ("rotation", "guarantees"),
+    "troubleshooting": ("runbook", ""),
+}
+"""Other names of pages, with the page and anchor that they stand for.
+
+Most were pages in 0.5.0, which users' notes and generated files still name.
+"""
 
 _HEADING = re.compile(r"(#{1,6}) +(.+)")
 _COMMENT_LINE = re.compile(r"^<!--.*-->\n", re.MULTILINE)
@@ -69,9 +93,11 @@ class Page:
 
 
 def load_pages() -> dict[str, Page]:
-    """Return all pages by name: the index first, and then in alphabetical order."""
+    """Return all pages by name: the guide in reading order, and then the reference by name."""
+    positions = {name: position for position, name in enumerate(_READING_ORDER)}
     files = sorted(
-        find_shipped_file("docs").glob("*.md"), key=lambda file: (file.stem != "index", file.stem)
+        find_shipped_file("docs").glob("*.md"),
+        key=lambda file: (positions.get(file.stem, len(positions)), file.stem),
     )
     return {
         file.stem: Page(file.stem, _COMMENT_LINE.sub("", file.read_text("utf-8"))) for file in files

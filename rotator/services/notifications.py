@@ -34,7 +34,7 @@ def send_test_notification(config: Config, caller: Caller) -> NotificationTestRe
     """
     if config.notify is None:
         raise InvalidRequestError(
-            f"{config.source} has no [notify] section: see `rotator docs notifications`"
+            f"{config.source} has no [notify] section: see `rotator docs monitoring`"
         )
     with open_runtime(config, Mode.READ_STORE, caller) as runtime:
         assert runtime.notifier is not None  # because [notify] is configured

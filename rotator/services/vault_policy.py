@@ -107,11 +107,11 @@ def _explain_vault_is_needed(config: Config, request: VaultPolicyRequest) -> str
     if request.sign_up_group is not None:
         return (
             f"a sign-up token needs Vault, {uses_store}: let your sign-up service run "
-            "`rotator customer add` on this machine, or see `rotator docs move-to-vault`"
+            "`rotator customer add` on this machine, or see `rotator docs vault`"
         )
     return (
         f"a policy needs Vault, {uses_store}, where file permissions control access: "
-        "see `rotator docs embedded-store`"
+        "see `rotator docs security`"
     )
 
 

@@ -20,14 +20,21 @@ LOGIN = "](security.md#a-login-for-rotator)"
 BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
-def blocks(page: str, section: str = "", *, root: Path = ROOT) -> list[str]:
+def section_of(text: str, title: str) -> str:
+    """Return the section of a page that has this title, with its subsections."""
+    heading = re.search(rf"^(##+) {re.escape(title)}\n", text, re.MULTILINE)
+    assert heading, f"there is no section {title!r}"
+    return re.split(rf"(?m)^#{{2,{len(heading[1])}}} ", text[heading.end() :])[0]
+
+
+def blocks(page: str, section: str = "") -> list[str]:
     """Return the shell blocks of a page in `docs/`, or of one of its sections, in order."""
-    text = (root / "docs" / page).read_text(encoding="utf-8")
+    text = (ROOT / "docs" / page).read_text(encoding="utf-8")
     if section:
-        text = text.partition(f"\n## {section}\n")[2].partition("\n## ")[0]
+        text = section_of(text, section)
     before, link, after = text.partition(LOGIN)
     if link:
-        login = blocks("security.md", "A login for rotator", root=root)[0]
+        login = blocks("security.md", "A login for rotator")[0]
         return [*BLOCK.findall(before), login, *BLOCK.findall(after)]
     return BLOCK.findall(text)
 

@@ -35,7 +35,7 @@ def test_the_quickstart_leads_from_an_empty_directory_to_a_first_key(
     vault_binary: Path, tmp_path: Path
 ) -> None:
     find_program("unshare")
-    install, start, configure, rotate = blocks("quickstart-vault.md")
+    install, start, configure, rotate = blocks("vault.md", "Set up rotation")
     here = "rotator init --yes --base-url http://127.0.0.1:8081/api/v1 "
     assert "rotator init " in configure
     tools, home = tmp_path / "tools", tmp_path / "home"

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from rotator.sandbox.samples import SETTINGS
+from tests.deployment import guides
 from tests.integration.daemon.test_customers import GROUP
 from tests.support.paths import ROOT
 from tests.support.stand import CALM, Stand
@@ -23,9 +24,9 @@ def blocks(language: str, page: str = "customers") -> list[str]:
     return re.findall(rf"^```{language}\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
 
 
-def run_commands(stand: Stand, page: str) -> list[str]:
-    """Run a page's rotator commands in order, and return the output of each."""
-    script = "\n".join(blocks("sh", page))
+def run_commands(stand: Stand, *sections: str) -> list[str]:
+    """Run the rotator commands of some sections in order, and return the output of each."""
+    script = "".join(block for title in sections for block in guides.blocks("customers.md", title))
     script = script.replace("2027-", f"{datetime.now(UTC).year + 2}-")  # keep dates in the future
     outputs = []
     for line in re.findall(r"^rotator ([^>\n]*)", script, re.MULTILINE):
@@ -40,30 +41,31 @@ def run_commands(stand: Stand, page: str) -> list[str]:
 
 
 def test_the_commands_of_the_customers_page_work(stand: Stand) -> None:
-    group, policy, second_group = blocks("toml")
+    group, policy, _ = blocks("toml")
+    (second_group,) = blocks("toml", "special-cases")
     stand.write([], policy=CALM, more=group + policy)
     assert stand.call("customer", "add", "beta", "gamma").exit_code == 0
-    assert len(run_commands(stand, "customers")) > 8
+    assert len(run_commands(stand, "Add a customer", "Manage customers")) > 8
     stand.write([], policy=CALM, more=group + second_group)
     assert stand.call("run", "--once").exit_code == 0
     assert stand.sandbox.vault.read("background-keys/acme")["data"]
 
 
-def test_the_commands_of_the_plans_page_work(stand: Stand) -> None:
-    stand.write([], policy=CALM, more=blocks("toml")[0] + blocks("toml", "customer-plans")[0])
-    assert len(run_commands(stand, "customer-plans")) > 8
+def test_the_commands_for_plans_work(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=blocks("toml")[0] + blocks("toml")[-1])
+    assert len(run_commands(stand, "Add a customer", "Change a plan")) > 8
     acme, _ = stand.document("customer", "list")["members"]
     assert (acme["state"], acme["plan"], acme["limit"]) == ("active", "credit", 40)
 
 
-def test_the_import_page_works_on_the_embedded_store(embedded: Stand) -> None:
+def test_the_import_works_on_the_embedded_store(embedded: Stand) -> None:
     embedded.write([], policy=CALM, more=blocks("toml")[0])
     assert embedded.call("customer", "add", "acme", "--plan", "pro").exit_code == 0
     assert embedded.call("customer", "add", "beta").exit_code == 0
-    (sample,) = blocks("csv", "customer-import")
+    (sample,) = blocks("csv")
     (embedded.folder / "customers.csv").write_text(sample, encoding="utf-8")
-    preview, *_, export = run_commands(embedded, "customer-import")
-    assert [preview] == blocks("text", "customer-import")
+    preview, *_, export = run_commands(embedded, "Import customers from a CSV file")
+    assert preview == blocks("text")[-1]
     assert "gamma,active,free" in export
     assert (embedded.store / "secret/customer-keys/gamma.env").is_file()
 
@@ -99,7 +101,7 @@ def test_the_bulk_scripts_increase_every_limit_temporarily_and_suspend_one_plan(
         assert stand.call("member", "add", name, "--plan", plan).exit_code == 0
     later = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%d}"
     assert stand.call("member", "set", "cat", "--limit", "100", "--until", later).exit_code == 0
-    script = "".join(block for block in blocks("sh", "customer-plans") if "xargs" in block)
+    script = "".join(block for block in blocks("sh", "special-cases") if "xargs" in block)
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     environment = {"PATH": path, "ROTATOR_CONFIG": str(stand.path), **stand.environment}
     subprocess.run(
@@ -110,7 +112,7 @@ def test_the_bulk_scripts_increase_every_limit_temporarily_and_suspend_one_plan(
     assert listed[2]["raised_until"].startswith(later)
     assert [customer["state"] for customer in listed] == ["suspended", "active", "active"]
 
-    page = (ROOT / "docs" / "customer-plans.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "special-cases.md").read_text(encoding="utf-8")
     (undo,) = re.findall(r"`(xargs [^`]+)`", page)
     subprocess.run(["bash", "-c", undo], env=environment, cwd=stand.folder, check=True)
     assert {row["state"] for row in stand.document("member", "list")["members"]} == {"active"}

@@ -25,6 +25,7 @@ from tests.deployment.guides import blocks
 from tests.integration.cli.test_spend import NOVEMBER
 from tests.repo.test_customers_page import blocks as samples
 from tests.repo.test_docs import SPAN, prose
+from tests.repo.test_quickstart import APPLICATION_COMMANDS
 from tests.support.paths import ROOT
 from tests.support.stand import Stand, preserve_logging
 
@@ -176,7 +177,7 @@ NAMES_ONLY = {
 def test_every_rotator_command_in_a_sentence_is_run() -> None:
     """A sentence may also name a command that a shell block shows, which the page's test runs."""
     tested = [*READ_ONLY, *ROTATIONS, *ROLLBACKS, *RETIREMENTS, *CUSTOMER_CHANGES, *GROUP_MOVE]
-    tested += [*STORE_MOVES, RELEASE, ADOPT, DISABLE, MOUNT, *NAMES_ONLY]
+    tested += [*STORE_MOVES, RELEASE, ADOPT, DISABLE, MOUNT, *NAMES_ONLY, *APPLICATION_COMMANDS]
     for page in USER_PAGES:
         if page.name != "cli.md":
             script = "".join(blocks(os.path.relpath(page, ROOT / "docs")))
@@ -319,12 +320,6 @@ def test_a_leaked_key_that_is_pasted_is_replaced(stand: Stand) -> None:
         run(stand, block, given="y\n")
     assert stand.issued()[leaked]["disabled"]
     assert stand.served() != leaked
-
-
-def test_the_status_after_a_rotation_shows_the_new_key_s_hash(stand: Stand) -> None:
-    block, _ = blocks("consumers.md", "Verify that an application switches")
-    *_, status = [run(stand, line) for line in block.splitlines()]
-    assert f"serves    {stand.served()}" in status.stdout
 
 
 # --- examples in the command reference, which is generated from `--help` -------------------------

@@ -17,7 +17,6 @@ from rotator.adapters.audit.verify import AuditFindingKind
 from rotator.adapters.hooks import INHERITED_ENV_VARS
 from rotator.config.load import TABLE_MODELS
 from rotator.config.schema import OpenRouterConfig, SecretSource
-from rotator.core.reasons import ATTENTION_STATES, FAILURE_STATES, TargetState
 from rotator.core.rules.drain import RetirementStage
 from rotator.daemon.reload import _NON_RELOADABLE_TABLES
 from rotator.daemon.supervisor import RELOAD_SIGNAL, ROTATE_SIGNAL, STOP_SIGNALS
@@ -123,23 +122,16 @@ def test_every_table_that_a_reload_can_change_is_listed() -> None:
 
 
 def test_every_signal_is_listed() -> None:
-    table = part("docs/operations.md", "## Signals\n\n")
+    table = part("docs/special-cases.md", "## Signals\n\n")
     signals = {*STOP_SIGNALS, RELOAD_SIGNAL, ROTATE_SIGNAL}
     assert set(re.findall(r"SIG\w+", table)) == {signum.name for signum in signals}
 
 
 def test_every_stage_of_an_old_key_is_listed() -> None:
     documented = first_column(
-        part("docs/operations.md", "An old key is in one of these stages:\n\n")
+        part("docs/special-cases.md", "An old key is in one of these stages:\n\n")
     )
     assert sorted(documented) == sorted(RetirementStage)
-
-
-def test_every_state_that_needs_no_operator_is_listed() -> None:
-    documented = SPAN.findall(part("docs/operations.md", "These states need no action: "))
-    assert set(documented) == set(TargetState) - ATTENTION_STATES - FAILURE_STATES - {
-        TargetState.UNSEEN
-    }
 
 
 def test_every_finding_of_audit_verify_is_listed() -> None:

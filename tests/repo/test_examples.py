@@ -193,7 +193,7 @@ def test_a_service_that_vault_agent_restarts_never_fails(
 
 
 def test_the_hash_of_a_service_s_key_shows_whether_it_has_the_served_key(stand: Stand) -> None:
-    page = (ROOT / "docs/consumers.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/applications.md").read_text(encoding="utf-8")
     (command,) = re.findall(r"^printf .*sha256sum$", page, re.MULTILINE)
     stand.call("run", "--once")
     environment = {"PATH": os.environ["PATH"], "OPENROUTER_API_KEY": stand.value()}

@@ -11,6 +11,7 @@ import subprocess
 import pytest
 
 from tests.deployment.guides import blocks
+from tests.repo.test_customers_page import blocks as samples
 from tests.repo.test_documented_commands import confirm_at_a_terminal, run
 from tests.support.embedded import EmbeddedStand
 from tests.support.stand import Stand
@@ -64,6 +65,34 @@ def test_the_everyday_commands_run(any_store: Stand) -> None:
     follow(any_store, "operations.md")
     assert any_store.value() == first, "the rotation was rolled back"
     assert len(any_store.issued()) == 2
+
+
+def test_the_alert_rules_and_the_dashboard_are_generated(stand: Stand) -> None:
+    follow(stand, "monitoring.md", "Monitor the daemon")
+
+
+def test_the_documented_limit_reaches_the_key(embedded: EmbeddedStand) -> None:
+    (target,) = samples("toml", "spending")
+    embedded.write([], more=target)
+    run(embedded, "rotator run --once")
+    (key,) = embedded.issued().values()
+    assert (key["limit"], key["limit_reset"]) == (50, "monthly")
+
+
+def test_the_python_sample_uses_each_new_key_without_a_restart(embedded: EmbeddedStand) -> None:
+    run(embedded, "rotator run --once")
+    (sample,) = samples("python", "applications")
+    file = embedded.store / "secret/apps/billing-api.env"
+    sample = sample.replace("/home/you/.local/share/rotator/secret/shop.env", str(file))
+    names = {}
+    exec(sample, names)  # noqa: S102
+    for _ in range(2):
+        assert names["client"].chat.send(
+            model="sandbox/echo",
+            messages=[{"role": "user", "content": "ping"}],
+            server_url=embedded.sandbox.openrouter_url,
+        )
+        run(embedded, "rotator rotate billing-api --compromised")
 
 
 def test_uninstalling_keeps_the_served_key(any_store: Stand) -> None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import subprocess
 import sys
+from itertools import takewhile
 
 import pytest
 
@@ -13,6 +15,12 @@ from rotator.secret import Secret
 from tests.deployment.guides import blocks
 from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.stand import FIELD
+
+APPLICATION_COMMANDS = re.findall(
+    r"^\|.*?\| `(rotator add [^`]+)`",
+    (ROOT / "docs" / "applications.md").read_text(encoding="utf-8"),
+    re.MULTILINE,
+)
 
 WITHOUT_SYSTEMD = """
 import sys
@@ -38,6 +46,7 @@ exec "$ROTATOR" "$@"
 esac""",
     "docker": "cp .env loaded",
     "pm2": "cp .env loaded",
+    "systemctl": "cp .env loaded",
     "gh": "cat > ~/pushed",
 }
 
@@ -90,7 +99,8 @@ def reader(embedded):
 
 @pytest.mark.slow
 def test_the_quickstart_leads_from_a_file_to_an_application_with_a_new_key(reader):
-    install, add, schedule, rotate = blocks("quickstart.md")
+    install, add, selftest, schedule, rotate = blocks("quickstart.md")
+    assert [selftest] == blocks("../README.md", "Status")  # which the tests of the self-test run
     assert install == "pipx install .\n"  # not run: the tests install the package with uv and pip
     reader.paste(add + schedule + rotate)
     assert "run --once" in (reader.home / "crontab").read_text()
@@ -103,7 +113,8 @@ def test_the_quickstart_leads_from_a_file_to_an_application_with_a_new_key(reade
 @pytest.mark.slow
 def test_the_application_guide_sets_up_a_restart_and_a_ci_secret(reader):
     replaced = Secret(reader.stand.make_key("ci")).sha256()
-    output = reader.paste("".join(blocks("applications.md")).replace("HASH", replaced[:12]))
+    add, push, status, *_ = blocks("applications.md")
+    output = reader.paste((add + push + status).replace("HASH", replaced[:12]))
     assert reader.key_in("shop/loaded") == reader.keys["shop"]
     assert reader.stand.works((reader.home / "pushed").read_text())
     assert re.search(r"^  used ", output, re.MULTILINE)
@@ -111,10 +122,24 @@ def test_the_application_guide_sets_up_a_restart_and_a_ci_secret(reader):
 
 @pytest.mark.slow
 def test_init_prints_the_lines_that_load_the_stores_file(reader):
-    printed = reader.paste(blocks("embedded-store.md")[0])
-    page = (ROOT / "docs" / "embedded-store.md").read_text(encoding="utf-8")
-    lines = re.findall(r"\| `([^`]*/home/you[^`]*)`", page)
-    lines = [line.replace("/home/you", str(reader.home)) for line in lines]
-    assert len(lines) == 5
-    assert [line for line in lines if line not in printed] == []
-    assert reader.paste(f"{lines[-1]}; printenv {FIELD}").strip() == reader.keys["billing"]
+    (init,) = blocks("applications.md", "Let an application load the store's file")
+    printed = reader.paste(init)
+    for loader in ("EnvironmentFile=", "env_file:", "load_dotenv(", "process.loadEnvFile("):
+        assert loader in printed
+    (line,) = re.findall(r"set -a; .*; set \+a", printed)
+    assert reader.paste(f"{line}; printenv {FIELD}").strip() == reader.keys["billing"]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("command", APPLICATION_COMMANDS)
+def test_each_command_in_the_table_of_applications_delivers_a_new_key(reader, command):
+    """The applications themselves are stand-ins, which only record that they were called."""
+    files = list(takewhile(lambda word: not word.startswith("--"), shlex.split(command)[2:]))
+    directory = reader.home / "billing"
+    for name in files:
+        (directory / name).write_text(f'"{reader.keys["billing"]}"\n')
+    reader.paste(f"cd billing; {command}; rotator rotate --all")
+    keys = {reader.key_in(f"billing/{name}") for name in files} or {reader.key_in("pushed")}
+    (key,) = keys - {reader.keys["billing"]}
+    assert reader.stand.works(key)
+    assert (directory / "loaded").exists() == ("--restart" in command)

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.deployment.guides import blocks
 
 
-@pytest.mark.parametrize("section", ["Install", "Quickstart"])
-def test_the_readme_shows_only_commands_of_the_quickstart(section: str) -> None:
-    shown = blocks("../README.md", section)
-    assert shown
-    assert [block for block in shown if block not in blocks("quickstart.md")] == []
+def test_the_readme_shows_the_three_commands_of_the_quickstart() -> None:
+    install, add, _, schedule, _ = blocks("quickstart.md")
+    assert blocks("../README.md", "Quickstart") == [install + add + schedule]

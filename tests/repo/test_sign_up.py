@@ -96,13 +96,13 @@ def sign_up_with_script(name: str) -> str:
 
 
 def sample(part: str) -> str:
-    """Return the only shell block of the sign-up and import pages that contains `part`."""
+    """Return the only shell block of the pages on sign-up and special cases that contains `part`."""
     (block,) = re.findall(rf"^```sh\n([^`]*{part}[^`]*)^```$", page(), re.MULTILINE)
     return str(block)
 
 
 def page() -> str:
-    names = ("customer-signup.md", "customer-import.md")
+    names = ("customer-signup.md", "special-cases.md")
     return "".join((EXAMPLES.parent / "docs" / name).read_text(encoding="utf-8") for name in names)
 
 

@@ -127,7 +127,7 @@ def install_and_use(source: str, folder: Path, check_demo: Callable[..., None]) 
     with serving([rotator, "sandbox"], folder, env) as output:
         assert " -> " in run_printed_commands(output, "To rotate the key in", folder, env)
 
-    assert run(rotator, "docs", "runbook", cwd=folder, env=env).startswith("# Runbook\n")
+    assert run(rotator, "docs", "runbook", cwd=folder, env=env).startswith("# Troubleshooting\n")
 
 
 def test_the_wheel_and_the_git_url_each_run_the_demo_and_a_rotation(

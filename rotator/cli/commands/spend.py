@@ -164,7 +164,7 @@ def _report_to_json(report: SpendReport) -> dict[str, Any]:
         to, today, this_week: in a report for a past period, `to` is the end of the period, and
             `today` and `this_week` are null. If the period is a week, `period` has the form
             `2026-W51`
-        allowance: figures to [show a customer](spending.md#show-your-customers-what-they-spent).
+        allowance: figures to [show a customer](customer-signup.md#show-your-customers-what-they-spent).
             Null without a limit, for a group, and for a past period. For a customer with two keys,
             they describe the key that is closest to its limit
         at_least: true if the amount is a lower bound, because a key was deleted outside rotator

@@ -23,7 +23,7 @@ _HIDDEN_DIRECTORIES = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noq
 _SYSTEM_PATH = ("/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin")
 """The entries of a hook's `path` that every service and container has."""
 
-_DROP_IN_GUIDE = "see `rotator docs install-systemd`"
+_DROP_IN_GUIDE = "see `rotator docs delivery`"
 
 
 class _Use(Enum):

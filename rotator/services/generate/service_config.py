@@ -61,7 +61,7 @@ def adapt_config(config: Config, platform: Platform, *, keep_token: bool) -> Ser
     if config.store is not None and platform is Platform.KUBERNETES:
         raise InvalidRequestError(
             "the Helm chart needs Vault, but the configuration uses [store]: "
-            "see `rotator docs move-to-vault`"
+            "see `rotator docs vault`"
         )
     text = config.source.read_text(encoding="utf-8-sig")
     for path, value in _plan_changes(config, platform, keep_token=keep_token):

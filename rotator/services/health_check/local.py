@@ -26,7 +26,7 @@ _FILE_HINT = (
 )
 _SERVICE_FILE_HINT = (
     "without it, the application does not get new keys: the service needs a drop-in to write the "
-    "file; see `rotator docs install-systemd`"
+    "file; see `rotator docs delivery`"
 )
 
 

@@ -81,7 +81,7 @@ def test_there_is_no_compiler_and_the_environment_has_no_installer(image: str) -
 
 
 def test_the_manual_is_included(image: str) -> None:
-    assert shell(image, "rotator docs runbook").startswith("# Runbook")
+    assert shell(image, "rotator docs runbook").startswith("# Troubleshooting")
 
 
 def test_the_runtime_user_owns_no_file_and_cannot_write_to_the_installation(image: str) -> None:

@@ -20,9 +20,6 @@ from tests.support.programs import find_program
 from tests.support.servers.kubernetes_server import KubernetesServer
 from tests.support.servers.vault_server import VaultServer
 
-MIGRATION_SECTION = ("upgrade.md", "Migrate from kustomize to the Helm chart")
-"""The page and section with the migration for users of the first release."""
-
 REPLICAS = ("127.0.0.2", "127.0.0.3")
 
 

@@ -18,8 +18,6 @@ from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, FIELD, eventually
 
 GUIDE = "install-systemd.md"
-EMBEDDED_STORE_SECTIONS = ("Move the embedded store", "Give an application its key")
-FILES_SECTION = "Let the service write an application's file"
 
 CONFIG = """\
 instance = "prod"
@@ -66,9 +64,8 @@ path "sys/internal/ui/mounts/*" { capabilities = ["read"] }
 
 
 def vault_blocks() -> list[str]:
-    """Return the blocks of the guide that a reader who uses Vault, and no `files`, runs."""
-    sections = (*EMBEDDED_STORE_SECTIONS, FILES_SECTION)
-    skipped = [block for section in sections for block in blocks(GUIDE, section)]
+    """Return the blocks of the guide that a reader who uses Vault runs."""
+    skipped = blocks(GUIDE, "Move the embedded store")
     return [block for block in blocks(GUIDE) if block not in skipped]
 
 

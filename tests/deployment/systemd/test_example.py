@@ -56,7 +56,7 @@ def test_a_service_that_a_timer_restarts_never_fails(
             machine.run("mkdir", "-p", "/var/lib/private/rotator")
             machine.run("ln", "-s", "private/rotator", "/var/lib/rotator")
             machine.systemctl("start", "billing-key.path")
-            page = (ROOT / "docs/consumers.md").read_text(encoding="utf-8")
+            page = (ROOT / "docs/vault.md").read_text(encoding="utf-8")
             ((hook,),) = (tomllib.loads(sample)["hook"] for sample in SAMPLE.findall(page))
             rotate_under(
                 stand,

@@ -167,8 +167,8 @@ def test_from_an_env_file_to_the_service_and_rotations_without_a_rejected_call(
         "Install the configuration and the units",
         "Store the credentials",
         "Start the service",
-        "Give an application its key",
     )
+    follow(DELIVERY, "Give an application its key")
     assert served_key() == first
     machine.write("/srv/billing/.env", "")
 
@@ -183,7 +183,7 @@ def test_from_an_env_file_to_the_service_and_rotations_without_a_rejected_call(
     # An unprivileged user cannot open the file, but systemd can pass it as a credential.
     as_user = ("systemd-run", "--quiet", "--pipe", "--wait", "--property=DynamicUser=yes")
     assert "Permission denied" in machine.run(*as_user, "cat", KEY_FILE, check=False).stdout
-    guide = (ROOT / "docs" / GUIDE).read_text(encoding="utf-8")
+    guide = (ROOT / "docs" / DELIVERY).read_text(encoding="utf-8")
     (setting,) = re.findall(r"^LoadCredential=.*", guide, re.MULTILINE)
     read = ("sh", "-c", "cd $CREDENTIALS_DIRECTORY && cat openrouter.env")
     assert served_key() in machine.run(*as_user, f"--property={setting}", *read).stdout

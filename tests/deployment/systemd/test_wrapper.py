@@ -12,7 +12,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.deployment.guides import blocks
-from tests.deployment.systemd.conftest import FILES_SECTION, GUIDE, SystemdHost
+from tests.deployment.systemd.conftest import SystemdHost
 from tests.deployment.systemd.test_units import SERVICES, shared_settings
 from tests.support.stand import eventually
 
@@ -198,7 +198,7 @@ def test_check_reports_an_application_s_file_until_the_guide_s_drop_in_allows_wr
     )
 
     machine.run("chmod", "600", file)
-    (block,) = blocks(GUIDE, FILES_SECTION)
+    (block,) = blocks("delivery.md", "Let the service write an application's file")
     machine.run_block(block.replace("/srv/billing", directory))
     for command in (
         f"rotator rotate {name}",

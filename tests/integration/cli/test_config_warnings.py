@@ -8,7 +8,7 @@ from tests.integration.daemon.test_customers import GROUP, patch
 from tests.support.paths import ROOT
 from tests.support.stand import Stand
 
-GUIDE = ROOT / "docs" / "install-systemd.md"
+GUIDE = ROOT / "docs" / "schedule.md"
 
 
 def test_the_documented_cron_command_prints_nothing_to_stderr_while_all_is_well(

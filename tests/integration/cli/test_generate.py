@@ -269,11 +269,11 @@ def test_a_setting_that_cannot_be_edited_is_named(config: Path) -> None:
     assert "cannot change openrouter.management_key" in result.stderr
 
 
-def test_the_delivery_page_shows_the_examples_as_they_are_shipped() -> None:
+def test_the_delivery_page_links_to_every_shipped_example() -> None:
     page = (ROOT / "docs/delivery.md").read_text(encoding="utf-8")
     examples = [path for path in (ROOT / "examples/delivery").rglob("*") if path.is_file()]
     assert examples
-    assert [path for path in examples if path.read_text(encoding="utf-8") not in page] == []
+    assert [path for path in examples if f"(../{path.relative_to(ROOT)})" not in page] == []
 
 
 @pytest.mark.parametrize(

@@ -124,6 +124,52 @@ def test_every_page_of_the_manual_can_be_rendered_without_losing_its_code() -> N
             assert code in rendered, page.name
 
 
+@pytest.mark.parametrize(
+    ("query", "page"),
+    [
+        ("node", "applications"),
+        ("add another application", "applications"),
+        ("cron", "schedule"),
+        ("proxy", "operations"),
+        ("did my application get the new key", "applications"),
+    ],
+)
+def test_a_search_for_a_common_question_lists_the_answer_first(query: str, page: str) -> None:
+    assert re.findall(r"rotator docs (\S+)", docs("--search", query).stdout)[0] == page
+    # The site's search ranks headings far above text, so only that page may have such a heading.
+    assert {
+        section.page
+        for other in manual.load_pages().values()
+        for section in other.sections()
+        if query in section.title.lower()
+    } == {page}
+
+
+def test_the_guide_is_listed_in_the_order_of_the_site() -> None:
+    navigation = (ROOT / "mkdocs.yml").read_text("utf-8").partition("- Reference:")[0]
+    guide = re.findall(r": ([\w-]+)\.md$", navigation, re.MULTILINE)
+    assert list(manual.load_pages())[: len(guide)] == guide
+
+
+PAGES_OF_0_5_0 = """
+architecture audit backup cli configuration consumers customer-import customer-plans customer-signup
+customers delivery design-decisions embedded-store glossary index install-container
+install-kubernetes install-systemd json leaked-key limits metrics move-to-vault notifications
+operations performance quickstart quickstart-vault reasons reliability rotation runbook security
+selftest spending uninstall upgrade
+"""
+
+
+def test_the_page_names_of_earlier_releases_still_work() -> None:
+    names = {*PAGES_OF_0_5_0.split(), *manual.PAGE_ALIASES}
+    assert [name for name in names if docs(name).exit_code] == []
+
+
+@pytest.mark.parametrize("link", ["rotation.md#guardrails", "notifications.md#incidents"])
+def test_a_link_to_a_section_that_has_moved_still_works(link: str) -> None:
+    assert docs(link).stdout.lstrip("# ").lower().startswith(link.partition("#")[2])
+
+
 def shipped_texts() -> dict[str, str]:
     """The source code, templates and deployment files, by path."""
     files = [ROOT / "config.example.toml"]

@@ -35,7 +35,8 @@ pytestmark = pytest.mark.usefixtures("fixed_date")
 
 EXAMPLES = ROOT / "examples"
 PAGE = EXAMPLES.with_name("docs").joinpath("spending.md").read_text()
-DOCUMENTED_SNAPSHOT = json.loads(PAGE.partition("```json so-far\n")[2].partition("```")[0])
+SPECIAL_CASES = (ROOT / "docs/special-cases.md").read_text()
+DOCUMENTED_SNAPSHOT = json.loads(SPECIAL_CASES.partition("```json so-far\n")[2].partition("```")[0])
 NOVEMBER = PeriodUsage(
     datetime(2025, 11, 1, tzinfo=UTC),
     datetime(2025, 12, 1, tzinfo=UTC),

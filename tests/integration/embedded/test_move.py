@@ -26,6 +26,7 @@ from rotator.errors import TransientError
 from rotator.ports import LedgerRecord
 from rotator.resources import find_shipped_file
 from rotator.services.store_move.references import rebase_parts
+from tests.deployment.guides import section_of
 from tests.support.stand import FIELD, Stand
 
 GROUP = """
@@ -75,8 +76,8 @@ def edit_state(embedded, name, edit):
 
 
 def documented_commands(section):
-    page = find_shipped_file("docs/move-to-vault.md").read_text()
-    text = page.partition(f"## {section}\n")[2].partition("\n## ")[0]
+    pages = [find_shipped_file(f"docs/{name}.md") for name in ("special-cases", "vault")]
+    text = section_of("".join(page.read_text() for page in pages), section)
     commands = [shlex.split(line) for line in re.findall(r"^ *rotator (.+)$", text, re.MULTILINE)]
     assert commands
     return commands

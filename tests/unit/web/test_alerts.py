@@ -33,11 +33,10 @@ def test_every_alert_has_an_entry_in_the_runbook_and_every_entry_an_alert() -> N
     assert [rule["alert"] for rule in load_alert_rules()] == list(entries())
 
 
-def test_every_entry_gives_impact_diagnosis_and_fix() -> None:
-    for section in re.split(r"^##+ ", RUNBOOK, flags=re.MULTILINE)[1:]:
-        heading = section.partition("\n")[0]
-        parts = re.findall(r"^\*\*(\w+):\*\* \S", section, re.MULTILINE)
-        assert parts == ([] if heading == "Alerts" else ["Impact", "Diagnosis", "Fix"]), heading
+def test_every_entry_gives_the_impact_and_the_fix() -> None:
+    for heading, entry in entries().items():
+        parts = re.findall(r"^\*\*(\w+):\*\* \S", entry, re.MULTILINE)
+        assert parts == ["Impact", "Fix"], heading
 
 
 @pytest.mark.parametrize("rule", load_alert_rules(), ids=lambda rule: rule["alert"])
