@@ -118,6 +118,7 @@ bench: tools  ## what rotation, start and memory cost, beside bare calls and bar
 	$(BIN)/python -m bench.embedded rotations
 	$(BIN)/python -m bench.embedded memory
 	$(BIN)/python -m bench.one_target
+	$(BIN)/python -m bench.release
 
 lint: venv  ## check style, formatting, types, the direction of imports, workflows and the documentation
 	$(BIN)/ruff check .

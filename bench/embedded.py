@@ -1,7 +1,7 @@
 """Measure the embedded store: rotations beside Vault, and the memory of many customers.
 
 python -m bench.embedded rotations [--targets 400] [--runs 5] [--raft]
-python -m bench.embedded memory [--customers 10000]
+python -m bench.embedded memory [--customers 10000] [--copies]
 """
 
 from __future__ import annotations
@@ -24,12 +24,15 @@ from bench.customers import (
     wait_for_count,
 )
 from bench.daemon import IDLE_SECONDS, resident_memory, run_until_resynced
+from bench.fleet import start_fleet
 from bench.rotate import THREADS, time_command
 from bench.servers import Servers, start_servers
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.embedded.database import Database
 from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
 from rotator.secret import SecretFields
+
+MAX_IDLE_MEBIBYTES = 150
 
 
 def compare_rotations(target_count: int, runs: int, *, raft: bool) -> None:
@@ -70,8 +73,8 @@ def write_customer_lists(services: Servers, count: int) -> None:
             secrets.write(path, SecretFields(settings), 0)
 
 
-def measure_memory(count: int, idle_seconds: float) -> None:
-    """Print the idle memory of the daemon that created the keys, and of a restarted daemon."""
+def measure_memory(count: int, idle_seconds: float) -> float:
+    """Print the idle memory after creating the keys and after a restart. Return the higher one."""
     with start_servers() as services:
         write_customer_lists(services, count)
         command = [*services.configure((), embedded=True), "run"]
@@ -96,15 +99,29 @@ def measure_memory(count: int, idle_seconds: float) -> None:
                 )
                 print(f"  first keys          {seconds:7.0f} s   {count / seconds:.0f} a second")
                 threading.Event().wait(idle_seconds)
-                print(f"  memory after that   {resident_memory(daemon):7.0f} MiB", flush=True)
+                first_memory = resident_memory(daemon)
+                print(f"  memory after that   {first_memory:7.0f} MiB", flush=True)
             finally:
                 daemon.terminate()
-        started = time.perf_counter()
-        with run_until_resynced(services, command) as daemon:
-            print(f"  restart and resync  {time.perf_counter() - started:7.0f} s")
-            threading.Event().wait(idle_seconds)
-            print(f"  memory after that   {resident_memory(daemon):7.0f} MiB")
-    print("  target: below 150 MiB for 10,000 customers")
+        return max(first_memory, measure_restarted_daemon(services, command, idle_seconds))
+
+
+def measure_fleet_memory(count: int, idle_seconds: float) -> float:
+    """Print and return the idle memory of a daemon whose customers are copies of one customer."""
+    with start_fleet(count) as fleet:
+        print(f"\n{count} copied customers on the embedded store", flush=True)
+        return measure_restarted_daemon(fleet.services, [*fleet.command, "run"], idle_seconds)
+
+
+def measure_restarted_daemon(services: Servers, command: list[str], idle_seconds: float) -> float:
+    """Start a daemon on existing state, and print and return its memory in MiB when it is idle."""
+    started = time.perf_counter()
+    with run_until_resynced(services, command) as daemon:
+        print(f"  restart and resync  {time.perf_counter() - started:7.0f} s", flush=True)
+        threading.Event().wait(idle_seconds)
+        memory = resident_memory(daemon)
+    print(f"  memory after that   {memory:7.0f} MiB")
+    return memory
 
 
 def main() -> None:
@@ -117,12 +134,15 @@ def main() -> None:
     memory = parts.add_parser("memory", help="measure the memory of an idle daemon")
     memory.add_argument("--customers", type=int, default=10_000)
     memory.add_argument("--idle", type=float, default=IDLE_SECONDS, metavar="SECONDS")
+    memory.add_argument("--copies", action="store_true", help="copy customers, which is quicker")
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Unwind, to stop the child processes.
     if arguments.part == "rotations":
         compare_rotations(arguments.targets, arguments.runs, raft=arguments.raft)
-    else:
-        measure_memory(arguments.customers, arguments.idle)
+        return
+    measure = measure_fleet_memory if arguments.copies else measure_memory
+    if measure(arguments.customers, arguments.idle) >= MAX_IDLE_MEBIBYTES:
+        sys.exit(f"the memory is above the limit of {MAX_IDLE_MEBIBYTES} MiB")
 
 
 if __name__ == "__main__":

@@ -80,7 +80,8 @@ def time_command(command: list[str], *, check: bool = True, **options: Any) -> t
     """Run a command, and return its wall-clock time and its CPU time in seconds."""
     before = children_cpu_seconds()
     started = time.perf_counter()
-    subprocess.run(command, check=check, stdout=subprocess.DEVNULL, text=True, **options)
+    options.setdefault("stdout", subprocess.DEVNULL)
+    subprocess.run(command, check=check, text=True, **options)
     return time.perf_counter() - started, children_cpu_seconds() - before
 
 

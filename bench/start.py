@@ -11,6 +11,8 @@ import socket
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import rotator
@@ -23,15 +25,21 @@ COMMANDS = (("--help", CLICK, 4.0), ("--version", CLICK, 4.0), ("status", LIBRAR
 """For each command: its baseline imports, and the target ratio of its CPU time to the baseline."""
 
 
+@contextmanager
+def unreachable_servers() -> Iterator[Servers]:
+    """Yield addresses that refuse connections, so that a command ends at its first request."""
+    with tempfile.TemporaryDirectory() as folder, socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))  # Without listen(), every connection is refused.
+        url = f"http://127.0.0.1:{refusing.getsockname()[1]}"
+        yield Servers(Path(folder), url, "none", url, "none")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--runs", type=int, default=20)
     runs = parser.parse_args().runs
     compileall.compile_dir(Path(rotator.__file__).parent, quiet=1)  # Like `pip install`.
-    with tempfile.TemporaryDirectory() as folder, socket.socket() as refusing:
-        refusing.bind(("127.0.0.1", 0))  # Without listen(), every connection is refused.
-        url = f"http://127.0.0.1:{refusing.getsockname()[1]}"
-        services = Servers(Path(folder), url, "none", url, "none")
+    with unreachable_servers() as services:
         rotator_command = services.configure(["app"])
 
         environment = services.environment
