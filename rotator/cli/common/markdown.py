@@ -15,7 +15,7 @@ import click
 from rotator.cli.wrapping import wrap_line
 
 _CODE_BLOCK = re.compile(r"^ *```.*\n((?:.*\n)*?) *```$", re.MULTILINE)
-_PAGE_LINK = re.compile(r"\[([^\]]+)\]\(([\w-]+)\.md(?:#[^)]*)?\)")
+_PAGE_LINK = re.compile(r"\[([^\]]+)\]\(([\w-]+)\.md(?:#([^)]*))?\)")
 _SECTION_LINK = re.compile(r"\[([^\]]+)\]\(#[^)]*\)")
 _LIST_MARKER = re.compile(r" *(?:[*-]|\d+\.) ")
 
@@ -23,7 +23,8 @@ _LIST_MARKER = re.compile(r" *(?:[*-]|\d+\.) ")
 def render_markdown(text: str, columns: int) -> str:
     """Return Markdown as terminal text, with prose and tables wrapped to `columns`.
 
-    A link to a page becomes its text and the `rotator docs` command that shows the page.
+    A link to a page becomes its text and the `rotator docs` command that shows the page, or the
+    section that the link names.
     """
     blocks = []
     # `split` alternates between the text around code blocks and the contents of the blocks.
@@ -31,12 +32,18 @@ def render_markdown(text: str, columns: int) -> str:
         if index % 2:
             blocks.append(part.rstrip("\n"))
             continue
-        prose = _SECTION_LINK.sub(r"\1", _PAGE_LINK.sub(r"\1 (`rotator docs \2`)", part))
+        prose = _SECTION_LINK.sub(r"\1", _PAGE_LINK.sub(_render_page_link, part))
         for paragraph in re.split(r"\n\s*\n", prose.strip("\n")):
             for is_table, lines in groupby(paragraph.splitlines(), lambda line: line[:1] == "|"):
                 render = _render_table if is_table else _render_paragraph
                 blocks.append("\n".join(render(list(lines), columns)))
     return "\n\n".join(blocks) + "\n"
+
+
+def _render_page_link(link: re.Match[str]) -> str:
+    text, page, anchor = link.groups()
+    arguments = f"{page} {anchor}" if anchor else page
+    return f"{text} (`rotator docs {arguments}`)"
 
 
 def _render_paragraph(lines: list[str], columns: int) -> Iterator[str]:

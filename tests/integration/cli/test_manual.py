@@ -82,7 +82,7 @@ class TestCommand:
         monkeypatch.setattr(docs_command, "is_terminal", lambda: True)
         monkeypatch.setattr(click, "echo_via_pager", paged.append)
         assert docs("backup").stdout == ""
-        assert "Copy it, then restore it (`rotator docs index`)." in paged[0]
+        assert "Copy it, then restore it (`rotator docs index restore`)." in paged[0]
 
     @pytest.mark.parametrize(
         ("arguments", "message"),

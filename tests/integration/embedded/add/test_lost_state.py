@@ -136,7 +136,7 @@ class Installation:
             self.call(command, *arguments[command])
 
     def recover(self, instance):
-        """Follow the steps in `docs/backup.md`."""
+        """Follow the manual's steps for a lost configuration."""
         user = self.user
         if not user.config.exists() and "rotator adopt --all" not in user.init():
             text = user.config.read_text().partition("[[target]]")[0]
