@@ -613,8 +613,11 @@ def _find_mistaken_file(secret: str, stored: Path, source: Path) -> Path | None:
     The result is None if the secret's own file, `stored`, exists, because an application may be
     using that file.
     """
-    file = source.absolute().parent / os.path.expanduser(secret)  # noqa: PTH111 - never raises
-    if not os.path.isfile(file):  # noqa: PTH113 - never raises
+    # A name without a slash is no path, and any directory could have a file of that name.
+    directories = (source.absolute().parent, *([Path()] if "/" in secret else []))
+    paths = (directory / os.path.expanduser(secret) for directory in directories)  # noqa: PTH111 - never raises
+    file = next(filter(os.path.isfile, paths), None)
+    if file is None:
         return None
     try:
         stored.lstat()

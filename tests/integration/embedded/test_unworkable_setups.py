@@ -20,6 +20,14 @@ def test_a_secret_that_names_an_existing_file_is_refused(embedded, monkeypatch, 
     assert not embedded.issued()
 
 
+def test_a_secret_that_names_a_file_below_the_current_directory_is_refused(embedded, monkeypatch):
+    embedded.write((), more='[[target]]\nname = "app"\nsecret = "./app/.env"\n')
+    (embedded.folder / "home/app").mkdir(parents=True)
+    (embedded.folder / "home/app/.env").touch()
+    monkeypatch.chdir(embedded.folder / "home")
+    assert "rotator add app/.env" in run(embedded, "check", "--offline", code=2)
+
+
 def test_secrets_that_differ_only_in_case_are_refused_except_with_vault(embedded):
     twin = '[[target]]\nname = "twin"\nsecret = "secret/apps/Billing-API"\n'
     embedded.write(more=twin)
