@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator
+from contextlib import suppress
+from itertools import chain
 
 from rotator.core.formatting import format_names
 from rotator.core.keys.attachments import AttachmentKind
@@ -14,11 +16,14 @@ from rotator.engine.fleet import Fleet
 from rotator.engine.observation.attachments import (
     describe_missing_permissions,
     find_full_allowlists,
+    read_attachment_listings,
 )
 from rotator.errors import ServiceError
 from rotator.services.health_check.result import CheckResult
 from rotator.services.status_query import MAX_POLICY_LOOKUPS, StatusReport, StatusRow
 from rotator.wiring import Runtime
+
+_LISTING_TIMEOUT_SECONDS = 30.0
 
 
 def check_inheritance(
@@ -26,6 +31,7 @@ def check_inheritance(
 ) -> Iterator[CheckResult]:
     """Yield warnings about attachments, opt-outs, unknown settings and log destinations."""
     yield from _check_attachments(runtime)
+    yield from _check_configured_guardrails(runtime)
     rows = (*report.rows, *named_rows)
     ledgers = {row.target.name: row.view.ledger for row in rows if row.view.ledger is not None}
     yield from _check_opt_outs(runtime.fleet, ledgers)
@@ -94,6 +100,28 @@ def _check_lost_settings(report: StatusReport, ledgers: dict[str, Ledger]) -> It
         detail = f"{format_names(lost)}: the served key lacks settings of the old key that rotator did not copy: {names}"
         hint = "set them on the served key at OpenRouter, and check for a newer release of rotator"
         yield CheckResult("key settings", True, detail, hint, warning=True)
+
+
+def _check_configured_guardrails(runtime: Runtime) -> Iterator[CheckResult]:
+    """Name the configured guardrails that no key has, because nothing shows that they exist.
+
+    This is advice and not a warning: a new guardrail has no key until the next rotation.
+    """
+    unconfirmed: dict[str, None] = {}
+    for settings in (target.key for target in runtime.config.targets):
+        if not settings.guardrail:
+            continue
+        with suppress(ServiceError):  # reported by `_check_attachments`
+            listings = read_attachment_listings(
+                runtime.context(), settings.workspace_id, _LISTING_TIMEOUT_SECONDS
+            )
+            assigned = chain.from_iterable(listings[AttachmentKind.GUARDRAIL].by_key.values())
+            if settings.guardrail not in {guardrail.id for guardrail in assigned}:
+                unconfirmed[settings.guardrail] = None
+    if unconfirmed:
+        detail = f"not verified, because no key has the guardrail: {format_names([*unconfirmed])}"
+        hint = "compare `guardrail` with OpenRouter's console, because a wrong id stops rotation"
+        yield CheckResult("guardrails", True, detail, hint)
 
 
 def _check_attachments(runtime: Runtime) -> Iterator[CheckResult]:

@@ -105,3 +105,4 @@ def test_rotate_makes_no_second_key_for_a_guardrail_that_does_not_exist(stand: S
     assert result.exit_code == 1
     assert wrong in result.output
     assert len(stand.issued()) == 1
+    assert f"no key has the guardrail: {wrong}" in " ".join(stand.call("check").output.split())
