@@ -213,8 +213,7 @@ def format_missing_key_advice(
         name = targets[0] if len(targets) == 1 else "NAME"
         return (
             f"{format_names(targets)} may have no working key now. If the state was lost, run "
-            f"`rotator adopt --all`, and then `rotator rotate {name} --overwrite-foreign`, "
-            "and copy the new key into each file that it names."
+            f"`rotator adopt --all`, and then `rotator rotate {name} --overwrite-foreign`."
         )
     warning = f"{format_names(targets)} may have no working key now. rotator publishes new keys as soon as it can"
     if len(targets) > 1:

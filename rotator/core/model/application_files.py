@@ -52,6 +52,8 @@ class DeliveryRecord:
         progress: the progress of the pending delivery.
         repair_count: how often in a row a file had an invalid key again soon after its repair.
         repaired_at: when the latest repair was due, or None.
+        overwritten: the SHA-256 of the foreign key that an operator last had overwritten in the
+            secret, or "". The ledger cannot track that key, but `files` may still have it.
     """
 
     files: tuple[str, ...] = ()
@@ -59,3 +61,4 @@ class DeliveryRecord:
     progress: DeliveryProgress = DeliveryProgress()
     repair_count: int = 0
     repaired_at: datetime | None = None
+    overwritten: str = ""

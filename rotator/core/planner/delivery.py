@@ -34,6 +34,7 @@ from rotator.core.rules.known_files import (
     describe_unusable_file,
     format_copy_advice,
     has_invalid_old_key,
+    has_overwritten_key,
     is_known_invalid,
     list_keys_in_file,
     select_delivery_files,
@@ -169,6 +170,9 @@ def _build_action(snapshot: Snapshot, served: ServedKey) -> DeliverKey:
             continue
         if problem := describe_unusable_file(snapshot, file):
             problems.append(problem)
+        elif has_overwritten_key(snapshot, file):
+            digest = snapshot.delivery_record.overwritten
+            replacements.append(KeyReplacement(file.path, digest, digest))
         elif (key := list_keys_in_file(snapshot.ledger, file)[0]) is served:
             up_to_date.append(file.path)
         else:

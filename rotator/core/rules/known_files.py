@@ -55,11 +55,20 @@ def has_invalid_old_key(snapshot: Snapshot, file: ObservedFile) -> bool:
     return bool(keys) and isinstance(keys[0], RetiringKey) and is_known_invalid(snapshot, keys[0])
 
 
+def has_overwritten_key(snapshot: Snapshot, file: ObservedFile) -> bool:
+    """Return whether a file's key is the foreign one that the undelivered served key replaced."""
+    return (
+        snapshot.ledger.is_delivery_pending
+        and snapshot.delivery_record.overwritten in file.digests
+        and not list_keys_in_file(snapshot.ledger, file)
+    )
+
+
 def describe_unusable_file(snapshot: Snapshot, file: ObservedFile) -> str:
     """Return why a file of `files` cannot get the served key, with the next step; "" if it can."""
     if file.problem:
         return f"{file.path} {file.problem}. Fix the file, or remove it from `files`."
-    if list_keys_in_file(snapshot.ledger, file):
+    if list_keys_in_file(snapshot.ledger, file) or has_overwritten_key(snapshot, file):
         return ""
     location = snapshot.secret_file or str(snapshot.target.secret)
     advice = f"Copy the served key from {location} into the file"
@@ -84,6 +93,8 @@ def check_files(snapshot: Snapshot) -> Iterator[Finding]:
     if snapshot.claim is not None or snapshot.has_version_changed():
         return
     for file in select_delivery_files(snapshot.files):
+        if has_overwritten_key(snapshot, file):
+            continue
         if problem := describe_unusable_file(snapshot, file):
             yield Finding(Reason.FILE_UNUSABLE, problem)
             continue

@@ -70,6 +70,30 @@ def deliver_served_key(attempt: ActionAttempt, action: DeliverKey) -> None:
     attempt.edit_ledger(edits.RecordDelivery(served.hash))
 
 
+def record_overwritten_key(attempt: ActionAttempt) -> None:
+    """Record the foreign value that a rotation is about to overwrite, if one of `files` has it.
+
+    That is the case after `leaked` has deleted a key of which no ledger knew. A failure is only
+    logged, because the delivery then names the file.
+    """
+    snapshot = attempt.snapshot
+    value = attempt.observation.secret_value
+    if snapshot.ledger.foreign is None or value is None:
+        return
+    digest = value.sha256()
+    if not any(digest in file.digests for file in select_delivery_files(snapshot.files)):
+        return
+    name = snapshot.target.name
+    try:
+        record = update_delivery_record(
+            attempt.context, name, lambda stored: replace(stored, overwritten=digest)
+        )
+    except ServiceError as error:
+        log.warning("target %s: failed to record the overwritten key: %s", name, error)
+    else:
+        attempt.observation.snapshot = replace(snapshot, delivery_record=record)
+
+
 def _run_published_hook(
     attempt: ActionAttempt, hook: HookInfo, served: ServedKey, key: Secret | None = None
 ) -> None:

@@ -46,6 +46,7 @@ from rotator.engine.actions.attempt import (
     iter_retry_delays,
 )
 from rotator.engine.actions.create import CREATOR_ADVICE, create_key, report_lost_settings
+from rotator.engine.actions.deliver import record_overwritten_key
 from rotator.engine.actions.restrictions import find_unknown_limit, record_missing_restrictions
 from rotator.engine.actions.retire import abort_on_conflicting_claim
 from rotator.engine.observation.observe import (
@@ -97,6 +98,7 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
     emergency = is_served_key_unusable or action.mark_compromised is not None
     # Read before the claim, because this can take longer than the claim lasts.
     attempt.attachments = () if emergency else read_inherited_attachments(attempt)
+    _read_foreign_value(attempt)
     # The claim stores the nonce that is part of the new key's name. After a crash or a lost
     # response, the nonce identifies the key in a listing.
     attempt.acquire_claim(action.claim, mark_compromised=action.mark_compromised)
@@ -111,6 +113,7 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
     _verify_key(attempt)
     attempt.missing_restrictions |= find_unknown_limit(attempt)
     record_missing_restrictions(attempt)
+    record_overwritten_key(attempt)
     # Publish before recording. The promotion starts the old key's grace period, which must not run
     # while applications can still read only the old key.
     snapshot = _publish_key(attempt)
@@ -439,6 +442,18 @@ def _is_served_key_accepted(attempt: ActionAttempt) -> bool:
         return value is not None and attempt.context.issuer.whoami(value) is not None
     except ServiceError:
         return False
+
+
+def _read_foreign_value(attempt: ActionAttempt) -> None:
+    """Read the value that the rotation overwrites, which may be a key that applications have.
+
+    Raises:
+        ServiceError: the read failed.
+    """
+    if attempt.snapshot.ledger.foreign is not None and attempt.observation.secret_value is None:
+        secret = attempt.snapshot.target.secret
+        fields = attempt.context.secrets.read(secret.path).fields
+        attempt.observation.secret_value = extract_key(fields, secret)
 
 
 def _publish_key(attempt: ActionAttempt) -> Snapshot:

@@ -61,6 +61,7 @@ def _encode(record: DeliveryRecord) -> dict[str, Any]:
         "hooks_done": sorted(record.progress.hooks),
         "repair_count": record.repair_count,
         "repaired_at": record.repaired_at.isoformat() if record.repaired_at else None,
+        "overwritten": record.overwritten,
     }
 
 
@@ -79,7 +80,10 @@ def _decode(document: Mapping[str, Any] | None) -> DeliveryRecord:
         frozenset(strings("files_done")),
         frozenset(strings("hooks_done")),
     )
-    record = DeliveryRecord(strings("files"), strings("imported_from"), progress)
+    overwritten = str(fields.get("overwritten", ""))
+    record = DeliveryRecord(
+        strings("files"), strings("imported_from"), progress, overwritten=overwritten
+    )
     with suppress(KeyError, TypeError, ValueError):
         repaired_at = datetime.fromisoformat(fields["repaired_at"]).astimezone(UTC)
         return replace(record, repair_count=int(fields["repair_count"]), repaired_at=repaired_at)

@@ -148,8 +148,8 @@ def _reject_lost_installation(
         raise AddRefusedError(
             f"cannot create a configuration, because {store} has keys of the instance "
             f'"{lost.instance}", whose state was removed or lost. To manage them again, run '
-            f"`rotator init --store {shlex.quote(str(store))}` and `rotator adopt --all`, and then "
-            "repeat this command"
+            f"`rotator init --store {shlex.quote(str(store))}` with this command's `--base-url` "
+            "and network options, if any. Then run `rotator adopt --all`, and repeat this command"
         )
 
 

@@ -286,7 +286,8 @@ def _plan_import(
     if plan.installation is not None:
         console.report(
             f"{request.store} contains an existing installation, which the new configuration "
-            "continues. If the previous configuration had policies, hooks, `files` or "
+            "continues. Repeat each earlier `rotator add` command, because applications do not get "
+            "new keys until then. If the previous configuration had policies, other hooks or "
             "`imported_from` settings, add them again."
         )
         # If the groups cannot be read, `status` later reports the customers that have no group.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from rotator.core.formatting import format_money, format_names
+from rotator.core.formatting import format_limit, format_money, format_names
 from rotator.core.keys.leak_response import (
     MANUAL_DELETE_ADVICE,
     DisableStrategy,
@@ -248,6 +248,12 @@ class KeyStopper:
         spending = f"deletes it; it had spent {format_money(key.credits.total)}, {monthly}"
         audit_command(self._context, "leaked", target, current_operator(), spending, key.hash)
         force_delete_key(self._context, key, target)
+        if self._scope.needs_adoption and key.limit is not None:
+            limit = format_limit(key.limit, key.limit_reset)
+            self._scope.caller.warn(
+                f"the deleted key had a limit of {limit}, which no ledger records: set that limit "
+                "on its replacement"
+            )
 
 
 def _summarize_rotation(

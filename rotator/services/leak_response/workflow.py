@@ -240,8 +240,8 @@ def _describe_unconfirmed_short_id(key: IdentifiedKey) -> StopResult:
     target = key.leak.owner.target
     subject = f"this key of {target}" if target else "this key"
     detail = (
-        "Nothing was changed, because a 12-digit id must be confirmed on a terminal. To revoke "
-        f"{subject}, run `echo {key.candidate.hash} | rotator leaked --yes` with the same options."
+        "Nothing was changed, because the 12-digit id was not confirmed on a terminal. If "
+        f"{subject} has leaked, run `echo {key.candidate.hash} | rotator leaked --yes` with the same options."
     )
     return StopResult(stopped=not key.leak.works, detail=detail, needs_attention=True)
 

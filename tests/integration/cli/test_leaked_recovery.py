@@ -95,7 +95,7 @@ def test_no_option_confirms_a_short_id_but_the_printed_command_works(stand: Stan
     paste(hashed(key)[:12])
     result = stand.call("leaked", "--yes", "--include-hashes", "--json")
     assert (result.exit_code, works(stand, key)) == (3, True)
-    command = f"this key of billing-api, run `echo {hashed(key)} | rotator leaked --yes`"
+    command = f"this key of billing-api has leaked, run `echo {hashed(key)} | rotator leaked --yes`"
     assert command in json.loads(result.stdout)["detail"]
     paste("0" * 12)
     assert "matches this key id" in text_of(stand.call("leaked", "--yes"))

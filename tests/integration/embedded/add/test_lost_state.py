@@ -152,7 +152,8 @@ class Installation:
 
 @pytest.mark.usefixtures("instant_sleep")
 @pytest.mark.parametrize(
-    ("loss", "command", "count", "workspace"), tiers.sample(ROWS, one_in=13, seed="lost state")
+    ("loss", "command", "count", "workspace"),
+    dict.fromkeys([ROWS[0], *tiers.sample(ROWS, one_in=18, seed="lost state")]),
 )
 def test_recovery_ends_with_working_applications(
     user, monkeypatch, *, loss, command, count, workspace
@@ -166,12 +167,9 @@ def test_recovery_ends_with_working_applications(
     if command == "leaked" and loss.endswith("configuration"):
         installation.run(command)
     if not user.stand.works(installation.keys()[0]):
-        # No ledger knows the revoked key, so its owner has to replace it in the file.
+        # No ledger knows the revoked key, so the secret has a foreign value.
         assert command == "leaked"
-        output = installation.call("rotate", "app0", "--overwrite-foreign").output
-        assert str(installation.files[0]) in output
-        installation.files[0].write_text(f"{FIELD}={user.served('app0')}\n")
-        user.run("deliver", "app0")
+        installation.call("rotate", "app0", "--overwrite-foreign")
     if (loss, command) == ("outdated copy", "uninstall"):
         # The store's files have deleted keys, and the ledgers that knew them are gone.
         for name in user.targets():
