@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from rotator.config import Config
 from rotator.core.customers.group import CUSTOMER_PLACEHOLDER, Group, groups_sharing_list
-from rotator.core.customers.settings import SETTING_NAMES, SETTING_PARSERS
+from rotator.core.customers.settings import SETTING_PARSERS, ErrorSubject
 from rotator.core.formatting import format_suggestion
 from rotator.core.target import Target, parse_customer_ref
+from rotator.engine.customers.store import CustomerList
 from rotator.services.errors import InvalidRequestError
 from rotator.wiring import Runtime
 
@@ -74,7 +74,7 @@ def describe_invalid_customers(runtime: Runtime) -> dict[str, str]:
     return {
         f"{customer_list.group.name}/{customer}": (
             f"{customer_list.group.name}/{customer} gets no key, because its settings in {customer_list.path} are invalid: "
-            f"{error}. Correct them there{_suggest_add_command(customer_list.group, customer, error)}"
+            f"{error}. Correct them there{_suggest_add_command(customer_list, customer)}"
         )
         for customer_list in runtime.customers.customer_lists()
         for customer, error in customer_list.sync_result.errors.items()
@@ -82,13 +82,15 @@ def describe_invalid_customers(runtime: Runtime) -> dict[str, str]:
     }
 
 
-def _suggest_add_command(group: Group, customer: str, validation_error: str) -> str:
+def _suggest_add_command(customer_list: CustomerList, customer: str) -> str:
     """Return a clause with the `customer add` command that overwrites the invalid setting, or ""."""
-    setting_match = re.search(rf'(?:^|")({"|".join(SETTING_NAMES)})\b', validation_error)
+    subject = customer_list.sync_result.error_subjects.get(customer, ErrorSubject())
     options = (
-        dict.fromkeys(SETTING_PARSERS, " --plan NAME") if group.plans else _ADD_OPTION_BY_SETTING
+        dict.fromkeys(SETTING_PARSERS, " --plan NAME")
+        if customer_list.group.plans
+        else _ADD_OPTION_BY_SETTING
     )
-    option = {"state": "", **options}.get(setting_match[1]) if setting_match else None
+    option = {"state": "", **options}.get(subject.setting)
     return (
         f", or run `rotator customer add {shlex.quote(customer)}{option}`"
         if option is not None

@@ -18,6 +18,7 @@ from rotator.core.customers.settings import (
     INHERIT_RESET,
     SETTING_PARSERS,
     Customer,
+    ErrorSubject,
     LimitIncrease,
     encode_setting,
 )
@@ -120,6 +121,7 @@ class SyncResult:
             plans.
         over_max_limit: the ids in `errors` whose lifetime limit exceeds `max_limit`, unless they
             have spent more than the sync knew.
+        error_subjects: by customer id, the settings that each validation error is about.
     """
 
     roster: Roster
@@ -128,6 +130,7 @@ class SyncResult:
     deferred_stops: tuple[str, ...] = ()
     overridden_by_plan: tuple[str, ...] = ()
     over_max_limit: tuple[str, ...] = ()
+    error_subjects: Mapping[str, ErrorSubject] = field(default_factory=dict)
 
 
 def fit_to_size_limit(

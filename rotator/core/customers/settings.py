@@ -98,8 +98,28 @@ _get_hashable_settings = attrgetter(
 )
 
 
+@dataclass(frozen=True, slots=True)
+class ErrorSubject:
+    """The settings that a validation error is about.
+
+    Attributes:
+        setting: the setting whose value is invalid for any customer, or "" if there is none.
+        related: other settings that the operator should look at.
+    """
+
+    setting: str = ""
+    related: tuple[str, ...] = ()
+
+    def __contains__(self, name: str) -> bool:
+        return name == self.setting or name in self.related
+
+
 class InvalidSettingError(ValueError):
     """A customer's settings are invalid. The message never quotes input that may be a secret."""
+
+    def __init__(self, message: str, setting: str = "", *, related: tuple[str, ...] = ()) -> None:
+        super().__init__(message)
+        self.subject = ErrorSubject(setting, related)
 
 
 def merge_settings(
@@ -145,7 +165,7 @@ def parse_settings(value: Any) -> Mapping[str, Any]:
             value = None
     if not isinstance(value, dict):
         raise InvalidSettingError(
-            'must be a JSON object of settings, such as {"state": "active", "limit": 20}'
+            'must be a JSON object of settings, such as {"state": "active", "limit": 20}', "state"
         )
     return value
 
@@ -172,7 +192,7 @@ def reject_misspelled_settings(settings: Mapping[str, Any]) -> None:
             )
             if is_costly or intended == match_setting_name(name):
                 raise InvalidSettingError(
-                    f'a setting has an unknown name (did you mean "{intended}"?)'
+                    f'a setting has an unknown name (did you mean "{intended}"?)', intended
                 )
 
 
@@ -234,7 +254,7 @@ def parse_access(value: Any) -> AccessState:
         InvalidSettingError: the value is not a state. The message lists the valid states.
     """
     if value not in tuple(AccessState):
-        raise InvalidSettingError('state must be "active", "suspended" or "ended"')
+        raise InvalidSettingError('state must be "active", "suspended" or "ended"', "state")
     return AccessState(value)
 
 
@@ -268,7 +288,9 @@ def _parse_limit(value: Any) -> float:
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
     # The range check also rejects NaN, and integers that are too large for a float.
     if not (is_number and 0 <= value < 1e300):
-        raise InvalidSettingError('limit must be a number of US dollars, "unlimited" or "default"')
+        raise InvalidSettingError(
+            'limit must be a number of US dollars, "unlimited" or "default"', "limit"
+        )
     return float(value)
 
 
@@ -276,7 +298,9 @@ def _parse_limit_reset(value: Any) -> LimitReset | Literal["never"]:
     """Return the value if it is a reset period or "never". Raises `InvalidSettingError`."""
     if value not in _LIMIT_RESETS:
         raise InvalidSettingError(
-            'limit_reset must be "daily", "weekly", "monthly", "never" or "default"'
+            'limit_reset must be "daily", "weekly", "monthly", "never" or "default"',
+            "limit_reset",
+            related=("limit",),
         )
     return cast("LimitReset", value)
 
@@ -284,14 +308,14 @@ def _parse_limit_reset(value: Any) -> LimitReset | Literal["never"]:
 def _parse_policy(value: Any) -> str:
     """Return the value if it is a string, without checking that a policy of that name exists."""
     if not isinstance(value, str):
-        raise InvalidSettingError(UNKNOWN_POLICY_MESSAGE)
+        raise InvalidSettingError(UNKNOWN_POLICY_MESSAGE, "policy")
     return value
 
 
 def _parse_plan(value: Any) -> str:
     """Return the value if it is a string, without checking that a plan of that name exists."""
     if not isinstance(value, str):
-        raise InvalidSettingError("plan must be the name of a plan")
+        raise InvalidSettingError("plan must be the name of a plan", "plan")
     return value
 
 

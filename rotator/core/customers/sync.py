@@ -32,6 +32,7 @@ from rotator.core.customers.settings import (
     SETTING_NAMES,
     UNKNOWN_POLICY_MESSAGE,
     Customer,
+    ErrorSubject,
     InvalidSettingError,
     LimitIncrease,
     encode_setting,
@@ -90,6 +91,7 @@ def sync_roster(
     spent = spent or {}
     after: dict[str, Customer] = {}
     errors: dict[str, str] = {}
+    error_subjects: dict[str, ErrorSubject] = {}
     stops: dict[str, Customer] = {}
     overridden: list[str] = []
     over_max_limit: list[str] = []
@@ -116,6 +118,7 @@ def sync_roster(
             stops[name] = evaluation.stopped
         if evaluation.error is not None:
             errors[name] = str(evaluation.error)
+            error_subjects[name] = evaluation.error.subject
         if isinstance(evaluation.error, _RemainingLimitError):
             over_max_limit.append(name)
         if evaluation.is_overridden:
@@ -147,6 +150,7 @@ def sync_roster(
         tuple(name for name, customer in stops.items() if after[name] is not customer),
         tuple(overridden),
         tuple(over_max_limit),
+        error_subjects,
     )
 
 
@@ -482,7 +486,9 @@ def _apply_limit_increase(
                 if regular_limit == inf
                 else f"a limit of {format_exact_money(regular_limit)}"
             )
-            raise InvalidSettingError(f"already has {current}, so that would not be an increase")
+            raise InvalidSettingError(
+                f"already has {current}, so that would not be an increase", related=("limit",)
+            )
     return replace(customer, limit_increase=increase)
 
 
@@ -503,10 +509,12 @@ def _validate_limit(
         )
         message = f"limit must not be more than {cap}; {advice}"
         if spent is None:
-            raise InvalidSettingError(message)
-        raise _RemainingLimitError(f"the unspent part of the {message}")
+            raise InvalidSettingError(message, "limit")
+        raise _RemainingLimitError(f"the unspent part of the {message}", related=("limit",))
     if MAX_LIMIT_USD < limit < inf and limit != accepted:
-        raise InvalidSettingError('limit must be below $1,000,000, "unlimited" or "default"')
+        raise InvalidSettingError(
+            'limit must be below $1,000,000, "unlimited" or "default"', "limit"
+        )
 
 
 def _assign_plan(group: Group, customer: Customer, plan: str | None) -> Customer:
@@ -520,7 +528,7 @@ def _assign_plan(group: Group, customer: Customer, plan: str | None) -> Customer
     if plan is not None and plan not in group.plans:
         plan_names = ", ".join(group.plans)
         raise InvalidSettingError(
-            f"plan must be one of {plan_names}" if plan_names else "the group has no plans"
+            f"plan must be one of {plan_names}" if plan_names else "the group has no plans", "plan"
         )
     return replace(customer, plan=plan, limit=None, limit_reset=INHERIT_RESET, policy=None)
 
@@ -550,7 +558,8 @@ def _apply_individual_settings(
     }
     if (change := parse_relative_limit(applicable.get("limit"))) is not None:
         raise InvalidSettingError(
-            group.describe_relative_limit_error(replace(customer, limit_increase=None), change)
+            group.describe_relative_limit_error(replace(customer, limit_increase=None), change),
+            related=("limit",),
         )
     changes = {setting: parse_setting(setting, value) for setting, value in applicable.items()}
     if customer.limit_reset is not None and changes.get("limit_reset", NEVER_RESETS) is None:
@@ -567,7 +576,7 @@ def _apply_individual_settings(
             spent = _spent_against_limit(group, after, spending, now) if is_lifetime else None
             _validate_limit(group, limit, customer.limit, spent)
     if policy is not None and policy not in group.policies:
-        raise InvalidSettingError(UNKNOWN_POLICY_MESSAGE)
+        raise InvalidSettingError(UNKNOWN_POLICY_MESSAGE, "policy")
     return after
 
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from rotator.core.customers.group import Group, groups_sharing_field, groups_sharing_list
 from rotator.core.customers.roster import LIST_FULL_MESSAGE, Roster, SyncResult, fit_to_size_limit
-from rotator.core.customers.settings import Customer, LimitIncrease
+from rotator.core.customers.settings import Customer, ErrorSubject, LimitIncrease
 from rotator.core.customers.sync import RAISE_MAX_LIMIT_HINT, sync_roster
 from rotator.core.formatting import format_configured_limit
 from rotator.core.secret_size import MAX_SECRET_ENTRIES, fits_in_secret
@@ -47,11 +47,15 @@ class CustomerValidationError(RotatorError):
 
     Attributes:
         errors: the error message by customer id, or by path if a whole list is full.
+        subjects: by customer id, the settings that the error is about, if they are known.
     """
 
-    def __init__(self, errors: Mapping[str, str]) -> None:
+    def __init__(
+        self, errors: Mapping[str, str], subjects: Mapping[str, ErrorSubject] | None = None
+    ) -> None:
         super().__init__("; ".join(f"{name}: {message}" for name, message in errors.items()))
         self.errors = errors
+        self.subjects = subjects or {}
 
 
 class CustomerRegistry:
@@ -273,16 +277,20 @@ class CustomerRegistry:
             for customer_id in requested.overridden_by_plan
             if customer_id in settings
         }
+        subjects = dict.fromkeys(ineffective, ErrorSubject(related=("plan", "limit", "policy")))
         for customer_id in settings.keys() & requested.roster.customers.keys():
             if settings[customer_id].keys() & {"limit", "limit_reset"} and group.is_reduced_by_cap(
                 customer := requested.roster.customers[customer_id]
             ):
                 max_limit = format_configured_limit(group.resolve_key_settings(customer))
+                subjects[customer_id] = ErrorSubject(related=("limit",))
                 ineffective[customer_id] = (
                     f"that is more than the group's max_limit allows: at most {max_limit}; {RAISE_MAX_LIMIT_HINT}"
                 )
         if requested.errors or ineffective:
-            raise CustomerValidationError({**ineffective, **requested.errors})
+            raise CustomerValidationError(
+                {**ineffective, **requested.errors}, {**subjects, **requested.error_subjects}
+            )
         # Then validate them together with each customer's other settings in the current list.
         errors: dict[str, str] = {}
         deferred_stops: tuple[str, ...] = ()
@@ -309,6 +317,7 @@ class CustomerRegistry:
                 or self._has_room(group, path, secret, changed, limit_increases)
             ):
                 raise CustomerValidationError({path: LIST_FULL_MESSAGE})
+            subjects |= result.error_subjects
             errors |= {
                 customer_id: f"{error} (in {path})"
                 for customer_id, error in result.errors.items()
@@ -317,7 +326,7 @@ class CustomerRegistry:
                 )
             }
         if errors:
-            raise CustomerValidationError(errors)
+            raise CustomerValidationError(errors, subjects)
         return SyncResult(roster, deferred_stops=deferred_stops)
 
     def filter_changed_settings(

@@ -14,6 +14,7 @@ from rotator.config import Config
 from rotator.core.customers.group import Group
 from rotator.core.customers.roster import Roster, SyncResult
 from rotator.core.customers.scheduled_settings import is_schedule, parse_schedule
+from rotator.core.customers.settings import ErrorSubject
 from rotator.core.formatting import format_names
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerValidationError
@@ -156,7 +157,7 @@ def _validate_rows(
             context, group, _settings_by_customer(customer_file)
         )
     except CustomerValidationError as error:
-        raise InvalidCsvError([*errors, *_locate_errors(customer_file, error.errors)]) from None
+        raise InvalidCsvError([*errors, *_locate_errors(customer_file, error)]) from None
     if errors:
         raise InvalidCsvError(errors)
     return predicted
@@ -179,12 +180,15 @@ def _find_past_dates(
                     yield CsvProblem(row.line, message)
 
 
-def _locate_errors(customer_file: CustomerFile, errors: Mapping[str, str]) -> Iterator[CsvProblem]:
+def _locate_errors(
+    customer_file: CustomerFile, error: CustomerValidationError
+) -> Iterator[CsvProblem]:
     """Yield each customer's validation error with its line number and the affected cells."""
-    for customer, message in errors.items():
+    for customer, message in error.errors.items():
+        subject = error.subjects.get(customer, ErrorSubject())
         row = customer_file.rows.get(customer)
         line, settings = (row.line, row.settings) if row is not None else (0, {})
-        concerned = {name: value for name, value in settings.items() if name in message} or settings
+        concerned = {name: value for name, value in settings.items() if name in subject} or settings
         cells = ", ".join(f"{name} {value}" for name, value in concerned.items())
         yield CsvProblem(line, f"{cells or customer}: {message}")
 

@@ -164,7 +164,7 @@ def _list_steps(original: Config, adapted: Config) -> Iterator[str]:
         if source != before.get(path) and (path in before or path not in _RENEWED_SECRETS):
             origin = f" (until now: {before[path]})" if path in before else ""
             yield f"provide {format_setting(path)} as {source}{origin}"
-    if original.store is not None and original.store != adapted.store:
+    if original.backend.directories != adapted.backend.directories:
         yield (
             f"the service expects the store in {STATE_DIRECTORY}: unless you have moved it, run "
             f"`rotator --config {shlex.quote(str(original.source))} store move {STATE_DIRECTORY}`"
