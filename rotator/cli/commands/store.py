@@ -63,7 +63,7 @@ def backup(session: CliSession, file: str, *, force: bool) -> int:
       rotator store backup rotator-backup.db --force
     """
     config = session.load_config()
-    require_embedded_store(config)
+    table = require_embedded_store(config)
     if file == "-" and is_terminal():
         raise click.UsageError(
             "standard output is a terminal, and the backup contains keys: redirect it to a file or "
@@ -75,9 +75,9 @@ def backup(session: CliSession, file: str, *, force: bool) -> int:
         # A signal must not end the process while a temporary file has keys.
         with interruptible_caller():
             result = (
-                back_up_to_stream(config, sys.stdout.buffer)
+                back_up_to_stream(config, table, sys.stdout.buffer)
                 if file == "-"
-                else back_up_to_file(config, Path(file), confirm)
+                else back_up_to_file(config, table, Path(file), confirm)
             )
     except CancelledError:
         warn(f"{file} exists, so no backup was written: choose another name, or add --force")
@@ -118,7 +118,7 @@ def restore(session: CliSession, file: str, *, yes: bool) -> int:
       3  the store is in use, or you need to act; the output says how
     """
     config = session.load_config()
-    require_embedded_store(config)
+    table = require_embedded_store(config)
     if file == "-" and not yes:
         raise click.UsageError(
             "the backup is on standard input, so rotator cannot ask for confirmation: add --yes to "
@@ -136,7 +136,7 @@ def restore(session: CliSession, file: str, *, yes: bool) -> int:
     try:
         with interruptible_caller() as caller:
             source = sys.stdin.buffer if file == "-" else Path(file)
-            result = restore_store(config, source, caller, confirm)
+            result = restore_store(config, table, source, caller, confirm)
     except CancelledError:
         warn("nothing was restored" + ("" if yes else " (without a terminal, add --yes)"))
         return exit_codes.FAILURE

@@ -66,20 +66,21 @@ class _Snapshot:
         return BackupResult(self.secrets, self.size, self.skipped_edits, tuple(warnings))
 
 
-def back_up_to_file(config: Config, file: Path, confirm: Callable[[], bool]) -> BackupResult:
+def back_up_to_file(
+    config: Config, store: StoreConfig, file: Path, confirm: Callable[[], bool]
+) -> BackupResult:
     """Write a backup to a private file, which appears only once it is complete and verified.
 
     Raises:
         CancelledError: the file exists, and `confirm` returned False.
-        InvalidRequestError: there is no embedded store, or `file` cannot take a backup.
+        InvalidRequestError: `file` cannot take a backup.
         ServiceError: the store cannot be read, or the file cannot be written.
     """
-    store = require_embedded_store(config).path
-    warnings = _check_destination(file, store)
+    warnings = _check_destination(file, store.path)
     may_overwrite = os.path.lexists(file)
     if may_overwrite and not confirm():
         raise CancelledError
-    with _take_snapshot(config) as snapshot, _translating_write_errors(str(file)):
+    with _take_snapshot(config, store) as snapshot, _translating_write_errors(str(file)):
         descriptor, name = tempfile.mkstemp(prefix=".rotator-backup-", dir=file.parent)
         try:
             with os.fdopen(descriptor, "wb") as copy, snapshot.file.open("rb") as source:
@@ -102,9 +103,9 @@ def back_up_to_file(config: Config, file: Path, confirm: Callable[[], bool]) -> 
     return snapshot.to_result(warnings)
 
 
-def back_up_to_stream(config: Config, stream: BinaryIO) -> BackupResult:
+def back_up_to_stream(config: Config, store: StoreConfig, stream: BinaryIO) -> BackupResult:
     """Write a backup to a stream, after verifying it. Raises as `back_up_to_file` does."""
-    with _take_snapshot(config) as snapshot:
+    with _take_snapshot(config, store) as snapshot:
         source = snapshot.file.open("rb")
     # The temporary copy is already deleted, in case this process is killed while a pipe is full.
     with source, _translating_write_errors("standard output"):
@@ -136,9 +137,8 @@ def _check_destination(file: Path, store: Path) -> list[str]:
 
 
 @contextmanager
-def _take_snapshot(config: Config) -> Iterator[_Snapshot]:
+def _take_snapshot(config: Config, store: StoreConfig) -> Iterator[_Snapshot]:
     """Import manual edits, and yield a verified copy of the database."""
-    store = require_embedded_store(config)
     nothing = f"there is no state to back up in {store.path}: check `store.path` in {config.source}"
     database = build_embedded_settings(store).create_database(may_create=False)
     with backup.scratch_directory(store.path) as scratch:

@@ -18,6 +18,7 @@ from rotator.adapters.embedded.backup import InvalidBackupError, scratch_directo
 from rotator.adapters.embedded.gitignore import hide_from_git
 from rotator.adapters.embedded.restore import StagedStore
 from rotator.config import Config
+from rotator.config.schema import StoreConfig
 from rotator.core.formatting import format_timestamp
 from rotator.core.model.outcome import Outcome
 from rotator.core.model.request import OperatorRequest
@@ -29,7 +30,6 @@ from rotator.services.connection import Caller, current_operator, open_runtime
 from rotator.services.errors import CancelledError, InvalidRequestError
 from rotator.services.operation_runner import run_operations
 from rotator.services.single_run import RunNotStarted, SingleRunResult, reconcile_all_once
-from rotator.services.store_backup.backup import require_embedded_store
 from rotator.services.store_backup.catch_up import CatchUpReport, catch_up, check_backup_matches
 from rotator.wiring import Runtime, create_runtime
 from rotator.wiring.mode import Mode
@@ -81,7 +81,11 @@ class RestoreResult:
 
 
 def restore_store(
-    config: Config, source: Path | BinaryIO, caller: Caller, confirm: Callable[[RestorePlan], bool]
+    config: Config,
+    table: StoreConfig,
+    source: Path | BinaryIO,
+    caller: Caller,
+    confirm: Callable[[RestorePlan], bool],
 ) -> RestoreResult:
     """Replace the store with a backup from a file or a stream, and do the work that is then due.
 
@@ -89,10 +93,9 @@ def restore_store(
 
     Raises:
         CancelledError: `confirm` returned False, or the operator interrupted the command.
-        InvalidRequestError: there is no embedded store, or the file cannot be opened.
+        InvalidRequestError: the file cannot be opened.
         RotatorError: the backup is unusable, the store is in use, or OpenRouter is unavailable.
     """
-    table = require_embedded_store(config)
     with scratch_directory(table.path) as scratch:
         staged = StagedStore(build_embedded_settings(table), scratch)
         plan = _receive(staged, source, table.path)

@@ -158,7 +158,7 @@ def test_each_backup_that_was_taken_during_rotations_can_be_restored(served, mon
             yield connection
         if backing_up.acquire(blocking=False):
             backups.append(stand.folder / f"backup-{len(backups)}.db")
-            back_up_to_file(config, backups[-1], lambda: False)
+            back_up_to_file(config, config.store, backups[-1], lambda: False)
             backing_up.release()
 
     with monkeypatch.context() as patch:
