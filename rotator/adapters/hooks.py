@@ -265,7 +265,8 @@ class Hook:
 
     def _call_webhook(self, url: str, facts: Mapping[str, str]) -> None:
         """POST the facts as JSON, signed if the hook has a secret. Only a 2xx is a success."""
-        body, host = json.dumps(facts).encode(), urlsplit(url).hostname or ""
+        body = json.dumps(facts).encode()
+        host = urlsplit(url).hostname or ""
         headers = {"Content-Type": "application/json", "User-Agent": f"rotator/{__version__}"}
         if self.secret is not None:
             try:
@@ -291,7 +292,8 @@ class Hook:
             OSError, HTTPException: the request failed, or the response did not arrive within the
                 timeout. A response that trickles in does not extend the timeout.
         """
-        parts, deadline = urlsplit(url), self.clock.monotonic() + self.timeout
+        parts = urlsplit(url)
+        deadline = self.clock.monotonic() + self.timeout
         host, port = parse_host_and_port(url)
         connection = _HookConnection(host, port, self.timeout)
         if parts.scheme == "https":

@@ -181,7 +181,8 @@ def _delivery_scope(url: Secret, *, probe: bool = False) -> Iterator[list[str]]:
     """
     log = logging.getLogger("apprise")
     # No other handler may see apprise's messages, because they can contain the URL.
-    log.handlers, log.propagate = [_FAILURE_LOG_HANDLER], False
+    log.handlers = [_FAILURE_LOG_HANDLER]
+    log.propagate = False
     log.setLevel(logging.WARNING)
     delivery = _Delivery(url, probe)
     token = _current_delivery.set(delivery)
@@ -207,7 +208,8 @@ def _load_destination(url: Secret) -> tuple[Any, list[str]]:
     for service in destination:
         # By default an overlong text is sent unchanged, which Discord rejects.
         if service.overflow_mode == apprise.OverflowMode.UPSTREAM:
-            modes, is_pager = apprise.OverflowMode, service.body_maxlen <= _MAX_PAGER_BODY_CHARS
+            modes = apprise.OverflowMode
+            is_pager = service.body_maxlen <= _MAX_PAGER_BODY_CHARS
             service.overflow_mode = modes.TRUNCATE if is_pager else modes.SPLIT
     return destination, causes
 
@@ -231,7 +233,8 @@ class Notifier:
             RejectedError: apprise is not installed, or the destinations' URLs cannot be read.
             TransientError: every destination failed.
         """
-        failures, number = [], 0
+        failures = []
+        number = 0
         for number, url in enumerate(self._read_urls(), 1):
             destination, problems = _load_destination(url)
             if destination is None:

@@ -242,7 +242,8 @@ def _describe_syntax_error(text: str, error: Exception) -> str:
     """Return the part of a TOML syntax error that follows the file name: line, cause and hint."""
     if not isinstance(error, tomllib.TOMLDecodeError):
         return f": invalid TOML: {type(error).__name__}"
-    reason, position = str(error), _ERROR_POSITION_PATTERN.search(str(error))
+    reason = str(error)
+    position = _ERROR_POSITION_PATTERN.search(str(error))
     if position is None:
         return f": invalid TOML: {reason}"
     line, column = map(int, position.groups())

@@ -135,7 +135,8 @@ def _reconcile_and_notify(runtime: Runtime, context: Context, caller: Caller) ->
     roster_warnings = runtime.customers.warnings()
     run = run_once(context, targets, config.daemon.workers)
     # These polls only feed alerts, so a failure must not hide the result of the run.
-    credit, anomalies = None, dict[str, str]()
+    credit = None
+    anomalies = dict[str, str]()
     with suppress(ServiceError):
         credit = poll_credit(context)
     with suppress(ServiceError):

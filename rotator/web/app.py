@@ -171,7 +171,8 @@ class WebApp:
         if not compare_digest(presented.sha256(), token.sha256()):
             message = b"send the token of http.allowances: Authorization: Bearer ...\n"
             return WebResponse(401, message, {"WWW-Authenticate": "Bearer"})
-        usage, observed_at = self._state.budget_usage.get(name), self._state.budget_usage_at
+        usage = self._state.budget_usage.get(name)
+        observed_at = self._state.budget_usage_at
         if observed_at is None:
             return WebResponse(
                 503, b"not known yet: try again in a minute\n", {"Retry-After": "60"}

@@ -132,7 +132,8 @@ def build_history_entries(records: Iterable[AuditRecord]) -> list[HistoryEntry]:
         if record.get("phase") != Phase.OUTCOME:
             continue
         if record["event"] in _PROCESS_EVENT_VERBS:
-            holder, verb = _get_text_field(record, "holder"), _PROCESS_EVENT_VERBS[record["event"]]
+            holder = _get_text_field(record, "holder")
+            verb = _PROCESS_EVENT_VERBS[record["event"]]
             # Only daemons are shown. A stop event has no mode, so it is matched by its holder.
             if record.get("mode") == "run" or holder in daemons:
                 daemons.add(holder)
@@ -178,7 +179,8 @@ class _OperationSummary:
         A success can set the entry's kind and key, and an unexpected failure sets its failure
         message. `step` is the part of the record's ``op`` after the slash.
         """
-        reason, result = _get_text_field(record, "reason"), record.get("result")
+        reason = _get_text_field(record, "reason")
+        result = record.get("result")
         # A recovery's reason would hide why the operation was started.
         if reason != Reason.CLAIM_EXPIRED:
             self.reason = self.reason or reason
@@ -186,7 +188,8 @@ class _OperationSummary:
             if step == RecordSecretDrift.audit_name and reason in _EXTERNAL_CHANGES:
                 self.kind, self.sentence = _EXTERNAL_CHANGES[Reason(reason)]
             elif step in _KIND_BY_STEP and self.kind is not HistoryEntryKind.SERVED:
-                self.kind, self.at = _KIND_BY_STEP[step], at
+                self.kind = _KIND_BY_STEP[step]
+                self.at = at
                 if record["event"] == KeyLimitSet.name:
                     self.sentence = f"limit changed to {_format_event_limit(record)}"
                 elif self.kind is HistoryEntryKind.WITHDRAWN:
@@ -197,7 +200,8 @@ class _OperationSummary:
             self.interrupted |= step == "publish"
         elif not _is_expected_failure(record, step):
             cause = _get_text_field(record, "error") or "the response was lost"
-            self.failure_message, self.at = f"{self._describe_failed_step(step)}: {cause}", at
+            self.failure_message = f"{self._describe_failed_step(step)}: {cause}"
+            self.at = at
 
     def _describe_failed_step(self, step: str) -> str:
         """Return what the operation failed to do, given the step that failed."""
@@ -212,7 +216,8 @@ class _OperationSummary:
 
         A failure is reported only if no reportable step succeeded.
         """
-        kind, sentence = self.kind, self.sentence
+        kind = self.kind
+        sentence = self.sentence
         if kind is None and (self.failure_message or self.interrupted):
             kind = HistoryEntryKind.FAILED
             sentence = (
@@ -300,7 +305,8 @@ def merge_related_entries(
     first_occurrences: dict[tuple[str | None, str], int] = {}
     withdrawn_targets: set[str | None] = set()
     for index, entry in enumerate(entries):
-        target, ledger = entry.target, ledgers.get(entry.target or "")
+        target = entry.target
+        ledger = ledgers.get(entry.target or "")
         if entry.what is HistoryEntryKind.SERVED:
             by = None
             if entry.reason not in SCHEDULED_REASONS:
@@ -357,7 +363,8 @@ def merge_related_entries(
 
 def _describe_new_key(entry: HistoryEntry) -> str:
     """Return the sentence for a newly served key: why, by whom, and which key it replaced."""
-    keys, by = format_replacement(entry.old_key, entry.key), f" by {entry.by}" if entry.by else ""
+    keys = format_replacement(entry.old_key, entry.key)
+    by = f" by {entry.by}" if entry.by else ""
     if entry.reason == Reason.FIRST_KEY:
         return f"first key: {format_short_hash(entry.key)}"
     if entry.reason in SCHEDULED_REASONS:
@@ -397,7 +404,8 @@ def _describe_reason(reason: str | None) -> str:
 
 def _format_event_limit(record: AuditRecord) -> str:
     """Format the limit in an audit record, or return "none" if it has no limit."""
-    amount, reset = record.get("limit"), _get_text_field(record, "limit_reset")
+    amount = record.get("limit")
+    reset = _get_text_field(record, "limit_reset")
     return format_limit(amount, reset or None) if isinstance(amount, int | float) else "none"
 
 

@@ -116,7 +116,8 @@ class Database:
         self._may_create = may_create
         self._allow_moved = allow_moved
         self._wait_budget = wait_budget or WaitBudget()
-        self._reader, self._writer = _SharedConnection(), _SharedConnection()
+        self._reader = _SharedConnection()
+        self._writer = _SharedConnection()
         self._opened_file: tuple[int, int] | None = None
         # Closing any descriptor of a file releases all of this process's locks on that file. So no
         # thread may open the database while another thread is still creating it.

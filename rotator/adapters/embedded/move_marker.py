@@ -29,7 +29,8 @@ def read_move_marker(directory: StoreDirectory) -> MoveMarker | None:
 
     An unfinished move has a marker too. A damaged or unreadable marker raises `ServiceError`.
     """
-    operation, path = "open the store", directory.path / MARKER_NAME
+    operation = "open the store"
+    path = directory.path / MARKER_NAME
     try:
         file = directory.read(MARKER_NAME)
     except OSError as error:

@@ -120,7 +120,8 @@ class StagedStore:
         Returns the directory that keeps the replaced database and the previous content of the files
         that will change, or None if nothing is replaced.
         """
-        store, changing = self._store, self._record_replaced_content()
+        store = self._store
+        changing = self._record_replaced_content()
         leftovers = [name for name in DATABASE_FILES if os.path.lexists(store.path / name)]
         kept = self._choose_replaced_name(now)
         with translating_os_errors(_OPERATION, store.path):

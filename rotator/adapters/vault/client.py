@@ -386,7 +386,8 @@ class VaultClient:
             needs="read on auth/token/lookup-self",
         ).data
         ttl = parse_ttl(data.get("ttl"))
-        uses, meta = data.get("num_uses"), data.get("meta")
+        uses = data.get("num_uses")
+        meta = data.get("meta")
         role = meta.get("role_name") if isinstance(meta, dict) else None
         role = role if isinstance(role, str) else None
         policies = [

@@ -200,7 +200,8 @@ class VaultConnection:
             session=self._get_session(),
             namespace=namespace,
         )
-        _current_request.sent, _current_request.connection = False, None
+        _current_request.sent = False
+        _current_request.connection = None
         context_token = DEPRIORITIZED_ADDRESSES.set(self._avoided_nodes)
         _current_request.seconds = self._wait_budget.attempt_timeout(self._timeout)
         try:
@@ -241,10 +242,8 @@ class VaultConnection:
 
     def _open_session(self) -> _HvacSession:
         """Load the TLS and proxy settings, and return a session with a new connection pool."""
-        self._transport_config, parts = (
-            _build_transport_config(self._settings),
-            urlsplit(self._settings.address),
-        )
+        self._transport_config = _build_transport_config(self._settings)
+        parts = urlsplit(self._settings.address)
         host, port = parse_host_and_port(self._settings.address)
         server_name = self._settings.tls_server_name
         pool: urllib3.HTTPConnectionPool = _HttpPool(host, port, maxsize=self._pool_size)
@@ -403,7 +402,8 @@ class _TrackedHttpConnection(urllib3.connection.HTTPConnection):
         """Connect before marking the request as sent, so that a failed connect is "not sent"."""
         if self.is_closed:
             self.connect()
-        _current_request.sent, _current_request.connection = True, self
+        _current_request.sent = True
+        _current_request.connection = self
         super().request(*args, **kwargs)
 
 

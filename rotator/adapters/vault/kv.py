@@ -251,10 +251,12 @@ def _fetch_version(vault: VaultClient, path: str, version: int | None) -> Ledger
     now = _require_vault_time(operation, response)
     if response.status == 404 and not response.data:
         return LedgerRecord(0, None, now, document=None)
-    data, metadata = response.data.get("data"), response.data.get("metadata")
+    data = response.data.get("data")
+    metadata = response.data.get("metadata")
     if not isinstance(metadata, dict) or not isinstance(data, dict | None):
         raise _malformed_response_error(operation)
-    number, created = metadata.get("version"), _parse_timestamp(metadata.get("created_time"))
+    number = metadata.get("version")
+    created = _parse_timestamp(metadata.get("created_time"))
     if not _is_version_number(number) or created is None:
         raise _malformed_response_error(operation)
     deletion_time = _parse_timestamp(metadata.get("deletion_time"))
@@ -307,7 +309,8 @@ def _send_write(
 
     The version is also recorded for consistent reads.
     """
-    operation, mounted = f"write {path}", vault.locate(path)
+    operation = f"write {path}"
+    mounted = vault.locate(path)
     response = vault.call(
         operation,
         lambda adapter: KvV2(adapter).create_or_update_secret(
@@ -321,7 +324,8 @@ def _send_write(
         raise OutcomeUnknownError(SERVICE, operation, "the response does not confirm the write")
     vault.consistency.record(path, cas + 1)
     # If a proxy removed the Date header, use the creation time, which is also Vault's clock.
-    now, deletion_time = response.date, _parse_timestamp(response.data.get("deletion_time"))
+    now = response.date
+    deletion_time = _parse_timestamp(response.data.get("deletion_time"))
     return WrittenVersion(cas + 1, created, now or created.replace(microsecond=0), deletion_time)
 
 

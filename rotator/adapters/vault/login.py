@@ -97,7 +97,8 @@ class AppRoleLogin:
 
         A wrapped secret ID is unwrapped first.
         """
-        role_id, secret_id = self.role_id(), self.secret_id()
+        role_id = self.role_id()
+        secret_id = self.secret_id()
         if self.unwrapper is not None:
             secret_id = self.unwrapper.unwrap(vault, secret_id, self.mount)
         try:

@@ -159,7 +159,8 @@ def fit_to_size_limit(
         if not is_stop and (exceeds_entries or growth > max(0, free_bytes)):
             rejected[name] = LIST_FULL_MESSAGE
         else:
-            entries[name], free_bytes = new[name], free_bytes - growth
+            entries[name] = new[name]
+            free_bytes = free_bytes - growth
     customers = {
         name: before.customers[name] if name in rejected else customer
         for name, customer in result.roster.customers.items()
@@ -254,7 +255,8 @@ def encode_roster(
 
 def _encode_access(customer: Customer) -> dict[str, Any]:
     """Encode a customer's state and its times for the stored roster."""
-    since, stopped_at = customer.since, customer.stopped_at
+    since = customer.since
+    stopped_at = customer.stopped_at
     document: dict[str, Any] = {"state": str(customer.access), "since": _encode_timestamp(since)}
     if stopped_at != _default_stopped_at(customer.access, since):
         document["stopped_at"] = _encode_timestamp(stopped_at) if stopped_at is not None else None
@@ -273,7 +275,8 @@ def _encode_settings(customer: Customer) -> dict[str, Any]:
     if customer.schedules:
         document["dated"] = dict(customer.schedules)
     if customer.limit_increase is not None:
-        limit, until = customer.limit_increase.limit, customer.limit_increase.until
+        limit = customer.limit_increase.limit
+        until = customer.limit_increase.until
         document["raise"] = {"limit": encode_setting(limit), "until": _encode_timestamp(until)}
     return document | {name: value for name, value in settings.items() if value is not None}
 
@@ -287,8 +290,10 @@ def decode_roster(document: Mapping[str, Any], version: int = 0) -> Roster:
     Raises:
         ValueError: the document is damaged, or a newer release wrote it.
     """
-    released_at, roster = document.get("released_at"), None
-    writes, stale_write = document.get("writes") or {}, document.get("old")
+    released_at = document.get("released_at")
+    roster = None
+    writes = document.get("writes") or {}
+    stale_write = document.get("old")
     with suppress(AttributeError, KeyError, TypeError, ValueError):
         if writes.get("version") != version:
             writes = {}
@@ -325,7 +330,8 @@ def _decode_customer(value: Any) -> Customer:
     }
     if value.get("period") in _RESETS_STORED_AS_PERIOD:
         settings["limit_reset"] = value["period"]
-    access, since = AccessState(value["state"]), parse_timestamp(value["since"])
+    access = AccessState(value["state"])
+    since = parse_timestamp(value["since"])
     stopped_at = _default_stopped_at(access, since)
     if "stopped_at" in value:
         stopped_at = (

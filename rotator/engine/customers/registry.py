@@ -399,10 +399,8 @@ class CustomerRegistry:
                 # Write the rosters before the list. Other processes only poll the list's version,
                 # so in the opposite order they could cache the old roster with the new version.
                 for list_group in groups_sharing_list(self._groups, group) if existing else ():
-                    exempt_ids, increases = (
-                        existing if bypass_stop_limit else (),
-                        list_increases if list_group.is_primary else None,
-                    )
+                    exempt_ids = existing if bypass_stop_limit else ()
+                    increases = list_increases if list_group.is_primary else None
                     sync_customer_list(
                         context,
                         list_group,

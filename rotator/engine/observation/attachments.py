@@ -34,7 +34,8 @@ from rotator.engine.observation.policies import (
 )
 from rotator.errors import Problem, RejectedError, ServiceError, TransientError
 
-_LISTING_TTL_SECONDS, _FORBIDDEN_TTL_SECONDS = 60.0, 3600.0
+_LISTING_TTL_SECONDS = 60.0
+_FORBIDDEN_TTL_SECONDS = 3600.0
 """How long a listing is cached, and how long a 403 response to one is."""
 
 _SHORT_TIMEOUT_SECONDS = 3.0
@@ -66,14 +67,17 @@ def read_attachment_listings(
     Raises:
         ServiceError: a listing failed, and was not known to be empty.
     """
-    cache, clock = context.fleet.attachments, context.clock
-    started_at, listings = clock.monotonic(), dict[AttachmentKind, AttachmentListing]()
+    cache = context.fleet.attachments
+    clock = context.clock
+    started_at = clock.monotonic()
+    listings = dict[AttachmentKind, AttachmentListing]()
     with cache.single_flight(timeout) as acquired:
         if not acquired:
             operation = "list guardrails and allowlists"
             raise TransientError("openrouter", operation, "another worker is still listing")
         for kind in LISTABLE_KINDS:
-            scope, now = _listing_scope(kind, workspace), clock.monotonic()
+            scope = _listing_scope(kind, workspace)
+            now = clock.monotonic()
             # Checked under the lock, because the previous holder may have just refreshed the cache.
             listing = cache.get_listing(scope) or AttachmentListing()
             if (
@@ -293,10 +297,8 @@ def get_cached_attachments(
     ledger = snapshot.observed_ledger.ledger
     if ledger is None or ledger.served is None:
         return {}
-    since, listings = (
-        _oldest_usable_listing_time(context, snapshot),
-        _get_cached_listings(context, ledger.served),
-    )
+    since = _oldest_usable_listing_time(context, snapshot)
+    listings = _get_cached_listings(context, ledger.served)
     listed = get_ledger_attachments(
         {kind: listing for kind, listing in listings.items() if listing.read_at > since}, ledger
     )
@@ -390,10 +392,8 @@ def _look_up_rotated_key_policies(
     """
     lookups_left = MAX_POLICY_COMPARISONS
     for served, snapshot in sorted(rotated, key=lambda pair: pair[0].published_at, reverse=True):
-        old_key, since = (
-            snapshot.ledger.find_last_retired_key(),
-            published_at_monotonic(context, snapshot),
-        )
+        old_key = snapshot.ledger.find_last_retired_key()
+        since = published_at_monotonic(context, snapshot)
         if old_key is None or not needs_policy_lookup(context, old_key, since):
             continue
         listings = _get_cached_listings(context, served)

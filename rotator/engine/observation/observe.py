@@ -136,7 +136,8 @@ def observe(
     if observed_ledger.ledger is not None and not (request is not None and request.compromised):
         outgoing_keys = _select_outgoing_keys(target, observed_ledger.ledger)
     unmanaged_refs = {key.hash: find_unmanaged_refs(context, target, key) for key in outgoing_keys}
-    vault_now, deletion_time = max(record.vault_time, metadata.vault_time), metadata.deletion_time
+    vault_now = max(record.vault_time, metadata.vault_time)
+    deletion_time = metadata.deletion_time
     has_known_files = target.files or target.imported_from
     secret_file = context.locate_file(target.secret.path) if has_known_files else None
     snapshot = replace(
@@ -246,7 +247,8 @@ def _may_use_previous_version(
     """
     if version.version <= 1 or version.created_time is None or version.fields is None:
         return False
-    used_at, drain = key.last_used_at if isinstance(key, RetiringKey) else None, policy.drain
+    used_at = key.last_used_at if isinstance(key, RetiringKey) else None
+    drain = policy.drain
     is_used = used_at is not None and version.vault_time - used_at < drain.quiet_for
     # The recorded use may be outdated, and no drain check follows if the key's own deadline is over.
     needs_deadline = is_used or drain.then is DeadlineAction.DISABLE
@@ -262,7 +264,8 @@ def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
     This adds other targets' use of the same keys, the last known spending, cached attachments, and
     account-wide state such as the number of invalid keys. It makes no requests.
     """
-    name, fleet = snapshot.target.name, context.fleet
+    name = snapshot.target.name
+    fleet = context.fleet
     if snapshot.observed_ledger.ledger is not None:
         fleet.index.record_ledger_entries(snapshot.target, snapshot.observed_ledger.ledger)
     hashes = {
@@ -343,8 +346,10 @@ def _index_served_key(context: Context, snapshot: Snapshot) -> None:
     """
     if not snapshot.target.is_configured:
         return
-    ledger, value = snapshot.observed_ledger.ledger, snapshot.secret.value
-    served_hash, is_confirmed = None, True
+    ledger = snapshot.observed_ledger.ledger
+    value = snapshot.secret.value
+    served_hash = None
+    is_confirmed = True
     if value is not None:
         tracked_keys = (*ledger.retiring, ledger.served) if ledger is not None else ()
         served_hash = next(
@@ -472,7 +477,8 @@ def parse_ledger_record(record: LedgerRecord, *, lenient: bool = False) -> Obser
             claim is not understood, the error is `CLAIMED`, so that the caller waits for that
             action to end.
     """
-    deletion_time, document = record.deletion_time, record.document
+    deletion_time = record.deletion_time
+    document = record.document
     observed = ObservedLedger(
         record.version, record.created_time, None, deletion_time=deletion_time
     )
@@ -578,7 +584,8 @@ def build_observed_secret(version: SecretVersion, secret: SecretRef) -> Observed
     """Return what a snapshot may contain of a secret version: its metadata and the key's digest."""
     if version.fields is None:
         return ObservedSecret(version.version, version.created_time, live=False)
-    text, value = version.fields.get_secret(secret.field), ObservedValue(None)
+    text = version.fields.get_secret(secret.field)
+    value = ObservedValue(None)
     if text is not None:
         key = text.extract_key()
         digest = intern_value(key.sha256())  # The ledger that was just read has the same digest.
@@ -624,7 +631,8 @@ def look_up_key(context: Context, observation: Observation, key_hash: str) -> No
 
     If the key does not exist, the stored usage is loaded too, which shows what the key had spent.
     """
-    key, value = context.issuer.get(key_hash), observation.secret_value
+    key = context.issuer.get(key_hash)
+    value = observation.secret_value
     is_management_key = False
     if (
         key is None

@@ -29,7 +29,8 @@ def record_replaced_key(operation: Operation, key: IssuedKey) -> None:
         RejectedError: the target has a key, or another process is changing its ledger.
         ServiceError, AuditUnavailableError: the ledger could not be written.
     """
-    context, target = operation.context, operation.target
+    context = operation.context
+    target = operation.target
     observation = observe(context, target)
     snapshot = observation.snapshot
     ledger = snapshot.observed_ledger.ledger or build_empty_ledger(snapshot)

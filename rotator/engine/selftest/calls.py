@@ -107,7 +107,8 @@ class ProbeCallRunner:
 
     def polls(self, seconds: float, interval: float = 1.0) -> Iterator[float]:
         """Yield the elapsed time: 0 immediately, then at each interval, for `seconds` in total."""
-        started, elapsed = self.clock.monotonic(), 0.0
+        started = self.clock.monotonic()
+        elapsed = 0.0
         yield elapsed
         while elapsed < seconds:
             self.sleep(interval)

@@ -249,7 +249,8 @@ class ThrowawayKeys:
         name = "".join(filter(str.isalnum, str(row.get("name")).lower()))
         for pending in lost:
             if pending.hash is None and f"{self._run_id}{pending.serial}" in name:
-                pending.hash, pending.was_visible = row["hash"], True
+                pending.hash = row["hash"]
+                pending.was_visible = True
                 self.created += 1
 
 

@@ -57,7 +57,8 @@ class Inventory:
 
     def find_import_problem(self, key: IssuedKey, *, must_work: bool = True) -> Problem | None:
         """Return why a key that no target has cannot become a target's key, or None."""
-        marker, installation = parse_marker(key.name), self.store.installation
+        marker = parse_marker(key.name)
+        installation = self.store.installation
         if marker is not None and (installation is None or marker.installation != installation.id):
             return Problem(
                 f"another rotator installation (instance {marker.instance}) manages it",
@@ -104,7 +105,8 @@ def assign_keys(files: Sequence[KeyFile], inventory: Inventory, name: str | None
     Raises:
         AddRefusedError: a file has no key that rotator can manage, or its owner is ambiguous.
     """
-    result, problems = KeyAssignments(), list[str]()
+    result = KeyAssignments()
+    problems = list[str]()
     for file in files:
         try:
             _assign_file(file, inventory, name, result)
@@ -195,7 +197,8 @@ def _assign_takeover(
 ) -> None:
     """Make a file's new key the served key of the target that lists the file but has no key in it."""
     candidates = [name] if name in keyless else keyless
-    target, key_hash = candidates[0], new[0].key_hash
+    target = candidates[0]
+    key_hash = new[0].key_hash
     assert target is not None
     takeovers = {**result.takeovers, target: result.takeovers.get(target, key_hash)}
     is_contested = takeovers[target] != key_hash or len(set(takeovers.values())) < len(takeovers)

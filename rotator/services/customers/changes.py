@@ -104,7 +104,8 @@ def validate_customer_ids(
     Raises:
         InvalidRequestError: lists every id that fails the check.
     """
-    group, ids = customers.primary_group, customers.ids
+    group = customers.primary_group
+    ids = customers.ids
     roster = runtime.customers.roster(group)
     if must_be_new:
         errors = _describe_existing(group, roster, ids)
@@ -174,7 +175,8 @@ def _describe_missing(
     Args:
         invalid_targets: by target name, the error of a customer whose settings were never valid.
     """
-    errors, unknown = [], []
+    errors = []
+    unknown = []
     for customer in ids:
         if (error := invalid_targets.get(f"{group.name}/{customer}")) is not None:
             errors.append(error)

@@ -58,7 +58,8 @@ def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]
             context, has_vault = open_emergency_context(runtime, caller)
         except OperatorActionRequiredError as error:
             caller.warn(f"continuing without {config.backend.kind.title}: {error}")
-            context, has_vault = runtime.context(asks=False), False
+            context = runtime.context(asks=False)
+            has_vault = False
             needs_adoption = True
         runtime.audit_start(context)
         context, targets = (

@@ -147,7 +147,8 @@ def _read_content(source: MovingStore) -> _Content:
         if name != CHANGE_INDEX_DOCUMENT
         and (record := source.ledgers.read(name)).document is not None
     }
-    ledgers, by_path = dict[str, Ledger](), defaultdict[str, list[str]](list)
+    ledgers = dict[str, Ledger]()
+    by_path = defaultdict[str, list[str]](list)
     for name, record in documents.items():
         if name.startswith(ledger_document_name("")):
             try:
@@ -157,7 +158,8 @@ def _read_content(source: MovingStore) -> _Content:
                     f"cannot read the ledger {name}: {error}. Run `rotator status` for the fix"
                 ) from None
             by_path[ledgers[name].secret.path].append(name)
-    secrets, outdated = list[SecretCopy](), set[str]()
+    secrets = list[SecretCopy]()
+    outdated = set[str]()
     for path in source.secrets.list_paths():
         if (current := source.secrets.read(path)).fields is None:
             continue

@@ -188,10 +188,13 @@ def _make_plan(
             f"{description}: stop it first. If it was killed, run this command again in ten minutes"
         )
     folder = ledger_document_name("")
-    targets, old_keys, claimed = 0, 0, list[str]()
+    targets = 0
+    old_keys = 0
+    claimed = list[str]()
     for name in walk_documents(source.ledgers, [folder]):
         ledger = source.ledgers.read(name).document or {}
-        targets, old_keys = targets + 1, old_keys + len(ledger.get("retiring") or ())
+        targets = targets + 1
+        old_keys = old_keys + len(ledger.get("retiring") or ())
         if ledger.get("claim") is not None:
             claimed.append(name.removeprefix(folder))
     if claimed:
