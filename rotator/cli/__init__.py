@@ -6,11 +6,15 @@ own module, which is imported only when the command runs.
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 
 INTERRUPTED_EXIT_CODE = 130
 """The exit code if Ctrl-C is pressed before a command has started."""
+
+_OBJECTS_PER_COLLECTION = 200_000
+"""Instead of Python's 700 or 2,000. A command on 10,000 customers keeps fewer objects than this."""
 
 
 def main() -> None:
@@ -30,6 +34,10 @@ def main() -> None:
     # so make these imports fail.
     for unused_module in ("httpx._main", "rich.traceback"):
         sys.modules.setdefault(unused_module, None)  # type: ignore[arg-type]
+    # Most objects of a short command live until it exits, so a search for garbage finds little.
+    # The daemon keeps the default, because its memory matters more.
+    if "run" not in sys.argv:
+        gc.set_threshold(_OBJECTS_PER_COLLECTION)
     try:
         from rotator.cli.app import run_cli
 
