@@ -15,6 +15,7 @@ version, like a write to Vault from outside. Files are only changed under the da
 from __future__ import annotations
 
 import json
+import re
 import sqlite3
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
@@ -50,10 +51,13 @@ from rotator.errors import (
     TransientError,
 )
 from rotator.ports import Clock, LedgerRecord, SecretMetadata, SecretVersion, WrittenVersion
-from rotator.secret import SecretFields
+from rotator.secret import API_KEY_PATTERN, Secret, SecretFields
 
 _EDITOR_SECONDS = 2.0
 """For this long, an empty file is taken for one that an editor has truncated and not yet written."""
+
+_ONE_KEY_DOCUMENT = re.compile(rf'{{"(?P<field>\w+)":"(?P<key>{API_KEY_PATTERN.pattern})"}}')
+"""A secret with nothing but a key, like a customer's. A search skips the decoding of thousands."""
 
 
 class _ExpectedFile(NamedTuple):
@@ -189,13 +193,17 @@ class EmbeddedSecretStore:
         changed = self._directory.find_changed(
             {f"{path}{FILE_SUFFIX}": contents.get(path) for path in paths}
         )
-        sources = {
-            path: self._read_sources(
-                path, texts.get(path, "{}"), is_changed=f"{path}{FILE_SUFFIX}" in changed
-            )
-            for path in paths
-        }
-        return {field: _digest_keys(sources[field.path], field.field) for field in fields}
+        digests: dict[SecretRef, tuple[str, ...] | None] = {}
+        for field in fields:
+            text = texts.get(field.path, "{}")
+            is_changed = f"{field.path}{FILE_SUFFIX}" in changed
+            match = _ONE_KEY_DOCUMENT.fullmatch(text) if text and not is_changed else None
+            if match is not None and match["field"] == field.field:
+                digests[field] = (Secret(match["key"]).sha256(),)
+            else:
+                sources = self._read_sources(field.path, text, is_changed=is_changed)
+                digests[field] = _digest_keys(sources, field.field)
+        return digests
 
     def _read_sources(
         self, path: str, text: str | None, *, is_changed: bool
