@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import astuple, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Any, Literal
@@ -375,11 +375,16 @@ def _round_reading(reading: SpendingReading) -> SpendingReading:
     Otherwise a stored figure that was rounded up would seem to be ahead of the same unrounded
     figure in the next listing.
     """
-    credit_counters, byok_counters = (
-        intern_value(SpendCounters(*map(_round_amount, astuple(counters))))
-        for counters in (reading.credits, reading.byok)
+    return SpendingReading(
+        reading.seen_at, _round_counters(reading.credits), _round_counters(reading.byok)
     )
-    return SpendingReading(reading.seen_at, credit_counters, byok_counters)
+
+
+def _round_counters(counters: SpendCounters) -> SpendCounters:
+    """Return the counters, rounded to the stored precision."""
+    # Not `astuple`, whose deep copies cost a tenth of a report on thousands of keys.
+    amounts = (counters.total, counters.daily, counters.weekly, counters.monthly)
+    return intern_value(SpendCounters(*map(_round_amount, amounts)))
 
 
 def _unpack_reading(figures: list[float | None], at: datetime) -> SpendingReading:
