@@ -265,7 +265,7 @@ class Group:
         """Build a customer's target from key settings that are already resolved."""
         secret = SecretRef(self.secret.replace(CUSTOMER_PLACEHOLDER, name), self.field)
         policy = self.resolve_policy(customer)
-        return Target(str(CustomerRef(self.name, name)), secret, policy, key, customer.access)
+        return Target(f"{self.name}/{name}", secret, policy, key, customer.access)
 
 
 def groups_sharing_list(groups: Iterable[Group], group: Group) -> tuple[Group, ...]:

@@ -10,6 +10,7 @@ from collections.abc import Hashable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
+from functools import lru_cache
 from itertools import accumulate
 from typing import Any
 
@@ -323,14 +324,9 @@ def has_stored_customer(document: Mapping[str, Any], customer_id: str) -> bool:
 
 def _decode_customer(value: Any) -> Customer:
     """Decode a customer of the stored roster. A damaged entry raises an exception."""
-    settings = {
-        name: parse(value[name])
-        for name, parse in SETTING_PARSERS.items()
-        if value.get(name) is not None
-    }
+    access, settings = _decode_settings(value["state"], *map(value.get, SETTING_PARSERS))
     if value.get("period") in _RESETS_STORED_AS_PERIOD:
-        settings["limit_reset"] = value["period"]
-    access = AccessState(value["state"])
+        settings = {**settings, "limit_reset": value["period"]}
     since = parse_timestamp(value["since"])
     stopped_at = _default_stopped_at(access, since)
     if "stopped_at" in value:
@@ -354,6 +350,16 @@ def _decode_customer(value: Any) -> Customer:
         capped=value.get("bound") is True,
         schedules=schedules or EMPTY_MAPPING,
     )
+
+
+@lru_cache(typed=True)  # thousands of customers have the same settings
+def _decode_settings(state: Any, *values: Any) -> tuple[AccessState, Mapping[str, Any]]:
+    """Decode a stored state, and the stored value or None for each of `SETTING_PARSERS`."""
+    return AccessState(state), {
+        name: parse(value)
+        for (name, parse), value in zip(SETTING_PARSERS.items(), values, strict=True)
+        if value is not None
+    }
 
 
 def _default_stopped_at(access: AccessState, since: datetime) -> datetime | None:

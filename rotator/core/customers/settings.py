@@ -181,11 +181,15 @@ def reject_misspelled_settings(settings: Mapping[str, Any]) -> None:
         InvalidSettingError: the message names the intended setting, but not the input, which may be
             a secret.
     """
-    specified = {*settings, *(PLAN_CONTROLLED_SETTINGS if "plan" in settings else ())}
-    for name in settings.keys() - {*SETTING_NAMES}:
+    for name in settings:
+        if name in SETTING_NAMES:
+            continue
         for intended in find_similar_settings(name):
+            is_specified = intended in settings or (
+                "plan" in settings and intended in PLAN_CONTROLLED_SETTINGS
+            )
             restrictive_pattern = (
-                _RESTRICTIVE_VALUE_PATTERNS.get(intended) if intended not in specified else None
+                None if is_specified else _RESTRICTIVE_VALUE_PATTERNS.get(intended)
             )
             is_costly = restrictive_pattern and re.fullmatch(
                 restrictive_pattern, str(settings[name]).lower()

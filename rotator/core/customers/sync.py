@@ -100,18 +100,21 @@ def sync_roster(
         stored = before.customers.get(name)
         entry = fields.get(name, {})
         is_named = name in exempt_ids or name in limit_increases
-        evaluation = None if stored is None or is_named else unchanged.find(name, entry, stored)
-        if evaluation is None:
-            evaluation = _evaluate_customer(
-                group,
-                name,
-                entry,
-                stored,
-                now,
-                spending=spent.get(name),
-                is_exempt=name in exempt_ids,
-                limit_increases=limit_increases,
-            )
+        if stored is not None and not is_named and (sample := unchanged.find(name, entry, stored)):
+            after[name] = stored
+            if sample.is_overridden:
+                overridden.append(name)
+            continue
+        evaluation = _evaluate_customer(
+            group,
+            name,
+            entry,
+            stored,
+            now,
+            spending=spent.get(name),
+            is_exempt=name in exempt_ids,
+            limit_increases=limit_increases,
+        )
         if evaluation.customer is not None:
             after[name] = evaluation.customer
         if evaluation.stopped is not None:
@@ -240,18 +243,17 @@ class _UnchangedCustomers:
         self._samples: dict[Hashable, _Evaluation | None] = {}
 
     def find(self, name: str, entry: Any, stored: Customer) -> _Evaluation | None:
-        """Return the result for an unchanged customer, or None if they have to be evaluated."""
+        """Return the sample's result if a customer is unchanged, or None if they need evaluating."""
         try:
-            values = tuple(map(_parse_entry(name, entry).get, SETTING_NAMES))
+            values = [*map(_parse_entry(name, entry).get, SETTING_NAMES)]
             # With the types, because `true` equals 1, but only the latter is a valid limit.
-            key = stored.fingerprint(), values, *map(type, values)
-            is_known = key in self._samples
+            key = (stored.fingerprint(), *values, *map(type, values))
+            return self._samples[key]
         except (InvalidSettingError, TypeError):  # A list or an object as a value is unhashable.
             return None
-        if not is_known:
+        except KeyError:
             self._samples[key] = self._evaluate_sample(name, entry, stored)
-        sample = self._samples[key]
-        return None if sample is None else _Evaluation(stored, None, None, sample.is_overridden)
+            return self._samples[key]
 
     def _evaluate_sample(self, name: str, entry: Any, stored: Customer) -> _Evaluation | None:
         """Return the result for a customer with these settings if it is no change, or else None."""

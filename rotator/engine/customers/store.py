@@ -268,7 +268,7 @@ def read_customer_list(context: Context, group: Group, path: str) -> CustomerLis
     return _evaluate_customer_list(context, group, path, _read_roster(context, group, path)[1])
 
 
-def find_mentioned_ids(context: Context, group: Group, ids: Collection[str]) -> set[str]:
+def find_mentioned_ids(context: Context, group: Group, ids: set[str]) -> set[str]:
     """Return those of the ids that a group's customer lists or rosters contain. Evaluates nobody.
 
     Raises:
@@ -276,9 +276,11 @@ def find_mentioned_ids(context: Context, group: Group, ids: Collection[str]) -> 
     """
     mentioned: set[str] = set()
     for path in group.members:
+        mentioned |= reveal_list_fields(context.secrets.read(path)).keys() & ids
+    # A customer who was removed from the list stays in its roster.
+    for path in group.members if len(mentioned) < len(ids) else ():
         roster = context.ledgers.read(roster_document_name(group, path)).document or {}
-        entries = reveal_list_fields(context.secrets.read(path))
-        mentioned |= {name for name in ids if name in entries or has_stored_customer(roster, name)}
+        mentioned |= {name for name in ids if has_stored_customer(roster, name)}
     return mentioned
 
 
@@ -523,6 +525,8 @@ def _read_unsynced_versions(
         if secret.fields is None:
             return []
         versions.insert(0, reveal_list_fields(secret))
+        if version == roster.synced_version + 1:
+            break  # The search ends here, whether or not this version matches the roster.
         synced = sync_roster(group, roster, versions[0], latest.vault_time).roster
         was_unchanged, is_unchanged = (
             is_unchanged,

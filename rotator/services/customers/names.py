@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 
 from rotator.config import Config
 from rotator.core.customers.group import groups_sharing_list
@@ -58,7 +58,7 @@ def expand_customer_ids(
     return tuple(expanded)
 
 
-def _find_customers(config: Config, ids: Collection[str], caller: Caller) -> list[CustomerRef]:
+def _find_customers(config: Config, ids: set[str], caller: Caller) -> list[CustomerRef]:
     """Return the customers of all groups that have these ids, even if their settings are invalid.
 
     The command loads the customer lists itself, so this normally only searches them for the ids.
