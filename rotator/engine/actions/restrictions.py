@@ -60,7 +60,11 @@ def find_unknown_limit(attempt: ActionAttempt) -> frozenset[Restriction]:
     """Return `LIMIT` if no limit is configured, and the last served key's limit is unknown."""
     snapshot = attempt.snapshot
     predecessor = find_predecessor(snapshot.ledger)
-    is_unknown = _follows_unknown_key(attempt) if predecessor is None else _is_orphan(predecessor)
+    if predecessor is None:
+        is_unknown = _follows_unknown_key(attempt)
+    else:
+        # The unknown key was served after the orphan, and its limit may have been changed.
+        is_unknown = _is_orphan(predecessor) and _overwrites_unknown_key(attempt)
     is_configured = snapshot.target.key.limit is not None
     return frozenset({Restriction.LIMIT} if is_unknown and not is_configured else ())
 
@@ -70,13 +74,13 @@ def _is_orphan(key: TrackedKey) -> bool:
 
 
 def _follows_unknown_key(attempt: ActionAttempt) -> bool:
-    """Return whether the application of a target without a recorded key has had a key before.
-
-    That key is in the application's own file, or it is in the field and the account lacks it.
-    """
+    """Return whether the application of a target without a recorded key has had a key before."""
     target = attempt.snapshot.target
-    if target.files or target.imported_from:
-        return True
+    return bool(target.files or target.imported_from) or _overwrites_unknown_key(attempt)
+
+
+def _overwrites_unknown_key(attempt: ActionAttempt) -> bool:
+    """Return whether the field has a key that the account lacks, for example a deleted one."""
     foreign = attempt.snapshot.ledger.foreign
     value = attempt.observation.secret_value
     if foreign is None or foreign.manages or value is None:
