@@ -73,7 +73,7 @@ class Mode(StrEnum):
 def resolve_needs(mode: Mode | str) -> Needs:
     """Return what a mode needs, also for a name that another program passed to `create_runtime`.
 
-    Up to 0.5.1, `create_runtime` took any name and treated an unknown name as a command that
+    Up to 0.5.0, `create_runtime` took any name and treated an unknown name as a command that
     changes keys. Other programs may rely on that, so rotator's own code passes only a `Mode`.
     """
     try:
