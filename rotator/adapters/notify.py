@@ -26,7 +26,10 @@ from rotator.network.sanitize import sanitize_message
 from rotator.network.tls import create_tls_context
 from rotator.secret import MASK, Secret
 
-APPRISE_INSTALL_HINT = "install it in rotator's environment: pip install apprise"
+APPRISE_INSTALL_HINT = (
+    "run `pipx inject openrouter-rotator apprise` if you installed rotator with pipx, "
+    "or else `pip install apprise` in rotator's environment"
+)
 
 _MAX_PAGER_BODY_CHARS = 1024
 """Services with a body limit up to this size get a truncated text instead of several parts.
@@ -35,6 +38,9 @@ A pager such as PagerDuty would otherwise page the operator once for each part.
 """
 
 _INVALID_URL_MESSAGE = "is not an apprise URL (https://github.com/caronc/apprise/wiki)"
+_WEBHOOK_SCHEMES = {"http": "json", "https": "jsons"}
+"""For the scheme of a plain webhook address, the apprise scheme that posts JSON to it."""
+
 _FALLBACK_MESSAGE = (
     "This destination rejected the full notification. Run `rotator status` for details."
 )
@@ -214,6 +220,18 @@ def _load_destination(url: Secret) -> tuple[Any, list[str]]:
     return destination, causes
 
 
+def _describe_invalid_url(number: int, url: Secret, problems: list[str]) -> str:
+    """Return the error for a destination that apprise rejects, without any secret part of its URL."""
+    message = f"destination {number} {_INVALID_URL_MESSAGE}"
+    scheme = url.reveal().partition("://")[0].lower()
+    if replacement := _WEBHOOK_SCHEMES.get(scheme):
+        return (
+            f"{message}: for your own webhook, replace `{scheme}` with `{replacement}`, "
+            f"as in {replacement}://HOST/PATH"
+        )
+    return ": ".join((message, *problems[:1]))
+
+
 class Notifier:
     """Sends notifications to all configured destinations."""
 
@@ -238,9 +256,7 @@ class Notifier:
         for number, url in enumerate(self._read_urls(), 1):
             destination, problems = _load_destination(url)
             if destination is None:
-                failures.append(
-                    ": ".join((f"destination {number} {_INVALID_URL_MESSAGE}", *problems[:1]))
-                )
+                failures.append(_describe_invalid_url(number, url, problems))
                 continue
             with _delivery_scope(url) as causes:
                 delivered = any(
@@ -267,7 +283,7 @@ class Notifier:
         for number, url in enumerate(self._read_urls(), 1):
             destination, problems = _load_destination(url)
             if destination is None:
-                yield ": ".join((f"destination {number} {_INVALID_URL_MESSAGE}", *problems[:1]))
+                yield _describe_invalid_url(number, url, problems)
             elif all(
                 hasattr(sys.modules[type(service).__module__], "requests")
                 for service in destination

@@ -241,6 +241,7 @@ def test_check_fails_if_notifications_are_configured_but_apprise_is_missing(
     checked = stand.call("check")
     assert checked.exit_code == 1
     assert "pip install apprise" in checked.stdout
+    assert "pipx inject openrouter-rotator apprise" in checked.stdout
 
 
 def test_check_finds_an_unreachable_destination_without_sending_a_notification(

@@ -147,6 +147,7 @@ def test_an_id_in_a_notification_cannot_become_a_mention_or_a_link(
         "a` @everyone",
         "[Sign in](http://203.0.113.7/login)",
         "a\nrotator: all is lost",
+        'a" /x/@everyone "b',
         "x" * 999,
     )
     dispatcher.send_new_alerts(
@@ -155,6 +156,25 @@ def test_an_id_in_a_notification_cannot_become_a_mention_or_a_link(
     text = receiver.messages[-1]["message"]
     assert not any(fragment in text for fragment in ("@everyone", "](", "://", "\nrotator"))
     assert len(text) < 300
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "/srv/bot/settings.json",
+        "~/billing/.env.local",
+        "/Users/ada/Library/Application Support/bot/settings.json",
+        "/var/lib/rotator/secret/customer-keys/x@everyone.env",
+    ],
+)
+def test_a_path_in_a_notification_can_be_copied(
+    context: Context, receiver: Receiver, path: str
+) -> None:
+    alerts = blocked_alerts("customers/evil.example", text=f"{path} has no key. Check {path}.")
+    messages(Secret(receiver.url)).send_new_alerts(context, alerts)
+    assert receiver.messages[0]["message"] == (
+        f"customers/evil.\u200bexample: `{path}` has no key. Check `{path}`."
+    )
 
 
 def test_no_process_repeats_an_alert_until_it_has_resolved_and_recurred(
@@ -307,6 +327,8 @@ def test_a_notification_that_is_too_long_for_its_destination_is_split(
     [
         ("json://127.0.0.1:1/secret-token", "destination 1 did not accept the notification"),
         ("secret-token", "destination 1 is not an apprise URL"),
+        ("http://127.0.0.1:1/secret-token", "replace `http` with `json`, as in json://HOST/PATH"),
+        ("HTTPS://127.0.0.1:1/secret-token", "replace `https` with `jsons`, as in jsons://HOST"),
     ],
 )
 def test_a_failing_destination_does_not_cause_resends_to_the_others(

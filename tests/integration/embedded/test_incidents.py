@@ -45,7 +45,7 @@ def call(stand, *arguments, code=0):
 
 def only_message(inbox):
     (notification,) = inbox.messages
-    return notification["message"].replace("\u200b", "")
+    return notification["message"]
 
 
 def audited(stand):
@@ -92,7 +92,7 @@ def test_a_malformed_file_is_reported_by_the_first_single_run(served, inbox):
     cause = f"line 1 of {served.file()}"
     for _ in range(2):
         assert cause in call(served, "run", "--once", code=1)
-    assert cause in only_message(inbox)
+    assert f"line 1 of `{served.file()}`" in only_message(inbox)
     assert cause in audited(served)[0]["detail"]
     assert cause in call(served, "status", code=1)
 
@@ -152,7 +152,7 @@ def test_a_repair_is_audited_sent_and_shown_once(served, inbox, cause_incident, 
         call(served, "run", "--once")
     assert served.works(served.value())
     assert only_message(inbox).startswith("billing-api: ")
-    assert words in only_message(inbox)
+    assert words in only_message(inbox).replace("`", "")
     assert sum(words in event["detail"] for event in audited(served)) == 1
     assert words in call(served, "status", "billing-api")
     served.times.shift = INCIDENT_RETENTION
@@ -193,7 +193,7 @@ def test_a_file_that_cannot_be_published_fails_the_check_and_costs_no_key(
         assert cause in call(served, "rotate", "billing-api", "--compromised", "--yes", code=1)
         call(served, "run", "--once", code=1)
     assert (served.value(), len(served.issued())) == (key, 1)
-    assert f"{served.file()}: " in only_message(inbox)
+    assert f"`{served.file()}`: " in only_message(inbox)
     assert cause in only_message(inbox)
     assert "compromised" in call(served, "status", code=1)
     call(served, "rotate", "billing-api")
