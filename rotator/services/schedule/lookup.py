@@ -71,8 +71,8 @@ def add_schedule_advice(config: Path, missing_run: RunDescription) -> RunDescrip
     if not (schedules := find_schedules(config)):
         return missing_run
     advice = (
-        f"wait for {schedules[0].description}; if no run starts within {INTERVAL_MINUTES} minutes, "
-        "run `rotator service install`"
+        f"wait for the next scheduled run ({schedules[0].description}); if no run starts within "
+        f"{INTERVAL_MINUTES} minutes, run `rotator service install`"
     )
     return replace(missing_run, advice=advice)
 

@@ -36,8 +36,9 @@ def test_a_missing_or_stale_record_names_the_command(stand, machine) -> None:
 def test_an_installed_schedule_is_named_until_it_is_removed(embedded, machine) -> None:
     embedded.call("rotate", "--all")
     embedded.call("service", "install", "--yes")
-    assert "wait for a line in the crontab of ada" in embedded.call("status").stdout
-    assert "wait for a line in the crontab of ada" in last_run_check(embedded)["hint"]
+    advice = "wait for the next scheduled run (a line in the crontab of ada)"
+    assert advice in embedded.call("status").stdout
+    assert advice in last_run_check(embedded)["hint"]
     removal = f"run `rotator --config {embedded.path} service remove`"
     for option in ("--dry-run", "--yes", "--yes"):
         result = embedded.call("uninstall", option)
