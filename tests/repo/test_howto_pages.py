@@ -119,6 +119,20 @@ def test_a_leaked_key_is_deleted_while_the_database_is_damaged(embedded: Embedde
     assert embedded.issued()[embedded.served()]["deleted"]
 
 
+def test_a_target_gets_a_new_key_after_a_leak_with_a_lost_database(embedded: EmbeddedStand) -> None:
+    embedded.call("run", "--once")
+    leaked = embedded.value()
+    for file in embedded.store.glob("rotator.db*"):
+        file.unlink()
+    advice = " ".join(revoke_from_file(embedded, leaked).output.split())
+    assert not works(embedded, leaked)
+    (block,) = blocks("leaked-key.md", "If the database is lost")
+    for line in block.splitlines():
+        assert f"`{line.replace('NAME', 'billing-api')}`" in advice
+        run(embedded, line)
+    assert works(embedded, embedded.value())
+
+
 def test_a_backup_of_the_embedded_store_can_be_restored(
     embedded: EmbeddedStand, monkeypatch
 ) -> None:
