@@ -582,7 +582,7 @@ def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None
     )
     if can_wait and (shared := check_key_served_twice(snapshot)):
         return shared
-    if is_routine_rotation(reason) and (
+    if is_routine_rotation(snapshot, reason) and (
         restricted := check_blocking_restrictions(snapshot.ledger, snapshot.target.name)
     ):
         return restricted

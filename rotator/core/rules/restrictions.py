@@ -17,6 +17,7 @@ from rotator.core.ledger.restriction_notes import (
 from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import SCHEDULED_REASONS, Reason
+from rotator.core.rules.desired_state import is_compromised
 
 _RECOVERY_PERIOD = timedelta(days=1)
 """For how long after `rotator adopt --all` a new ledger may stand for one that was lost."""
@@ -34,9 +35,14 @@ def may_have_lost_predecessor(snapshot: Snapshot) -> bool:
     return snapshot.ledger.first_seen - adopted_until < _RECOVERY_PERIOD
 
 
-def is_routine_rotation(reason: Reason) -> bool:
+def is_routine_rotation(snapshot: Snapshot, reason: Reason) -> bool:
     """Return whether a rotation can wait, because it replaces a key that works and has not leaked."""
-    return reason in SCHEDULED_REASONS or reason is Reason.REQUESTED
+    served = snapshot.ledger.served
+    if reason is not Reason.REQUESTED or served is None:
+        return reason in SCHEDULED_REASONS
+    # A request has this reason even if the served key is rejected. A key that was not looked up yet
+    # holds nothing, because the planner looks it up and asks again before it rotates.
+    return snapshot.is_key_valid(served.hash) and not is_compromised(snapshot, served.hash)
 
 
 def check_blocking_restrictions(ledger: Ledger, name: str) -> Finding | None:

@@ -36,7 +36,7 @@ def hold_routine_rotation(attempt: ActionAttempt, opt_outs: frozenset[Restrictio
         ActionFailedError: the rotation is held. The next plan reports that.
     """
     served = attempt.snapshot.ledger.served
-    if opt_outs and served is not None and is_routine_rotation(attempt.reason):
+    if opt_outs and served is not None and is_routine_rotation(attempt.snapshot, attempt.reason):
         attempt.edit_ledger(RecordBlockingRestrictions(served.hash, opt_outs))
         raise ActionFailedError(Reason.READ_STALE, is_expected=True)
 

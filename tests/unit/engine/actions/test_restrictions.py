@@ -115,8 +115,26 @@ def test_the_notes_need_no_new_field_and_outlast_abandoned_attempts() -> None:
 
 def test_an_opt_out_holds_a_rotation_that_names_the_target() -> None:
     harness = opted_out_harness()
-    harness.run(request=ROTATE_BY_NAME)
+    for _ in range(2):  # The second request finds the ledger's note.
+        harness.run(request=ROTATE_BY_NAME)
     assert harness.account.minted == 1
+
+
+@pytest.mark.parametrize("was_held", [False, True])
+@pytest.mark.parametrize("defect", ["disabled", "deleted"])
+def test_an_opt_out_does_not_hold_the_requested_replacement_of_a_rejected_key(defect, was_held):
+    harness = opted_out_harness()
+    old = served_hash(harness)
+    if was_held:
+        harness.run(request=ROTATE_BY_NAME)
+    if defect == "deleted":
+        delete_served_key(harness)
+    else:
+        harness.exempt_keys.add(old)
+        harness.account.change(old, disabled=True)
+    harness.run(request=ROTATE_BY_NAME)
+    assert served_hash(harness) != old
+    assert missing(harness) == {Restriction.BUDGET_OPT_OUT}
 
 
 def test_a_first_key_for_an_application_that_had_a_key_may_lack_its_limit() -> None:
