@@ -271,7 +271,8 @@ def test_only_the_key_is_replaced_in_a_text_that_contains_another_accounts_key(
     stand.put(f'{{"key": "sk-or-v1-{"a" * 64}"}}')
     assert stand.call("rotate", "billing-api").exit_code == 3
     result = stand.call("rotate", "billing-api", "--overwrite-foreign")
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
+    assert "whether it needs: a limit" in result.stderr  # the key may be a deleted one of ours
     assert stand.sandbox.account.works(
         hashlib.sha256(json.loads(stand.value())["key"].encode()).hexdigest()
     )

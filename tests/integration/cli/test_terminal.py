@@ -116,7 +116,8 @@ def test_commands_fit_80_columns_if_names_are_long(stand: Stand) -> None:
     stand.call("run", "--once")
     stand.call("rotate", name)
     for command in ("keys", "status --all", "spend", "customer list", "uninstall --dry-run"):
-        lines = on_a_terminal(stand, *command.split())
+        # A path is never broken, so that it can be copied. Its length depends on the test's folder.
+        lines = set(on_a_terminal(stand, *command.split())) - {f"    {stand.audit}"}
         assert [line for line in lines if len(line) > 80] == [], command
 
 
