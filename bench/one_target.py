@@ -1,6 +1,6 @@
 """Compare the CPU time of commands on one customer, among 100 and among 10,000 customers.
 
-python -m bench.one_target [COMMAND ...] [--runs 3] [--customers 10000]
+python -m bench.one_target [COMMAND ...] [--runs 5] [--customers 10000]
 
 Exits with 1 if a command has no effect, or if its ratio is above its limit.
 """
@@ -106,7 +106,7 @@ MEASUREMENTS = {
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("commands", nargs="*", metavar="COMMAND", help=", ".join(MEASUREMENTS))
-    parser.add_argument("--runs", type=int, default=3, choices=range(1, 16), metavar="1..15")
+    parser.add_argument("--runs", type=int, default=5, choices=range(1, 16), metavar="1..15")
     parser.add_argument("--customers", type=int, default=10_000)
     arguments = parser.parse_args()
     if unknown := set(arguments.commands) - MEASUREMENTS.keys():
