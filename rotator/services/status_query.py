@@ -60,7 +60,6 @@ from rotator.services.customers.group_summary import (
     read_customer_statuses,
     summarize_group,
 )
-from rotator.services.schedule.lookup import add_schedule_advice
 from rotator.services.selection import (
     describe_unserved_customers,
     resolve_targets,
@@ -213,6 +212,9 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
         quota = check_write_quota(runtime.ledgers, config.openrouter.writes_per_day)
         liveness = read_last_run(runtime.ledgers, config.rules)
         if liveness is not None and liveness[0] is None:
+            # Rarely needed, and importing the schedulers would slow down `status` and `rotate`.
+            from rotator.services.schedule.lookup import add_schedule_advice
+
             liveness = None, add_schedule_advice(config.source, liveness[1])
         status = _build_status_report(runtime, caller.warn, request)
         status = replace(status, quota_warning=quota, last_run=liveness)

@@ -1,6 +1,9 @@
-"""The Vault client costs start-up time and memory, so the embedded store does without it."""
+"""Imports cost start-up time and memory, so a command does without those that it does not need."""
 
 from __future__ import annotations
+
+import subprocess
+import sys
 
 PROGRAM = """
 import atexit, sys
@@ -16,3 +19,11 @@ def test_a_run_does_not_import_the_vault_client(embedded):
     output, errors = process.communicate(timeout=120)
     assert process.returncode == 0, errors
     assert output.splitlines()[-1] == "[]"
+
+
+def test_rotate_and_status_do_not_import_the_schedulers():
+    program = (
+        "import sys, rotator.cli.commands.rotate, rotator.cli.commands.status\n"
+        "sys.exit('rotator.adapters.scheduler' in sys.modules)"
+    )
+    assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
