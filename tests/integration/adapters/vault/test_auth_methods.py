@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import subprocess
 import threading
 import time
 import uuid
@@ -31,6 +32,7 @@ from rotator.adapters.vault.login import (
 from rotator.errors import UnauthorizedError
 from rotator.secret import Secret
 from tests.contract.secret_store_contract import race
+from tests.deployment.guides import blocks
 from tests.integration.adapters.vault.conftest import Connect, ManualClock
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
@@ -515,3 +517,28 @@ def test_a_rejected_secret_id_is_not_retried_often_enough_to_lock_the_role(
             store.read("secret/methods/a")
     held[0], stamp[0] = secret_id(auth_mount), 2
     assert store.read("secret/methods/a").version == 0, "the role is not locked"
+
+
+def test_the_certificate_login_on_the_security_page_works(
+    secure_vault: VaultServer, tmp_path: Path
+) -> None:
+    root = hvac.Client(
+        url=secure_vault.address, token=secure_vault.root_token, verify=str(secure_vault.ca_cert)
+    )
+    authority = Authority(root, "documented")
+    root.sys.create_or_update_policy("rotator", POLICY)
+    (tmp_path / "ca.pem").write_text(authority.certificate)
+    environment = {
+        "PATH": f"{find_program('vault').parent}:{os.environ['PATH']}",
+        "HOME": str(tmp_path),
+        "VAULT_ADDR": secure_vault.address,
+        "VAULT_TOKEN": secure_vault.root_token,
+        "VAULT_CACERT": str(secure_vault.ca_cert),
+    }
+    _, commands = blocks("security.md", "A login for rotator")
+    subprocess.run(["sh", "-euc", commands], env=environment, cwd=tmp_path, check=True)
+
+    put(tmp_path, *authority.issue("rotator"))
+    with certified(secure_vault, CertLogin("rotator", "cert"), tmp_path) as client:
+        assert VaultSecretStore(client).read("secret/methods/a").version == 0
+    root.adapter.close()
