@@ -21,6 +21,7 @@ from rotator.core.ledger.model import (
 from rotator.core.model.actions import Finding, Plan
 from rotator.core.model.snapshot import ObservedLedger, Snapshot
 from rotator.core.reasons import Reason
+from rotator.core.store_kind import VAULT_STORE
 from rotator.core.target import SecretRef, Target
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.controller.target_registry import TargetRegistry
@@ -82,7 +83,7 @@ class Sample:
         """Build the state of a daemon that has been running these targets for nine days."""
         daemon = SimpleNamespace(workers=8, heartbeat=timedelta(seconds=15))
         sha256, targets = digest("configuration"), tuple(self.targets.values())
-        backend = SimpleNamespace(title="Vault")
+        backend = SimpleNamespace(kind=VAULT_STORE)
         config = SimpleNamespace(
             instance=instance,
             sha256=sha256,
