@@ -422,6 +422,9 @@ def plan_reenable_served_key(snapshot: Snapshot) -> Plan | None:
     ledger = snapshot.observed_ledger.ledger
     if ledger is None or ledger.served is None or not snapshot.target.is_configured:
         return None
+    # A leak response ends with a delivery request, which no longer says which key has leaked.
+    if snapshot.request is not None and snapshot.request.deliver:
+        return None
     if (
         not ledger.served.disable_claimed
         or compute_desired_state(snapshot, ledger.served).why is not Reason.DISABLED_BY_US

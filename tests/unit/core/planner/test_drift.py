@@ -490,6 +490,13 @@ def test_a_served_key_that_rotator_disabled_is_enabled_even_under_a_hold() -> No
     assert plan(observed).action == EnableServedKey(A)
 
 
+def test_the_delivery_that_ends_a_leak_response_enables_no_key() -> None:
+    """Another operator has rolled back to the leaked key while the response's hook was running."""
+    stored_ledger = ledger(served=served(disable_claimed=True))
+    observed = snapshot(stored_ledger, listing=listing(issued(A, disabled=True)))
+    assert plan(replace(observed, request=OperatorRequest(deliver=True))).action is None
+
+
 def test_a_key_that_rotator_disabled_is_not_enabled_if_the_secret_has_changed() -> None:
     stored_ledger = ledger(served=served(disable_claimed=True), retiring=(retiring(B),))
     observed = snapshot(
