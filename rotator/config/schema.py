@@ -384,8 +384,8 @@ class StoreConfig(ConfigTable):
     """``[store]``: the embedded store, as an alternative to ``[vault]``."""
 
     path: AbsolutePath
-    """The store's directory. rotator creates it. The secret `secret/billing` is the file
-    `secret/billing.env` in it."""
+    """The store's directory. rotator creates it, unless `audit.path` is inside it. The secret
+    `secret/billing` is the file `secret/billing.env` in it."""
     copy_of: Name | None = None
     """If this directory is a copy of another installation's store, the `instance` of the original."""
     timeout: PositiveDuration = timedelta(seconds=10)

@@ -146,7 +146,11 @@ def resolve_targets(
                 hint = (
                     "`rotator status` lists the targets, and `rotator customer list` the customers"
                 )
-            if any(group.name == name for group in config.groups):
+            groups = [group.name for group in config.groups]
+            customer = parse_customer_ref(name)
+            if groups and not suggestion and customer and customer.group not in groups:
+                hint = _describe_unknown_group(customer.group, groups)
+            if name in groups:
                 hint = f"it is a group: `rotator customer list --group {name}` lists its customers"
             if config.ignored:
                 hint = "it may have been skipped as invalid: fix the errors above"
@@ -154,6 +158,10 @@ def resolve_targets(
             raise InvalidRequestError(message.rstrip("; "))
         resolved[name] = known[name]
     return tuple(resolved.values())
+
+
+def _describe_unknown_group(name: str, groups: Iterable[str]) -> str:
+    return f"there is no group {name!r}; configured groups: {', '.join(groups)}"
 
 
 def resolve_group(config: Config, name: str | None) -> Group:
@@ -171,9 +179,7 @@ def resolve_group(config: Config, name: str | None) -> Group:
             f"there are several groups; choose one with --group: {', '.join(primary_names)}"
         )
     if name is not None and name not in groups:
-        raise InvalidRequestError(
-            f"there is no group {name!r}; configured groups: {', '.join(groups)}"
-        )
+        raise InvalidRequestError(_describe_unknown_group(name, groups))
     return groups[name or primary_names[0]]
 
 

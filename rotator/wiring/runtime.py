@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import secrets
+import shlex
 import socket
 import sys
 from collections.abc import Callable, Iterable
@@ -539,5 +540,17 @@ def _open_audit_trail(
             stream=sys.stderr.buffer,
             tell=emergency,
             patience=wait_budget,
+        )
+    directory = config.audit.path.parent
+    if (
+        config.store is not None
+        and directory == config.store.path
+        and not os.path.lexists(directory)
+    ):
+        # The directory is not created here, because an empty store would hide that one was lost.
+        raise AuditUnavailableError(
+            f"the store {directory}, which contains it, does not exist. If the store was lost, run "
+            "`rotator store restore FILE`, or `rotator adopt --all` without a backup. For a new "
+            f"store, run `mkdir -p -m 700 {shlex.quote(str(directory))}`"
         )
     return FileAuditTrail(config.audit.path, instance=config.instance, clock=clock)

@@ -94,12 +94,20 @@ def require_customer_ref(target_name: str) -> CustomerRef:
 
 
 def validate_customer_ids(
-    runtime: Runtime, customers: CustomerSelection, caller: Caller, *, must_be_new: bool
+    runtime: Runtime,
+    customers: CustomerSelection,
+    caller: Caller,
+    *,
+    must_be_new: bool,
+    stops: bool,
 ) -> None:
     """Check that all customers exist or, with `must_be_new`, that none does.
 
     Also warn about a new id that differs from an existing id only in case or leading zeros. Without
     `must_be_new`, a customer whose settings have never been valid fails the check too.
+
+    Args:
+        stops: whether the request suspends or ends the customers, so that adding them is no remedy.
 
     Raises:
         InvalidRequestError: lists every id that fails the check.
@@ -111,7 +119,9 @@ def validate_customer_ids(
         errors = _describe_existing(group, roster, ids)
         errors += find_case_conflicts(runtime, group, ids).values()
     else:
-        errors = _describe_missing(group, roster, ids, describe_invalid_customers(runtime))
+        errors = _describe_missing(
+            group, roster, ids, describe_invalid_customers(runtime), stops=stops
+        )
     if errors:
         heading = ["nothing was changed:"] if len(ids) > 1 else []
         raise InvalidRequestError("\n".join([*heading, *errors]))
@@ -168,12 +178,18 @@ def _describe_existing(group: Group, roster: Roster, ids: Collection[str]) -> li
 
 
 def _describe_missing(
-    group: Group, roster: Roster, ids: Collection[str], invalid_targets: Mapping[str, str]
+    group: Group,
+    roster: Roster,
+    ids: Collection[str],
+    invalid_targets: Mapping[str, str],
+    *,
+    stops: bool,
 ) -> list[str]:
     """Return error messages for the ids that cannot be changed, because the roster lacks them.
 
     Args:
         invalid_targets: by target name, the error of a customer whose settings were never valid.
+        stops: as for `validate_customer_ids`.
     """
     errors = []
     unknown = []
@@ -185,10 +201,11 @@ def _describe_missing(
     if unknown:
         suggestions = ", ".join(_suggest_ids(unknown[:_MAX_IDS_IN_MESSAGE], roster))
         hint = f"did you mean {suggestions}? " if suggestions else ""
-        errors.append(
-            f"there is no {_format_targets(group, unknown)}: {hint}"
-            f"`rotator customer add {shlex.join(unknown)}` adds {'it' if len(unknown) == 1 else 'them'}"
-        )
+        if stops:
+            hint += f"`rotator customer list --group {group.name}` lists the customers"
+        else:
+            hint += f"`rotator customer add {shlex.join(unknown)}` adds {'it' if len(unknown) == 1 else 'them'}"
+        errors.append(f"there is no {_format_targets(group, unknown)}: {hint}")
     return errors
 
 

@@ -270,7 +270,8 @@ def _save_changes(
     customers, group = request.customers, request.customers.primary_group
     runtime.customers.sync(context)
     roster, now = runtime.customers.roster(group), context.clock.now()
-    validate_customer_ids(runtime, customers, caller, must_be_new=request.add)
+    stops = request.settings.get("state") in {AccessState.SUSPENDED, AccessState.ENDED}
+    validate_customer_ids(runtime, customers, caller, must_be_new=request.add, stops=stops)
     settings = _settings_to_write(request, roster, now)
     increases = _limit_increases(request, roster)
     try:

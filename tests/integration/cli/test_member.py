@@ -55,7 +55,7 @@ def test_the_import_help_names_every_column(stand: Stand) -> None:
     ("words", "expected_message"),
     [
         (["add", "acme"], "already exists"),
-        (["suspend", "other"], "`rotator customer add other`"),
+        (["suspend", "other"], "`rotator customer list --group customers`"),
         (["set", "acme"], "--limit or --policy"),
         (["set", "acme", "--limit", "20/year"], "20/month"),
         (["set", "acme", "--limit", "1000000"], "limit must be below $1,000,000"),

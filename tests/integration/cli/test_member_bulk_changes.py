@@ -63,7 +63,7 @@ def test_one_error_changes_nothing_and_the_message_lists_all_affected_names(stan
     for words, expected in (
         (
             ["suspend", "here", "x", "y"],
-            ["no customers/x, customers/y: `rotator customer add x y`"],
+            ["no customers/x, customers/y: `rotator customer list --group customers`"],
         ),
         (["set", "here", "x y", "--limit", "5"], ["`rotator customer add 'x y'` adds it"]),
         (

@@ -9,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from rotator.cli.app import cli
+from tests.integration.daemon.test_customers import GROUP
 from tests.support.stand import Stand
 
 
@@ -143,3 +144,28 @@ def test_high_impact_commands_first_print_the_instance_that_they_act_on(stand: S
             "rotator: acting on instance test, with secret/rotator at http://127"
         )
     assert "acting on" not in stand.call("rotate", "billing-api").stderr
+
+
+def test_a_misspelled_group_or_customer_gets_advice_that_fits_the_command(embedded) -> None:
+    embedded.write(more=GROUP)
+
+    result = embedded.call("rotate", "customer/acme")
+    assert result.exit_code == 2
+    assert "there is no group 'customer'; configured groups: customers" in result.stderr
+    for command in ("end", "--yes"), ("suspend",):
+        result = embedded.call("customer", *command, "c04l")
+        assert result.exit_code == 2
+        assert "`rotator customer list" in result.stderr
+        assert "customer add" not in result.stderr
+
+
+def test_a_missing_store_that_contains_the_audit_trail_is_named_and_not_created(embedded) -> None:
+    embedded.write([], more=GROUP, audit=str(embedded.store / "audit.jsonl"))
+
+    result = embedded.call("customer", "add", "acme")
+    assert result.exit_code == 1
+    assert "`rotator store restore" in result.stderr
+    assert f"`mkdir -p -m 700 {embedded.store}`" in result.stderr
+    assert not embedded.store.exists()
+    embedded.store.mkdir(0o700)
+    assert embedded.call("customer", "add", "acme").exit_code == 0
