@@ -113,6 +113,7 @@ class StatusRow:
         was_foreign: whether an earlier release recorded the field's value as foreign, although it
             contains a key that this release manages.
         has_secret: whether the secret has a readable version.
+        has_enabled_key: whether any key in the ledger, served or old, was seen to work.
     """
 
     view: TargetStatus
@@ -124,6 +125,7 @@ class StatusRow:
     secret_deletion_time: datetime | None = None
     was_foreign: bool = False
     has_secret: bool = False
+    has_enabled_key: bool = False
 
     @property
     def target(self) -> Target:
@@ -132,6 +134,18 @@ class StatusRow:
     @property
     def state(self) -> TargetState:
         return self.view.state
+
+    @property
+    def has_usable_key(self) -> bool:
+        """Whether the target serves a key, and nothing is known to reject its requests."""
+        healthy = self.state is not TargetState.FOREIGN and not self.view.rejections
+        return self.view.served is not None and healthy
+
+    @property
+    def is_at_limit(self) -> bool:
+        """Whether an active target has reached its limit, which its state may not show."""
+        is_spent = any(finding.state is TargetState.OVER_LIMIT for finding in self.view.rejections)
+        return is_spent and self.view.access is AccessState.ACTIVE
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,8 +214,9 @@ class StatusReport:
 def query_status(config: Config, request: StatusRequest, caller: Caller) -> StatusReport:
     """Return the current state of the requested targets and of the account. Changes nothing.
 
-    Unless the request has names or `all_customers`, customers in a routine state get no row. An
-    unreadable target or a failed key lookup is reported in the result, not raised.
+    Unless the request has names or `all_customers`, customers in a routine state get no row, except
+    in a preview if a change of their keys is due. An unreadable target or a failed key lookup is
+    reported in the result, not raised.
 
     Raises:
         InvalidRequestError: a name is not that of a target or a customer.
@@ -233,7 +248,13 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
     if names or request.all_customers:
         return status
     configured = {target.name for target in config.targets}
-    rows = [row for row in status.rows if row.target.name in configured or _is_noteworthy(row)]
+    rows = [
+        row
+        for row in status.rows
+        if row.target.name in configured
+        or _is_noteworthy(row)
+        or (request.preview and _has_planned_change(row))
+    ]
     return replace(status, rows=rows)
 
 
@@ -586,11 +607,13 @@ def _build_row(target: _ObservedTarget) -> StatusRow:
     status = build_target_status(snapshot, plan)
     ledger = target.stored.observed_ledger.ledger
     has_secret = target.stored.secret.live
+    keys = status.ledger.list_tracked_keys() if status.ledger is not None else ()
     return StatusRow(
         status,
         plan,
         is_new=ledger is None,
         has_secret=has_secret,
+        has_enabled_key=any(snapshot.is_key_valid(key.hash) for key in keys),
         next_attachments=target.next_attachments if status.next_due is not None else (),
         has_working_key=_has_working_key(snapshot),
         secret_deletion_time=snapshot.secret.deletion_time if has_secret else None,
@@ -642,6 +665,11 @@ def _is_noteworthy(row: StatusRow) -> bool:
     """
     exceeds_limit = any(finding.reason is Reason.BYOK_OVER_LIMIT for finding in row.view.findings)
     return exceeds_limit or row.state not in _ROUTINE_STATES
+
+
+def _has_planned_change(row: StatusRow) -> bool:
+    """Return whether the next run changes more than the ledger. First keys are only counted."""
+    return not row.is_new and not isinstance(row.plan.action, UpdateLedger | None)
 
 
 def _build_status_report(
@@ -758,7 +786,12 @@ def _summarize_customers(
             context, tuple(runtime.customers.targets()), report.listing, config.daemon.workers, warn
         )
         if report.listing is not None:
-            working, at_limit = _classify_keys(context, config, statuses.values(), report.listing)
+            # A named customer's row says more than the listing, such as which key is served.
+            rows = [row for row in report.named_rows if row.target.is_customer and row.view.ledger]
+            observed = {row.target.name: row.view for row in rows}
+            others = (status for name, status in statuses.items() if name not in observed)
+            working, at_limit = _classify_keys(context, config, others, report.listing, rows)
+            statuses |= observed
             report = replace(report, customers_at_limit=at_limit)
     writes_per_minute = config.openrouter.writes_per_minute
     served_by = runtime.customers.served_by_siblings()
@@ -766,13 +799,24 @@ def _summarize_customers(
         summarize_group(customer_list, statuses, working, report.now, writes_per_minute, served_by)
         for customer_list in runtime.customers.customer_lists()
     )
-    return replace(report, groups=tuple(groups))
+    return replace(
+        report, groups=tuple(replace(group, is_observed=observes_all) for group in groups)
+    )
 
 
 def _classify_keys(
-    context: Context, config: Config, customers: Iterable[TargetStatus], listing: AccountListing
+    context: Context,
+    config: Config,
+    customers: Iterable[TargetStatus],
+    listing: AccountListing,
+    rows: Sequence[StatusRow],
 ) -> tuple[set[str], tuple[str, ...]]:
-    """Return the active customers who have their key, and those of them who are at their limit."""
+    """Return the customers who have their key, and those of them who are at their limit.
+
+    Args:
+        customers: the customers who were not observed, and are classified by the `listing`.
+        rows: the customers who were observed.
+    """
     now = context.clock.now()
     working: set[str] = set()
     at_limit: list[str] = []
@@ -790,6 +834,7 @@ def _classify_keys(
             unlisted[name] = status.target
     # A key that the listing lacks was deleted, or is in a workspace that the group no longer uses.
     if 0 < len(unlisted) <= MAX_CUSTOMER_LOOKUPS:
-        rows = observe_targets(context, config, tuple(unlisted.values()), unlisted).rows
-        working.update(row.target.name for row in rows if row.state is TargetState.OK)
+        rows = [*rows, *observe_targets(context, config, tuple(unlisted.values()), unlisted).rows]
+    working.update(row.target.name for row in rows if row.has_usable_key)
+    at_limit += (row.target.name for row in rows if row.is_at_limit)
     return working.union(at_limit), tuple(at_limit)

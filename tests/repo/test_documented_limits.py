@@ -32,6 +32,7 @@ CONSTANTS = {
     "customer id": "rotator.core.keys.marker.CUSTOMER_ID_PATTERN",
     "a customer's spending limit": "rotator.core.keys.model.MAX_LIMIT_USD",
     "customers whose spending `customer list` looks up": "rotator.services.customers.group_summary.MAX_CUSTOMER_LOOKUPS",
+    "customers whom `status`, `plan` and `check` look at individually": "rotator.services.customers.group_summary.MAX_CUSTOMER_LOOKUPS",
     "response from Vault, such as a secret version or a ledger": "rotator.adapters.vault.connection.MAX_RESPONSE_BYTES",
     "a secret's file in the embedded store, with all its variables": "rotator.core.secret_size.MAX_SECRET_BYTES",
     "versions of a secret or ledger that the store keeps": "rotator.adapters.embedded.versions.KEPT_VERSIONS",

@@ -90,7 +90,7 @@ def plan(
         print_global_warnings(report)
         if report.rows or not report.groups:
             _print_plan_table(report.rows, report.now, show_all=everything)
-        print_groups(report.groups)
+        print_groups(report.groups, "plan")
         print_last_run(config, report)
         report_row_errors(report.rows)
     return status_exit_code(report)

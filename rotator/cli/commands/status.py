@@ -101,7 +101,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
         else:
             if report.rows or not report.groups:
                 _print_status_table(report.rows, report.now, show_all=everything)
-            print_groups(report.groups)
+            print_groups(report.groups, "status")
             if report.customers_at_limit:
                 echo(f"{format_names(report.customers_at_limit, 5)}: {Reason.LIMIT_SPENT.meaning}")
             if config.warnings:

@@ -154,11 +154,11 @@ def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None
         echo(f"... and {len(notes) - max_notes} more, see --all")
 
 
-def print_groups(groups: Iterable[GroupSummary]) -> None:
+def print_groups(groups: Iterable[GroupSummary], command: str) -> None:
     """Print each group's customer counts, pending first keys and problems.
 
     A group has one summary for each of its customer lists. Their counts are added up, as on the
-    status page.
+    status page. `command` is the name of the command that prints them.
     """
     summaries_by_group: dict[str, list[GroupSummary]] = {}
     for summary in groups:
@@ -172,6 +172,8 @@ def print_groups(groups: Iterable[GroupSummary]) -> None:
         echo(f"{name}: {states}{note}")
         for summary in summaries:
             _print_customer_list_notes(summary)
+        if counts and not all(summary.is_observed for summary in summaries):
+            echo(f"{name}: summary only; `rotator {command} --all` looks at each customer")
 
 
 def _print_customer_list_notes(group: GroupSummary) -> None:

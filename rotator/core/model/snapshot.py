@@ -221,12 +221,14 @@ class PeerEntry:
         key: the key's record in that target's ledger.
         policy: the retirement policy that applies to the key in that target.
         is_delivery_pending: whether that target's served key has yet to be delivered.
+        is_deactivated: whether that target's ledger records a deactivation.
     """
 
     target: Target
     key: ServedKey | RetiringKey
     policy: RetirementPolicy
     is_delivery_pending: bool = False
+    is_deactivated: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -439,6 +441,12 @@ class Snapshot:
         if self.listing is not None and key_hash in self.listing.keys:
             return KeyLookupResult(self.listing.keys[key_hash])
         return None
+
+    def find_rotatable_peers(self, key_hash: str) -> frozenset[str]:
+        """Return the other targets that serve a key, except deactivated ones, which never rotate."""
+        entries = self.peer_entries.get(key_hash, ())
+        deactivated = {entry.target.name for entry in entries if entry.is_deactivated}
+        return frozenset(self.served_by_peers.get(key_hash, ())) - deactivated
 
     def is_key_valid(self, key_hash: str) -> bool:
         """Return whether the key was observed enabled and unexpired. False if it is unobserved."""

@@ -38,7 +38,7 @@ def plan_deactivation(snapshot: Snapshot) -> Plan | None:
     Returns None only for an active target, so a deactivated target never reaches rotation. The
     steps are, in order: mark keys that an operator reports as leaked, disable the keys, correct
     their limits if the cause is an exhausted limit, and clean up. For a recorded deactivation, a
-    read-only command gets only a finding.
+    read-only command gets only findings.
     """
     ledger = snapshot.ledger
     deactivation = compute_deactivation(snapshot)
@@ -48,8 +48,15 @@ def plan_deactivation(snapshot: Snapshot) -> Plan | None:
     if ledger.paused is None:
         return None
     finding = Finding(ledger.paused.why, _describe_deactivation_source(snapshot, ledger.paused))
+    keys_to_disable = [
+        key
+        for key in ledger.list_tracked_keys()
+        if compute_desired_state(snapshot, key).why is ledger.paused.why
+    ]
     if not snapshot.may_read_values:
-        return Plan.from_blocker(finding)
+        valid_keys = (key for key in keys_to_disable if snapshot.is_key_valid(key.hash))
+        blockers = (check_key_used_elsewhere(snapshot, key) for key in valid_keys)
+        return Plan(finding.reason, findings=(finding, *filter(None, blockers)))
     # A leaked key cannot be replaced now. Mark it, so that resuming the target does not enable it.
     if (request := snapshot.request) is not None and request.compromised:
         leaked_keys = ledger.list_tracked_keys()
@@ -60,12 +67,11 @@ def plan_deactivation(snapshot: Snapshot) -> Plan | None:
             edit = edits.MarkCompromised(all_keys=not request.single_key)
             return Plan(Reason.COMPROMISED, UpdateLedger(edit), urgent=True)
     findings = [finding]
-    for key in ledger.list_tracked_keys():
-        if compute_desired_state(snapshot, key).why is ledger.paused.why:
-            key_plan = _plan_key_deactivation(snapshot, ledger.paused, key)
-            if key_plan.action or key_plan.needs:
-                return key_plan
-            findings += key_plan.findings
+    for key in keys_to_disable:
+        key_plan = _plan_key_deactivation(snapshot, ledger.paused, key)
+        if key_plan.action or key_plan.needs:
+            return key_plan
+        findings += key_plan.findings
     if ledger.paused.why is Reason.OVER_LIMIT and (limits_plan := plan_limits(snapshot)):
         return limits_plan
     return _plan_cleanup(snapshot, ledger.paused, findings)

@@ -84,9 +84,9 @@ def check_foreign_value(snapshot: Snapshot) -> Finding | None:
 def check_key_served_twice(snapshot: Snapshot) -> Finding | None:
     """Return a finding if another configured target serves the same key."""
     served = snapshot.served
-    if served is None or not (peers := snapshot.served_by_peers.get(served.hash)):
+    if served is None or not snapshot.served_by_peers.get(served.hash):
         return None
-    names = " ".join(sorted({snapshot.target.name, *peers}))
+    names = " ".join(sorted({snapshot.target.name, *snapshot.find_rotatable_peers(served.hash)}))
     detail = f"To give each target its own key, run `rotator rotate {names}`."
     return Finding(Reason.SERVED_TWICE, detail, served.hash)
 

@@ -14,13 +14,18 @@ def check_key_used_elsewhere(snapshot: Snapshot, key: TrackedKey) -> Finding | N
 
     For a compromised key, only configured targets count, because rotator can give them a new key.
     """
-    peers = sorted(snapshot.served_by_peers.get(key.hash, ()))
+    peers = sorted(snapshot.find_rotatable_peers(key.hash))
     unmanaged = () if key.compromised else snapshot.unmanaged_refs.get(key.hash, ())
     advice = []
     if peers:
         advice.append(
             f"To give {', '.join(peers)} a new key, run `rotator rotate {' '.join(peers)}`."
         )
+    advice += [
+        f"{name} serves it, and cannot be rotated while it is deactivated: remove the key from its secret."
+        for name in sorted(snapshot.served_by_peers.get(key.hash, ()))
+        if name not in peers
+    ]
     for ref in unmanaged:
         field = f"{ref.secret}, which is not in this configuration,"
         if ref.read_error:

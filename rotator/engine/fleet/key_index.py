@@ -221,7 +221,11 @@ class KeyIndex:
                     del entries[key_hash]
             for key in keys:
                 entries.setdefault(key.hash, {})[target.name] = PeerEntry(
-                    target, key, ledger.policy, ledger.is_delivery_pending
+                    target,
+                    key,
+                    ledger.policy,
+                    ledger.is_delivery_pending,
+                    ledger.paused is not None,
                 )
             if keys:
                 self._entry_keys_by_target[target.name] = tuple({key.hash for key in keys})

@@ -43,6 +43,8 @@ class GroupSummary:
         served_by: by customer id, the target of a sibling group that serves the customer's key.
         notes: problems that need the operator's attention.
         warnings: printed like `notes`, but without effect on the exit code.
+        is_observed: whether each customer was observed. Otherwise the summary relies on the key
+            listing, which does not show what the customers' secrets contain.
     """
 
     name: str
@@ -53,6 +55,7 @@ class GroupSummary:
     served_by: Mapping[str, str]
     notes: tuple[str, ...]
     warnings: tuple[str, ...] = ()
+    is_observed: bool = True
 
     @property
     def is_healthy(self) -> bool:
@@ -178,6 +181,15 @@ def is_at_limit(status: TargetStatus, key: IssuedKey | None) -> bool:
     return key is not None and key.is_limit_exhausted
 
 
+def _awaits_first_key(status: TargetStatus) -> bool:
+    """Return whether the ledger, if there is one, has no record of a value in the customer's field."""
+    ledger = status.ledger
+    if ledger is None:
+        return True
+    has_had_key = any(not key.never_served for key in (*ledger.retiring, *ledger.deleted))
+    return ledger.served is None and ledger.foreign is None and not has_had_key
+
+
 def resolve_roster_statuses(
     group: Group,
     roster: Roster,
@@ -214,8 +226,9 @@ def summarize_group(
 ) -> GroupSummary:
     """Return a customer list's counts by access, its customers without a key, and its warnings.
 
-    A customer without a key counts as pending at first, and is in `without_key` only when overdue.
-    If `targets_with_key` is None, no customer counts as either.
+    A customer who has never had a key counts as pending at first, and is in `without_key` only when
+    overdue. Any other customer without a working key is in `without_key` immediately. If
+    `targets_with_key` is None, no customer counts as either.
 
     Args:
         statuses, served_by: as for `resolve_roster_statuses`.
@@ -241,11 +254,10 @@ def summarize_group(
             for customer, status in served_here.items()
             if status.access is AccessState.ACTIVE and status.target.name not in targets_with_key
         )
-    queue_minutes = -(-len(without_key) // writes_per_minute)
+    new = [customer for customer in without_key if _awaits_first_key(customers[customer])]
+    queue_minutes = -(-len(new) // writes_per_minute)
     max_wait = _FIRST_KEY_WAIT + timedelta(minutes=queue_minutes)
-    overdue = tuple(
-        customer for customer in without_key if now - roster.customers[customer].since > max_wait
-    )
+    pending = {customer for customer in new if now - roster.customers[customer].since <= max_wait}
     stopped = {
         customer
         for customer in customer_list.ignored_stops
@@ -255,8 +267,8 @@ def summarize_group(
         name=customer_list.group.name,
         counts=count_customers(customers.values()).by_access,
         served_counts=count_customers(served_here.values()).by_access,
-        pending_first_keys=(len(without_key) - len(overdue), queue_minutes),
-        without_key=overdue,
+        pending_first_keys=(len(pending), queue_minutes),
+        without_key=tuple(customer for customer in without_key if customer not in pending),
         served_by=served_by_sibling,
         notes=tuple(map(str, customer_list.warnings())),
         warnings=tuple(customer_list.ignored_stop_warnings(stopped)),

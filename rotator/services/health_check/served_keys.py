@@ -71,38 +71,35 @@ def check_served_keys(
         hint = "use a management key of the account that the keys belong to"
         yield CheckResult(_CHECK_NAME, False, detail, hint, attention=True)
         return
-    problems = [problem for row in report.rows if (problem := _find_key_problem(row)) is not None]
-    problems += _check_operator_findings(
-        row for row in report.rows if _find_key_problem(row) is None
-    )
+    # In a large group, only the named customers have a row, and `report.rows` lacks them.
+    rows = {row.target.name: row for row in (*report.rows, *named_rows)}.values()
+    key_problems = {row.target.name: found for row in rows if (found := _find_key_problem(row))}
+    problems = [
+        *key_problems.values(),
+        *_check_operator_findings(row for row in rows if row.target.name not in key_problems),
+    ]
     yield from problems
+    failed = {name for name, problem in key_problems.items() if not problem.ok}
     for group in report.groups:
-        if group.without_key:
-            name = f"{group.name}/{group.without_key[0]}"
-            detail = (
-                f"{pluralize(len(group.without_key), 'customer')} of {group.name} without a key"
-            )
-            yield CheckResult(
-                _CHECK_NAME,
-                False,
-                detail,
-                f"`rotator status {name}` shows the cause",
-                attention=True,
-            )
+        names = (f"{group.name}/{customer}" for customer in group.without_key)
+        if unexplained := [name for name in names if name not in failed]:
+            detail = f"{pluralize(len(unexplained), 'customer')} of {group.name} without a key"
+            hint = f"`rotator status {unexplained[0]}` shows the cause"
+            yield CheckResult(_CHECK_NAME, False, detail, hint, attention=True)
     yield from _check_named_targets(context, named_rows, primary_groups)
     yield from _probe_keys(context, (*named_rows, *_sample_one_per_workspace(report.rows)))
-    if auto_deleted := tuple(row.target.name for row in report.rows if row.secret_deletion_time):
+    if auto_deleted := tuple(row.target.name for row in rows if row.secret_deletion_time):
         detail = f"Vault will automatically delete the key of {format_names(auto_deleted)}, unless rotator rewrites the secret in time"
         hint = "set delete_version_after to 0s for that secret or its engine"
         yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
-    yield from _check_limits(report.rows)
+    yield from _check_limits(rows)
     working, counts = _count_targets(report)
     intentional = "".join(
         f"; {counts[state]} {label}"
         for state, label in _INTENTIONAL_REJECTION_LABELS.items()
         if counts[state]
     )
-    if unadopted := [row.target.name for row in report.rows if row.is_new and row.has_secret]:
+    if unadopted := [row.target.name for row in rows if row.is_new and row.has_secret]:
         detail = f"not checked for {format_names(unadopted)}, because rotator has not adopted their keys yet"
         hint = (
             "`rotator plan` shows what the secrets contain. After `rotator run --once`, check again"
@@ -139,23 +136,11 @@ def _is_wrong_account(context: Context, report: StatusReport) -> bool:
         return True
 
 
-def _has_usable_key(row: StatusRow) -> bool:
-    """Return whether the target serves a key, and nothing is known to reject its requests."""
-    healthy = row.state is not TargetState.FOREIGN and not row.view.rejections
-    return row.view.served is not None and healthy
-
-
-def _is_at_limit(row: StatusRow) -> bool:
-    """Return whether an active target has reached its limit, which its state may not show."""
-    is_spent = any(finding.state is TargetState.OVER_LIMIT for finding in row.view.rejections)
-    return is_spent and row.view.access is AccessState.ACTIVE
-
-
 def _count_targets(report: StatusReport) -> tuple[int, Counter[TargetState]]:
     """Return how many targets have a working key, and how many are rejected on purpose, by cause."""
     by_access = count_customers([row.view for row in report.rows]).by_access
     working = sum(
-        _has_usable_key(row) and row.view.access is AccessState.ACTIVE for row in report.rows
+        row.has_usable_key and row.view.access is AccessState.ACTIVE for row in report.rows
     )
     groups_with_rows = {row.target.group for row in report.rows}
     for group in report.groups:
@@ -164,7 +149,7 @@ def _count_targets(report: StatusReport) -> tuple[int, Counter[TargetState]]:
             by_access += group.served_counts
             without_key = len(group.without_key) + group.pending_first_keys[0]
             working += group.served_counts[AccessState.ACTIVE] - without_key
-    at_limit = sum(map(_is_at_limit, report.rows)) + len(report.customers_at_limit)
+    at_limit = sum(row.is_at_limit for row in report.rows) + len(report.customers_at_limit)
     rejected = {
         TargetState.SUSPENDED: by_access[AccessState.SUSPENDED],
         TargetState.ENDED: by_access[AccessState.ENDED],
@@ -291,7 +276,7 @@ def _check_named_targets(
     or low budget are warnings. An active target whose key is unusable for another reason gets no
     result. `primary_groups` only selects the hint.
     """
-    enabled = [row.target for row in rows if _has_usable_key(row) or _is_at_limit(row)]
+    enabled = [row.target for row in rows if row.has_usable_key or row.is_at_limit]
     usage_by_target = (
         {
             snapshot.target.name: compute_budget_usage(snapshot)
@@ -304,9 +289,11 @@ def _check_named_targets(
         name = row.target.name
         usage = usage_by_target.get(name)
         access = row.view.access
-        if access is not AccessState.ACTIVE and _has_usable_key(row):
+        if access is not AccessState.ACTIVE and (row.has_usable_key or row.has_enabled_key):
             detail = f"{name} is {access}, but its key is not disabled yet"
             hint = "`rotator run --once` disables it now"
+            if row.view.attention_findings or (row.view.served and row.view.served.is_read_only):
+                hint = f"`rotator status {name}` shows details"
             yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
         elif access is not AccessState.ACTIVE:
             detail = f"{name} is {access}, so all its keys are disabled"
@@ -352,7 +339,7 @@ def _probe_keys(context: Context, rows: Iterable[StatusRow]) -> Iterator[CheckRe
     warning. An exhausted budget is a failure. A key that works yields nothing.
     """
     rejected: list[str] = []
-    for name, row in {row.target.name: row for row in rows if _has_usable_key(row)}.items():
+    for name, row in {row.target.name: row for row in rows if row.has_usable_key}.items():
         try:
             key_info = _probe_served_key(context, row)
         except TransientError as error:
@@ -393,7 +380,7 @@ def _sample_one_per_workspace(rows: Iterable[StatusRow]) -> tuple[StatusRow, ...
     """Return one target with a usable key per workspace, up to `_MAX_PROBED_WORKSPACES`."""
     by_workspace: dict[str | None, StatusRow] = {}
     for row in rows:
-        if row.view.served is not None and _has_usable_key(row):
+        if row.view.served is not None and row.has_usable_key:
             by_workspace.setdefault(row.view.served.workspace, row)
     return tuple(by_workspace.values())[:_MAX_PROBED_WORKSPACES]
 

@@ -201,3 +201,73 @@ def test_a_customer_in_two_groups_has_one_lock_and_one_key(stand):
             assert listed_access(stand, "--group", "us") == {"acme": "suspended", "beta": "active"}
             assert "us: 1 active, 1 suspended" in stand.call("status").stdout
             assert "one target with a working key; 1 suspended" in words(stand.call("check"))
+
+
+def file_of(embedded, name):
+    return embedded.store / "secret" / "keys" / f"{name}.env"
+
+
+def add_customers(embedded, *names):
+    embedded.write([], more=GROUP)
+    assert embedded.call("customer", "add", *names).exit_code == 0
+
+
+def test_a_customer_whose_key_is_rejected_fails_the_check_at_every_size(embedded):
+    add_customers(embedded, "deleted", "disabled", "ended", "fine", "pasted")
+    targets = embedded.document("status", "--all")["targets"]
+    hashes = {target["name"].partition("/")[2]: target["served"]["hash"] for target in targets}
+    assert embedded.call("customer", "end", "ended", "--yes").exit_code == 0
+    embedded.sandbox.account.set_disabled(hashes["disabled"], disabled=True)
+    file_of(embedded, "pasted").write_text(file_of(embedded, "ended").read_text())
+    assert embedded.call("run", "--once").exit_code == 3
+    embedded.sandbox.account.delete_key(
+        f"Bearer {embedded.sandbox.management_key}", hashes["deleted"]
+    )
+
+    for size in 5, 4:
+        with thresholds_at(size):
+            result = embedded.call("check", "deleted", "disabled", "pasted")
+            assert result.exit_code == 3
+            for name in "deleted", "disabled", "pasted":
+                assert f"FAIL served keys: customers/{name}: " in words(result)
+            assert "one target with a working key; 1 ended" in words(result)
+            assert "without a key" not in words(result)
+            for command in "status", "plan":
+                result = embedded.call(command)
+                assert result.exit_code == 3
+                assert "pending" not in result.stdout
+                assert (f"`rotator {command} --all`" in words(result)) == (size == 4)
+    with thresholds_at(4):
+        (group,) = embedded.document("status", code=3)["groups"]
+        assert (group["coming"], group["without_key"]) == (0, ["deleted", "disabled"])
+
+
+def test_a_suspended_customer_whose_key_is_shared_needs_attention(embedded):
+    add_customers(embedded, "acme", "beta")
+    file_of(embedded, "beta").write_text(file_of(embedded, "acme").read_text())
+    assert embedded.call("customer", "suspend", "beta").exit_code == 3
+    advice = "run `rotator rotate customers/acme`"
+
+    for name in "acme", "beta":
+        result = embedded.call("status", name)
+        assert result.exit_code == 3
+        assert advice in words(result)
+    for size in 2, 1:
+        with thresholds_at(size):
+            output = words(embedded.call("check", "beta"))
+            assert "customers/beta is suspended, but its key is not disabled yet" in output
+            assert advice in output
+            assert "disables it now" not in output
+
+    assert embedded.call("rotate", "acme").exit_code == 0
+    assert "`rotator run --once` disables it now" in words(embedded.call("check", "beta"))
+    assert embedded.call("run", "--once").exit_code == 0
+    assert "so all its keys are disabled" in words(embedded.call("check", "beta"))
+
+
+def test_plan_shows_the_customers_whose_limit_will_change(embedded):
+    add_customers(embedded, "acme")
+    assert embedded.document("plan")["targets"] == []
+    embedded.write([], more=GROUP.replace("20.0", "30.0"))
+    assert "customers/acme now change the limit of a key" in words(embedded.call("plan"))
+    assert embedded.document("status")["targets"] == []
