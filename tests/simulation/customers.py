@@ -211,6 +211,26 @@ class _Account(FakeAccount):
         return replace(minted, key=self.change(minted.key.hash, credits=zero, byok=zero))
 
 
+class _FakeBackend:
+    """What a runtime asks of a store besides its ports. Like Vault, the fakes offer none of it."""
+
+    key_search = None
+
+    def set_clock(self, _fetch_time: object) -> None:
+        """Do nothing, because the fakes have their own clock."""
+
+    def check_write(self, *_: object) -> None:
+        """Do nothing, because only a write shows whether a secret is writable."""
+
+    def find_case_conflicts(self, *_: object) -> dict[str, str]:
+        """Return no conflicts, because the fakes' paths are case-sensitive."""
+        return {}
+
+    def list_permission_warnings(self) -> list[str]:
+        """Return no warnings, because the fakes have no files."""
+        return []
+
+
 class _Process(Runtime):
     """The runtime of one command or daemon, on the fakes."""
 
@@ -455,8 +475,7 @@ class CustomerSimulation:
             config=config,
             mode=mode,
             clock=self.clock,
-            vault=None,
-            database=None,
+            backend=_FakeBackend(),  # type: ignore[arg-type]
             secrets=FakeSecrets(self.vault, self.faults),  # type: ignore[arg-type]
             ledgers=FakeLedgers(self.vault, self.faults),  # type: ignore[arg-type]
             issuer=FakeIssuer(self.account, self.faults),  # type: ignore[arg-type]
