@@ -82,6 +82,10 @@ def hand_over(stand: Stand, before: Program, after: Program, *, from_release_1: 
         )
         after.start("run")
         eventually(lambda: not scenario.unfinished(), "the end of all old keys", 240)
+        if from_release_1:
+            # Without `watch`, only a resync's key listing finds the interrupted rotation's key.
+            after.run("run", "--once")
+            eventually(lambda: not scenario.unfinished(), "the end of the interrupted key", 240)
     assert calling.report().failures == ()
     left = {key for key, shown in stand.issued().items() if not shown["deleted"]}
     served = {
