@@ -167,9 +167,14 @@ def test_recovery_ends_with_working_applications(
     if command == "leaked" and loss.endswith("configuration"):
         installation.run(command)
     if not user.stand.works(installation.keys()[0]):
-        # No ledger knows the revoked key, so the secret has a foreign value.
         assert command == "leaked"
-        installation.call("rotate", "app0", "--overwrite-foreign")
+        output = installation.call("rotate", "app0", "--overwrite-foreign").output
+        if loss == "store":
+            # Not even the secret shows that the revoked key was this target's, so its owner has to
+            # replace it in the file.
+            assert str(installation.files[0]) in output
+            installation.files[0].write_text(f"{FIELD}={user.served('app0')}\n")
+            user.run("deliver", "app0")
     if (loss, command) == ("outdated copy", "uninstall"):
         # The store's files have deleted keys, and the ledgers that knew them are gone.
         for name in user.targets():
