@@ -23,7 +23,7 @@ _SHARED_DIRECTORY = 0o2750
 _PARENT_DIRECTORY = 0o755
 _PRIVATE_FILE = 0o600
 _SHARED_WITH_GROUP = stat.S_ISGID | stat.S_IRGRP
-_ACL_ATTRIBUTE = "system.posix_acl_access"
+ACL_ATTRIBUTE = "system.posix_acl_access"
 _OPEN_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
 # O_NONBLOCK, because opening a named pipe would otherwise wait for a writer.
 _OPEN_FILE = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
@@ -357,7 +357,7 @@ def _copy_read_access(parent: int, leaf: str, descriptor: int) -> None:
             advice = "add rotator's user to that group"
             raise UnreplaceableFileError(errno.EINVAL, cause, advice) from None
     if acl is not None:
-        os.setxattr(descriptor, _ACL_ATTRIBUTE, acl)
+        os.setxattr(descriptor, ACL_ATTRIBUTE, acl)
     os.fchmod(descriptor, _PRIVATE_FILE | readers)
     if os.geteuid() == 0 != status.st_uid:
         os.fchown(descriptor, status.st_uid, -1)
@@ -367,5 +367,5 @@ def _read_acl(descriptor: int) -> bytes | None:
     """Return the access control list that `setfacl` has given a file on Linux, or None."""
     if hasattr(os, "getxattr"):
         with suppress(OSError):  # The file has none, or its file system does not support them.
-            return os.getxattr(descriptor, _ACL_ATTRIBUTE)
+            return os.getxattr(descriptor, ACL_ATTRIBUTE)
     return None

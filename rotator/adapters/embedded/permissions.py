@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from rotator.adapters.embedded.database import DATABASE_FILES, DATABASE_NAME
+from rotator.adapters.embedded.files import ACL_ATTRIBUTE
 
 
 class PermissionProblem(NamedTuple):
@@ -95,7 +96,7 @@ def is_readable_without_ownership(file: Path) -> bool:
         status = file.lstat()
         if not status.st_mode & stat.S_IRGRP:
             return bool(status.st_mode & stat.S_IROTH)
-        if hasattr(os, "listxattr") and "system.posix_acl_access" in os.listxattr(file):
+        if hasattr(os, "listxattr") and ACL_ATTRIBUTE in os.listxattr(file):
             return True
         owner = pwd.getpwuid(status.st_uid)
     except (OSError, KeyError):
