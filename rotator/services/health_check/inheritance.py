@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
 
@@ -12,6 +12,8 @@ from rotator.core.keys.attachments import AttachmentKind
 from rotator.core.keys.guardrail_policies import describe_opt_outs
 from rotator.core.keys.model import find_lost_settings
 from rotator.core.ledger.model import Ledger, TrackedKey
+from rotator.core.target import Target
+from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
 from rotator.engine.observation.attachments import (
     describe_missing_permissions,
@@ -30,8 +32,9 @@ def check_inheritance(
     runtime: Runtime, report: StatusReport, named_rows: Collection[StatusRow]
 ) -> Iterator[CheckResult]:
     """Yield warnings about attachments, opt-outs, unknown settings and log destinations."""
-    yield from _check_attachments(runtime)
-    yield from _check_configured_guardrails(runtime)
+    context = runtime.context()
+    yield from _check_attachments(runtime, context)
+    yield from _check_configured_guardrails(context, runtime.config.targets)
     rows = (*report.rows, *named_rows)
     ledgers = {row.target.name: row.view.ledger for row in rows if row.view.ledger is not None}
     yield from _check_opt_outs(runtime.fleet, ledgers)
@@ -102,34 +105,36 @@ def _check_lost_settings(report: StatusReport, ledgers: dict[str, Ledger]) -> It
         yield CheckResult("key settings", True, detail, hint, warning=True)
 
 
-def _check_configured_guardrails(runtime: Runtime) -> Iterator[CheckResult]:
+def _check_configured_guardrails(
+    context: Context, targets: Iterable[Target]
+) -> Iterator[CheckResult]:
     """Name the configured guardrails that no key has, because nothing shows that they exist.
 
     This is advice and not a warning: a new guardrail has no key until the next rotation.
     """
     unconfirmed: dict[str, None] = {}
-    for settings in (target.key for target in runtime.config.targets):
-        if not settings.guardrail:
-            continue
+    configured = dict.fromkeys(
+        (target.key.workspace_id, target.key.guardrail)
+        for target in targets
+        if target.key.guardrail
+    )
+    for workspace, guardrail_id in configured:
         with suppress(ServiceError):  # reported by `_check_attachments`
-            listings = read_attachment_listings(
-                runtime.context(), settings.workspace_id, _LISTING_TIMEOUT_SECONDS
-            )
+            listings = read_attachment_listings(context, workspace, _LISTING_TIMEOUT_SECONDS)
             assigned = chain.from_iterable(listings[AttachmentKind.GUARDRAIL].by_key.values())
-            if settings.guardrail not in {guardrail.id for guardrail in assigned}:
-                unconfirmed[settings.guardrail] = None
+            if guardrail_id not in {guardrail.id for guardrail in assigned}:
+                unconfirmed[guardrail_id] = None
     if unconfirmed:
         detail = f"not verified, because no key has the guardrail: {format_names([*unconfirmed])}"
         hint = "compare `guardrail` with OpenRouter's console, because a wrong id stops rotation"
         yield CheckResult("guardrails", True, detail, hint)
 
 
-def _check_attachments(runtime: Runtime) -> Iterator[CheckResult]:
+def _check_attachments(runtime: Runtime, context: Context) -> Iterator[CheckResult]:
     """Yield warnings about attachments that a new key cannot inherit, or nothing if all can be.
 
     The causes are a missing permission, a full allowlist, or a logging setting that has no API.
     """
-    context = runtime.context()
     if problem := describe_missing_permissions(context):
         yield CheckResult("guardrails", True, problem.cause, problem.advice, warning=True)
     for allowlist in find_full_allowlists(context):
