@@ -2,12 +2,13 @@
 
 A real daemon and real commands bring one target into each stage of its lifecycle, and customers
 get each kind of setting. The resulting documents, the audit trail and the example configuration
-are written to ``fixtures/release-RELEASE/``, together with a small embedded store. All keys come
-from the sandbox.
+are written to ``fixtures/release-RELEASE/``, together with a small embedded store and its backup.
+All keys come from the sandbox.
 """
 
 from __future__ import annotations
 
+import gzip
 import json
 import shutil
 import sqlite3
@@ -18,7 +19,12 @@ from tempfile import TemporaryDirectory
 
 from rotator.sandbox.server import Sandbox
 from tests.compatibility.stages import Program, UpgradeScenario
-from tests.compatibility.stored_state import GROUP, fixtures_of
+from tests.compatibility.stored_state import (
+    EMBEDDED_TARGETS,
+    GROUP,
+    fixtures_of,
+    install_embedded_store,
+)
 from tests.support.embedded import EmbeddedStand
 from tests.support.paths import ROOT
 from tests.support.stand import ShiftedClock, Stand, eventually
@@ -68,7 +74,7 @@ def save(stand: Stand, folder: Path) -> None:
 
 def record_embedded_store(stand: EmbeddedStand, folder: Path) -> None:
     """Use an embedded store, and write its files and an SQL dump of its database to `folder`."""
-    stand.write(("imported", "created"), more=GROUP)
+    stand.write(EMBEDDED_TARGETS, more=GROUP)
     stand.put(stand.make_key(), "imported")
     program = Program(stand)
     for command in (
@@ -89,6 +95,17 @@ def record_embedded_store(stand: EmbeddedStand, folder: Path) -> None:
     (folder / "rotator.sql").write_text(hide_temporary_path(dump, stand), encoding="utf-8")
 
 
+def record_backup(stand: EmbeddedStand, folder: Path) -> None:
+    """Back up the embedded store that is recorded in `folder`, and write the backup beside it.
+
+    The store is rebuilt from its dump, because the original names a temporary directory.
+    """
+    install_embedded_store(stand, folder)
+    backup = stand.folder / "backup.db"
+    Program(stand).do(f"store backup {backup}")
+    (folder / "backup.db.gz").write_bytes(gzip.compress(backup.read_bytes(), mtime=0))
+
+
 def main(release: str) -> None:
     times = ShiftedClock()
     # No seed, so that a test that restores this state is not issued the same keys again.
@@ -99,12 +116,13 @@ def main(release: str) -> None:
             save(stand, fixtures_of(release))
         finally:
             stand.close()
-    with TemporaryDirectory() as folder, Sandbox(now=times) as sandbox:
-        embedded = EmbeddedStand(Path(folder), sandbox, times)
-        try:
-            record_embedded_store(embedded, fixtures_of(release) / "embedded")
-        finally:
-            embedded.close()
+    for record in (record_embedded_store, record_backup):
+        with TemporaryDirectory() as folder, Sandbox(now=times) as sandbox:
+            embedded = EmbeddedStand(Path(folder), sandbox, times)
+            try:
+                record(embedded, fixtures_of(release) / "embedded")
+            finally:
+                embedded.close()
 
 
 if __name__ == "__main__":

@@ -1,11 +1,15 @@
-"""The documents that each release stored in Vault, from `fixtures/release-N/state/`."""
+"""What each release stored in Vault and in the embedded store, from `fixtures/release-N/`."""
 
 from __future__ import annotations
 
 import json
+import shutil
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from tests.support.embedded import EmbeddedStand
 from tests.support.stand import Stand
 
 FIXTURES = Path(__file__).with_name("fixtures")
@@ -20,6 +24,9 @@ name = "customers"
 members = "secret/customers"
 secret = "secret/keys/{member}"
 """
+
+EMBEDDED_TARGETS = ("imported", "created")
+"""The configured targets of each recorded embedded store."""
 
 
 def fixtures_of(release: int | str) -> Path:
@@ -47,3 +54,12 @@ def restore(stand: Stand, release: str, *more: str) -> list[str]:
         stand.sandbox.vault.write(f"rotator/{name}", document)
     stand.write([*targets, *more], more=GROUP)
     return targets
+
+
+def install_embedded_store(stand: EmbeddedStand, recorded: Path) -> None:
+    """Create the stand's store from a release's `embedded/` folder, and configure its targets."""
+    stand.store.mkdir(0o700)
+    shutil.copytree(recorded / "secret", stand.store / "secret")
+    with closing(sqlite3.connect(stand.store / "rotator.db")) as connection:
+        connection.executescript((recorded / "rotator.sql").read_text(encoding="utf-8"))
+    stand.write(EMBEDDED_TARGETS, more=GROUP)

@@ -1,4 +1,4 @@
-"""The previous release works again once `files` and the new hook settings are removed."""
+"""0.5.0 works again once `files` and the new hook settings are removed."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""The embedded stores of earlier releases can still be read and written."""
+"""The embedded stores of earlier releases can be read and written, and their backups restored."""
 
 from __future__ import annotations
 
-import shutil
+import gzip
+import re
 import sqlite3
 from contextlib import closing
 from datetime import UTC, datetime
@@ -17,9 +18,23 @@ from rotator.engine.installation import read_installation
 from rotator.secret import SecretFields
 from tests.compatibility.history import PREVIOUS
 from tests.compatibility.stages import Program
-from tests.compatibility.stored_state import FIXTURES, GROUP
+from tests.compatibility.stored_state import (
+    EMBEDDED_TARGETS,
+    FIXTURES,
+    GROUP,
+    install_embedded_store,
+)
 
 STORES = sorted(folder.parent.name for folder in FIXTURES.glob("release-*/embedded"))
+BACKUPS = sorted(file.parents[1].name for file in FIXTURES.glob("release-*/embedded/backup.db.gz"))
+
+
+def use_default_workspace(embedded):
+    """Configure the workspace of new keys, because the recorded one belongs to another sandbox."""
+    setting = f'key.workspace_id = "{embedded.sandbox.account.default_workspace}"\n'
+    embedded.path.write_text(
+        re.sub(r"(?m)^secret = .*\n", rf"\g<0>{setting}", embedded.path.read_text())
+    )
 
 
 def test_schema_1_is_opened_and_its_interrupted_write_is_completed(tmp_path):
@@ -42,28 +57,45 @@ def test_schema_1_is_opened_and_its_interrupted_write_is_completed(tmp_path):
 
 @pytest.mark.parametrize("release", STORES)
 def test_the_store_of_each_release_opens_whole_and_can_be_rotated(embedded, release):
-    recorded = FIXTURES / release / "embedded"
-    embedded.store.mkdir(0o700)
-    shutil.copytree(recorded / "secret", embedded.store / "secret")
-    with closing(sqlite3.connect(embedded.store / "rotator.db")) as connection:
-        connection.executescript((recorded / "rotator.sql").read_text())
-    embedded.write(("imported", "created"), more=GROUP)
+    install_embedded_store(embedded, FIXTURES / release / "embedded")
 
     # The recorded keys belong to another sandbox, so the targets need attention.
     targets = {
         target["name"]: target for target in embedded.document("status", "--all", code=3)["targets"]
     }
     assert targets.keys() == {"imported", "created", "customers/acme"}
-    for name in ("imported", "created"):
+    for name in EMBEDDED_TARGETS:
         assert targets[name]["served"]["hash"] == embedded.served(name)
         assert len(targets[name]["retiring"]) == 1
     assert embedded.document("member", "list")["members"][0]["limit"] == 20
-    # The recorded workspace does not exist here either. "created" is the file's last table.
-    with embedded.path.open("a") as config:
-        config.write(f'key.workspace_id = "{embedded.sandbox.account.default_workspace}"\n')
+    use_default_workspace(embedded)
     result = embedded.call("rotate", "created")
     assert result.exit_code == 0, result.output
     assert embedded.works(embedded.value("created"))
+
+
+@pytest.mark.parametrize("release", BACKUPS)
+def test_the_backup_of_each_release_is_restored_and_its_targets_get_working_keys(embedded, release):
+    recorded = FIXTURES / release / "embedded"
+    backup = embedded.folder / "backup.db"
+    backup.write_bytes(gzip.decompress((recorded / "backup.db.gz").read_bytes()))
+    embedded.write(EMBEDDED_TARGETS, more=GROUP)
+    use_default_workspace(embedded)
+
+    result = embedded.call("store", "restore", str(backup), "--yes")
+
+    # The recorded keys do not exist in this sandbox, so an operator must decide on the customer.
+    assert result.exit_code == 3, result.output
+    assert all(embedded.works(embedded.value(name)) for name in EMBEDDED_TARGETS)
+    customer_file = "secret/keys/acme.env"
+    assert (embedded.store / customer_file).read_text() == (recorded / customer_file).read_text()
+    assert embedded.document("customer", "list")["members"][0]["limit"] == 20
+
+
+def test_the_previous_release_has_a_recorded_store_and_backup(released):
+    source = (released(PREVIOUS) / "rotator/__init__.py").read_text()
+    version = re.search(r'__version__ = "(.+)"', source)[1]
+    assert f"release-{version}" in set(STORES) & set(BACKUPS)
 
 
 @pytest.mark.slow

@@ -33,7 +33,7 @@ def test_release_4_replaces_a_leaked_key_and_this_version_restores_its_policy(
 
 
 @pytest.mark.slow
-def test_the_previous_release_rotates_a_target_with_a_note_about_a_restriction(stand, released):
+def test_release_5_rotates_a_target_with_a_note_about_a_restriction(stand, released):
     account, first = stand.sandbox.account, adopt(stand)
     account.opt_out(account.add_policy("budget", default=True), first)
     output(stand, *EMERGENCY)
