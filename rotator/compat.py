@@ -93,6 +93,7 @@ MEMBER_ALIASES: Mapping[str, Mapping[str, str]] = {
         "vault_away": "outage",
         "without_vault": "current_outage",
     },
+    "rotator.engine.operations.operation.UnknownKeyError": {"told": "already_logged"},
     "rotator.wiring.runtime.Runtime": {
         "begun": "started_contexts",
         "gate": "rate_limiter",

@@ -362,6 +362,11 @@ class VaultConfig(ConfigTable):
     kind: ClassVar[StoreKind] = VAULT_STORE
 
     @property
+    def title(self) -> str:
+        """What messages call this store. This is for other programs; rotator uses `kind`."""
+        return self.kind.title
+
+    @property
     def location(self) -> str:
         """Where this store is."""
         return self.address
@@ -392,6 +397,11 @@ class StoreConfig(ConfigTable):
     """How long to wait while another process has locked the database."""
 
     kind: ClassVar[StoreKind] = EMBEDDED_STORE
+
+    @property
+    def title(self) -> str:
+        """What messages call this store. This is for other programs; rotator uses `kind`."""
+        return self.kind.title
 
     @property
     def location(self) -> str:

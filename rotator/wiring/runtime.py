@@ -51,6 +51,7 @@ from rotator.wiring.credentials import (
     validate_credential_sources,
 )
 from rotator.wiring.mode import Mode, Needs, resolve_needs
+from rotator.wiring.released_arguments import accept_released_arguments
 from rotator.wiring.stores import EmbeddedBackend, VaultBackend
 
 if TYPE_CHECKING:
@@ -121,6 +122,7 @@ def _run_in_parallel(
         pool.shutdown(wait=False, cancel_futures=True)
 
 
+@accept_released_arguments
 @dataclass(frozen=True, slots=True)
 class Runtime:
     """The clients, stores and shared state of one command or daemon. Call `close` when done.

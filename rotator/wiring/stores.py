@@ -9,9 +9,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from rotator.config import SecretResolver
+from rotator.config import Config, SecretResolver
 from rotator.config.schema import StoreConfig, VaultConfig
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef, fold_case
@@ -255,6 +255,27 @@ class EmbeddedBackend(StoreBackend):
 
     def close(self) -> None:
         self.database.close()
+
+
+def wrap_open_stores(
+    config: Config, vault: Any, database: Any, secrets: Any, ledgers: Any
+) -> VaultBackend | EmbeddedBackend:
+    """Return a backend for a connection and ports that another program has created.
+
+    The constructors are bypassed, because they would create a second connection.
+    """
+    backend: VaultBackend | EmbeddedBackend
+    if isinstance(config.backend, VaultConfig):
+        backend = object.__new__(VaultBackend)
+        backend.table = config.backend
+        backend.vault = vault
+    else:
+        backend = object.__new__(EmbeddedBackend)
+        backend.database = database
+        backend.key_search = secrets
+    backend.secrets = secrets
+    backend.ledgers = ledgers
+    return backend
 
 
 def build_embedded_settings(table: StoreConfig) -> EmbeddedSettings:
