@@ -23,17 +23,16 @@ import click
 from prometheus_client.parser import text_string_to_metric_families
 from pydantic import BaseModel
 
-import rotator
 from rotator.cli import exit_codes
 from rotator.cli.app import COMMAND_ALIASES, cli
 from rotator.cli.commands.run import run
 from rotator.cli.common.target_format import plan_to_json
-from rotator.compat import ALIASES
 from rotator.config.load import TABLE_MODELS, TopLevelTable
 from rotator.core.model.actions import Action, ObservationNeed
 from rotator.core.planner.status import build_target_status
 from rotator.sandbox.server import Sandbox
 from rotator.web.metrics import METRIC_DEFINITIONS
+from tests.compatibility.signatures import exports
 from tests.compatibility.stored_fields import full_documents
 from tests.integration.daemon.test_http import ended, http_get, running, table
 from tests.support.paths import ROOT
@@ -219,21 +218,6 @@ def plan_values() -> dict[str, list[str]]:
     changes = [printed(action=object.__new__(kind))["change"] for kind in typing.get_args(Action)]
     needs = printed(needs=tuple(map(object.__new__, typing.get_args(ObservationNeed))))["needs"]
     return {"change": sorted(changes), "need": sorted(needs)}
-
-
-def exports() -> dict[str, list[str]]:
-    """Return the exported names that can actually be imported, by module."""
-    names = [module.name for module in walk_packages(rotator.__path__, "rotator.")]
-    names = [name for name in names if not name.startswith("rotator.sandbox")]  # not public
-    exported = {
-        module: {*getattr(module, "__all__", ()), *ALIASES.get(module.__name__, ())}
-        for module in map(import_module, ["rotator", *names])
-    }
-    return {
-        module.__name__: sorted(name for name in declared if hasattr(module, name))
-        for module, declared in exported.items()
-        if declared
-    }
 
 
 def chart() -> Iterator[str]:
