@@ -1,4 +1,4 @@
-"""Finds the line number of each key in a TOML document, which `tomllib` does not report.
+"""Finds the position of each key and value in a TOML document, which `tomllib` does not report.
 
 The scanner does not validate anything, because `tomllib` has already parsed the document.
 """
@@ -8,18 +8,38 @@ from __future__ import annotations
 import re
 import tomllib
 from bisect import bisect_right
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 
 KeyPath = tuple[str | int, ...]
 """The keys and array indexes that lead to a value, such as ``("target", 2, "name")``."""
 
-_BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
-_BARE_VALUE = re.compile(r"[^,\]}#\n]*")
+BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
+_BARE_VALUE = re.compile(r"(?:[ \t]*[^,\]}#\s])*")
 _MAX_KEY_DEPTH = 100
 """The most segments in a dotted key. Each prefix is stored, so memory use is quadratic."""
 
 _WHITESPACE_OR_COMMENT = re.compile(r"(?:[ \t\r\n]|#[^\n]*)*")
+
+
+@dataclass(frozen=True, slots=True)
+class Statement:
+    """A table's header, or a ``key = value`` pair, which may be inside an inline table.
+
+    Attributes:
+        path: the table or the key that the statement defines.
+        table: the table to which the key is relative. For a header, that is its own table.
+        span: the statement's characters, without a comment after it.
+    """
+
+    path: KeyPath
+    table: KeyPath
+    span: slice
+
+    @property
+    def is_header(self) -> bool:
+        return self.path == self.table
 
 
 def index_key_lines(document: str) -> Mapping[KeyPath, int]:
@@ -28,10 +48,7 @@ def index_key_lines(document: str) -> Mapping[KeyPath, int]:
     The line of a table is the line of its first header or dotted key. If the scanner meets syntax
     that it cannot handle, the result contains the lines that it has found up to that point.
     """
-    scanner = _TomlScanner(document.replace("\r\n", "\n"))
-    with suppress(IndexError, ValueError, RecursionError):
-        scanner.scan_document()
-    return scanner.lines
+    return _scan(document.replace("\r\n", "\n")).lines
 
 
 def index_value_spans(document: str) -> Mapping[KeyPath, slice]:
@@ -40,10 +57,22 @@ def index_value_spans(document: str) -> Mapping[KeyPath, slice]:
     A table that has a header or dotted keys is not included. If the scanner meets syntax that it
     cannot handle, the result contains the values that it has found up to that point.
     """
+    return _scan(document).spans
+
+
+def index_statements(document: str) -> Sequence[Statement]:
+    """Return the statements of a document, in the order in which they end.
+
+    If the scanner meets syntax that it cannot handle, the result ends at that point.
+    """
+    return _scan(document).statements
+
+
+def _scan(document: str) -> _TomlScanner:
     scanner = _TomlScanner(document)
     with suppress(IndexError, ValueError, RecursionError):
         scanner.scan_document()
-    return scanner.spans
+    return scanner
 
 
 def find_line(lines: Mapping[KeyPath, int], path: KeyPath) -> int | None:
@@ -65,12 +94,13 @@ class _TomlScanner:
         self.offset = 0
         self.lines: dict[KeyPath, int] = {}
         self.spans: dict[KeyPath, slice] = {}
+        self.statements: list[Statement] = []
         self._line_starts = [0, *(newline.end() for newline in re.finditer("\n", text))]
         # The number of tables scanned so far in each array of tables.
         self._table_array_lengths: dict[KeyPath, int] = {}
 
     def scan_document(self) -> None:
-        """Scan the whole text, and fill `lines` and `spans`."""
+        """Scan the whole text, and fill `lines`, `spans` and `statements`."""
         table: KeyPath = ()
         while self._peek_token():
             if self.text.startswith("[[", self.offset):
@@ -112,6 +142,7 @@ class _TomlScanner:
             if path in self._table_array_lengths:
                 path += (self._table_array_lengths[path] - 1,)
                 self._record_line(path, start)
+        self.statements.append(Statement(path, path, slice(start, self.offset)))
         return path
 
     def _scan_key_value(self, table: KeyPath) -> None:
@@ -124,6 +155,7 @@ class _TomlScanner:
             self._record_line(path, start)
         self._expect("=")
         self._scan_value(path)
+        self.statements.append(Statement(path, table, slice(start, self.offset)))
 
     def _scan_dotted_key(self) -> list[str]:
         """Consume a key such as ``a.b``, and return its unquoted segments."""
@@ -142,7 +174,7 @@ class _TomlScanner:
             start = self.offset
             self._scan_string()
             return str(tomllib.loads(f"key = {self.text[start : self.offset]}")["key"])
-        match = _BARE_KEY.match(self.text, self.offset)
+        match = BARE_KEY.match(self.text, self.offset)
         if not match:
             raise ValueError("no key")
         self.offset = match.end()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from rotator.config import Config, SecretResolver, SecretSource, editor, parse
+from rotator.config import Config, SecretResolver, SecretSource, editor, parse, toml_edit
 from rotator.config.generator import render_target
 from rotator.core.keys.discovery import ProposedTarget
 from rotator.errors import ConfigurationError
@@ -18,34 +18,40 @@ def apply_plan(plan: AddPlan, config: Config, text: str) -> tuple[Config, str]:
     """Return the configuration that a plan leads to, and its text. No file is changed.
 
     Raises:
-        AddRefusedError: the result would be invalid, for example because of inline tables.
+        AddRefusedError: the text cannot be edited, or the result would be invalid.
     """
+    try:
+        text = _edit_targets_and_hooks(plan, config, text)
+    except toml_edit.TomlEditError as error:
+        raise AddRefusedError(f"{config.source}: {error.summary}") from None
+    try:
+        return parse(text.encode(), config.source), text
+    except ConfigurationError as error:
+        raise AddRefusedError(
+            f"cannot edit {config.source}, because the result would be invalid: {error.problems[0]}"
+        ) from None
+
+
+def _edit_targets_and_hooks(plan: AddPlan, config: Config, text: str) -> str:
     indexes = {target.name: index for index, target in enumerate(config.targets)}
     for target in plan.targets:
         if target.origin is TargetOrigin.CONFIGURATION:
             text = _edit_target(text, config, indexes[target.name], target)
         else:
-            text = editor.append_table(text, _render_new_target(target))
+            text = toml_edit.append_table(text, _render_new_target(target))
         if (change := target.hook) is not None and not change.is_unchanged:
             text = (
-                editor.append_table(text, editor.render_hook(change.hook))
+                toml_edit.append_table(text, editor.render_hook(change.hook))
                 if change.index is None
                 else editor.update_hook(text, change.index, change.hook)
             )
-    try:
-        return parse(text.encode(), config.source), text
-    except ConfigurationError as error:
-        raise AddRefusedError(
-            f"cannot edit {config.source}, because the result would be invalid: {error.problems[0]}",
-            "if the file has inline tables, write them as [openrouter], [[target]] and [[hook]] "
-            "tables, and run the command again",
-        ) from None
+    return text
 
 
 def _edit_target(text: str, config: Config, index: int, plan: TargetPlan) -> str:
     """Return the text with a plan's files in the `files` of an existing target."""
     for file in plan.new_files:
-        text = editor.add_target_file(text, index, file)
+        text = toml_edit.append_element(text, ("target", index, "files"), file)
     imported = config.targets[index].imported_from
     for position in reversed(range(len(imported))):
         if imported[position] in plan.moved_files:
@@ -88,6 +94,11 @@ def apply_network_changes(plan: AddPlan, text: str, proxy: str | SecretSource | 
         proxy: the value for `openrouter.proxy`. Without it, the plan's printable value stands in,
             which tests the edit before a password is saved.
     """
-    for name, value in plan.network_changes:
-        text = editor.set_value(text, "openrouter", name, (name == "proxy" and proxy) or value)
+    values: dict[str, object] = dict(plan.network_changes)
+    if isinstance(proxy, SecretSource):
+        values["proxy"] = proxy.model_dump(mode="json", exclude_none=True)
+    elif proxy is not None:
+        values["proxy"] = proxy
+    for name, value in values.items():
+        text = toml_edit.set_value(text, ("openrouter", name), value)
     return text

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import shlex
 import stat
-import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum
@@ -14,8 +12,8 @@ from typing import Any
 
 from rotator.config import Config, SecretSource, parse
 from rotator.config.schema import TokenAuth
-from rotator.config.toml_positions import KeyPath, index_key_lines, index_value_spans
-from rotator.errors import ConfigurationError
+from rotator.config.toml_edit import set_value
+from rotator.config.toml_positions import KeyPath
 from rotator.services.errors import InvalidRequestError
 from rotator.services.generate.files import GeneratedFile
 from rotator.services.generate.host_paths import (
@@ -51,7 +49,7 @@ def adapt_config(config: Config, platform: Platform, *, keep_token: bool) -> Ser
 
     Returns the adapted text and the operator's next steps. No file is written. Outside systemd, the
     audit trail goes to standard output, and HTTP listens on all addresses. Raises
-    `InvalidRequestError` for an embedded store on Kubernetes, and `ConfigurationError` if a setting
+    `InvalidRequestError` for an embedded store on Kubernetes, and `TomlEditError` if a setting
     is written in a form that cannot be edited.
 
     Args:
@@ -65,14 +63,7 @@ def adapt_config(config: Config, platform: Platform, *, keep_token: bool) -> Ser
         )
     text = config.source.read_text(encoding="utf-8-sig")
     for path, value in _plan_changes(config, platform, keep_token=keep_token):
-        try:
-            text = _set_value(text, path, value)
-        except ValueError:
-            problem = (
-                f"{config.source}: cannot change {format_setting(path)}: write it below "
-                f"[{path[0]}] in the form `{path[1]} = …`, and run the command again"
-            )
-            raise ConfigurationError((problem,)) from None
+        text = set_value(text, path, value)
     adapted = parse(text.encode(), config.source)
     list_path_steps = list_systemd_steps if platform is Platform.SYSTEMD else list_container_steps
     steps = (*_list_steps(config, adapted), *list_path_steps(adapted))
@@ -169,39 +160,3 @@ def _list_steps(original: Config, adapted: Config) -> Iterator[str]:
             f"the service expects the store in {STATE_DIRECTORY}: unless you have moved it, run "
             f"`rotator --config {shlex.quote(str(original.source))} store move {STATE_DIRECTORY}`"
         )
-
-
-def _set_value(text: str, path: KeyPath, value: object) -> str:
-    """Replace a value in a TOML document, or add it to a top-level table.
-
-    Returns the edited text. A missing table is appended.
-
-    Raises:
-        ValueError: the document defines the value or its table in a form that is not supported.
-    """
-    rendered = _render_value(value)
-    if span := index_value_spans(text).get(path):
-        edited = text[: span.start] + rendered + text[span.stop :]
-    elif header_line := index_key_lines(text).get(path[:1]):
-        lines = text.split("\n")
-        lines.insert(header_line, f"{path[-1]} = {rendered}")
-        edited = "\n".join(lines)
-    else:
-        edited = f"{text}\n[{path[0]}]\n{path[-1]} = {rendered}\n"
-    # The edit is textual, so verify that it changed this value and nothing else.
-    expected = tomllib.loads(text)
-    table: Any = expected
-    for key in path[:-1]:
-        table = table[key] if isinstance(key, int) else table.setdefault(key, {})
-    table[path[-1]] = value
-    if tomllib.loads(edited) != expected:
-        raise ValueError(path)
-    return edited
-
-
-def _render_value(value: object) -> str:
-    """Return a value as TOML. A dictionary becomes an inline table."""
-    if isinstance(value, dict):
-        pairs = (f"{key} = {_render_value(inner)}" for key, inner in value.items())
-        return "{ " + ", ".join(pairs) + " }"
-    return json.dumps(value)

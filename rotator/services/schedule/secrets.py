@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from rotator.config import Config, SecretResolver, parse
-from rotator.config.editor import replace_variable_with_file
+from rotator.config.toml_edit import set_value
 from rotator.errors import ConfigurationError, RotatorError
 from rotator.secret import Secret
 from rotator.services.add.config_file import ensure_replaceable, read_config, write_config
@@ -79,7 +79,7 @@ def move_key_tentatively(move: KeyMove) -> Iterator[Path]:
             if file not in existing_files:
                 undo.callback(file.unlink)
             file.chmod(0o600)  # an existing file with the same key may be less private
-        text = replace_variable_with_file(move.text, _MANAGEMENT_KEY, str(file))
+        text = set_value(move.text, _MANAGEMENT_KEY, {"file": str(file)})
         parse(text.encode(), move.config)
         with _explain_failure(f"change {move.config}"):
             write_config(move.config, text, move.text)

@@ -262,11 +262,11 @@ def test_a_suggested_command_works_with_a_space_in_the_path(
     assert shlex.split(command)[2] == str(config)
 
 
-def test_a_setting_that_cannot_be_edited_is_named(config: Path) -> None:
+def test_a_reference_with_dotted_keys_is_adapted_in_that_form(config: Path) -> None:
     config.write_text(config.read_text().replace('_key = { env = "KEY" }', '_key.env = "KEY"'))
     result = generate(config, "service-config")
-    assert (result.exit_code, result.stdout) == (2, "")
-    assert "cannot change openrouter.management_key" in result.stderr
+    assert '# my comment\nmanagement_key.credential = "rotator.management-key"\n' in result.stdout
+    assert '"KEY"' not in result.stdout
 
 
 def test_the_delivery_page_links_to_every_shipped_example() -> None:

@@ -6,7 +6,7 @@ import tomllib
 
 import pytest
 
-from rotator.config import editor
+from rotator.config import editor, toml_edit
 from rotator.config.generator import IMPORTED_FROM_COMMENT
 
 BEFORE = '[[target]]\nname = "other"\nsecret = "s/o"\n\n[policy.a]\n\n[[target]]  # mine\n  secret = "s/a"  # here\n'
@@ -27,7 +27,7 @@ AFTER = "\n# about the key\n[target.key]\nlimit = 5\n"
 )
 def test_a_file_is_added_in_the_style_of_the_array(old, new, newline):
     old, new = ((BEFORE + text + AFTER).replace("\n", newline) for text in (old, new))
-    assert editor.add_target_file(old, 1, "/n") == new
+    assert toml_edit.append_element(old, ("target", 1, "files"), "/n") == new
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_an_imported_file_is_removed_without_the_operators_comments(old, positio
 def test_a_hook_keeps_every_character_and_is_recognized_after_an_update():
     text = 'it\'s "a" $HOME `b` \\n ]] # é\U0001f511 \x7f\x1b\t\n'
     hook = editor.ShellHook("app", text, text, text, text)
-    document = editor.append_table('[[hook]]\non = "published"', editor.render_hook(hook))
+    document = toml_edit.append_table('[[hook]]\non = "published"', editor.render_hook(hook))
     table = tomllib.loads(document)["hook"][1]
     assert (table["call"], table["directory"], table["path"]) == (["sh", "-c", text], text, text)
     document = document.replace('"5m"', '"9m"  # slow')
