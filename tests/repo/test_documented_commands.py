@@ -165,6 +165,7 @@ RELEASE, ADOPT, DISABLE = "rotator release NAME", "rotator adopt NAME", "rotator
 MOUNT = "rotator vault-policy --mount team-a/secret"
 
 NAMES_ONLY = {
+    "rotator add /srv/billing/.env",
     "rotator deliver NAME",
     "rotator rollback billing",
     "rotator demo",
