@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from rotator.core.keys.model import IssuedKey
+from rotator.engine.observation.key_listing import is_hidden
 from rotator.errors import RejectedError, ServiceError
 from rotator.ports import KeyIssuer
 
@@ -23,7 +24,7 @@ def list_account_keys(
     try:
         workspaces = issuer.list_workspaces()
     except ServiceError as error:
-        if error.status not in {403, 404}:
+        if not is_hidden(error):
             raise
         keys = issuer.list_keys(None)  # also rejected if this is not a management key
         warn(

@@ -217,6 +217,18 @@ def management_key_error(
     return UnauthorizedError(SERVICE, operation, detail, advice, status=status)
 
 
+def route_unauthorized_error(
+    response: OpenRouterResponse, context: RequestContext
+) -> RejectedError:
+    """Return the error for a 401 from one route, although ``GET /key`` accepts the management key."""
+    detail, advice = _describe_response(response, context)
+    advice = advice or (
+        "the management key itself is valid, so check its permissions at "
+        f"{MANAGEMENT_KEYS_URL}, and ask OpenRouter's support if it has all of them"
+    )
+    return RejectedError(SERVICE, context.operation, detail, advice, status=response.status)
+
+
 def _describe_response(response: OpenRouterResponse, context: RequestContext) -> Problem:
     """Return the cause of a failed response, from documented fields only, and any advice."""
     status = f"HTTP {response.status}"

@@ -131,12 +131,14 @@ class PoliciesApi:
         try:
             state = self._fetch_assignment_state(operation, key_hash, kind, workspace, time_left())
         except RejectedError as error:
-            if error.status == 403:
+            if error.status in (401, 403):
                 raise
             # 400 is the response for a deleted key, but also for one that was just created.
             if error.status == 404 or self._get_key(key_hash, time_left()) is None:
                 return PolicyAssignment()
-            raise TransientError(SERVICE, operation, error.detail, status=error.status) from None
+            raise TransientError(
+                SERVICE, error.operation, error.detail, status=error.status
+            ) from None
         policies = frozenset(Attachment(kind, policy_id) for policy_id in state.policy_ids)
         return PolicyAssignment(policies, opted_out=state.opted_out and not policies)
 
@@ -149,15 +151,36 @@ class PoliciesApi:
         """
         operation = f"assign the {policy} to a key"
         time_left = start_countdown(self._clock, operation, seconds)
+        self._set_assigned(operation, key_hash, policy, workspace, time_left, assigned=True)
+
+    def unassign(self, key_hash: str, policy: Attachment, seconds: float) -> None:
+        """Remove a policy from a key. A deleted key needs no change."""
+        operation = f"remove the {policy} from a key"
+        time_left = start_countdown(self._clock, operation, seconds)
+        if (key := self._get_key(key_hash, time_left())) is not None:
+            workspace = key.workspace_id
+            self._set_assigned(operation, key_hash, policy, workspace, time_left, assigned=False)
+
+    def _set_assigned(
+        self,
+        operation: str,
+        key_hash: str,
+        policy: Attachment,
+        workspace: str | None,
+        time_left: Callable[[], float],
+        *,
+        assigned: bool,
+    ) -> None:
+        """Assign or unassign a policy by check-and-set, unless the key is in that state already."""
         state = self._fetch_assignment_state(
             operation, key_hash, policy.kind, workspace, time_left()
         )
-        if policy.id in state.policy_ids:
+        if (policy.id in state.policy_ids) is assigned:
             return
         body = {
             "policy_type": _policy_type(policy.kind),
             "policy_id": policy.id,
-            "assigned": True,
+            "assigned": assigned,
             "expected_assignment": state.to_json(),
             **_workspace_params(workspace),
         }
@@ -170,7 +193,7 @@ class PoliciesApi:
         state = self._fetch_assignment_state(
             operation, key_hash, policy.kind, workspace, time_left()
         )
-        if policy.id not in state.policy_ids:
+        if (policy.id in state.policy_ids) is not assigned:
             raise TransientError(SERVICE, operation, "OpenRouter did not confirm the assignment")
 
     def _fetch_assignment_state(

@@ -58,10 +58,17 @@ def exclude_mirrored_policies(
     The next key gets the mirrors with the guardrail. Copying them would also undo a change of the
     configured guardrail.
     """
+    return frozenset(assigned) - find_mirrors(summaries, attached)
+
+
+def find_mirrors(
+    summaries: Iterable[PolicySummary], attached: Collection[Attachment]
+) -> frozenset[Attachment]:
+    """Return the policies that a key gets with the guardrail among its attachments."""
     guardrail_ids = {guardrail.id for guardrail in filter_guardrails(attached)}
-    return frozenset(assigned) - {
+    return frozenset(
         summary.policy for summary in summaries if summary.mirrored_guardrails & guardrail_ids
-    }
+    )
 
 
 def describe_opt_outs(types: Iterable[AttachmentKind]) -> str:

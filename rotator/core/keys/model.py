@@ -24,10 +24,11 @@ MANAGEMENT_KEYS_URL = "https://openrouter.ai/settings/management-keys"
 RESET_LAG = timedelta(minutes=15)
 """How long after midnight UTC OpenRouter may still report the previous period's spending."""
 
-ASSUMED_PROPAGATION_SECONDS = 60.0
+ASSUMED_PROPAGATION_SECONDS = 70.0
 """Seconds for which a disabled key may still work if rotator did not get OpenRouter's figure.
 
-OpenRouter publishes no usual value.
+OpenRouter publishes no usual value. In one public report, `GET /key` rejected a revoked key after 66
+seconds at most (AlobarQuest/orchestrator, decision 0055).
 """
 
 MAX_LIMIT_USD = 999_999.99
@@ -250,7 +251,7 @@ def clamp_limit(limit: float | None) -> float | None:
 
 @dataclass(frozen=True, slots=True)
 class NewKeySpec:
-    """The body of the request that creates a key. Every field is sent unchanged.
+    """The settings with which a key is created.
 
     Attributes:
         name: the marker, whose nonce identifies the key if the response is lost.
@@ -344,6 +345,7 @@ def fill_missing_fields(spec: NewKeySpec, key: IssuedKey) -> IssuedKey:
         expires_at=key.expires_at or spec.expires_at,
         workspace_id=key.workspace_id or spec.workspace_id,
         creator_user_id=key.creator_user_id or spec.creator_user_id,
+        external_user=key.external_user or spec.external_user,
     )
 
 
@@ -373,6 +375,7 @@ class KeySelfInfo:
             blocks its requests, or "".
         server_time: the time of the response by OpenRouter's clock, or None if unknown.
         has_guardrail_budget: whether a guardrail or policy of the key itself limits its spending.
+        is_personal_account: whether the account is known not to be an organization.
     """
 
     is_management_key: bool
@@ -381,6 +384,7 @@ class KeySelfInfo:
     exhausted_budget: str = ""
     server_time: datetime | None = None
     has_guardrail_budget: bool = False
+    is_personal_account: bool = False
 
 
 def find_invalid_reason(key: IssuedKey | None, now: datetime) -> Reason | None:

@@ -6,7 +6,8 @@ from collections.abc import Collection, Iterable
 from enum import StrEnum
 
 from rotator.core.keys.attachments import Attachment, AttachmentKind
-from rotator.core.keys.guardrail_policies import PolicySummary, exclude_mirrored_policies
+from rotator.core.keys.guardrail_policies import PolicySummary, find_mirrors
+from rotator.core.keys.model import IssuedKey, NewKeySpec
 
 
 class Restriction(StrEnum):
@@ -24,6 +25,8 @@ class Restriction(StrEnum):
     MODEL_AVAILABILITY_OPT_OUT = "model_availability_policy_opt_out"
     MODERATION_OPT_OUT = "moderation_policy_opt_out"
     RATE_LIMIT_OPT_OUT = "rate_limit_policy_opt_out"
+    CREATOR = "creator"
+    EXTERNAL_USER = "external_user"
 
     @property
     def description(self) -> str:
@@ -33,12 +36,17 @@ class Restriction(StrEnum):
             return f"an opt-out from the default {words.removesuffix(' opt out')}"
         if self in (Restriction.PROVIDER_KEY, Restriction.LOG_DESTINATION):
             return f"an entry on a {words}'s allowlist"
+        if self in ATTRIBUTION_RESTRICTIONS:
+            return f"the old key's {words}"
         return f"a {words}"
 
 
 _OPT_OUT_SUFFIX = "_opt_out"
 
-LISTED_RESTRICTIONS = frozenset(Restriction) - {Restriction.LIMIT}
+ATTRIBUTION_RESTRICTIONS = frozenset({Restriction.CREATOR, Restriction.EXTERNAL_USER})
+"""The fields that say whose a key is. They can be set only when the key is created."""
+
+LISTED_RESTRICTIONS = frozenset(Restriction) - {Restriction.LIMIT} - ATTRIBUTION_RESTRICTIONS
 """The restrictions for which listings show whether a workspace uses them."""
 
 
@@ -50,6 +58,16 @@ def to_opt_outs(policy_types: Iterable[AttachmentKind]) -> frozenset[Restriction
 def describe_restrictions(restrictions: Collection[Restriction]) -> str:
     """Return the descriptions as a list in a sentence, in the order of `Restriction`."""
     return ", ".join(kind.description for kind in Restriction if kind in restrictions)
+
+
+def find_lost_attribution(wanted: NewKeySpec, key: IssuedKey) -> frozenset[Restriction]:
+    """Return the attribution that a new key was to have, and does not have."""
+    lost = set()
+    if wanted.creator_user_id not in (None, key.creator_user_id):
+        lost.add(Restriction.CREATOR)
+    if wanted.external_user not in (None, key.external_user):
+        lost.add(Restriction.EXTERNAL_USER)
+    return frozenset(lost)
 
 
 def find_possibly_missing(
@@ -67,9 +85,7 @@ def find_possibly_missing(
         listed: the guardrails and allowlists that any key has.
         policies: the workspace's guardrail policies.
     """
-    mirrors = {summary.policy for summary in policies} - exclude_mirrored_policies(
-        (summary.policy for summary in policies), policies, attached
-    )
+    mirrors = find_mirrors(policies, attached)
     occupied = {item.kind for item in (*attached, *mirrors) if not item.kind.is_allowlist}
     assignable = (summary.policy for summary in policies if not summary.is_default)
     lacking = {item.kind for item in (*listed, *assignable) if item not in attached}

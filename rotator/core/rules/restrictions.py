@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from rotator.core.keys.restrictions import describe_restrictions
+from rotator.core.keys.restrictions import ATTRIBUTION_RESTRICTIONS, describe_restrictions
 from rotator.core.ledger.model import Ledger
 from rotator.core.ledger.restriction_notes import (
     get_blocking_restrictions,
@@ -62,8 +62,14 @@ def check_missing_restrictions(ledger: Ledger, name: str) -> Finding | None:
     missing = get_missing_restrictions(ledger)
     if not missing or ledger.served is None or ledger.is_suspended_or_ended():
         return None
+    correction = "Correct the key in OpenRouter's console"
+    if missing & ATTRIBUTION_RESTRICTIONS:
+        correction = (
+            "A key's creator and external user cannot be changed, so if they matter, create the "
+            "next key yourself and write it to the target's secret"
+        )
     detail = (
-        f"Check whether it needs: {describe_restrictions(missing)}. Correct the key in "
-        f"OpenRouter's console, then run `rotator release {name}`."
+        f"Check whether it needs: {describe_restrictions(missing)}. {correction}, then run "
+        f"`rotator release {name}`."
     )
     return Finding(Reason.RESTRICTIONS_MISSING, detail, ledger.served.hash)

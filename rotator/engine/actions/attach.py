@@ -9,7 +9,6 @@ can never be copied is left to `restrictions`.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
 from functools import partial
 
 from rotator.core.keys.attachments import (
@@ -21,12 +20,11 @@ from rotator.core.keys.attachments import (
 )
 from rotator.core.keys.restrictions import LISTED_RESTRICTIONS, Restriction, to_opt_outs
 from rotator.core.ledger.edits import RecordAttachments
-from rotator.core.ledger.model import ClaimKind, Ledger, RetiringKey, ServedKey, TrackedKey
+from rotator.core.ledger.model import ClaimKind, RetiringKey, ServedKey, TrackedKey
 from rotator.core.ledger.restriction_notes import (
     RecordMissingRestrictions,
     get_missing_restrictions,
 )
-from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.attachment_inheritance import (
     compute_next_key_attachments,
@@ -35,7 +33,6 @@ from rotator.core.rules.attachment_inheritance import (
     has_guardrail_changed,
     resolve_configured_guardrail,
 )
-from rotator.core.target import KeySettings
 from rotator.engine.actions.attempt import (
     ActionAttempt,
     ActionFailedError,
@@ -60,7 +57,12 @@ from rotator.engine.observation.attachments import (
     read_attachment_listings,
     update_cached_attachments,
 )
-from rotator.engine.observation.observe import extract_key
+from rotator.engine.observation.inheritance import (
+    compute_new_key_attachments,
+    find_existing_predecessor,
+    read_predecessor_listings,
+    read_predecessor_policies,
+)
 from rotator.engine.observation.policies import POLICY_PERMISSION_ADVICE, read_key_policies
 from rotator.engine.storage.audit import run_audited
 from rotator.errors import RejectedError, ServiceError, TooLargeError, UnauthorizedError
@@ -94,12 +96,14 @@ def read_inherited_attachments(attempt: ActionAttempt) -> Attachments:
         ActionFailedError: the rotation is held, because the next key would lack an opt-out.
         ServiceError: the old key's attachments could not be read.
     """
-    if (old_key := _find_existing_predecessor(attempt.snapshot)) is None:
+    if (old_key := find_existing_predecessor(attempt.snapshot)) is None:
         return _read_deleted_key_attachments(attempt, _READ_TIMEOUT_SECONDS)
-    listings = _read_attachment_listings(attempt, old_key, _READ_TIMEOUT_SECONDS, emergency=False)
+    listings = read_predecessor_listings(
+        attempt.context, attempt.snapshot, old_key, _READ_TIMEOUT_SECONDS, emergency=False
+    )
     policies_by_key = _read_guardrail_policies(attempt, old_key, listings, _READ_TIMEOUT_SECONDS)
     hold_routine_rotation(attempt, attempt.missing_restrictions)
-    return _compute_new_key_attachments(
+    return compute_new_key_attachments(
         attempt.snapshot.ledger, attempt.snapshot.target.key, listings, policies_by_key
     )
 
@@ -153,58 +157,6 @@ def note_lost_predecessor(attempt: ActionAttempt, *, unguarded: bool) -> bool:
     return True
 
 
-def _find_existing_predecessor(snapshot: Snapshot) -> TrackedKey | None:
-    """Return the key to inherit from, with its current workspace, or None if it does not exist.
-
-    This makes no request. A key that the snapshot has not looked up is assumed to exist.
-    """
-    old_key = find_attachment_source(snapshot.ledger, snapshot.target.key)
-    lookup = snapshot.find_lookup(old_key.hash) if old_key is not None else None
-    if old_key is None or lookup is None:
-        return old_key
-    if lookup.key is None:
-        return None
-    return replace(old_key, workspace=lookup.key.workspace_id or old_key.workspace)
-
-
-def _read_attachment_listings(
-    attempt: ActionAttempt, old_key: TrackedKey, timeout: float, *, emergency: bool
-) -> AttachmentListings:
-    """Return the guardrail and allowlist listings from which the old key's attachments are copied.
-
-    In an `emergency`, a forbidden guardrail listing is not checked against the served key's budget.
-
-    If the ledger records an attachment that the listings lack, they are read again without the
-    cache.
-
-    Raises:
-        RejectedError: a listing is forbidden, and the old key is known to have such an attachment,
-            which the new key would silently lose.
-        ServiceError: a listing failed.
-    """
-    context = attempt.context
-    snapshot = attempt.snapshot
-    workspace = snapshot.target.key.workspace_id or old_key.workspace
-    listings = read_attachment_listings(
-        context, workspace, timeout, since=published_at_monotonic(context, snapshot)
-    )
-    rejection = listings[AttachmentKind.GUARDRAIL].rejection
-    if not emergency and rejection is not None and _has_guardrail_budget(attempt):
-        raise rejection
-    if (
-        unlisted := {*old_key.attached}
-        - filter_policies(old_key.attached)
-        - get_key_attachments(listings, old_key.hash)
-    ):
-        # The ledger has attachments that the listings lack. A cached listing may be outdated, so
-        # read again before concluding that an operator removed them.
-        listings = read_attachment_listings(context, workspace, timeout, force_refresh=True)
-        for kind in {attachment.kind for attachment in unlisted}:
-            if (rejection := listings[kind].rejection) is not None:
-                raise rejection
-    return listings
-
-
 def _read_guardrail_policies(
     attempt: ActionAttempt,
     old_key: TrackedKey,
@@ -212,84 +164,23 @@ def _read_guardrail_policies(
     timeout: float,
     *,
     emergency: bool = False,
-) -> dict[str, frozenset[Attachment]]:
-    """Read the old key's guardrail policies, and add its opt-outs to the missing restrictions.
-
-    In an `emergency`, forbidden policies are not checked against the served key's budget.
-
-    Returns:
-        The policies by key hash. If the old key is unguarded, those of its predecessor are
-            included.
+) -> Mapping[str, frozenset[Attachment]]:
+    """Return the policies by key hash, and add the old key's opt-outs to the missing restrictions.
 
     Raises:
-        RejectedError: reading policies is forbidden, and the old key is known to have one.
-        ServiceError: a lookup failed.
+        ServiceError: see `read_predecessor_policies`.
     """
-    attachments = get_key_attachments(listings, old_key.hash)
-    lookup = read_key_policies(attempt.context, old_key, attachments, timeout)
-    if lookup.permission_error is not None:
-        # A budget that no guardrail explains must come from a policy. If guardrails are unreadable
-        # too, `_read_attachment_listings` has already checked for a budget.
-        should_check_budget = (
-            not emergency
-            and not filter_guardrails(attachments)
-            and listings[AttachmentKind.GUARDRAIL].rejection is None
+    policies = read_predecessor_policies(
+        attempt.context, attempt.snapshot, old_key, listings, timeout, emergency=emergency
+    )
+    if policies.only_policies_forbidden:
+        report_not_inherited(
+            attempt,
+            "The management key may not read guardrail policies, so the new key lacks any that "
+            f"the old key has: {POLICY_PERMISSION_ADVICE}.",
         )
-        if filter_policies(old_key.attached) - lookup.own_policies or (
-            should_check_budget and _has_guardrail_budget(attempt)
-        ):
-            raise lookup.permission_error
-        if (
-            lookup.permission_error.status == 403
-            and listings[AttachmentKind.GUARDRAIL].rejection is None
-        ):
-            report_not_inherited(
-                attempt,
-                "The management key may not read guardrail policies, so the new key lacks any that "
-                f"the old key has: {POLICY_PERMISSION_ADVICE}.",
-            )
-    attempt.missing_restrictions |= to_opt_outs(lookup.opted_out)
-    is_unguarded = isinstance(old_key, ServedKey) and old_key.unguarded
-    previous_key = attempt.snapshot.ledger.find_last_retired_key() if is_unguarded else None
-    return {
-        **look_up_policies(attempt.context, listings, [previous_key], timeout),
-        old_key.hash: lookup.own_policies,
-    }
-
-
-def _compute_new_key_attachments(
-    ledger: Ledger,
-    settings: KeySettings,
-    listings: AttachmentListings,
-    policies_by_key: Mapping[str, frozenset[Attachment]],
-) -> Attachments:
-    """Return the attachments that the next key must get, given the listings and the policies.
-
-    If the served key is unguarded, the result includes the attachments that it still lacks.
-    """
-    attached = merge_policies(get_ledger_attachments(listings, ledger), policies_by_key)
-    served = ledger.served
-    if served is not None and served.unguarded:
-        # The served key's repair has not run yet. Include what it lacks, or the rotation would lose
-        # those attachments for good.
-        repaired = merge_attachments(
-            find_missing_attachments(ledger, settings, attached), attached.get(served.hash, ())
-        )
-        attached = {**attached, served.hash: repaired}
-    return compute_next_key_attachments(ledger, settings, attached)
-
-
-def _has_guardrail_budget(attempt: ActionAttempt) -> bool:
-    """Return whether the served key reports a budget from a guardrail or policy.
-
-    This authenticates with the served key, so it works without the management key's permissions. It
-    cannot detect a guardrail or policy that has no budget.
-    """
-    context = attempt.context
-    secret = attempt.snapshot.target.secret
-    value = extract_key(context.secrets.read(secret.path).fields, secret)
-    caller = context.issuer.whoami(value) if value is not None else None
-    return caller is not None and caller.has_guardrail_budget
+    attempt.missing_restrictions |= policies.opt_outs
+    return policies.by_key
 
 
 def _get_recorded_attachments(
@@ -305,6 +196,44 @@ def _get_recorded_attachments(
     known = merge_attachments(cached.get(old_key.hash, ()), old_key.attached)
     known = merge_attachments(listed, known)
     return compute_next_key_attachments(ledger, settings, {old_key.hash: known})
+
+
+def attach_candidate(attempt: ActionAttempt, timeout: float) -> None:
+    """Give the candidate key its inherited attachments, and no policy that the old key has lost.
+
+    Raises:
+        ServiceError: a request was rejected, or did not take effect within `timeout` seconds.
+    """
+    clock = attempt.context.clock
+    deadline = clock.monotonic() + timeout
+    key = attempt.candidate_key.key
+    attach_key(attempt, key.hash, key.workspace_id, attempt.attachments, timeout)
+    old_key = find_attachment_source(attempt.snapshot.ledger, attempt.snapshot.target.key)
+    remaining = max(_MIN_TIMEOUT_SECONDS, deadline - clock.monotonic())
+    _detach_removed_mirrors(attempt, old_key, key.hash, key.workspace_id, remaining)
+
+
+def _detach_removed_mirrors(
+    attempt: ActionAttempt,
+    old_key: TrackedKey | None,
+    key_hash: str,
+    workspace: str | None,
+    timeout: float,
+) -> None:
+    """Remove the policies that came with a key's guardrail, if the old key had the guardrail alone.
+
+    An operator can remove such a policy from a key, which leaves the guardrail assigned. Each policy
+    is looked up first, so nothing is removed if OpenRouter shows mirrors on neither key.
+
+    Raises:
+        ServiceError: a request failed.
+    """
+    context = attempt.context
+    lookup = context.fleet.policies.get_lookup(old_key.hash) if old_key is not None else None
+    for mirror in sorted(lookup.removed_mirrors if lookup is not None else ()):
+        assignment = context.issuer.policy_assignment(key_hash, mirror.kind, workspace, timeout)
+        if mirror in assignment.policies:
+            _detach_key(attempt, key_hash, mirror, seconds=timeout)
 
 
 def attach_key(
@@ -386,14 +315,12 @@ def attach_best_effort(attempt: ActionAttempt) -> bool:
         Whether the key may still lack some attachments.
     """
     wait_budget = attempt.context.wait_budget
-    key = attempt.candidate_key.key
     may_be_incomplete = _inherit_best_effort(attempt)
     if not attempt.attachments:
         return may_be_incomplete
     try:
         with wait_budget.charge_wait(only_on_error=True):
-            timeout = wait_budget.attempt_timeout(_EMERGENCY_STEP_SECONDS)
-            attach_key(attempt, key.hash, key.workspace_id, attempt.attachments, timeout)
+            attach_candidate(attempt, wait_budget.attempt_timeout(_EMERGENCY_STEP_SECONDS))
     except ServiceError as error:
         log.warning("target %s: %s", attempt.snapshot.target.name, error)
         may_be_incomplete = True
@@ -421,12 +348,14 @@ def _inherit_best_effort(attempt: ActionAttempt) -> bool:
 
     try:
         with wait_budget.charge_wait(only_on_error=True):
-            if (old_key := _find_existing_predecessor(attempt.snapshot)) is None:
+            if (old_key := find_existing_predecessor(attempt.snapshot)) is None:
                 attempt.attachments = _read_deleted_key_attachments(attempt, timeout)
                 return False
-            listings = _read_attachment_listings(attempt, old_key, timeout, emergency=True)
+            listings = read_predecessor_listings(
+                attempt.context, attempt.snapshot, old_key, timeout, emergency=True
+            )
             # If no time is left for the policies, the key still gets what the listings show.
-            attempt.attachments = _compute_new_key_attachments(
+            attempt.attachments = compute_new_key_attachments(
                 attempt.snapshot.ledger,
                 attempt.snapshot.target.key,
                 listings,
@@ -435,7 +364,7 @@ def _inherit_best_effort(attempt: ActionAttempt) -> bool:
             policies_by_key = _read_guardrail_policies(
                 attempt, old_key, listings, remaining(), emergency=True
             )
-            attempt.attachments = _compute_new_key_attachments(
+            attempt.attachments = compute_new_key_attachments(
                 attempt.snapshot.ledger, attempt.snapshot.target.key, listings, policies_by_key
             )
             # The key of a rollback may have the same opt-outs already.
@@ -545,6 +474,11 @@ def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
             for attachment in _sort_for_attaching(to_attach)
             if not _attach_unless_deleted(attempt, served, attachment)
         }
+        if not guardrail_changed and (served.unguarded or filter_guardrails(to_attach)):
+            old_key = ledger.find_last_retired_key()
+            _detach_removed_mirrors(
+                attempt, old_key, served.hash, served.workspace, _REPAIR_TIMEOUT_SECONDS
+            )
         current = to_attach | (current - to_detach)
         # Update the cache directly, because OpenRouter's listings may lag behind.
         update_cached_attachments(context, served, current)

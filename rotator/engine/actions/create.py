@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 
-from rotator.core.keys.model import NewKeySpec, find_lost_settings
+from rotator.core.keys.model import IssuedKey, NewKeySpec, fill_missing_fields, find_lost_settings
+from rotator.core.keys.restrictions import describe_restrictions, find_lost_attribution
 from rotator.core.planner.rotation import find_predecessor
 from rotator.engine.actions.attempt import ActionAttempt
-from rotator.engine.context import log
+from rotator.engine.context import Context, log
 from rotator.errors import RejectedError, ServiceError
 from rotator.ports import MintedKey
 
@@ -18,32 +20,106 @@ CREATOR_ADVICE = (
 
 _INVALID_REQUEST_STATUSES = frozenset({400, 403, 404, 422})
 
+_ACCOUNT_TYPE_TTL_SECONDS = 60.0
+"""Short, because a running daemon can be given the management key of another account."""
 
-def create_key(attempt: ActionAttempt, spec: NewKeySpec, *, emergency: bool) -> MintedKey:
-    """Create a key, and return its metadata and plaintext.
+_LOOKUP_WAIT_SECONDS = 1.0
 
-    If a request with tags is rejected in an emergency, it is repeated without tags. The second
-    request is safe, because a rejection proves that the first one created no key.
 
-    The loss of the tags is reported as a warning. Any other rejection as invalid is raised with
-    advice on the inherited settings that may have caused it.
+def adapt_to_account(context: Context, spec: NewKeySpec) -> NewKeySpec:
+    """Return the specification without a creator if the account is personal.
+
+    A personal account shows its owner as the creator of every key, but rejects a new key that names
+    one. If the account's type is unknown, the creator stays, because in an organization that
+    member's policies and budget depend on it.
+    """
+    if spec.creator_user_id is not None and _is_personal_account(context):
+        return replace(spec, creator_user_id=None)
+    return spec
+
+
+def _is_personal_account(context: Context) -> bool:
+    """Return whether the account is known to be personal. A failed request is only logged."""
+    cache = context.fleet.account_type
+    # A worker that cannot acquire the lock in time sends a request of its own.
+    with cache.single_flight(_LOOKUP_WAIT_SECONDS):
+        now = context.clock.monotonic()
+        if (is_personal := cache.get(now)) is not None:
+            return is_personal
+        try:
+            is_personal = context.issuer.whoami_management().is_personal_account
+        except ServiceError as error:
+            log.warning("failed to read the account's type, assuming an organization: %s", error)
+            return False
+        cache.store(is_personal=is_personal, expires_at=now + _ACCOUNT_TYPE_TTL_SECONDS)
+        return is_personal
+
+
+def create_key(
+    attempt: ActionAttempt, spec: NewKeySpec, *, can_wait: bool
+) -> tuple[MintedKey, NewKeySpec]:
+    """Create a key, and return it with the specification that OpenRouter accepted.
+
+    Unless the rotation `can_wait`, a request that is rejected as invalid is repeated without
+    optional fields, and their loss is reported. Each further request is safe, because a rejection
+    proves that no key was created.
 
     Raises:
-        ServiceError: the request failed.
+        ServiceError: the request failed. A rejection as invalid has advice on the inherited fields
+            that may have caused it.
     """
-    try:
-        return attempt.context.issuer.create(spec)
-    except RejectedError as error:
-        if error.status not in _INVALID_REQUEST_STATUSES:
-            raise
-        if not (emergency and spec.tags):
-            raise _add_rejection_advice(error, spec) from None
-        rejection = error.detail.rstrip(".")
-    minted = create_key(attempt, replace(spec, tags=()), emergency=emergency)
-    report_not_inherited(
-        attempt, f"The new key has no tags, because OpenRouter rejected them: {rejection}."
+    fallbacks = iter(()) if can_wait else _iter_fallbacks(spec)
+    request = spec
+    first_rejection: RejectedError | None = None
+    while True:
+        try:
+            minted = attempt.context.issuer.create(request)
+        except RejectedError as error:
+            if error.status not in _INVALID_REQUEST_STATUSES:
+                raise
+            fallback = next(fallbacks, None)
+            if fallback is None or attempt.claim_seconds_left() <= 0:
+                raise _add_rejection_advice(error, request) from None
+            first_rejection = first_rejection or error
+            request = fallback
+        else:
+            if first_rejection is not None:
+                _report_omitted_fields(attempt, spec, request, minted.key, first_rejection)
+            return minted, request
+
+
+def _iter_fallbacks(spec: NewKeySpec) -> Iterator[NewKeySpec]:
+    """Yield the specification without each of its optional fields, and then without all of them.
+
+    OpenRouter's messages are undocumented, so only a further request shows which field it rejected.
+    The limit, the expiry and the workspace are never omitted: a key without them could spend or
+    reach more than the old key.
+    """
+    candidates = (
+        replace(spec, tags=()),
+        replace(spec, external_user=None),
+        replace(spec, creator_user_id=None),
+        replace(spec, tags=(), external_user=None, creator_user_id=None),
     )
-    return minted
+    return (candidate for candidate in dict.fromkeys(candidates) if candidate != spec)
+
+
+def _report_omitted_fields(
+    attempt: ActionAttempt,
+    wanted: NewKeySpec,
+    accepted: NewKeySpec,
+    key: IssuedKey,
+    rejection: RejectedError,
+) -> None:
+    """Report what a new key lacks. Tags restrict nothing, so their loss is only a warning."""
+    cause = rejection.detail.rstrip(".")
+    if wanted.tags != accepted.tags:
+        message = f"The new key has no tags, because OpenRouter rejected them: {cause}."
+        report_not_inherited(attempt, message)
+    if lost := find_lost_attribution(wanted, fill_missing_fields(accepted, key)):
+        attempt.missing_restrictions |= lost
+        message = f"The new key was created without {describe_restrictions(lost)}, because OpenRouter rejected the first request: {cause}."
+        report_not_inherited(attempt, message)
 
 
 def _add_rejection_advice(error: RejectedError, spec: NewKeySpec) -> RejectedError:
@@ -52,6 +128,8 @@ def _add_rejection_advice(error: RejectedError, spec: NewKeySpec) -> RejectedErr
     OpenRouter's error messages are undocumented, so they are not parsed to find the actual cause.
     """
     advice = [error.advice] if error.advice else []
+    if spec.workspace_id is not None and error.status == 403:
+        advice.append(f"check that the workspace {spec.workspace_id} belongs to this account")
     if spec.creator_user_id is not None:
         advice.append(CREATOR_ADVICE)
     if spec.tags:

@@ -32,10 +32,11 @@ from rotator.core.planner.key_records import (
 from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
 from rotator.core.rules.attachment_inheritance import resolve_configured_guardrail
 from rotator.core.rules.desired_state import is_compromised
+from rotator.core.rules.restrictions import is_routine_rotation
 from rotator.core.target import SecretRef
 from rotator.engine.actions.attach import (
     attach_best_effort,
-    attach_key,
+    attach_candidate,
     note_lost_predecessor,
     read_inherited_attachments,
 )
@@ -45,7 +46,12 @@ from rotator.engine.actions.attempt import (
     acquire_write_permit,
     iter_retry_delays,
 )
-from rotator.engine.actions.create import CREATOR_ADVICE, create_key, report_lost_settings
+from rotator.engine.actions.create import (
+    CREATOR_ADVICE,
+    adapt_to_account,
+    create_key,
+    report_lost_settings,
+)
 from rotator.engine.actions.deliver import record_overwritten_key
 from rotator.engine.actions.restrictions import find_unknown_limit, record_missing_restrictions
 from rotator.engine.actions.retire import abort_on_conflicting_claim
@@ -98,12 +104,14 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
     emergency = is_served_key_unusable or action.mark_compromised is not None
     # Read before the claim, because this can take longer than the claim lasts.
     attempt.attachments = () if emergency else read_inherited_attachments(attempt)
+    spec = adapt_to_account(attempt.context, action.new_key)
     _read_foreign_value(attempt)
     # The claim stores the nonce that is part of the new key's name. After a crash or a lost
     # response, the nonce identifies the key in a listing.
     attempt.acquire_claim(action.claim, mark_compromised=action.mark_compromised)
     _require_writable_secret(attempt)
-    _create_new_key(attempt, action.new_key, emergency=emergency)
+    can_wait = not emergency and is_routine_rotation(attempt.snapshot, attempt.reason)
+    _create_new_key(attempt, spec, can_wait=can_wait)
     if emergency:
         unguarded = attach_best_effort(attempt)
     else:
@@ -218,14 +226,15 @@ def _require_writable_secret(attempt: ActionAttempt) -> None:
         ) from None
 
 
-def _create_new_key(attempt: ActionAttempt, spec: NewKeySpec, *, emergency: bool) -> None:
+def _create_new_key(attempt: ActionAttempt, spec: NewKeySpec, *, can_wait: bool) -> None:
     """Create the new key, check it against `spec`, and store it as the attempt's candidate.
 
     A request with an unknown outcome is never repeated. It may take effect a minute later, and a
     retry would then create a second key.
 
-    A rejection starts the backoff that targets share. In an `emergency`, rejected tags are dropped.
-    If the key's hash is not the SHA-256 of its value, the claim is rewritten to record both.
+    A rejection starts the backoff that targets share. Unless the rotation `can_wait`, rejected
+    optional fields are dropped. If the key's hash is not the SHA-256 of its value, the claim is
+    rewritten to record both.
 
     Raises:
         ActionFailedError: the request failed (the claim is released), its outcome is unknown (the
@@ -243,7 +252,8 @@ def _create_new_key(attempt: ActionAttempt, spec: NewKeySpec, *, emergency: bool
     )
 
     def create() -> IssuedKey:
-        minted = create_key(attempt, spec, emergency=emergency)
+        nonlocal spec
+        minted, spec = create_key(attempt, spec, can_wait=can_wait)
         if minted.key.name != spec.name:
             # This is the response to a different request. If that key were taken for ours, it would
             # be abandoned and deleted.
@@ -295,15 +305,8 @@ def _attach_new_key(attempt: ActionAttempt) -> None:
     Raises:
         ActionFailedError: an attachment failed, and the key is abandoned.
     """
-    key = attempt.candidate_key.key
     try:
-        attach_key(
-            attempt,
-            key.hash,
-            key.workspace_id,
-            attempt.attachments,
-            attempt.claim_seconds_left(0.5),
-        )
+        attach_candidate(attempt, attempt.claim_seconds_left(0.5))
     except ServiceError as error:
         if isinstance(error, RejectedError):
             attempt.context.rate_limiter.record_create_rejection(str(error))

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 from rotator.core.target import Target
 from rotator.engine.fleet.caches import (
+    AccountTypeCache,
     AttachmentCache,
     KeyLocationCache,
     PeerScan,
@@ -47,6 +48,7 @@ class Fleet:
     inheritance: InheritanceWarnings = field(default_factory=InheritanceWarnings)
     document_size: DocumentSizeLimit = field(default_factory=DocumentSizeLimit)
     shutdown: ShutdownBarrier = field(default_factory=ShutdownBarrier)
+    account_type: AccountTypeCache = field(default_factory=AccountTypeCache)
 
     @classmethod
     def for_targets(cls, targets: Iterable[Target], *, complete: bool = True) -> Fleet:

@@ -136,6 +136,8 @@ class KeyPolicies:
         own_policies: the key's policies, without those that mirror its guardrail.
         opted_out: the types whose default policy the key is exempt from.
         permission_error: the missing permission, or None.
+        removed_mirrors: the policies that mirror the key's guardrail, and that an operator has
+            removed from the key without assigning another of that type.
     """
 
     listed_at: float
@@ -143,6 +145,7 @@ class KeyPolicies:
     own_policies: frozenset[Attachment] = frozenset()
     opted_out: frozenset[AttachmentKind] = frozenset()
     permission_error: RejectedError | None = None
+    removed_mirrors: frozenset[Attachment] = frozenset()
 
 
 class PolicyCache:
@@ -214,6 +217,22 @@ class PolicyCache:
             errors = [listing.permission_error for listing in self._listings.values()]
             errors += [lookup.permission_error for lookup in self._lookups.values()]
         return [error for error in errors if error is not None]
+
+
+class AccountTypeCache:
+    """Whether the account is personal. An entry is replaced as a whole, so readers need no lock."""
+
+    def __init__(self) -> None:
+        self.single_flight = SingleFlight().acquire
+        self._entry = False, -inf
+
+    def get(self, now: float) -> bool | None:
+        """Return whether the account is personal, or None if the entry has expired by `now`."""
+        is_personal, expires_at = self._entry
+        return is_personal if now < expires_at else None
+
+    def store(self, *, is_personal: bool, expires_at: float) -> None:
+        self._entry = is_personal, expires_at
 
 
 @dataclass(frozen=True, slots=True)

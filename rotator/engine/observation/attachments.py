@@ -53,6 +53,7 @@ def read_attachment_listings(
     *,
     since: float = -inf,
     force_refresh: bool = False,
+    kinds: Iterable[AttachmentKind] = LISTABLE_KINDS,
 ) -> AttachmentListings:
     """Return the guardrail and allowlist listings for a workspace, from the cache if it is recent.
 
@@ -63,6 +64,7 @@ def read_attachment_listings(
         workspace: the workspace's id, or None for the default one.
         since: a monotonic time. Listings from before it are read again.
         force_refresh: whether to accept only listings that started after this call.
+        kinds: the listings to read.
 
     Raises:
         ServiceError: a listing failed, and was not known to be empty.
@@ -75,7 +77,7 @@ def read_attachment_listings(
         if not acquired:
             operation = "list guardrails and allowlists"
             raise TransientError("openrouter", operation, "another worker is still listing")
-        for kind in LISTABLE_KINDS:
+        for kind in kinds:
             scope = _listing_scope(kind, workspace)
             now = clock.monotonic()
             # Checked under the lock, because the previous holder may have just refreshed the cache.

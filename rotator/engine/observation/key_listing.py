@@ -168,8 +168,13 @@ def _skipping_if_hidden() -> Iterator[None]:
     try:
         yield
     except ServiceError as error:
-        if error.status not in _UNKNOWN_WORKSPACE_STATUSES:
+        if not is_hidden(error):
             raise
+
+
+def is_hidden(error: ServiceError) -> bool:
+    """Return whether a listing failed because it is not available to this management key."""
+    return isinstance(error, RejectedError) or error.status in _UNKNOWN_WORKSPACE_STATUSES
 
 
 def _can_skip_workspace(error: ServiceError, *, is_required: bool) -> bool:

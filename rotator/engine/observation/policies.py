@@ -13,6 +13,7 @@ from rotator.core.keys.attachments import Attachment, AttachmentKind, filter_pol
 from rotator.core.keys.guardrail_policies import (
     PolicyAssignment,
     exclude_mirrored_policies,
+    find_mirrors,
     find_policy_types_in_use,
 )
 from rotator.core.ledger.model import Ledger, TrackedKey
@@ -112,7 +113,9 @@ def read_key_policies(
     deadline = clock.monotonic() + timeout
     listing = read_workspace_policies(context, key.workspace, timeout)
     recorded_kinds = {policy.kind for policy in filter_policies(key.attached)}
+    mirrors = find_mirrors(listing.summaries, attached)
     kinds = find_policy_types_in_use(listing.summaries) | recorded_kinds
+    kinds |= {mirror.kind for mirror in mirrors}  # No key has a mirror that was removed from all.
     assumed_kinds = {summary.policy.kind for summary in listing.summaries if summary.is_assumed}
     if not kinds:
         context.fleet.policies.evict_lookup(key.hash)
@@ -139,8 +142,9 @@ def read_key_policies(
             kind for kind, assignment in assignments.items() if assignment.opted_out
         )
         own_policies = exclude_mirrored_policies(assigned, listing.summaries, attached)
+        removed = frozenset(mirror for mirror in mirrors if not assignments[mirror.kind].policies)
         lookup = KeyPolicies(
-            listing.read_at, kinds, own_policies, opted_out, listing.permission_error
+            listing.read_at, kinds, own_policies, opted_out, listing.permission_error, removed
         )
     context.fleet.policies.store_lookup(key.hash, lookup)
     return lookup

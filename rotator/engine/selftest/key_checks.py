@@ -317,9 +317,12 @@ def check_key_creator(run: SelftestRun) -> Iterator[AssumptionResult]:
 
     This creates a test key for each of up to `MAX_CREATORS` creators.
 
-    Skipped if no creator is shown, or if the tested creators are accepted but there are more.
+    Skipped on a personal account, if no creator is shown, or if the tested creators are accepted but
+    there are more.
     """
     check, primary = SelftestCheck.KEY_CREATOR, run.require_primary()
+    if run.management_key.get("organization_id", "missing") is None:
+        raise NotApplicableError("a personal account has no members, so rotator sends no creator")
     if "creator_user_id" not in primary.stored:
         yield check.failed("keys have no creator_user_id field")
         return

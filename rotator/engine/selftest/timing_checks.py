@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from rotator.core.keys.model import NewKeySpec
+from rotator.core.keys.model import ASSUMED_PROPAGATION_SECONDS, NewKeySpec
 from rotator.core.selftest import AssumptionResult, SelftestCheck
 from rotator.engine.selftest.calls import InconclusiveError
 from rotator.engine.selftest.key_checks import wait_until_accepted
@@ -19,8 +19,8 @@ from rotator.engine.selftest.throwaway import (
     is_delete_confirmed,
 )
 
-_DEFAULT_PROPAGATION_SECONDS = 10.0
-"""Seconds that a change may take if OpenRouter announces no `propagation_seconds`."""
+_ENABLE_SECONDS = 10.0
+"""Seconds that an enable may take, unless OpenRouter needs more for a disable."""
 
 _TOLERANCE_SECONDS = 1.0
 _MAX_POLL_GAP_SECONDS = 5.0
@@ -48,15 +48,13 @@ class _PropagatingChange:
     def evaluate(self, response: ProbeResponse, elapsed: float) -> AssumptionResult | None:
         """Return the result after a lookup that began at `elapsed`, or None to keep polling."""
         enabling = self.check is SelftestCheck.ENABLE_PROPAGATION
-        allowed = (
-            _DEFAULT_PROPAGATION_SECONDS
-            if self.announced_seconds is None
-            else self.announced_seconds
-        )
+        allowed = self.announced_seconds
+        if allowed is None:
+            allowed = ASSUMED_PROPAGATION_SECONDS
         announced = "none" if self.announced_seconds is None else f"{self.announced_seconds:g}"
         timing = f"after {elapsed:.0f} s (propagation_seconds: {announced})"
         if enabling:
-            allowed = max(allowed, _DEFAULT_PROPAGATION_SECONDS)
+            allowed = max(allowed, _ENABLE_SECONDS)
         if not response.ok and response.status != HTTPStatus.UNAUTHORIZED:
             return self.check.failed(f"GET /key returned {response.summary}, not 200 or 401")
         state = "accepted" if response.ok else "rejected"

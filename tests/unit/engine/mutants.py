@@ -691,9 +691,9 @@ def claim_released_immediately(patch: Patch) -> None:
     """Release the claim after a create without a response, instead of letting it expire."""
     original = rotate._create_new_key
 
-    def create(attempt: ActionAttempt, new: NewKeySpec, *, emergency: bool) -> None:
+    def create(attempt: ActionAttempt, new: NewKeySpec, *, can_wait: bool) -> None:
         try:
-            original(attempt, new, emergency=emergency)
+            original(attempt, new, can_wait=can_wait)
         except ActionFailedError as error:
             error.closing_edit = edits.ReleaseClaim()
             raise

@@ -80,12 +80,7 @@ def test_the_create_request_has_exactly_the_expected_body_and_headers(
         "creator_user_id": "u",
         "external": {"user": "e"},
     }
-    assert bare.body == {
-        "name": "a key",
-        "limit": None,
-        "limit_reset": None,
-        "include_byok_in_limit": False,
-    }
+    assert bare.body == {"name": "a key"}
     assert full.headers["authorization"] == f"Bearer {MANAGEMENT}"
     assert full.headers["accept"] == "application/json"
     assert full.headers["user-agent"].startswith("rotator/")
@@ -229,7 +224,7 @@ def test_a_create_is_sent_once_whatever_happens(
     with pytest.raises(ServiceError) as caught:
         issuer.create(NEW)
     assert type(caught.value) is kind
-    assert server.calls == ["POST /keys"]
+    assert server.calls == ["POST /keys", *(["GET /key"] if kind is UnauthorizedError else [])]
 
 
 SLOW: dict[str, Reply] = {

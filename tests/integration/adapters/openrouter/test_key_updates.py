@@ -203,7 +203,7 @@ def test_a_rejected_management_key_is_raised_without_retries(
     server.will(error(401))
     assert outcome(issuer.set_disabled, HASH, True) is UnauthorizedError
     assert outcome(issuer.delete, HASH) is UnauthorizedError
-    assert server.calls == [PATCH, DELETE]
+    assert server.calls == [PATCH, "GET /key", DELETE, "GET /key"]
 
 
 def test_a_change_that_was_never_sent_is_transient_without_a_read(issuer_for: IssuerFor) -> None:

@@ -234,7 +234,7 @@ def test_a_listing_that_fails_names_its_workspace(
     server: RawServer, issuer: OpenRouterIssuer, reply: Reply
 ) -> None:
     server.will(reply)
-    with pytest.raises(ServiceError, match="openrouter: list keys of workspace w: HTTP"):
+    with pytest.raises(ServiceError, match=r"list keys of workspace w \(GET /keys\): HTTP"):
         issuer.list_keys("w")
 
 
@@ -287,7 +287,9 @@ def test_a_malformed_or_failed_workspace_listing_raises_an_error(
 ) -> None:
     reply, kind = NO_WORKSPACES[case]
     server.will(reply)
-    with pytest.raises(ServiceError, match=r"openrouter: list workspaces: .*HTTP") as caught:
+    with pytest.raises(
+        ServiceError, match=r"list workspaces \(GET /workspaces\): .*HTTP"
+    ) as caught:
         issuer.list_workspaces()
     assert type(caught.value) is kind
 

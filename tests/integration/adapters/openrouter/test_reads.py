@@ -256,7 +256,7 @@ def test_a_failed_lookup_raises_the_matching_error_and_is_retried_only_if_that_m
     with pytest.raises(ServiceError) as caught:
         issuer.get(HASH)
     assert type(caught.value) is kind
-    assert len(server.calls) == tries
+    assert server.calls.count(f"GET /keys/{HASH}") == tries
 
 
 def test_a_quick_retry_that_succeeds_is_no_failure(
