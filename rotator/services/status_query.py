@@ -31,6 +31,7 @@ from rotator.engine.observation.attachments import (
     describe_missing_permissions,
     with_current_attachments,
 )
+from rotator.engine.observation.inheritance import find_failed_reads
 from rotator.engine.observation.key_listing import AccountListing, list_account_keys
 from rotator.engine.observation.key_watch import update_dead_keys
 from rotator.engine.observation.observe import (
@@ -172,6 +173,7 @@ class StatusReport:
         customers_at_limit: customers who have no row and have reached their spending limit.
         incidents: the recent problems that rotator has repaired, the oldest first.
         named_rows: the rows of the named targets. In `check`, `rows` may lack named customers.
+        failed_reads: in `check`, the failed reads that would stop a routine rotation.
     """
 
     rows: list[StatusRow]
@@ -191,6 +193,7 @@ class StatusReport:
     customers_at_limit: tuple[str, ...] = ()
     incidents: tuple[Incident, ...] = ()
     named_rows: tuple[StatusRow, ...] = ()
+    failed_reads: tuple[ServiceError, ...] = ()
 
     def throttled_until(self) -> datetime | None:
         """Return when the last target that got an HTTP 429 will retry, or None if none waits."""
@@ -345,7 +348,7 @@ def check_targets(
     shared.list_keys()
     shared.look_up_keys(_resolve_for_check)
     shared.look_up_attachments()
-    return shared.build_report()
+    return replace(shared.build_report(), failed_reads=shared.find_failed_reads())
 
 
 @dataclass(slots=True)
@@ -398,7 +401,7 @@ class _SharedObservation:
         self._unreadable: dict[str, StatusRow] = {}
         self._listing: AccountListing | None = None
         self._lookup_errors: list[ServiceError] = []
-        self._attachment_errors: list[str] = []
+        self._attachment_errors: list[ServiceError] = []
 
     def read_targets(self, rotation: OperatorRequest | None = None) -> None:
         """Read each target's ledger and secret metadata. Reported targets get the `rotation`."""
@@ -500,9 +503,21 @@ class _SharedObservation:
                 self._context, target.observation.snapshot, include_policies=include_policies
             )
         except ServiceError as error:
-            self._attachment_errors.append(
-                f"Failed to look up the keys' guardrails and allowlists: {error}"
-            )
+            self._attachment_errors.append(error)
+
+    def find_failed_reads(self) -> tuple[ServiceError, ...]:
+        """Return the failed reads that would stop a rotation. Call `look_up_attachments` first."""
+        if self._listing is None:
+            return ()
+        snapshots = [target.observation.snapshot for target in self._with_row()]
+        # Before the first run, no ledger names a workspace, and the listing has the default one.
+        listed = {key.workspace_id for key in self._listing.keys.values()}
+        workspaces = self._listing.workspaces or listed or {None}
+        probed = sorted(snapshots, key=lambda snapshot: snapshot.target.name not in self._names)
+        errors = find_failed_reads(
+            self._context, sorted(workspaces, key=str), probed[:MAX_POLICY_LOOKUPS]
+        )
+        return tuple(errors or self._attachment_errors[:1])
 
     def predict_next_attachments(self) -> None:
         """Work out what each target's next key will be attached to, unless a lookup failed."""
@@ -525,7 +540,13 @@ class _SharedObservation:
             next(iter(self._lookup_errors), None),
             not self._context.fleet.index.is_complete,
             self._listing,
-            attachment_error=next(iter(self._attachment_errors), None),
+            attachment_error=next(
+                (
+                    f"Failed to look up the keys' guardrails and allowlists: {error}"
+                    for error in self._attachment_errors
+                ),
+                None,
+            ),
             named_rows=tuple(row for row in rows if row.target.name in self._names),
         )
 

@@ -25,6 +25,7 @@ from rotator.core.model.expiry import compute_renewal_time
 from rotator.core.model.liveness import LastRun
 from rotator.core.model.outcome import Outcome
 from rotator.core.reasons import Reason
+from rotator.core.rules.drain_evidence import MISSING_LAST_USE, advise_on_missing_last_use
 from rotator.core.scheduling.schedule import compute_scheduled_rotation
 from rotator.core.target import Target
 from rotator.engine.context import Context
@@ -203,6 +204,11 @@ def _propose(
         )
         for target in plan.targets
     )
+    policies = {target.name: settings[target.name].policy for target in targets}
+    if advice := advise_on_missing_last_use(inventory.keys.values(), policies):
+        plan = replace(
+            plan, warnings=(*plan.warnings, f"{MISSING_LAST_USE}. To prevent that, {advice}")
+        )
     return _Proposal(replace(plan, targets=targets), setup, keys)
 
 

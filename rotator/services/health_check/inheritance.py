@@ -15,12 +15,14 @@ from rotator.core.ledger.model import Ledger, TrackedKey
 from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
+from rotator.engine.installation import PLACEHOLDER_INSTALLATION
 from rotator.engine.observation.attachments import (
     describe_missing_permissions,
     find_full_allowlists,
     read_attachment_listings,
 )
-from rotator.errors import ServiceError
+from rotator.engine.observation.key_listing import is_hidden
+from rotator.errors import ServiceError, TransientError
 from rotator.services.health_check.result import CheckResult
 from rotator.services.status_query import MAX_POLICY_LOOKUPS, StatusReport, StatusRow
 from rotator.wiring import Runtime
@@ -31,8 +33,9 @@ _LISTING_TIMEOUT_SECONDS = 30.0
 def check_inheritance(
     runtime: Runtime, report: StatusReport, named_rows: Collection[StatusRow]
 ) -> Iterator[CheckResult]:
-    """Yield warnings about attachments, opt-outs, unknown settings and log destinations."""
+    """Yield the failed reads that stop rotations, and warnings about what a new key would lack."""
     context = runtime.context()
+    yield from map(_describe_failed_read, report.failed_reads)
     yield from _check_attachments(runtime, context)
     yield from _check_configured_guardrails(context, runtime.config.targets)
     rows = (*report.rows, *named_rows)
@@ -46,6 +49,17 @@ def check_inheritance(
             "`api_key_name` filter, and remove `{apiKeyName}` from S3 paths"
         )
         yield CheckResult("logs", True, detail, hint, warning=True)
+
+
+def _describe_failed_read(error: ServiceError) -> CheckResult:
+    """Return the result for a read that a rotation needs. A rate limit is only a warning."""
+    if isinstance(error, TransientError) and error.pauses_writes:
+        return CheckResult(
+            "rotation", True, f"not checked: {error.summary}", "try again later", warning=True
+        )
+    detail = f"routine rotations wait until this request succeeds: {error.summary}"
+    hint = error.advice or "try again later, and ask OpenRouter's support if the error persists"
+    return CheckResult("rotation", False, detail, hint)
 
 
 def _check_opt_outs(fleet: Fleet, ledgers: dict[str, Ledger]) -> Iterator[CheckResult]:
@@ -119,7 +133,7 @@ def _check_configured_guardrails(
         if target.key.guardrail
     )
     for workspace, guardrail_id in configured:
-        with suppress(ServiceError):  # reported by `_check_attachments`
+        with suppress(ServiceError):  # reported by `_describe_failed_read`
             listings = read_attachment_listings(context, workspace, _LISTING_TIMEOUT_SECONDS)
             assigned = chain.from_iterable(listings[AttachmentKind.GUARDRAIL].by_key.values())
             if guardrail_id not in {guardrail.id for guardrail in assigned}:
@@ -143,8 +157,11 @@ def _check_attachments(runtime: Runtime, context: Context) -> Iterator[CheckResu
         yield CheckResult("lists", True, detail, hint, warning=True)
     try:
         workspaces = runtime.issuer.list_workspaces().values()
-    except ServiceError:
-        return  # the management key may lack this permission
+    except ServiceError as error:
+        # A new installation first searches all workspaces that it may list for its earlier keys.
+        if context.identity.installation == PLACEHOLDER_INSTALLATION.id and not is_hidden(error):
+            yield _describe_failed_read(error)
+        return
     for workspace in (workspace for workspace in workspaces if workspace.logs_selected_keys):
         detail = f"workspace {workspace.name} logs input and output of selected keys only"
         hint = "at OpenRouter, select each new key there after a rotation, or log all keys, which stores the prompts of every key in the workspace"

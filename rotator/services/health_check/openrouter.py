@@ -1,12 +1,15 @@
-"""The checks of the OpenRouter account: the management key, the credits and the write quota."""
+"""The checks of the OpenRouter account: its management key, credits, keys and write quota."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
 
+from rotator.config import Config
 from rotator.core.formatting import format_age, format_money
 from rotator.core.keys.model import KeySelfInfo
+from rotator.core.rules.drain_evidence import MISSING_LAST_USE, advise_on_missing_last_use
+from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
 from rotator.engine.spend_monitor import read_credit
 from rotator.engine.storage.write_quota import QUOTA_WARNING_FRACTION, read_todays_write_count
@@ -75,6 +78,14 @@ def check_credit(runtime: Runtime) -> Iterator[CheckResult]:
         yield CheckResult("credit", False, detail, "buy credits at OpenRouter", attention=True)
     else:
         yield CheckResult("credit", True, f"{format_money(credit.remaining)} left")
+
+
+def check_drain_evidence(config: Config, listing: AccountListing) -> Iterator[CheckResult]:
+    """Yield advice if the account's keys lack `last_used_at`. It is no warning, for `--strict`."""
+    policies = {target.name: target.policy for target in config.targets}
+    policies |= {group.name: group.policies[group.policy] for group in config.groups}
+    if advice := advise_on_missing_last_use(listing.keys.values(), policies):
+        yield CheckResult("drain", True, MISSING_LAST_USE, advice)
 
 
 def check_write_quota(runtime: Runtime) -> CheckResult:

@@ -18,6 +18,7 @@ from rotator.services.health_check.inheritance import check_inheritance
 from rotator.services.health_check.local import check_local_setup
 from rotator.services.health_check.openrouter import (
     check_credit,
+    check_drain_evidence,
     check_management_key,
     check_write_quota,
 )
@@ -168,6 +169,7 @@ def _check_targets(
             yield CheckResult("installation", False, question, attention=True)
         if report.listing is not None:
             yield from store.check_peer_ledgers(report.listing)
+            yield from check_drain_evidence(runtime.config, report.listing)
         if problem := report.missing_group_warning:
             yield CheckResult("customers", True, problem.cause, problem.advice, warning=True)
         primary_groups = [group.name for group in runtime.config.groups if group.is_primary]
