@@ -21,7 +21,7 @@ from tests.support.clock import FIXED_DATE, shift_system_clock
 from tests.support.embedded import EmbeddedStand
 from tests.support.programs import find_program, path_with
 from tests.support.servers.vault_server import VaultServer
-from tests.support.stand import ShiftedClock, Stand
+from tests.support.stand import ORGANIZATION_ID, ShiftedClock, Stand
 
 collect_ignore = ["deployment", "e2e/browser"]
 """These need root and Debian packages. They run only when named, as `make test-deployment` does."""
@@ -140,10 +140,23 @@ def fixed_date(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.fixture
-def stand(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stand]:
+def organization_id(request: pytest.FixtureRequest) -> str | None:
+    """The organization of the stand's account. By default, the account is personal.
+
+    Releases up to 0.6.0 cannot rotate on a personal account, so a test that runs one gets an
+    organization, as does a test with the marker `organization`.
+    """
+    is_marked = request.node.get_closest_marker("organization") is not None
+    return ORGANIZATION_ID if is_marked or "released" in request.fixturenames else None
+
+
+@pytest.fixture
+def stand(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, organization_id: str | None
+) -> Iterator[Stand]:
     """A sandbox and a configuration that points to it, for the command line and the daemon."""
     times = ShiftedClock()
-    with Sandbox(now=times, seed=7) as sandbox:
+    with Sandbox(now=times, seed=7, organization_id=organization_id) as sandbox:
         stand = Stand(tmp_path, sandbox, times)
         for name, value in stand.environment.items():
             monkeypatch.setenv(name, value)
@@ -152,10 +165,12 @@ def stand(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stand]:
 
 
 @pytest.fixture
-def embedded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[EmbeddedStand]:
+def embedded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, organization_id: str | None
+) -> Iterator[EmbeddedStand]:
     """Like `stand`, with the embedded store instead of Vault."""
     times = ShiftedClock()
-    with Sandbox(now=times, seed=7) as sandbox:
+    with Sandbox(now=times, seed=7, organization_id=organization_id) as sandbox:
         stand = EmbeddedStand(tmp_path, sandbox, times)
         for name, value in stand.environment.items():
             monkeypatch.setenv(name, value)

@@ -45,6 +45,7 @@ class Sandbox:
         now: the clock of both services. Set `account.now` or `vault.now` to simulate clock skew.
         seed: makes all keys, tokens and identifiers reproducible.
         management_key: the account's management key. By default, a new key is generated.
+        organization_id: makes the account an organization. By default, the account is personal.
 
     Raises:
         OSError: a port is in use.
@@ -59,11 +60,13 @@ class Sandbox:
         now: Callable[[], datetime] = _utc_now,
         seed: int | None = None,
         management_key: str | None = None,
+        organization_id: str | None = None,
     ) -> None:
         rng = None if seed is None else Random(seed)
         self.faults = Faults()
         self.calls = CallLog()
         self.account = OpenRouterAccount(now=now, rng=rng)
+        self.account.organization_id = organization_id
         self.management_key = self.account.add_management_key(management_key)
         self.vault = SimulatedVault(now=now, rng=rng)
         self.vault_token = self.vault.add_token()

@@ -192,7 +192,9 @@ class Testbed:
 
     def _build(self) -> None:
         stack = self._stack
-        self.sandbox = stack.enter_context(SandboxProcess())
+        self.sandbox = stack.enter_context(
+            SandboxProcess(organization=True)
+        )  # for earlier releases
         self.credentials = {self.sandbox.management_key}
         openrouter = stack.enter_context(Proxy(self.sandbox.url, record=False))
         openrouter.meddle = self.recorders["openrouter"]

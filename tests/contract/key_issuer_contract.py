@@ -234,7 +234,7 @@ class KeyIssuerContract:
     def test_no_key_is_made_in_an_unknown_workspace(self, bench: KeyIssuerBench) -> None:
         with pytest.raises(RejectedError) as caught:
             create_key(bench, str(uuid.uuid4()))
-        assert caught.value.status == 400
+        assert caught.value.status == 403
         assert listed_keys(bench) == set()
 
     def test_a_listing_holds_disabled_and_expired_keys_and_no_deleted_ones(

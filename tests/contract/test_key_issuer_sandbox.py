@@ -123,7 +123,7 @@ class TestTheAdapterOnTheSandbox(KeyIssuerContract):
     @pytest.fixture
     def bench(self) -> Iterator[KeyIssuerBench]:
         clock = ManualClock()
-        with Sandbox(with_vault=False, now=clock.now) as sandbox:
+        with Sandbox(with_vault=False, now=clock.now, organization_id="org") as sandbox:
             settings = OpenRouterSettings(
                 base_url=sandbox.openrouter_url,
                 timeout=timedelta(seconds=20),

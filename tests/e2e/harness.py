@@ -99,14 +99,15 @@ class JsonClient:
 class SandboxProcess:
     """The simulated OpenRouter (``python -m sandbox --no-vault``) in a separate process."""
 
-    def __init__(self, *, port: int = 0) -> None:
+    def __init__(self, *, port: int = 0, organization: bool = False) -> None:
         self._port = port
+        self._module = "tests.support.servers.organization" if organization else "sandbox"
         self.start()
 
     def start(self) -> None:
         """Start the process, and read the URL and the management key from its output."""
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "sandbox", "--no-vault", f"--openrouter-port={self._port}"],
+            [sys.executable, "-m", self._module, "--no-vault", f"--openrouter-port={self._port}"],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,

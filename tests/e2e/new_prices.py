@@ -28,6 +28,7 @@ from tests.e2e.proxy import Forward, Proxy, Request, Response
 from tests.support.paths import ROOT
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
+from tests.support.stand import ORGANIZATION_ID
 
 PLANS = {"free": 5.0, "starter": 20.0, "pro": 50.0, "team": 200.0}
 GROUP_LIMIT = 20.0
@@ -178,7 +179,9 @@ class Shop:
     binary: Path
     changes: list[LimitWrite] = field(default_factory=list)
     stack: ExitStack = field(default_factory=ExitStack)
-    sandbox: Sandbox = field(default_factory=lambda: Sandbox(with_vault=False))
+    sandbox: Sandbox = field(
+        default_factory=lambda: Sandbox(with_vault=False, organization_id=ORGANIZATION_ID)
+    )
     program: tuple[str, ...] = ("rotator",)
 
     def __enter__(self) -> Self:

@@ -15,8 +15,9 @@ from rotator.sandbox.openrouter import ApiError, OpenRouterAccount
 class Caller:
     """An account with a management key, and shorthand methods for its API."""
 
-    def __init__(self, clock: Callable[[], datetime]) -> None:
+    def __init__(self, clock: Callable[[], datetime], organization_id: str | None = None) -> None:
         self.account = OpenRouterAccount(now=clock, rng=random.Random(7))
+        self.account.organization_id = organization_id
         self.management = f"Bearer {self.account.add_management_key()}"
 
     def create(self, **fields: Any) -> tuple[str, dict[str, Any]]:

@@ -33,9 +33,9 @@ def clock() -> ManualClock:
 
 
 @pytest.fixture
-def sandbox(clock: ManualClock) -> Iterator[Sandbox]:
+def sandbox(clock: ManualClock, organization_id: str | None) -> Iterator[Sandbox]:
     """Both simulated APIs on free ports, with the manual clock."""
-    with Sandbox(now=clock, seed=1) as running:
+    with Sandbox(now=clock, seed=1, organization_id=organization_id) as running:
         yield running
 
 
@@ -53,5 +53,5 @@ def sdk(sandbox: Sandbox) -> Iterator[OpenRouter]:
 
 
 @pytest.fixture
-def caller(clock: ManualClock) -> Caller:
-    return Caller(clock)
+def caller(clock: ManualClock, organization_id: str | None) -> Caller:
+    return Caller(clock, organization_id)

@@ -126,6 +126,15 @@ def two_listings(caller: Caller, _: ManualClock) -> list[str]:
     return ["".join(caller.names()), "".join(caller.names())]
 
 
+def account_type_is_shown(caller: Caller, _: ManualClock) -> bool:
+    return "organization_id" in caller.account.current_key(caller.management)["data"]
+
+
+def propagation_is_announced(caller: Caller, _: ManualClock) -> bool:
+    response = caller.account.delete_key(caller.management, caller.create()[1]["hash"])
+    return "propagation_seconds" in response
+
+
 def read_only_change_of_unknown_key(caller: Caller, _: ManualClock) -> int:
     caller.account.read_only = True
     return error_status(lambda: caller.update({"hash": "0" * 64}, disabled=True))
@@ -151,6 +160,8 @@ CASES: dict[str, tuple[Any, Probe, Any, Any]] = {
     "zero_limit_unlimited": (True, call_with_zero_limit, 403, 200),
     "key_lookup_refuses_ordinary_keys": (True, ordinary_lookup, 200, 403),
     "key_lookup_refuses_management_keys": (True, management_lookup, 200, 401),
+    "organization_id_missing": (True, account_type_is_shown, True, False),
+    "propagation_seconds_missing": (True, propagation_is_announced, True, False),
     "creator_refused": (True, creation_status(creator_user_id="u"), 200, 400),
     "creator_ignored": (True, created_key_probe("creator_user_id", creator_user_id="u"), "u", None),
     "creator_hidden": (True, created_key_probe("creator_user_id", creator_user_id="u"), "u", None),
@@ -180,6 +191,7 @@ CASES: dict[str, tuple[Any, Probe, Any, Any]] = {
 
 @pytest.mark.parametrize("switch", CASES)
 @pytest.mark.parametrize("is_on", [False, True])
+@pytest.mark.organization
 def test_a_switch_changes_what_a_client_observes(
     caller: Caller, clock: ManualClock, switch: str, is_on: bool
 ) -> None:

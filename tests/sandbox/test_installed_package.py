@@ -3,63 +3,28 @@
 from __future__ import annotations
 
 import json
-import os
-import subprocess
-import sys
-import sysconfig
 import tarfile
-import tomllib
-import venv
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from importlib.metadata import distribution
 from pathlib import Path
 from zipfile import ZipFile
 
 import pytest
-from packaging.requirements import Requirement
 
 from rotator.sandbox.demo.story import NEXT_STEPS
 from rotator.sandbox.demo.targets import TARGET_NAMES
 from tests.sandbox.command import run_printed_commands, serving
+from tests.sandbox.installed import build_distributions, install, run
 from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.slow
-
-PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
-
-
-def run(*command: str | Path, cwd: Path, env: dict[str, str] | None = None) -> str:
-    result = subprocess.run(
-        command, cwd=cwd, env=env, capture_output=True, text=True, check=False, timeout=240
-    )
-    assert result.returncode == 0, result.stdout + result.stderr
-    return result.stdout
-
-
-def link_distributions(requirements: list[str], folder: Path) -> None:
-    """Link the locked versions of these requirements and their dependencies, and nothing else.
-
-    This avoids downloads, and an import of an undeclared dependency fails as it would for a user.
-    """
-    for requirement in map(Requirement, requirements):
-        if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
-            installed = distribution(requirement.name)
-            for name in {file.parts[0] for file in installed.files} - {"..", "__pycache__"}:
-                if not (folder / name).exists():
-                    (folder / name).symlink_to(installed.locate_file(name))
-            link_distributions(installed.requires or [], folder)
 
 
 @pytest.fixture(scope="module")
 def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with the source distribution, and the wheel that was built from it."""
     folder = tmp_path_factory.mktemp("dist")
-    build = (sys.executable, "-m", "hatchling", "build", "-d", folder, "-t")
-    run(*build, "sdist", cwd=ROOT)
-    run("tar", "-xzf", next(folder.glob("*.tar.gz")), cwd=folder)
-    run(*build, "wheel", cwd=next(folder.glob("*/pyproject.toml")).parent)
-    return folder
+    return build_distributions(folder)
 
 
 def git_url(folder: Path) -> str:
@@ -72,22 +37,6 @@ def git_url(folder: Path) -> str:
     identity = ("-c", "user.name=test", "-c", "user.email=test@example.com")
     run(*git, *identity, "commit", "--no-gpg-sign", "--no-verify", "-m", "test", cwd=ROOT)
     return f"git+{repository.as_uri()}"
-
-
-def install(source: str, folder: Path) -> dict[str, str]:
-    """Install into a new virtual environment, and return the variables of a user's shell."""
-    prefix, build_tools = folder / "venv", folder / "build-tools"
-    venv.create(prefix, symlinks=True)
-    site_packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(prefix)}))
-    link_distributions(PYPROJECT["project"]["dependencies"], site_packages)
-    build_tools.mkdir()
-    link_distributions(["pip", *PYPROJECT["build-system"]["requires"]], build_tools)
-    env = {"PATH": f"{prefix / 'bin'}{os.pathsep}{os.environ['PATH']}", "HOME": str(folder)}
-    pip = (prefix / "bin/python", "-m", "pip", "install", "--no-index", "--no-compile")
-    run(
-        *pip, "--no-build-isolation", source, cwd=folder, env=env | {"PYTHONPATH": str(build_tools)}
-    )
-    return env
 
 
 def check_demo_text(rotator: Path, folder: Path, env: dict[str, str]) -> None:

@@ -47,8 +47,23 @@ def test_only_a_working_management_key_may_manage(caller: Caller, clock: ManualC
     short = f"Bearer {caller.account.add_management_key(expires_at=soon)}"
     assert caller.account.list_keys(short, {}) == {"data": []}
     clock.advance(hours=1)
-    for authorization, status in ((None, 401), (short, 401), (caller.create()[0], 403)):
-        assert error_status(lambda a=authorization: caller.account.list_keys(a, {})) == status  # type: ignore[misc]
+    for authorization in (None, short, caller.create()[0]):
+        assert error_status(lambda a=authorization: caller.account.list_keys(a, {})) == 401  # type: ignore[misc]
+
+
+def test_a_personal_account_shows_its_owner_as_the_creator_and_accepts_none(caller: Caller) -> None:
+    authorization, key = caller.create()
+    assert caller.account.current_key(authorization)["data"]["organization_id"] is None
+    assert key["creator_user_id"]
+    assert error_status(lambda: caller.create(creator_user_id=key["creator_user_id"])) == 400
+
+
+def test_an_exceeded_limit_shows_nothing_left_and_blocks_only_paid_models(caller: Caller) -> None:
+    authorization, key = caller.create(limit=1)
+    caller.account.spend(key["hash"], 3)
+    assert caller.get(key)["limit_remaining"] == 0
+    assert error_status(lambda: caller.complete(authorization)) == 403
+    assert caller.account.complete(authorization, {"model": "a:free"})["choices"]
 
 
 def test_a_disabled_expired_or_deleted_key_is_rejected(caller: Caller, clock: ManualClock) -> None:
@@ -252,6 +267,7 @@ def test_delayed_spending_adds_usage_without_changing_last_used_at(caller: Calle
     assert (caller.get(key)["usage"], caller.get(key)["last_used_at"]) == (2, None)
 
 
+@pytest.mark.organization
 def test_a_member_budget_counts_all_keys_of_that_member(caller: Caller) -> None:
     caller.account.budgets.append(Budget("member", "user_1", 5))
     _, spender = caller.create(creator_user_id="user_1")

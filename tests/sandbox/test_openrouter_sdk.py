@@ -19,6 +19,7 @@ from tests.sandbox.sdk import client, listed_keys
 pytestmark = pytest.mark.filterwarnings("ignore:.*DEPRECATED:DeprecationWarning")
 
 
+@pytest.mark.organization
 def test_the_sdk_creates_reads_changes_and_deletes_a_key(sdk: OpenRouter) -> None:
     created = sdk.api_keys.create(
         name="billing",
@@ -182,6 +183,7 @@ def test_keys_have_exactly_the_fields_that_the_sdk_knows(sandbox: Sandbox) -> No
         assert set(fields) == expected, model.__name__
 
 
+@pytest.mark.organization
 def test_the_sdk_sets_replaces_and_filters_by_tags(sdk: OpenRouter) -> None:
     tags = [{"key": "Team", "value": "Billing:EU"}, {"key": "prod"}]
     tagged = sdk.api_keys.create(name="tagged", tags=tags, creator_user_id="user_1").data
@@ -295,6 +297,7 @@ def test_faults_inject_a_firewall_page_and_a_conflict(sdk: OpenRouter, sandbox: 
     assert blocked.value.status_code == 403
 
 
+@pytest.mark.organization
 def test_every_response_matches_the_openapi_document(
     published: ValidatingClient, clock: ManualClock
 ) -> None:

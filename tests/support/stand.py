@@ -27,6 +27,7 @@ from tests.support.paths import EXECUTABLE
 from tests.support.tiers import FULL
 
 FIELD = "OPENROUTER_API_KEY"
+ORGANIZATION_ID = "org_sandbox"
 
 CONFIG_TEMPLATE = """\
 instance = "test"

@@ -1,8 +1,9 @@
 """A simulated OpenRouter account and its HTTP API.
 
-The behavior follows https://openrouter.ai/docs and the official Python SDK. Where those sources are
-silent, the simulation chooses the behavior that is harder for a client, except for the assumptions
-that `Deviations` lists.
+The behavior follows public reports from the live service, which comments cite, and otherwise
+https://openrouter.ai/docs and the official Python SDK. Where those sources are silent, the
+simulation chooses the behavior that is harder for a client, except for the assumptions that
+`Deviations` lists. The account is personal by default, because that type accepts less.
 
 To configure the account, set the attributes that `AccountState` documents.
 """

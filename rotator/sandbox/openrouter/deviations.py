@@ -46,7 +46,11 @@ class Deviations:
     key_lookup_refuses_management_keys: bool = False
     """Management keys get 401."""
 
-    # A key's creator is shown, and can be given to a new key.
+    # `GET /key` shows whether the account is an organization.
+    organization_id_missing: bool = False
+    """The response omits the field."""
+
+    # In an organization, a key's creator is shown, and can be given to a new key.
     creator_refused: bool = False
     """POST with a `creator_user_id` returns 400."""
     creator_ignored: bool = False
@@ -57,6 +61,12 @@ class Deviations:
     # A disable or delete takes effect within `propagation_seconds`, and an enable immediately.
     unreported_propagation_seconds: float = 0
     """A disabled or deleted key is accepted for this much longer than the response says."""
+    propagation_seconds_missing: bool = False
+    """Responses omit the field, as all live responses that were published before the SDK had it.
+
+    In one of those reports, `GET /key` rejected a revoked key only after 60 to 66 seconds
+    (AlobarQuest/orchestrator, decision 0055, 2026-10-09).
+    """
     enable_lag_seconds: float = 0
     """A re-enabled key gets 401 for this long."""
 

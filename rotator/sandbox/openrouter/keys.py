@@ -27,7 +27,8 @@ class KeyEndpoints(AccountState):
         A random key is generated unless `plaintext` is given.
         """
         with self._lock:
-            plaintext = plaintext or f"sk-or-mgmt-{self._random_bytes(32).hex()}"
+            # The prefix is that of an ordinary key: kljensen/openrouter-keymaster, from a live run.
+            plaintext = plaintext or f"sk-or-v1-{self._random_bytes(32).hex()}"
             key = self._add_key(plaintext, "management", self.default_workspace or "")
             key.management, key.expires_at = True, expires_at
             return plaintext
@@ -100,16 +101,18 @@ class KeyEndpoints(AccountState):
             expires_at = request.expires_at and datetime.fromisoformat(request.expires_at)
             if expires_at and expires_at <= now:
                 raise ApiError(400, "Invalid request parameters: expires_at is in the past")
-            workspace = self._resolve_workspace(request.workspace_id, missing=400)
+            # Seen live with another account's ID: CodexOperator/AGI, lm-local-town-box-facts.md.
+            workspace = self._resolve_workspace(request.workspace_id, missing=403)
             deviations, limit = self.deviations, self._stored_limit(request.limit)
-            if deviations.creator_refused and request.creator_user_id is not None:
-                raise ApiError(400, "creator_user_id is not a member of this workspace")
+            if request.creator_user_id is not None:
+                self._require_creator_support()
             plaintext = f"sk-or-v1-{self._random_bytes(32).hex()}"
             key = self._add_key(plaintext, self._stored_name(request.name), workspace)
             key.limit, key.limit_reset = limit, request.limit_reset
             key.include_byok_in_limit = request.include_byok_in_limit
             key.expires_at = expires_at or None
-            key.creator_user_id = None if deviations.creator_ignored else request.creator_user_id
+            if request.creator_user_id is not None and not deviations.creator_ignored:
+                key.creator_user_id = request.creator_user_id
             key.external_user = None if request.external is None else request.external.user
             key.tags = [tag.model_dump() for tag in request.tags]
             key.hidden_until = self._delay_end(deviations.new_key_read_lag_seconds)
@@ -142,14 +145,28 @@ class KeyEndpoints(AccountState):
             key.updated_at = self.now()
             response: dict[str, Any] = {"data": self._render_key(key)}
             if key.disabled and not was_disabled:
-                response["propagation_seconds"] = self.propagation_seconds
+                response |= self._announce_propagation()
             return response
 
     def delete_key(self, authorization: str | None, hash_: str) -> dict[str, Any]:
         """DELETE /keys/{hash}: delete a key permanently. Repeating the request returns 404."""
         with self._lock:
             self._delete(self._writable_key(authorization, hash_))
-            return {"deleted": True, "propagation_seconds": self.propagation_seconds}
+            return {"deleted": True, **self._announce_propagation()}
+
+    def _announce_propagation(self) -> dict[str, float]:
+        """Return the fields that say for how long a revoked key is still accepted."""
+        if self.deviations.propagation_seconds_missing:
+            return {}
+        return {"propagation_seconds": self.propagation_seconds}
+
+    def _require_creator_support(self) -> None:
+        """Raise a 400 unless a new key may name its creator."""
+        if self.organization_id is None:
+            # Seen live on 2026-09-11: maimond123/Opyt, gateway/trial.py at f15d4f73.
+            raise ApiError(400, "creator_user_id is only valid for organization-owned keys")
+        if self.deviations.creator_refused:
+            raise ApiError(400, "creator_user_id is not a member of this workspace")
 
     def _writable_key(self, authorization: str | None, hash_: str) -> Key:
         """Return a key after checking that the caller may change it."""

@@ -141,15 +141,12 @@ class Key:
         return sum(usd for usd, _ in days), sum(byok for _, byok in days)
 
     def remaining(self, now: datetime) -> float | None:
-        """Return the unspent part of the limit, which is negative if the limit was exceeded.
-
-        Returns None if the key has no limit.
-        """
+        """Return the unspent part of the limit, or None if the key has no limit."""
         if self.limit is None:
             return None
-        return self.limit - self.counted_usage(
-            self.limit_reset, now, byok=self.include_byok_in_limit
-        )
+        spent = self.counted_usage(self.limit_reset, now, byok=self.include_byok_in_limit)
+        # An exceeded limit shows 0. Seen live: jeong-sik/masc, test_provider_usage_windows.ml.
+        return max(0.0, self.limit - spent)
 
     def counted_usage(self, reset: Reset | None, now: datetime, *, byok: bool) -> float:
         """Return the spending that counts toward a limit or budget in its current window.
@@ -197,7 +194,6 @@ class Key:
         return {
             **self._common_fields(now),
             "workspace_id": None if self.management else self.workspace_id,
-            "organization_id": None,
             "budgets": budgets,
             "effective_budget": find_effective_budget(budgets),
             "allowed_data_regions": ["global"],

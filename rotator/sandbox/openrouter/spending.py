@@ -45,12 +45,16 @@ class SpendingEndpoints(AccountState):
                 raise ApiError(403, "Requests from this IP address are not allowed")
             if self.deviations.key_lookup_counts_as_use:
                 self._record_use(key)
-            return {"data": key.to_current_key_json(self.now(), self._budgets(key))}
+            fields = key.to_current_key_json(self.now(), self._budgets(key))
+            if not self.deviations.organization_id_missing:
+                fields["organization_id"] = self.organization_id
+            return {"data": fields}
 
     def credits(self, authorization: str | None) -> dict[str, Any]:
         """GET /credits: return the credits that the account has bought and used, in USD."""
         with self._lock:
-            self._require_management(authorization)
+            if not self._authenticate(authorization).management:
+                raise ApiError(403, "Only management keys can fetch credits for an account")
             self._require_scope(None)
             bought = 0.0 if self.deviations.billed_by_invoice else self.total_credits
             return {"data": {"total_credits": bought, "total_usage": self._total_usage()}}
@@ -64,10 +68,13 @@ class SpendingEndpoints(AccountState):
         with self._lock:
             key, now = self._authenticate(authorization), self.now()
             if key.management:
-                raise ApiError(403, "Management keys cannot be used for inference")
+                raise ApiError(401, "User not found.")  # Seen live: Davidvandijcke/coarse#173.
             model = str(body.get("model", "sandbox/echo"))
             self._require_allowed_model(key, model)
-            budget = find_effective_budget(self._budgets(key))
+            free = model.endswith(":free")
+            # A free model passes the key's own limit. Seen live: dAAAb/canfly-ai at ba030cfb.
+            budgets = [row for row in self._budgets(key) if not free or row["scope"] != "key_limit"]
+            budget = find_effective_budget(budgets)
             if budget is not None and budget["remaining_usd"] <= 0:
                 source, reason = _BUDGET_ERRORS[budget["scope"]]
                 budget_fields = ("scope", "limit_usd", "spend_usd", "resets_at")
@@ -79,7 +86,6 @@ class SpendingEndpoints(AccountState):
                 raise ApiError(403, f"{reason} ({window} limit)", metadata)
             if self._total_usage() >= self.total_credits and not self.deviations.billed_by_invoice:
                 raise ApiError(402, "Insufficient credits", {"limit_source": "openrouter_credits"})
-            free = model.endswith(":free")
             key.spend(0.0 if free else self.completion_cost, 0.0, now)
             if not (free and self.deviations.last_used_at_ignores_free_calls):
                 self._record_use(key)

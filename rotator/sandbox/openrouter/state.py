@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from rotator.sandbox.openrouter.deviations import Deviations
-from rotator.sandbox.openrouter.errors import ApiError
+from rotator.sandbox.openrouter.errors import USER, ApiError
 from rotator.sandbox.openrouter.records import Budget, Key, Policy, PolicyType, key_hash
 
 
@@ -23,9 +23,12 @@ class AccountState:
     def __init__(self, *, now: Callable[[], datetime], rng: random.Random | None = None) -> None:
         self.now = now
         """The account's clock. Replace it to simulate clock skew."""
-        self.changes_per_day: int | None = None
-        """The daily quota of requests that create, change or delete keys. It resets at 00:00
-        UTC.
+        self.organization_id: str | None = None
+        """The organization's ID, or None for a personal account. Set it before keys are created."""
+        self.changes_per_day: int | None = 10_000
+        """The daily quota of requests that create, change or delete keys. It resets at 00:00 UTC.
+
+        The number is documented. teststuffstash/openrouter-operator reports that it blocks deletes.
         """
         self.calls_per_minute: dict[str, int] = {}
         """The requests per minute that one IP address may send, by endpoint, such as `GET /keys`.
@@ -86,6 +89,10 @@ class AccountState:
         head, _, rest = plaintext.rpartition("-")
         label = f"{head}-{rest[:3]}...{rest[-3:]}"
         key = Key(key_hash(plaintext), label, name, workspace, self.now())
+        if self.organization_id is None:
+            # The SDK documents the field as the user's own ID, and a pasted live response of
+            # `GET /key` shows it beside `organization_id: null`.
+            key.creator_user_id = USER
         self._keys_by_digest[key.hash] = key
         if self.deviations.opaque_hashes:
             key.hash = self._random_bytes(32).hex()
@@ -96,11 +103,12 @@ class AccountState:
         """Return a key that the management key can access, or raise a 404 or 403."""
         key = self._keys.get(hash_)
         if key is None or not key.visible(self.now()):
-            raise ApiError(404, "Resource not found")
+            # Seen live: hoveychen/foxy-switcher, live_contract_test.go at cf63ea57.
+            raise ApiError(404, "API key not found")
         if self.deviations.other_workspace_key_not_found and not self._is_in_scope(
             key.workspace_id
         ):
-            raise ApiError(404, "Resource not found")
+            raise ApiError(404, "API key not found")
         self._require_scope(key.workspace_id)
         return key
 
@@ -144,6 +152,9 @@ class AccountState:
         if scheme.lower() != "bearer" or not plaintext:
             raise ApiError(401, "Missing Authentication header")
         key = self._keys_by_digest.get(key_hash(plaintext))
+        if key is not None and key.expired(self.now()) and not key.deleted:
+            # Seen live: mhmzdev/hisab-whatsapp, GH-27-failure-replies-error-codes.md.
+            raise ApiError(401, "API key expired.")
         if key is None or not key.works(self.now()):
             raise ApiError(401, "User not found.")
         if self._exceeds_max_lifetime(key):
@@ -163,9 +174,10 @@ class AccountState:
         return False
 
     def _require_management(self, authorization: str | None, *, writes: bool = False) -> None:
-        """Raise a 401 or 403 without a management key, or for `writes` with a read-only one."""
+        """Raise a 401 without a management key, or a 403 for `writes` with a read-only one."""
         if not self._authenticate(authorization).management:
-            raise ApiError(403, "Only management keys can perform this operation")
+            # Seen live: dAAAb/canfly-ai, OPENROUTER-MANAGEMENT-API.md at ba030cfb.
+            raise ApiError(401, "Invalid management key")
         if writes and self.read_only:
             raise ApiError(403, "This management key may only read")
 
@@ -196,7 +208,7 @@ class AccountState:
                 raise ApiError(400, "There is no default workspace: name one by workspace_id")
             return self.default_workspace
         if str(workspace_id) not in self._workspaces:
-            raise ApiError(missing, "Workspace not found")
+            raise ApiError(missing, "Workspace not found or not owned by this account")
         self._require_scope(str(workspace_id))
         return str(workspace_id)
 

@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
+from rotator.sandbox.openrouter import key_hash
 from tests.support.stand import Stand
 
 TAGS = [{"key": "team", "value": "search"}, {"key": "production", "value": None}]
@@ -77,6 +78,39 @@ def test_an_opt_out_holds_rotate_all_until_the_key_has_a_policy_instead(stand: S
     assert account.policies_of(newest(stand)["hash"]) == {"budget": policy}
 
 
+@pytest.mark.parametrize("command", [("rotate", "app"), EMERGENCY])
+@pytest.mark.parametrize("others_have_it", [False, True])
+def test_a_policy_that_was_removed_from_a_key_does_not_return_with_its_guardrail(
+    stand: Stand, command: tuple[str, ...], others_have_it: bool
+) -> None:
+    account, old = stand.sandbox.account, adopt(stand)
+    others = [key_hash(stand.make_key())] if others_have_it else []
+    guardrail = account.add_guardrail(old, *others)
+    moderation = account.add_policy("moderation", synced_from=guardrail)
+    account.unassign_policy(account.add_policy("budget", synced_from=guardrail), old)
+    output(stand, *command)
+    new = stand.served("app")
+    assert account.guardrail_of(new) == guardrail
+    assert account.policies_of(new) == {"moderation": moderation}
+    assert "budget_policy" in {event.get("of") for event in stand.events()}
+
+
+def test_a_repair_after_an_emergency_leaves_out_a_removed_policy(
+    stand: Stand, instant_sleep
+) -> None:
+    account, old = stand.sandbox.account, adopt(stand)
+    guardrail = account.add_guardrail(old)
+    account.unassign_policy(account.add_policy("budget", synced_from=guardrail), old)
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, path="*/guardrails/*", count=None))
+    stand.call(*EMERGENCY)
+    stand.sandbox.faults.clear()
+    stand.times.shift += timedelta(minutes=10)
+    output(stand, "run", "--once")
+    new = stand.served("app")
+    assert new != old
+    assert (account.guardrail_of(new), account.policies_of(new)) == (guardrail, {})
+
+
 def test_a_deleted_key_passes_on_its_allowlist_and_the_rest_is_reported(stand: Stand) -> None:
     account, old = stand.sandbox.account, adopt(stand)
     account.add_guardrail(old)
@@ -124,7 +158,7 @@ def test_a_rotation_without_policies_takes_7_calls_to_vault_and_3_to_openrouter(
 
     first, second = calls(["a"]), calls(["a", "b"])
     assert second - first == {"vault": 7, "openrouter": 3}
-    assert first["openrouter"] == 3 + 3 + (4 if available else 1), "the shared listings"
+    assert first["openrouter"] == 3 + 4 + (4 if available else 1), "the shared reads"
 
 
 @pytest.mark.slow
@@ -149,6 +183,7 @@ def test_a_default_budget_does_not_stop_a_management_key_without_guardrail_permi
     output(stand, "rotate", "app")
 
 
+@pytest.mark.organization
 def test_a_rejected_creator_names_the_setting_that_drops_it(stand: Stand) -> None:
     adopt(stand, creator_user_id="user_left")
     stand.sandbox.account.deviations.creator_refused = True

@@ -119,6 +119,7 @@ def after_call(monkeypatch, method: str, number: int, action) -> None:
 # --- every assumption holds ----------------------------------------------------------------------
 
 
+@pytest.mark.organization
 def test_every_check_can_pass_and_nothing_else_changes(stand: Stand) -> None:
     for number in range(100):
         add_key(stand, creator_user_id=f"user_{number % 4}")
@@ -169,6 +170,7 @@ def test_writes_are_paced(stand: Stand, monkeypatch, configured: int, gap: float
     assert sum(gaps) / len(gaps) > 0.9 * gap
 
 
+@pytest.mark.organization
 def test_creators_beyond_the_budget_are_not_reported_as_checked(stand: Stand) -> None:
     for number in range(5):
         add_key(stand, creator_user_id=f"user_{number}")
@@ -215,6 +217,7 @@ DEVIATIONS = [
 
 
 @pytest.mark.parametrize(("switch", "value", "failing"), DEVIATIONS)
+@pytest.mark.organization
 def test_a_false_assumption_fails_its_check_and_no_other(stand: Stand, switch, value, failing):
     account = stand.sandbox.account
     add_key(stand, creator_user_id="user_ann")
@@ -371,6 +374,7 @@ def test_keys_that_cannot_be_deleted_are_named(stand: Stand, monkeypatch, kind, 
     assert len(leftovers) == 5
 
 
+@pytest.mark.organization
 def test_retries_never_use_up_the_writes_for_the_cleanup(stand: Stand, monkeypatch) -> None:
     for number in range(4):
         add_key(stand, creator_user_id=f"user_{number}")

@@ -75,7 +75,7 @@ class FakeAccount:
     def make(self, new: NewKeySpec) -> MintedKey:
         """Create a key."""
         if not self.has_workspace(new.workspace_id):
-            raise RejectedError("openrouter", "create key", "no such workspace", status=400)
+            raise RejectedError("openrouter", "create key", "no such workspace", status=403)
         if not 1 <= len(new.name) <= 256:
             raise RejectedError("openrouter", "create key", "name: 1 to 256 characters", status=400)
         _check_limit("create key", new.limit)
@@ -179,6 +179,9 @@ class FakeAccount:
         The last key stays on an allowlist, because an empty allowlist permits all keys.
         """
         self._require_permission(attachment.kind)
+        if attachment.kind.is_policy:
+            self.policies[attachment] -= {key_hash}
+            return
         if not attachment.kind.is_allowlist:
             if self.guardrails.get(key_hash) == attachment.id:
                 del self.guardrails[key_hash]

@@ -96,7 +96,8 @@ class SandboxIssuer:
         return self._call("whoami", identify)
 
     def whoami_management(self) -> KeySelfInfo:
-        return KeySelfInfo(is_management_key=True)
+        is_personal = self.account.organization_id is None
+        return KeySelfInfo(is_management_key=True, is_personal_account=is_personal)
 
     def attached(
         self, kind: AttachmentKind, workspace: str | None, seconds: float, *, glance: bool = False

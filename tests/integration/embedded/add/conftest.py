@@ -40,12 +40,12 @@ class User:
         return file
 
     def run(self, *arguments, code=0, given=None, **environment):
-        """Run a command, check its exit code, and return its output on one line."""
+        """Run a command, check its exit code unless `code` is None, and return its output on one line."""
         with preserve_logging():
             result = CliRunner().invoke(
                 cli, list(map(str, arguments)), given, environment, prog_name="rotator"
             )
-        assert result.exit_code == code, (result.output, result.exception)
+        assert code in (None, result.exit_code), (result.output, result.exception)
         assert not re.search(f"{API_KEY_PATTERN.pattern}|hunter2", result.output)
         return " ".join(result.output.split())
 
