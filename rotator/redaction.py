@@ -50,6 +50,20 @@ _NAMED_CREDENTIAL_PATTERN = re.compile(
     re.ASCII,
 )
 
+# Enough of an OpenRouter key to be secret. The console's form, sk-or-v1-0e6...1c96, does not match.
+_PLAINTEXT_KEY_PATTERN = re.compile(
+    r"sk-or-(?:(?<![a-z]sk-or-)|(?=v\d+-|mgmt-))[\w-]{0,16}[a-z0-9]{16}[\w-]*",
+    re.ASCII | re.IGNORECASE,
+)
+
+
+def mask_keys(text: str) -> str:
+    """Return the text with OpenRouter keys masked. Valid JSON stays valid.
+
+    This is for a command's output, in which `redact` would also mask paths and advice.
+    """
+    return _PLAINTEXT_KEY_PATTERN.sub(f"sk-or-{MASK}", text)
+
 
 def redact(text: str) -> str:
     """Return the text with everything masked that looks like a credential."""

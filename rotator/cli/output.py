@@ -1,6 +1,7 @@
 """Terminal, JSON and CSV output.
 
 Control characters are escaped, so that untrusted names and messages cannot control the terminal.
+Keys are masked, because messages quote arguments, and an operator may paste a key as an argument.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import click
 from rotator.cli.compat import add_legacy_fields
 from rotator.cli.progress import progress_bar
 from rotator.cli.wrapping import wrap_line
-from rotator.redaction import escape_control_characters
+from rotator.redaction import escape_control_characters, mask_keys
 
 _ANSWER_WIDTH = len(" [y/N]: yes")
 
@@ -61,7 +62,8 @@ def echo(text: str = "", *, indent: int = 2, wrap: bool = True) -> None:
 
 
 def _print_line(line: str, indent: int | None, *, err: bool) -> None:
-    """Print an escaped line. On a terminal, wrap it unless `indent` is None."""
+    """Print an escaped line without keys. On a terminal, wrap it unless `indent` is None."""
+    line = mask_keys(line)
     if indent is not None and (sys.stderr if err else sys.stdout).isatty():
         line = wrap_line(line, terminal_width(), indent)
     with progress_bar.hidden():
@@ -71,8 +73,9 @@ def _print_line(line: str, indent: int | None, *, err: bool) -> None:
 def wrap_prompt(question: str) -> str:
     """Return an escaped question wrapped to the terminal's width, leaving room for the answer.
 
-    The question is unchanged if standard error is not a terminal.
+    The question is not wrapped if standard error is not a terminal.
     """
+    question = mask_keys(question)
     if not sys.stderr.isatty():
         return question
     return wrap_line(question, terminal_width() - _ANSWER_WIDTH, 2)
@@ -108,7 +111,7 @@ def print_json(document: dict[str, Any]) -> None:
     A script can therefore parse the last line of the output, whatever was printed before.
     """
     add_legacy_fields(click.get_current_context().info_name, document)
-    click.echo(json.dumps(document, ensure_ascii=True, separators=(",", ":")))
+    click.echo(mask_keys(json.dumps(document, ensure_ascii=True, separators=(",", ":"))))
 
 
 def print_csv(header: Sequence[str], rows: Iterable[Sequence[object]]) -> None:

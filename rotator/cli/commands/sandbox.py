@@ -11,7 +11,7 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
-from rotator.cli.output import echo, warn
+from rotator.cli.output import escape_controls, warn
 
 _OUTPUT_DIRECTORY = "try-out"
 
@@ -102,6 +102,6 @@ def sandbox(
                 "  rotator rotate billing-api",
             ]
         for line in (*lines, "", "Serving until Ctrl-C."):
-            echo(line, wrap=False)
+            click.echo(escape_controls(line))  # `echo` would mask the simulated management key
         stopped.wait()
     return exit_codes.DONE

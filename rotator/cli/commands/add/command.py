@@ -41,7 +41,7 @@ from rotator.cli.config_lookup import UserConfigError, choose_user_config, find_
 from rotator.cli.output import echo, warn
 from rotator.config.parsers import parse_name
 from rotator.core.model.outcome import Outcome
-from rotator.redaction import redact_bytes
+from rotator.redaction import mask_keys, redact_bytes
 from rotator.services.add.model import AddPlan, AddRefusedError, AddRequest
 from rotator.services.add.vault import ManualStepsRequiredError
 from rotator.services.add.workflow import AddFailedError, add_application
@@ -201,6 +201,12 @@ def _validate_options(
     name: str | None,
 ) -> None:
     """Raise a usage error unless the options are those for files, or those for ``--push``."""
+    # A target's name is derived from the file's name, in a form that the output cannot mask.
+    if any(mask_keys(file) != file for file in files):
+        raise click.UsageError(
+            "FILE is a key: name the file that has the application's key instead, as in "
+            "`rotator add .env`, and remove the key from your shell's history"
+        )
     if push is None and replaces is not None:
         raise click.UsageError("--replaces needs --push, because a FILE already shows its key")
     if push is None and not files:

@@ -217,6 +217,7 @@ def test_a_file_that_git_tracks_is_refused_and_one_that_it_could_track_gets_a_wa
     ("arguments", "cause"),
     [
         ((), "name the file"),
+        ((f"sk-or-v1-{'a' * 64}",), "FILE is a key"),
         ((".env", "--push", "cat"), "either a FILE or --push"),
         (("--push", "cat"), "needs a name"),
         ((".env", "--replaces", "a" * 12), "needs --push"),
