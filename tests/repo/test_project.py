@@ -102,3 +102,18 @@ def test_each_dependency_has_an_owner_in_the_import_contract() -> None:
     no_import = {"tzdata"}  # zoneinfo finds it by itself
     modules = {name.removeprefix("python_") for name in declared - no_import}
     assert modules == set(contracts["clients"]["forbidden_modules"]) - sys.stdlib_module_names
+
+
+@pytest.mark.parametrize(
+    ("name", "version"),
+    [
+        ("python-dotenv", "1.2.1"),  # CVE-2026-28684
+        ("starlette", "1.3.0"),  # CVE-2026-54283
+        ("urllib3", "2.6.3"),  # CVE-2026-44431 and CVE-2026-44432
+    ],
+)
+def test_a_lower_bound_excludes_a_version_with_an_advisory(name: str, version: str) -> None:
+    """pipx and uv ignore the lock files, and pip keeps an installed version that is allowed."""
+    requirements = map(Requirement, pyproject()["project"]["dependencies"])
+    (requirement,) = (candidate for candidate in requirements if candidate.name == name)
+    assert not requirement.specifier.contains(version)
