@@ -80,7 +80,7 @@ drift:  ## run the contract, sandbox and adapter tests with the newest SDK and d
 	@echo "==> installing the newest versions that pyproject.toml allows into $(DRIFT)"
 	@$(PYTHON) -m venv --clear $(DRIFT)
 	@$(PIP_INSTALL) --upgrade pip
-	@$(PIP_INSTALL) -e ".[notify]" --group drift
+	@$(PIP_INSTALL) -e . --group drift
 	@$(BIN)/python -m pip freeze --exclude-editable
 	@echo "==> newer versions that an upper bound excludes"
 	@$(BIN)/python -m pip list --outdated --exclude-editable --exclude setuptools
@@ -142,7 +142,7 @@ format: venv  ## format the code and apply the linter's automatic fixes
 lock: venv  ## resolve the dependencies again and write requirements/*.txt
 	@compile="$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-strip-extras --no-emit-index-url $(ARGS)" && \
 	UV_CUSTOM_COMPILE_COMMAND="make lock" && export UV_CUSTOM_COMPILE_COMMAND && \
-	echo "==> requirements/run.txt" && $$compile pyproject.toml --extra notify -o requirements/run.txt && \
+	echo "==> requirements/run.txt" && $$compile pyproject.toml -o requirements/run.txt && \
 	echo "==> requirements/build.txt" && $$compile --group pyproject.toml:build -o requirements/build.txt && \
 	echo "==> requirements/dev.txt" && $$compile pyproject.toml --group dev -c requirements/run.txt -o requirements/dev.txt
 

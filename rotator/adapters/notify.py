@@ -26,11 +26,6 @@ from rotator.network.sanitize import sanitize_message
 from rotator.network.tls import create_tls_context
 from rotator.secret import MASK, Secret
 
-APPRISE_INSTALL_HINT = (
-    "run `pipx inject openrouter-rotator apprise` if you installed rotator with pipx, "
-    "or else `pip install apprise` in rotator's environment"
-)
-
 _MAX_PAGER_BODY_CHARS = 1024
 """Services with a body limit up to this size get a truncated text instead of several parts.
 
@@ -248,7 +243,7 @@ class Notifier:
             A description of the destinations that failed, or "" if all accepted the notification.
 
         Raises:
-            RejectedError: apprise is not installed, or the destinations' URLs cannot be read.
+            RejectedError: the destinations' URLs cannot be read.
             TransientError: every destination failed.
         """
         failures = []
@@ -295,13 +290,7 @@ class Notifier:
                     yield f"destination {number} cannot be reached: {causes[0]}"
 
     def _read_urls(self) -> tuple[Secret, ...]:
-        """Check that apprise is installed, and return the destinations' URLs."""
-        try:
-            import apprise  # noqa: F401 - only checks that it is installed
-        except ImportError:
-            raise RejectedError(
-                "notify", "send", f"apprise is missing; {APPRISE_INSTALL_HINT}"
-            ) from None
+        """Return the destinations' URLs."""
         try:
             return tuple(self._read_destinations())
         except ConfigurationError as error:

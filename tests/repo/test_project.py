@@ -117,3 +117,9 @@ def test_a_lower_bound_excludes_a_version_with_an_advisory(name: str, version: s
     requirements = map(Requirement, pyproject()["project"]["dependencies"])
     (requirement,) = (candidate for candidate in requirements if candidate.name == name)
     assert not requirement.specifier.contains(version)
+
+
+def test_notifications_need_no_extra_and_the_released_extra_stays_valid() -> None:
+    project = pyproject()["project"]
+    assert "apprise" in {Requirement(line).name for line in project["dependencies"]}
+    assert project["optional-dependencies"]["notify"] == []

@@ -6,12 +6,10 @@ import os
 import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from importlib.util import find_spec
 
 from rotator.adapters.application_files import find_write_problem
 from rotator.adapters.audit.writer import find_audit_file_problem, is_disk_full
 from rotator.adapters.hooks import describe_missing_program
-from rotator.adapters.notify import APPRISE_INSTALL_HINT
 from rotator.core.formatting import pluralize
 from rotator.core.target import Target
 from rotator.errors import RejectedError, UnreadableSecretError
@@ -62,21 +60,13 @@ def _check_secret_references(runtime: Runtime) -> Iterator[CheckResult]:
 def _check_notifications(runtime: Runtime) -> Iterator[CheckResult]:
     """Check the notification destinations, as far as possible without sending a notification.
 
-    Yields a failure if apprise is missing, and otherwise a failure for each faulty destination or
-    one passing result. Yields nothing if notifications are not configured or a URL is unreadable.
+    Yields a failure for each faulty destination, or one passing result. Yields nothing if
+    notifications are not configured or a URL is unreadable.
     """
     if runtime.notifier is None:
         return
     name = "notify"
     test_hint = "`rotator notify test` sends a test notification"
-    if find_spec("apprise") is None:
-        yield CheckResult(
-            name,
-            False,
-            "apprise is not installed, so no notification is sent",
-            APPRISE_INSTALL_HINT,
-        )
-        return
     with suppress(RejectedError):  # `_check_secret_references` reports an unreadable URL
         failures = list(runtime.notifier.probe_destinations())
         for failure in failures:

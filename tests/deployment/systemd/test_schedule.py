@@ -224,7 +224,6 @@ def test_a_user_timer_gives_an_application_a_new_key(machine: Machine, user: Use
         machine.run(*command.split())
     machine.run("test", "-e", "/var/lib/systemd/linger/ada")
     user.shell("pipx reinstall openrouter-rotator")
-    user.shell("pipx inject openrouter-rotator apprise")  # as the page on notifications says
     (name,) = set(re.findall(r"rotator-\w{8}(?=\.timer)", user.installed))
 
     # The machine was off when a run was due. Nobody is logged in when it starts again.

@@ -232,18 +232,6 @@ def test_check_says_how_to_enable_the_kv_engine_for_a_secret(stand: Stand) -> No
     assert "`vault secrets enable -path=kv -version=2 kv`" in checked.stdout
 
 
-def test_check_fails_if_notifications_are_configured_but_apprise_is_missing(
-    stand: Stand, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    stand.environment["RECEIVER"] = "json://127.0.0.1:1/"
-    stand.write(more='[notify]\nto = [{ env = "RECEIVER" }]\n')
-    monkeypatch.setattr("rotator.services.health_check.local.find_spec", lambda _: None)
-    checked = stand.call("check")
-    assert checked.exit_code == 1
-    assert "pip install apprise" in checked.stdout
-    assert "pipx inject openrouter-rotator apprise" in checked.stdout
-
-
 def test_check_finds_an_unreachable_destination_without_sending_a_notification(
     stand: Stand,
 ) -> None:

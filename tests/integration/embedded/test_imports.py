@@ -9,12 +9,12 @@ PROGRAM = """
 import atexit, sys
 from rotator.cli import main
 import rotator.services.daemon_run, rotator.daemon.loop
-atexit.register(lambda: print(sorted({"hvac", "requests"} & sys.modules.keys())))
+atexit.register(lambda: print(sorted({"apprise", "hvac", "requests"} & sys.modules.keys())))
 main()
 """
 
 
-def test_a_run_does_not_import_the_vault_client(embedded):
+def test_a_run_does_not_import_the_vault_client_or_apprise(embedded):
     process = embedded.start("run", "--once", python=PROGRAM)
     output, errors = process.communicate(timeout=120)
     assert process.returncode == 0, errors
