@@ -41,6 +41,7 @@ class Caller:
             to write audit events to standard error instead.
         on_progress: receives the label of a task with many items, how many of them are finished,
             and their total. A task starts with 0 finished items. Calls never overlap.
+        has_terminal: whether a person has started the command on a terminal.
     """
 
     warn: Callable[[str], None]
@@ -50,6 +51,7 @@ class Caller:
     )
     on_audit_fallback: Callable[[AuditUnavailableError], None] = lambda _: None
     on_progress: Callable[[str, int, int], None] = lambda *_: None
+    has_terminal: bool = False
 
     def start_task(self, label: str, total: int) -> Callable[[], None]:
         """Report the start of a task, and return a thread-safe function that counts one item."""

@@ -152,7 +152,9 @@ def _reconcile_and_notify(runtime: Runtime, context: Context, caller: Caller) ->
             store_title=config.backend.kind.title,
         )
     refresh_shared_documents(context, config.groups)
-    write_liveness(context, rules_digest=config.rules, is_daemon=False)
+    write_liveness(
+        context, rules_digest=config.rules, is_daemon=False, is_unattended=not caller.has_terminal
+    )
     credit_warnings = (
         credit.build_alerts().values() if credit is not None and credit.is_exhausted else ()
     )

@@ -19,6 +19,7 @@ from rotator.core.model.liveness import LastRun, RunDescription
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import has_secret_drifted
+from rotator.core.planner.late_steps import has_late_step
 from rotator.core.planner.plan import plan_target, preview_ledger_update
 from rotator.core.planner.status import TargetStatus, build_target_status
 from rotator.core.reasons import Reason, TargetState
@@ -115,6 +116,7 @@ class StatusRow:
             contains a key that this release manages.
         has_secret: whether the secret has a readable version.
         has_enabled_key: whether any key in the ledger, served or old, was seen to work.
+        has_late_step: whether a step has been due for more than a day.
     """
 
     view: TargetStatus
@@ -127,6 +129,7 @@ class StatusRow:
     was_foreign: bool = False
     has_secret: bool = False
     has_enabled_key: bool = False
+    has_late_step: bool = False
 
     @property
     def target(self) -> Target:
@@ -174,6 +177,8 @@ class StatusReport:
         incidents: the recent problems that rotator has repaired, the oldest first.
         named_rows: the rows of the named targets. In `check`, `rows` may lack named customers.
         failed_reads: in `check`, the failed reads that would stop a routine rotation.
+        stopped_schedule: in `status`, a warning that steps are late because the daemon or the
+            schedule has stopped, or None.
     """
 
     rows: list[StatusRow]
@@ -194,6 +199,7 @@ class StatusReport:
     incidents: tuple[Incident, ...] = ()
     named_rows: tuple[StatusRow, ...] = ()
     failed_reads: tuple[ServiceError, ...] = ()
+    stopped_schedule: Problem | None = None
 
     def throttled_until(self) -> datetime | None:
         """Return when the last target that got an HTTP 429 will retry, or None if none waits."""
@@ -243,6 +249,7 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
                 if not names or any(incident.concerns(row.target) for row in status.rows)
             )
             status = replace(status, incidents=tuple(incidents))
+            status = _add_stopped_schedule(config, status)
         if not names:
             status = _add_account_warnings(runtime.context(), status)
         if status.openrouter_error is None:
@@ -259,6 +266,18 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Stat
         or (request.preview and _has_planned_change(row))
     ]
     return replace(status, rows=rows)
+
+
+def _add_stopped_schedule(config: Config, status: StatusReport) -> StatusReport:
+    """Add a warning if steps are late because the daemon or the schedule has stopped."""
+    late_targets = [row.target.name for row in status.rows if row.has_late_step]
+    if not late_targets or status.last_run is None:
+        return status
+    # Imported here for the same reason as `add_schedule_advice`.
+    from rotator.services.schedule.stopped import find_stopped_schedule
+
+    problem = find_stopped_schedule(config.source, status.last_run[0], late_targets, status.now)
+    return replace(status, stopped_schedule=problem)
 
 
 def _add_account_warnings(context: Context, status: StatusReport) -> StatusReport:
@@ -635,6 +654,7 @@ def _build_row(target: _ObservedTarget) -> StatusRow:
         is_new=ledger is None,
         has_secret=has_secret,
         has_enabled_key=any(snapshot.is_key_valid(key.hash) for key in keys),
+        has_late_step=has_late_step(snapshot),
         next_attachments=target.next_attachments if status.next_due is not None else (),
         has_working_key=_has_working_key(snapshot),
         secret_deletion_time=snapshot.secret.deletion_time if has_secret else None,

@@ -54,7 +54,7 @@ def full_documents() -> dict[str, Mapping[str, Any]]:
         "usage": populated(UsageSnapshot).to_json(),
         "spending report": populated(PeriodUsage).to_json(),
         "sent notifications": encode_sent_alerts(populated(SentAlerts)),
-        "last run": populated(LastRun).to_json(),
+        "last run": populated(LastRun).to_document(),
         "write quota": _write_quota(),
         "first part of a large document": _first_part(),
     }

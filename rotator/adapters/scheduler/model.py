@@ -10,9 +10,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+from rotator.core.model.run_history import DEFAULT_RUN_INTERVAL
 from rotator.errors import RotatorError
 
-INTERVAL_MINUTES = 15
+INTERVAL_MINUTES = DEFAULT_RUN_INTERVAL.seconds // 60
 
 VERIFICATION_TIMEOUT_SECONDS = 300
 

@@ -133,7 +133,14 @@ def terminal_caller(stopping: Callable[[], bool] = lambda: False) -> Caller:
             f"cannot write the audit file, continuing because this is an emergency. {advice} ({error})"
         )
 
-    return Caller(warn, stopping, _open_audit_stream, on_audit_fallback, progress_bar.update)
+    return Caller(
+        warn,
+        stopping,
+        _open_audit_stream,
+        on_audit_fallback,
+        progress_bar.update,
+        has_terminal=os.isatty(0),
+    )
 
 
 @contextmanager

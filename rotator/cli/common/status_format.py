@@ -50,6 +50,8 @@ def status_exit_code(status: StatusReport) -> int:
     groups_are_healthy = all(group.is_healthy for group in status.groups)
     if status.is_credit_exhausted() or status.question is not None or not groups_are_healthy:
         return exit_codes.ATTENTION
+    if status.stopped_schedule is not None:
+        return exit_codes.ATTENTION
     return exit_codes.USAGE if status.is_incomplete else exit_codes.DONE
 
 
@@ -74,7 +76,12 @@ def print_global_warnings(report: StatusReport) -> None:
         )
     notes = [
         str(warning)
-        for warning in (report.quota_warning, report.attachment_error, report.missing_group_warning)
+        for warning in (
+            report.stopped_schedule,
+            report.quota_warning,
+            report.attachment_error,
+            report.missing_group_warning,
+        )
         if warning is not None
     ]
     notes += [f"{name} {anomaly}" for name, anomaly in report.spend_anomalies.items()]
@@ -219,6 +226,8 @@ def status_report_to_json(
             that process can write its audit trail. `next_at` is when a daemon will report next, and
             equals `at` if the daemon has stopped. `rules` is a digest of the targets, groups and
             policies in that process's configuration
+        stopped_schedule: a warning that steps are late because the daemon or the
+            [schedule has stopped](schedule.md#if-the-schedule-stops)
     """
     error = str(report.openrouter_error) if report.openrouter_error is not None else None
     return {

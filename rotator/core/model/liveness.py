@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
 from rotator.core.formatting import format_time_ago, format_timestamp
+from rotator.core.model.run_history import RunHistory
 from rotator.errors import Problem
 
 LIVENESS_INTERVAL = timedelta(minutes=5)
@@ -64,6 +65,8 @@ class LastRun:
         next_at: when the daemon will write the next record. It equals `at` if the daemon has
             stopped, and is None for `run --once`.
         rules_digest: the digest of the process's configuration (`Config.rules`), or "" if unknown.
+        history: the latest unattended runs of `run --once`. Versions up to 0.6.0 ignore this field,
+            and drop it when they write the record.
     """
 
     at: datetime
@@ -71,6 +74,7 @@ class LastRun:
     can_write_audit: bool = True
     next_at: datetime | None = None
     rules_digest: str = ""
+    history: RunHistory = field(default_factory=RunHistory)
 
     def is_stale(self, now: datetime) -> bool:
         """Return whether a daemon or cron job should have written a newer record by now."""
@@ -79,6 +83,12 @@ class LastRun:
             if self.next_at is not None
             else self.at + _MAX_CRON_RUN_GAP
         )
+
+    def has_missed_two_runs(self, now: datetime) -> bool:
+        """Return whether a daemon or a regular schedule has stopped. Manual runs are never missed."""
+        if self.next_at is not None:
+            return self.is_stale(now)
+        return self.history.has_missed_two_runs(now)
 
     def is_daemon_running(self, now: datetime) -> bool:
         """Return whether a daemon seems to be running.
@@ -119,6 +129,7 @@ class LastRun:
         return RunDescription("rotator ", state, advice)
 
     def to_json(self) -> dict[str, Any]:
+        """Return the fields that `status --json` shows."""
         return {
             "at": format_timestamp(self.at),
             "host": self.host,
@@ -127,9 +138,14 @@ class LastRun:
             "rules": self.rules_digest,
         }
 
+    def to_document(self) -> dict[str, Any]:
+        """Return the document to store."""
+        history = {"history": self.history.to_json()} if self.history.times else {}
+        return {**self.to_json(), **history}
+
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> LastRun:
-        """Parse a document that `to_json` returned.
+        """Parse a document that `to_document` returned.
 
         Raises:
             ValueError, TypeError, KeyError: the document is damaged.
@@ -142,4 +158,5 @@ class LastRun:
             document["records"] is True,
             datetime.fromisoformat(next_at) if next_at is not None else None,
             str(document.get("rules", "")),
+            RunHistory.from_json(document["history"]) if "history" in document else RunHistory(),
         )

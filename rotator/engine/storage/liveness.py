@@ -18,6 +18,7 @@ from rotator.core.model.liveness import (
     LastRun,
     RunDescription,
 )
+from rotator.core.model.run_history import RunHistory
 from rotator.engine.context import Context, log
 from rotator.engine.storage.usage_reports import spend_document_name
 from rotator.errors import AuditUnavailableError, CheckAndSetConflictError, ServiceError
@@ -27,7 +28,9 @@ LIVENESS_DOCUMENT = spend_document_name("last-run")
 """Stored next to the spending reports, because Vault policies of 0.2.0 allow writes there."""
 
 
-def write_liveness(context: Context, *, rules_digest: str, is_daemon: bool) -> float:
+def write_liveness(
+    context: Context, *, rules_digest: str, is_daemon: bool, is_unattended: bool = False
+) -> float:
     """Record that this process is running, and return the seconds until the next call is due.
 
     The write is skipped while a running daemon's record is recent and has the same content, so that
@@ -38,6 +41,7 @@ def write_liveness(context: Context, *, rules_digest: str, is_daemon: bool) -> f
     Args:
         rules_digest: the digest of the configuration in use.
         is_daemon: whether this process is a daemon, and so promises another record.
+        is_unattended: whether this is a `run --once` that a schedule may have started.
     """
     try:
         context.audit.check()
@@ -61,8 +65,13 @@ def write_liveness(context: Context, *, rules_digest: str, is_daemon: bool) -> f
             if timedelta() < remaining <= LIVENESS_INTERVAL and previous.is_daemon_running(now):
                 return remaining.total_seconds()
         next_at = now + LIVENESS_INTERVAL if is_daemon else None
-        last_run = LastRun(now, context.identity.host, can_write_audit, next_at, rules_digest)
-        context.ledgers.write(LIVENESS_DOCUMENT, last_run.to_json(), record.version)
+        history = RunHistory() if previous is None or is_daemon else previous.history
+        if is_unattended:
+            history = history.with_run(now)
+        last_run = LastRun(
+            now, context.identity.host, can_write_audit, next_at, rules_digest, history
+        )
+        context.ledgers.write(LIVENESS_DOCUMENT, last_run.to_document(), record.version)
     except CheckAndSetConflictError:
         # Another process has just written the record.
         pass
@@ -86,7 +95,7 @@ def mark_daemon_stopped(context: Context) -> None:
             and previous.is_daemon_running(now)
         ):
             last_run = replace(previous, at=now, next_at=now)
-            context.ledgers.write(LIVENESS_DOCUMENT, last_run.to_json(), record.version)
+            context.ledgers.write(LIVENESS_DOCUMENT, last_run.to_document(), record.version)
 
 
 def read_last_run(
