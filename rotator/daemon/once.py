@@ -5,9 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
+from datetime import timedelta
 
 from rotator.adapters.logs.format import log_context
+from rotator.core.model.request import OperatorRequest
 from rotator.core.target import Target
+from rotator.daemon.controller.target_registry import TargetRegistry
+from rotator.daemon.rotate_all import request_rotation_of_all
 from rotator.engine.context import Context
 from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.engine.resync import close_interrupted_intents, resync
@@ -26,15 +30,19 @@ class RunResult:
             another configuration may manage them, and then has to report their problems.
         listing_failed: why the account's keys could not be listed, or None.
         stopped: whether the process was asked to stop before the run finished.
+        pending_rotations: the targets whose forced rotation a daemon would still retry.
     """
 
     reports: dict[str, ReconcileReport]
     others: dict[str, ReconcileReport]
     listing_failed: str | None
     stopped: bool
+    pending_rotations: tuple[str, ...] = ()
 
 
-def run_once(context: Context, targets: tuple[Target, ...], workers: int) -> RunResult:
+def run_once(
+    context: Context, targets: tuple[Target, ...], workers: int, forced_by: str | None = None
+) -> RunResult:
     """Resync all targets with one key listing, then reconcile those that are due again.
 
     Returns each target's last report, any error of the key listing, and whether the run was
@@ -45,6 +53,9 @@ def run_once(context: Context, targets: tuple[Target, ...], workers: int) -> Run
     Interrupted audit intents are closed first. The repeated reconciles end after
     `_MAX_RECONCILE_ROUNDS` rounds or on a stop request, and leave out targets that have failed.
 
+    Args:
+        forced_by: the operator who asks for a rotation of every target, or None.
+
     Raises:
         ServiceError: audit intents that an earlier process left open could not be closed.
         AuditUnavailableError: the audit trail cannot be written.
@@ -52,6 +63,14 @@ def run_once(context: Context, targets: tuple[Target, ...], workers: int) -> Run
     close_interrupted_intents(context, targets)
     reports: dict[str, ReconcileReport] = {}
     unconfigured_reports: dict[str, ReconcileReport] = {}
+    # As in the daemon, the registry keeps each request until it is finished, and no longer.
+    registry = TargetRegistry(targets if forced_by is not None else ())
+    if forced_by is not None:
+        request_rotation_of_all(context, registry, forced_by)
+
+    def get_request(target: Target) -> OperatorRequest | None:
+        entry = registry.get(target.name)
+        return entry[2] if entry is not None else None
 
     def map_targets(
         work: Callable[[Target], ReconcileReport], batch: Iterable[Target]
@@ -62,6 +81,7 @@ def run_once(context: Context, targets: tuple[Target, ...], workers: int) -> Run
             with log_context(target=target.name):
                 report = work(target)
             if report.plan is not None or report.failure is not None:
+                registry.record_report(target, report, timedelta(), get_request(target))
                 # No lock is needed: each target appears once in a batch, and batches do not
                 # overlap.
                 destination = reports if target.is_configured else unconfigured_reports
@@ -82,16 +102,24 @@ def run_once(context: Context, targets: tuple[Target, ...], workers: int) -> Run
 
     with ThreadPoolExecutor(workers) as pool:
         with log_context(job="resync"):
-            resync_report = resync(context, targets, map_targets=map_targets)
+            resync_report = resync(
+                context, targets, map_targets=map_targets, get_request=get_request
+            )
         for _ in range(_MAX_RECONCILE_ROUNDS):
             due_targets = [
                 target for target in targets if _is_due_again(context, reports.get(target.name))
             ]
             if not due_targets or context.is_stopping():
                 break
-            map_targets(lambda target: reconcile(context, target), due_targets)
+            map_targets(
+                lambda target: reconcile(context, target, request=get_request(target)), due_targets
+            )
     return RunResult(
-        reports, unconfigured_reports, resync_report.listing_error, context.is_stopping()
+        reports,
+        unconfigured_reports,
+        resync_report.listing_error,
+        context.is_stopping(),
+        tuple(registry.pending_requests()),
     )
 
 

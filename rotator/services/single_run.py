@@ -26,7 +26,7 @@ from rotator.errors import (
     ServiceError,
     TransientError,
 )
-from rotator.services.connection import Caller, open_runtime
+from rotator.services.connection import Caller, current_operator, open_runtime
 from rotator.services.run_failures import report_audit_failure, report_store_failure
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
@@ -63,6 +63,7 @@ class SingleRunResult:
         listing_error: why the account's keys could not be listed, or None.
         interrupted: whether the run was asked to stop before its end.
         management_key_rejected: whether OpenRouter rejected the management key.
+        pending_rotations: the targets whose forced rotation has failed or would have to wait.
     """
 
     targets: tuple[ReconciledTarget, ...]
@@ -71,6 +72,7 @@ class SingleRunResult:
     listing_error: str | None
     interrupted: bool
     management_key_rejected: bool
+    pending_rotations: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,11 +82,15 @@ class RunNotStarted:
     error: TransientError
 
 
-def reconcile_all_once(config: Config, caller: Caller) -> SingleRunResult | RunNotStarted:
+def reconcile_all_once(
+    config: Config, caller: Caller, *, force: bool = False
+) -> SingleRunResult | RunNotStarted:
     """Reconcile every target once. A failure of one target is part of the result.
 
     A temporary error while opening the installation is returned as `RunNotStarted`. The run also
     sends the notifications that are due, and writes the liveness record.
+
+    With `force`, every target is rotated, as after SIGUSR1 in the daemon.
 
     Raises:
         OperatorActionRequiredError: an operator must decide which installation owns the account's
@@ -97,7 +103,7 @@ def reconcile_all_once(config: Config, caller: Caller) -> SingleRunResult | RunN
         runtime = None
         try:
             runtime = stack.enter_context(open_runtime(config, Mode.RUN_ONCE, caller))
-            return _start_and_reconcile(runtime, caller)
+            return _start_and_reconcile(runtime, caller, current_operator() if force else None)
         except AuditUnavailableError as error:
             report_audit_failure(config, caller, error, runtime)
             raise
@@ -107,7 +113,9 @@ def reconcile_all_once(config: Config, caller: Caller) -> SingleRunResult | RunN
             raise
 
 
-def _start_and_reconcile(runtime: Runtime, caller: Caller) -> SingleRunResult | RunNotStarted:
+def _start_and_reconcile(
+    runtime: Runtime, caller: Caller, forced_by: str | None
+) -> SingleRunResult | RunNotStarted:
     """Open the installation, audit the start of the run, and reconcile all targets."""
     try:
         context = runtime.context()
@@ -121,10 +129,12 @@ def _start_and_reconcile(runtime: Runtime, caller: Caller) -> SingleRunResult | 
         report_store_failure(runtime, caller, error)
         return RunNotStarted(error)
     runtime.audit_start(context)
-    return _reconcile_and_notify(runtime, context, caller)
+    return _reconcile_and_notify(runtime, context, caller, forced_by)
 
 
-def _reconcile_and_notify(runtime: Runtime, context: Context, caller: Caller) -> SingleRunResult:
+def _reconcile_and_notify(
+    runtime: Runtime, context: Context, caller: Caller, forced_by: str | None
+) -> SingleRunResult:
     """Reconcile all targets, poll credits and spending, notify, and write the liveness record.
 
     Returns a summary of each target, with the run's warnings. A failed poll is ignored. Also
@@ -133,7 +143,7 @@ def _reconcile_and_notify(runtime: Runtime, context: Context, caller: Caller) ->
     config = runtime.config
     context, targets = runtime.load_targets(context, caller.warn)
     roster_warnings = runtime.customers.warnings()
-    run = run_once(context, targets, config.daemon.workers)
+    run = run_once(context, targets, config.daemon.workers, forced_by)
     # These polls only feed alerts, so a failure must not hide the result of the run.
     credit = None
     anomalies = dict[str, str]()
@@ -171,6 +181,7 @@ def _reconcile_and_notify(runtime: Runtime, context: Context, caller: Caller) ->
         listing_error=run.listing_failed,
         interrupted=run.stopped,
         management_key_rejected=context.rate_limiter.blocked_reason() is not None,
+        pending_rotations=run.pending_rotations,
     )
 
 

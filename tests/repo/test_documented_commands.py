@@ -137,6 +137,7 @@ rotator vault-policy --sign-up customers
 ROTATIONS = """\
 rotator rotate NAME
 rotator rotate --all
+rotator run --once --force
 rotator rotate NAME --compromised
 rotator rotate NAME --overwrite-foreign
 rotator rotate --overwrite-foreign NAME

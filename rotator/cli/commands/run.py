@@ -14,7 +14,7 @@ from rotator.cli.app import CliSession
 from rotator.cli.common.session import InterruptFlag, pass_session, terminal_caller
 from rotator.cli.common.target_format import failure_to_json, target_to_json
 from rotator.cli.output import echo, print_json, short_hash, warn
-from rotator.core.formatting import pluralize
+from rotator.core.formatting import format_names, pluralize
 from rotator.core.model.actions import summarize_actions
 from rotator.core.reasons import TargetState
 from rotator.errors import ConfigurationError
@@ -40,9 +40,14 @@ _IDLE_STATES = frozenset(
 
 @click.command()
 @click.option("--once", is_flag=True, help="Do everything that is due now, then exit.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Also rotate every target that is not on hold, like SIGUSR1. Requires --once.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON. Requires --once.")
 @pass_session
-def run(session: CliSession, *, once: bool, as_json: bool) -> int:
+def run(session: CliSession, *, once: bool, force: bool, as_json: bool) -> int:
     """Run the daemon in the foreground. It rotates keys when they are due.
 
     To run rotator from cron or CI instead of as a daemon, use --once. `rotator service install`
@@ -53,6 +58,7 @@ def run(session: CliSession, *, once: bool, as_json: bool) -> int:
       rotator run
       rotator run --once
       rotator run --once --json
+      rotator run --once --force   # rotate now, whether due or not
 
     \b
     Signals to the daemon:
@@ -63,12 +69,14 @@ def run(session: CliSession, *, once: bool, as_json: bool) -> int:
     \b
     Exit codes with --once:
       0  every target is healthy or on hold
-      1  an operation failed
+      1  an operation failed, or --force could not finish a rotation
       3  you need to act; `rotator status` says why
     """
     if as_json and not once:
         raise click.UsageError("use --json with --once; the daemon writes a log instead")
-    return _run_once(session, as_json=as_json) if once else _run_daemon(session)
+    if force and not once:
+        raise click.UsageError("use --force with --once, or send SIGUSR1 to a running daemon")
+    return _run_once(session, force=force, as_json=as_json) if once else _run_daemon(session)
 
 
 def _run_daemon(session: CliSession) -> int:
@@ -85,12 +93,12 @@ def _run_daemon(session: CliSession) -> int:
     return exit_codes.DONE
 
 
-def _run_once(session: CliSession, *, as_json: bool) -> int:
+def _run_once(session: CliSession, *, force: bool, as_json: bool) -> int:
     """Reconcile all targets once, print the result, and return the exit code."""
     try:
         config = session.load_config(log_level=None)
         with InterruptFlag().catch_signals() as stopping:
-            result = reconcile_all_once(config, terminal_caller(stopping))
+            result = reconcile_all_once(config, terminal_caller(stopping), force=force)
     except ConfigurationError as error:
         with suppress(ConfigurationError):  # not even the destinations can be read
             valid_part = session.read_config_file(lenient=True)
@@ -102,21 +110,27 @@ def _run_once(session: CliSession, *, as_json: bool) -> int:
     if as_json:
         print_json(_result_to_json(result))
     else:
-        _print_result(result)
+        _print_result(result, force=force)
+    if result.pending_rotations:
+        warn(
+            f"the rotation of {format_names(result.pending_rotations)} did not finish: "
+            "`rotator rotate NAME` tries again, and waits for the result"
+        )
     return _choose_exit_code(result)
 
 
 def _choose_exit_code(result: SingleRunResult) -> int:
     """Return the exit code of ``run --once`` from the targets' states and failures.
 
-    An interrupt or a failed key listing gives 1, but a rejected management key gives 3 unless the
-    run was interrupted. Warnings turn 0 into 3.
+    An interrupt, a failed key listing or an unfinished forced rotation gives 1, but a rejected
+    management key gives 3 unless the run was interrupted. Warnings turn 0 into 3.
     """
     states = {target.status.state for target in result.targets}
     if any(target.status.failure for target in result.targets):
         states.add(TargetState.FAILING)
     rejected = result.management_key_rejected
-    failed = result.interrupted or (result.listing_error is not None and not rejected)
+    is_incomplete = result.listing_error is not None or bool(result.pending_rotations)
+    failed = result.interrupted or (is_incomplete and not rejected)
     code = exit_codes.from_states(states, key_rejected=rejected, failed=failed)
     return exit_codes.ATTENTION if result.warnings and code == exit_codes.DONE else code
 
@@ -133,11 +147,13 @@ def _result_to_json(result: SingleRunResult) -> dict[str, Any]:
     return {"targets": targets, "notes": result.warnings, "listing_failed": result.listing_error}
 
 
-def _print_result(result: SingleRunResult) -> None:
+def _print_result(result: SingleRunResult, *, force: bool) -> None:
     """Print what ``run --once`` did and its warnings. Unchanged, idle targets are only counted."""
+    # After --force, the operator must learn which working keys were not replaced.
+    idle_states = {TargetState.SUSPENDED, TargetState.ENDED} if force else _IDLE_STATES
     idle = 0
     for target in result.targets:
-        if not target.actions and target.status.state in _IDLE_STATES:
+        if not target.actions and target.status.state in idle_states:
             idle += 1
             continue
         for line in _format_target(target):

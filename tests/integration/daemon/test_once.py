@@ -133,3 +133,40 @@ def test_a_run_does_not_report_problems_of_another_configurations_targets(
     assert (result.returncode, result.stdout) == (0, "ours: ok, rotated\n1 target\n")
     assert "broken" not in result.stderr
     assert "theirs" not in result.stderr
+
+
+def test_force_rotates_each_target_once_except_one_on_hold(stand: Stand) -> None:
+    stand.write(["calm", "held"])
+    stand.call("run", "--once")
+    stand.call("hold", "held", "--why", "test")
+    before = {name: stand.served(name) for name in ("calm", "held")}
+    stand.write(["calm", "held", "new"])
+    result = stand.call("run", "--once", "--force")
+    assert result.exit_code == 0, result.output
+    assert stand.served("calm") != before["calm"]
+    assert stand.served("held") == before["held"]
+    assert "held: held, nothing done" in result.stdout
+    assert len(stand.issued()) == 4
+    assert stand.sandbox.account.works(before["calm"]), "the old key has its grace period"
+    *_, command = (event for event in stand.events() if event["event"] == "operator.command")
+    assert (command["command"], command["detail"]) == ("rotate", "--all")
+
+
+def test_force_fails_if_a_rotation_has_to_wait(stand: Stand) -> None:
+    stand.call("run", "--once")
+    limited = Fault(
+        kind=FaultKind.RATE_LIMIT,
+        retry_after=120,
+        api="openrouter",
+        method="POST",
+        count=None,
+    )
+    stand.sandbox.faults.add(limited)
+    result = stand.call("run", "--once", "--force")
+    assert result.exit_code == 1, result.output
+    assert "the rotation of billing-api did not finish" in result.stderr
+
+
+def test_force_needs_once(stand: Stand) -> None:
+    result = stand.call("run", "--force")
+    assert (result.exit_code, "SIGUSR1" in result.stderr) == (2, True)
