@@ -10,6 +10,7 @@ from typing import Any
 from dotenv.parser import Binding, parse_stream
 
 from rotator.core.target import ENV_NAME_PATTERN
+from rotator.secret import API_KEY_PATTERN
 
 _BOM = "\ufeff"
 _ASSIGNMENT = re.compile(
@@ -37,11 +38,14 @@ def parse_env_file(text: str) -> dict[str, str]:
 
 
 def find_invalid_line(text: str) -> int | None:
-    """Return the number of the first line that looks like an assignment but cannot be parsed."""
+    """Return the number of the first line that is a broken assignment, or a key without a name."""
     for line in _parse_lines(text):
         statement = line.original.string.lstrip()
         # For systemd, a semicolon starts a comment too.
-        if line.error and "=" in statement and not statement.startswith(";"):
+        if statement.startswith(("#", ";")):
+            continue
+        is_bare_key = line.value is None and API_KEY_PATTERN.search(re.split("#|//", statement)[0])
+        if is_bare_key or (line.error and "=" in statement):
             return line.original.line + line.original.string.removesuffix(statement).count("\n")
     return None
 

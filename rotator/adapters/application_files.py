@@ -16,6 +16,7 @@ import subprocess
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack
+from dataclasses import replace
 from enum import Enum, auto
 from pathlib import Path
 
@@ -30,10 +31,18 @@ MAX_FILE_BYTES = 1024 * 1024
 _BYTE_PRESERVING = "latin-1"
 """Maps each byte to one character, so that keys are found in every encoding that extends ASCII."""
 
-_QUOTED_TEXT_OR_COMMENT = re.compile(
-    r"""(?P<quoted>"(?:\\.|[^"\\])*"?|'[^']*'?)|(?<!\S)(?:\#|//).*|^\s*;.*"""
+_QUOTED_TEXT = r"""(?P<quoted>"(?:\\.|[^"\\])*"?|'[^']*'?|`[^`]*`?)"""
+_SLASH_COMMENT = re.compile(rf"{_QUOTED_TEXT}|(?<!\S)//.*", re.ASCII)
+_ANY_COMMENT = re.compile(
+    rf"{_SLASH_COMMENT.pattern}|(?<!\S)#(?![!\[]|define\s).*|^\s*;.*", re.ASCII
 )
-"""Matches within one line. Quoted text comes first, because a `#` in it starts no comment."""
+"""Both match within one line. Quoted text comes first, because no comment starts inside it."""
+
+_JAVASCRIPT_SUFFIXES = (".js", ".cjs", ".mjs", ".jsx", ".ts", ".cts", ".mts", ".tsx")
+"""In these files, `#` starts a private field, and `;` can start a statement."""
+
+_LINE_BREAK = re.compile(r"[\r\n]")
+_BYTE_ORDER_MARK = "\xef\xbb\xbf"  # as `read_text` returns it
 
 _GIT_TIMEOUT_SECONDS = 10.0
 
@@ -65,6 +74,21 @@ def read_text(path: str | Path) -> Secret:
             errno.EINVAL, "is a binary file", "name the text file that has the key"
         )
     return Secret(content.decode(_BYTE_PRESERVING))
+
+
+def observe_text(path: str, text: Secret) -> ObservedFile:
+    """Return the keys in a file's text, divided into active keys and keys that are commented out.
+
+    This is the only definition of a comment: the rest of a line after `#` or `//`, outside quotes
+    and not in the middle of a word, or a line that starts with `;`. If in doubt, as in a block
+    comment, a key counts as active, so that it is not disabled while an application reads it.
+    """
+    comment = _SLASH_COMMENT if path.endswith(_JAVASCRIPT_SUFFIXES) else _ANY_COMMENT
+    lines = _LINE_BREAK.split(text.reveal().removeprefix(_BYTE_ORDER_MARK))
+    code = "\n".join(comment.sub(r"\g<quoted>", line) for line in lines if "sk-or-" in line)
+    digests = _digest_keys(text)
+    active = digests & _digest_keys(Secret(code))
+    return ObservedFile(path, active, commented=digests - active)
 
 
 def find_write_problem(path: str | Path) -> str:
@@ -153,10 +177,10 @@ class LocalApplicationFiles:
         if not text.reveal():
             # An application that is saving the file may be about to write an old key back.
             return ObservedFile(path, problem="is empty")
-        return ObservedFile(path, _digest_keys(text))
+        return observe_text(path, text)
 
     def inspect_source(self, path: str) -> ObservedFile:
-        """Return the keys outside the comments of a file in `imported_from`.
+        """Return the keys in a file that rotator only reads, such as one in `imported_from`.
 
         A deleted file is normal after a switch, and has no keys. A missing directory is a problem,
         because this process may only be unable to see it, for example from a container.
@@ -167,8 +191,7 @@ class LocalApplicationFiles:
             is_deleted = isinstance(error, FileNotFoundError) and os.path.isdir(Path(path).parent)  # noqa: PTH112 - never raises
             problem = "" if is_deleted else _describe_error(error)
             return ObservedFile(path, problem=problem, is_source=True)
-        lines = (_QUOTED_TEXT_OR_COMMENT.sub(r"\g<quoted>", line) for line in text.splitlines())
-        return ObservedFile(path, _digest_keys(Secret("\n".join(lines))), is_source=True)
+        return replace(observe_text(path, Secret(text)), is_source=True)
 
     def replace_key(self, path: str, old_digest: str, key: Secret) -> None:
         """Replace every occurrence of an old key in a file, and verify the result.
@@ -183,7 +206,7 @@ class LocalApplicationFiles:
                 for candidate in read_text(path).extract_keys():
                     if candidate.sha256() == old_digest:
                         self._overwrite(Path(path), candidate, key)
-                digests = _digest_keys(read_text(path))
+                digests = observe_text(path, read_text(path)).digests
         except OSError as error:
             raise RejectedError("file", f"update {path}", _describe_error(error)) from None
         if key.sha256() not in digests:

@@ -207,7 +207,8 @@ def _find_target_keys(context: Context) -> set[str]:
     """Return the hashes of the keys in the targets' secrets and files. Skips unusable secrets."""
     hashes: set[str] = set()
     for target in context.fleet.index.all_targets():
-        hashes.update(*(context.files.inspect(path).digests for path in target.files))
+        for file in map(context.files.inspect, target.files):
+            hashes |= file.digests | file.commented
         with suppress(RejectedError):
             fields = context.secrets.read(target.secret.path).fields
             if (key := extract_key(fields, target.secret)) is not None:

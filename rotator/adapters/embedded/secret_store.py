@@ -332,7 +332,7 @@ class EmbeddedSecretStore:
         if (line := find_invalid_line(text)) is not None:
             # Skipping the line could look like the removal of a key, which would then be replaced.
             detail = f"line {line} of {location} is not of the form NAME=value"
-            advice = "correct the line (is a quote missing?), or delete the file to restore it"
+            advice = "correct the line (is the name or a quote missing?), or delete the file to restore it"
             raise RejectedError(STORE, operation, detail, advice)
         return parse_env_file(text)
 

@@ -12,16 +12,18 @@ class ObservedFile:
 
     Attributes:
         path: the file's path, as it is configured.
-        digests: the SHA-256 of each key in the file.
+        digests: the SHA-256 of each key that the application would read from the file.
         problem: why the keys are unknown, as the rest of a sentence about the file, such as "does
             not exist". It is "" if the file was read.
         is_source: whether rotator only reads the file, as it does those in `imported_from`.
+        commented: the SHA-256 of each key that is only in the file's comments.
     """
 
     path: str
     digests: frozenset[str] = frozenset()
     problem: str = ""
     is_source: bool = False
+    commented: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

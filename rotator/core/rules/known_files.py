@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 
 from rotator.core.formatting import format_names
 from rotator.core.keys.model import find_invalid_reason
@@ -70,15 +71,29 @@ def describe_unusable_file(snapshot: Snapshot, file: ObservedFile) -> str:
         return f"{file.path} {file.problem}. Fix the file, or remove it from `files`."
     if list_keys_in_file(snapshot.ledger, file) or has_overwritten_key(snapshot, file):
         return ""
+    is_commented_out = list_keys_in_file(snapshot.ledger, replace(file, digests=file.commented))
+    exception = " outside a comment" if is_commented_out else ""
+    advice = _format_missing_key_advice(snapshot, file)
+    return f"{file.path} has no key of this target{exception}. {advice}"
+
+
+def _format_missing_key_advice(snapshot: Snapshot, file: ObservedFile) -> str:
+    """Return the next step for a file of `files` that has no key of the target."""
+    if snapshot.delivery_record.overwritten in file.digests:
+        return f"To replace the file's revoked key, run `rotator deliver {snapshot.target.name}`."
     location = snapshot.secret_file or str(snapshot.target.secret)
-    advice = f"Copy the served key from {location} into the file"
-    if file.digests and snapshot.secret_file is not None:
-        # This comes first, because the file's key has restrictions that the served key may lack.
-        advice = (
-            f"If the file's key works, run `rotator add {shlex.quote(file.path)}`. Otherwise, copy "
-            f"the served key from {location} into the file"
-        )
-    return f"{file.path} has no key of this target. {advice}."
+    copy = f"the served key from {location} into the file."
+    if not file.digests:
+        return f"Copy {copy}"
+    keys = format_names(sorted(digest[:12] for digest in file.digests))
+    warning = f"This target neither rotates nor revokes {keys}, which the file has instead."
+    if snapshot.secret_file is None:
+        return f"{warning} Copy {copy}"
+    # `add` comes first, because the file's key has restrictions that the served key may lack.
+    return (
+        f"{warning} If the file's key has leaked, run `rotator leaked`. If it works, run "
+        f"`rotator add {shlex.quote(file.path)}`. Otherwise, copy {copy}"
+    )
 
 
 def check_files(snapshot: Snapshot) -> Iterator[Finding]:

@@ -29,7 +29,6 @@ _LINE_START = re.compile(
 _NAME_BEFORE_KEY = re.compile(rf'"{_NAME}"\s*:[\s\[]*"(?:Bearer )?\Z')
 _ONLY_OPENING_SYNTAX = re.compile(r"""[\s"'\[{#-]*(?:Bearer )?""")
 _ONLY_CLOSING_SYNTAX = re.compile(r"""[\s"'\]},;]*""")
-_COMMENT_START = re.compile(r"\s*(?:[#;]|//)")
 _LINE_BREAK = re.compile(r"\r\n?|\n")
 _BYTE_ORDER_MARK = "\xef\xbb\xbf"  # as `read_text` returns it, with one character for each byte
 
@@ -138,6 +137,7 @@ def _find_matches(path: str, text: Secret, keys: Iterable[Secret]) -> Iterator[K
     """Yield where each key is in a text."""
     lines = _LINE_BREAK.split(text.reveal().removeprefix(_BYTE_ORDER_MARK))
     candidates = [(number, line) for number, line in enumerate(lines, 1) if "sk-or-" in line]
+    commented = application_files.observe_text(path, text).commented
     for key in keys:
         plaintext = key.reveal()
         found = [(number, line) for number, line in candidates if plaintext in line]
@@ -148,7 +148,7 @@ def _find_matches(path: str, text: Secret, keys: Iterable[Secret]) -> Iterator[K
                 (number, _mask_line(line, plaintext)) for number, line in found[:_MAX_LINES_FOR_KEY]
             ),
             len(found),
-            is_commented_out=all(_COMMENT_START.match(line) for _, line in found),
+            is_commented_out=key.sha256() in commented,
         )
 
 

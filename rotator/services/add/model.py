@@ -52,7 +52,7 @@ class KeyMatch:
     Attributes:
         lines: the number and the masked text of the first lines that have the key.
         count: how many lines have the key.
-        is_commented_out: whether all of those lines are comments.
+        is_commented_out: whether the key is only in comments.
     """
 
     file: str

@@ -139,7 +139,7 @@ def _assign_file(
             owners, key=lambda target: (target in listing, target.name == name), default=None
         )
         key = inventory.keys.get(match.key_hash)
-        if match.is_commented_out and owner not in listing:
+        if match.is_commented_out:
             skipped.append(
                 (match, Problem("it is in a comment", "Name the file that sets the key"))
             )
@@ -157,8 +157,7 @@ def _assign_file(
     has_working_key = bool(new) or any(
         not inventory.describe_defect(match.key_hash) for _, match in owned
     )
-    # A key that was commented out in favor of another one is no longer the file's key.
-    present = {owner.name for owner, match in owned if not (match.is_commented_out and new)}
+    present = {owner.name for owner, _ in owned}
     for owner, match in owned:
         defect = inventory.describe_defect(match.key_hash)
         is_old = match.key_hash != owner.served_key

@@ -402,5 +402,7 @@ def _read_known_keys(observation: Observation, surviving: SurvivingFiles) -> dic
     texts = [observation.secret_value, surviving.damaged.get(target.secret.path)]
     for path in target.files:
         with suppress(OSError):
-            texts.append(application_files.read_text(path))
+            content = application_files.read_text(path)
+            active = application_files.observe_text(path, content).digests
+            texts += [key for key in content.extract_keys() if key.sha256() in active]
     return {key.sha256(): key for text in texts if text for key in text.extract_keys()}

@@ -121,16 +121,30 @@ def test_an_unusable_file_is_reported_and_left_alone(tmp_path, content, problem)
         (f'{{"title": "issue #1", "url": "a //b", "key": "{OLD}"}}', True),
         (f"url: https://example.com/?key={OLD}", True),
         (f"KEYS=other;{OLD}", True),
+        (f"# KEY={OLD}\rKEY={OLD}", True),
+        (f"NAME=voilà#{OLD}", True),
+        (f'#define KEY "{OLD}"', True),
+        (f"/* {OLD} */", True),
         (f"# KEY={OLD}", False),
+        (f"\ufeff# Å {OLD}", False),
         (f"KEY=none # was {OLD}", False),
         (f'  // "key": "{OLD}"', False),
         (f"; key = {OLD}", False),
     ],
 )
-def test_a_source_file_is_searched_outside_its_comments(tmp_path, text, is_found):
+def test_every_known_file_is_searched_outside_its_comments(tmp_path, text, is_found):
     file = tmp_path / "source"
-    file.write_text(text, encoding="utf-16")
-    assert (digest(OLD) in FILES.inspect_source(str(file)).digests) is is_found
+    for inspect, encoding in ((FILES.inspect, "utf-8"), (FILES.inspect_source, "utf-16")):
+        file.write_text(text.removeprefix("\ufeff" * (encoding == "utf-16")), encoding=encoding)
+        observed = inspect(str(file))
+        assert (digest(OLD) in observed.digests) is is_found
+        assert (digest(OLD) in observed.commented) is not is_found
+
+
+def test_a_private_field_in_javascript_is_no_comment(tmp_path):
+    file = tmp_path / "client.mjs"
+    file.write_text(f'class Client {{\n  #key = "{OLD}";\n}}\n')
+    assert FILES.inspect(str(file)).digests == {digest(OLD)}
 
 
 def test_a_deleted_source_file_is_switched_but_a_missing_directory_is_a_problem(tmp_path):
