@@ -29,6 +29,7 @@ class LeakAssessment:
         peer_scan_incomplete: whether there may be more such targets.
         has_configuration: whether rotator runs with a configuration that names targets.
         needs_adoption: whether no key can be published before `rotator adopt --all`.
+        files: the paths of the known files from which an application would read the key.
     """
 
     works: bool
@@ -42,6 +43,7 @@ class LeakAssessment:
     peer_scan_incomplete: bool = False
     has_configuration: bool = True
     needs_adoption: bool = False
+    files: tuple[str, ...] = ()
 
     @property
     def is_in_another_account(self) -> bool:
@@ -255,9 +257,10 @@ def format_unmanaged_refs_advice(fields: Mapping[SecretRef, str]) -> str:
 
 
 def describe_leak(leak: LeakAssessment) -> str:
-    """Return sentences that say whether a leaked key still works, and who owns it."""
+    """Return sentences that say whether a leaked key still works, who owns it, and where it is."""
     validity = "The key works." if leak.works else "OpenRouter already rejects the key."
-    return f"{validity} {_describe_owner(leak)}"
+    location = f" It is in {format_names(leak.files)}." if leak.files else ""
+    return f"{validity} {_describe_owner(leak)}{location}"
 
 
 def _describe_owner(leak: LeakAssessment) -> str:
@@ -298,4 +301,6 @@ def _describe_owner(leak: LeakAssessment) -> str:
         return f"{name_sentence} {format_names(leak.unreadable_targets)} could not be read, and may use it."
     if not leak.has_configuration:
         return f"{name_sentence} Without a configuration, rotator cannot tell who uses it."
+    if leak.files:
+        return f"rotator does not manage it. {name_sentence}"
     return f"No target of this configuration uses it. {name_sentence}"

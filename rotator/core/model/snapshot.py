@@ -270,7 +270,8 @@ class Snapshot:
         known_refs: by hash, all other fields that are known to hold or to have held the key.
         unmanaged_refs: by hash, the fields that hold the key now and are not in the configuration.
         files: the target's `files`, followed by those in its `imported_from`.
-        peer_files: the known files of the peers that retire one of the same keys.
+        peer_files: the known files of the peers that retire one of the same keys, and any other
+            target's known file that has an old key.
         delivery_record: the stored document about the target's delivery, if it was needed.
         secret_file: the embedded store's file for the secret of a target with known files.
         peer_entries: by hash, the key's records in other targets' ledgers.

@@ -134,7 +134,7 @@ def select_delivery_files(files: Iterable[ObservedFile]) -> tuple[ObservedFile, 
 def check_known_copy(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
     """Return a finding if a known file has a retiring key, or is in `files` and cannot be read.
 
-    The files of other targets that retire the same key count too.
+    The files of other targets count too.
     """
     files = (*snapshot.files, *snapshot.peer_files)
     if copies := [file for file in files if entry.value_sha256 in file.digests]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import replace
 
@@ -65,9 +66,36 @@ def inspect_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
             context, peer if peer.is_configured else read_optional_record(context, peer)
         )
     )
+    peer_files += _find_other_copies(context, snapshot, (*files, *peer_files))
     if (files, peer_files) == (snapshot.files, snapshot.peer_files):
         return snapshot
     return replace(snapshot, files=files, peer_files=peer_files)
+
+
+def _find_other_copies(
+    context: Context, snapshot: Snapshot, known: Iterable[ObservedFile]
+) -> tuple[ObservedFile, ...]:
+    """Return the other files of the configuration into which one of the old keys was copied.
+
+    They are read only once a key may be disabled, and never for one of thousands of customers.
+    """
+    has_ledger = snapshot.observed_ledger.ledger is not None
+    if not has_ledger or snapshot.target.is_customer or not _may_disable_routinely(snapshot):
+        return ()
+    old_keys = {entry.value_sha256 for entry in snapshot.ledger.retiring}
+    paths = {file.path for file in known}
+    files = inspect_as_sources(context, context.fleet.index.all_targets(), excluding=paths)
+    return tuple(file for file in files if file.digests & old_keys)
+
+
+def inspect_as_sources(
+    context: Context, targets: Iterable[Target], excluding: Collection[str] = ()
+) -> tuple[ObservedFile, ...]:
+    """Read each known file of some targets once, only to search it for keys."""
+    paths = (path for target in targets for path in (*target.files, *target.imported_from))
+    return tuple(
+        context.files.inspect_source(path) for path in dict.fromkeys(paths) if path not in excluding
+    )
 
 
 def have_files_changed(context: Context, snapshot: Snapshot) -> bool:

@@ -37,6 +37,7 @@ from rotator.core.planner.emergency import (
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.engine.context import Context
+from rotator.engine.observation.known_files import inspect_as_sources
 from rotator.engine.observation.observe import observe_with_value
 from rotator.engine.observation.peer_ledgers import observe_stale_peers, scan_peer_ledgers
 from rotator.engine.operations.ledger_edits import edit_ledger, edit_peer_ledgers
@@ -220,8 +221,10 @@ class _EmergencyRotation:
         entry = ledger.find_retiring_key(baseline or "")
         if entry is not None and entry.removal is RemovalMode.NEVER:
             return _left_behind_outcome(outcome, entry)
-        warnings = "; ".join((*self._external_use_warnings(leaked), *_unread_warnings(unread)))
-        return replace(outcome, keys=hashes, detail=outcome.detail or warnings)
+        warnings = [*self._external_use_warnings(leaked), *_unread_warnings(unread)]
+        if not request.single_key:  # `leaked` searches the files itself
+            warnings += self._copy_warnings(leaked)
+        return replace(outcome, keys=hashes, detail=outcome.detail or "; ".join(warnings))
 
     def _check_deactivated(self, report: ReconcileReport, ledger: Ledger) -> Outcome | None:
         """Finish the emergency for a suspended or ended target, which gets no new key.
@@ -294,6 +297,24 @@ class _EmergencyRotation:
                 edit_peer_ledgers(
                     operation.context, operation.name, key_hash, edits.MarkKeyCompromised(key_hash)
                 )
+
+    def _copy_warnings(self, disabled: Collection[RetiringKey]) -> Iterator[str]:
+        """Yield a warning if a disabled key is in a known file of a target that gets no new key."""
+        context = self._operation.context
+        names = {self._operation.name, *(outcome.name for outcome in self._related_outcomes)}
+        delivered = {
+            path for peer in context.fleet.index.find_targets(names) for path in peer.files
+        }
+        others = (
+            target for target in context.fleet.index.all_targets() if target.name not in names
+        )
+        digests = {key.value_sha256 for key in disabled}
+        files = inspect_as_sources(context, others, excluding=delivered)
+        if paths := [file.path for file in files if file.digests & digests]:
+            yield (
+                f"a disabled key is also in {format_names(paths)}: replace it there, and restart "
+                "the application"
+            )
 
     def _external_use_warnings(self, disabled: Collection[RetiringKey]) -> Iterator[str]:
         """Yield warnings about unconfigured applications that may use disabled keys.

@@ -17,8 +17,10 @@ from rotator.core.keys.model import (
 )
 from rotator.core.keys.owner import UNKNOWN_OWNER, KeyOwner, KeyRole, infer_owners_from_marker
 from rotator.core.ledger.history import HistoryEntryKind
+from rotator.core.model.application_files import ObservedFile
 from rotator.engine.context import Context
 from rotator.engine.observation.key_owners import find_owners_for_key
+from rotator.engine.observation.known_files import inspect_as_sources
 from rotator.engine.observation.peer_ledgers import scan_peer_ledgers
 from rotator.engine.operations.emergency import with_wait_budget
 from rotator.errors import RejectedError
@@ -160,10 +162,16 @@ class KeyIdentifier:
             unreadable_targets=owners.unreadable_targets,
             has_configuration=scope.instance is not None,
             needs_adoption=scope.needs_adoption,
+            files=tuple(file.path for file in self._files if candidate.hash in file.digests),
         )
         if scope.targets and leak.is_listed and candidate.hash not in owners.known:
             leak = _with_unconfigured_target(context, leak, candidate.hash)
         return IdentifiedKey(candidate, issued, leak)
+
+    @cached_property
+    def _files(self) -> tuple[ObservedFile, ...]:
+        """The known files of the configured targets, read on first use."""
+        return inspect_as_sources(self._scope.context, self._scope.config_targets)
 
     @cached_property
     def _listing(self) -> Mapping[str, IssuedKey]:

@@ -73,6 +73,7 @@ class LeakCallbacks:
             the wait. Inside the block, a signal should only make `Caller.should_stop` true, so that
             the current step completes.
         on_delivered: takes the affected targets' outcomes, once their keys have been delivered.
+        on_files_searched: takes a sentence for each other known file that has a stopped key.
     """
 
     on_connected: Callable[[Config], None] = lambda _: None
@@ -80,3 +81,4 @@ class LeakCallbacks:
     on_result: Callable[[CandidateResult], None] = lambda _: None
     defer_interrupts: Callable[[], AbstractContextManager[object]] = nullcontext
     on_delivered: Callable[[Sequence[Outcome]], None] = lambda _: None
+    on_files_searched: Callable[[Sequence[str]], None] = lambda _: None

@@ -26,6 +26,7 @@ class LeakScope:
         management_key_hash: the hash of rotator's own management key, or "" if it is unreadable.
         management_key_source: where that key is configured.
         instance: the configured instance name, or None without a configuration.
+        config_targets: the `[[target]]` tables, whose files can be read even without Vault.
         targets: all targets, or none if Vault is unavailable.
         unreadable_targets: the names of the configured targets if Vault is unavailable.
         audit_path: the audit file, which records the former owners of deleted keys, or None.
@@ -37,6 +38,7 @@ class LeakScope:
     management_key_hash: str
     management_key_source: SecretSource
     instance: str | None = None
+    config_targets: tuple[Target, ...] = ()
     targets: tuple[Target, ...] = ()
     unreadable_targets: tuple[str, ...] = ()
     audit_path: Path | None = None
@@ -71,6 +73,7 @@ def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]
             management_key_hash,
             config.openrouter.management_key,
             instance=config.instance,
+            config_targets=config.targets,
             targets=targets,
             unreadable_targets=() if has_vault else tuple(target.name for target in config.targets),
             audit_path=config.audit.path,

@@ -24,6 +24,7 @@ from rotator.services.leak_response.candidates import (
     ShortId,
 )
 from rotator.services.leak_response.delivery import deliver_new_keys
+from rotator.services.leak_response.files import report_known_files
 from rotator.services.leak_response.identify import (
     IdentifiedKey,
     KeyIdentifier,
@@ -102,6 +103,9 @@ def respond_to_leak(
         with callbacks.defer_interrupts():
             results, deliveries = deliver_new_keys(scope, results)
         callbacks.on_delivered(deliveries)
+        with callbacks.defer_interrupts():
+            results, notes = report_known_files(scope, results)
+        callbacks.on_files_searched(notes)
         return await_propagation(scope, results, callbacks)
 
 

@@ -33,3 +33,58 @@ def test_a_key_without_a_name_in_the_stores_file_is_reported_and_left_alone(app)
     app.stand.file().write_text(f"{pasted}\n")
     assert "is not of the form NAME=value" in app.wait(code=1)
     assert app.stand.file().read_text() == f"{pasted}\n"
+
+
+def leak(app, key, code):
+    result = app.stand.run("leaked", "--yes", given=key)
+    output = " ".join(f"{result.stdout} {result.stderr}".split())
+    assert result.returncode == code, output
+    assert not app.stand.works(key)
+    return output
+
+
+def test_leaked_names_the_file_of_a_pasted_key_and_a_command_that_repairs_it(app):
+    app.configure(app.hook("restart"))
+    app.wait()
+    pasted = app.stand.make_key()
+    app.deploy(pasted)
+    output = leak(app, pasted, code=3)
+    assert f"It is in {app.env}" in output
+    assert f"run `rotator deliver {NAME}`" in output
+    assert f"run `rotator deliver {NAME}`" in app.run("status", code=3)
+    app.run("deliver", NAME)
+    assert (app.key(), app.take_log()) == (app.first, ["restart"])
+
+
+def test_leaked_names_files_that_have_the_key_in_a_comment_or_beside_the_served_key(app):
+    app.configure()
+    app.wait()
+    commented, second = app.stand.make_key(), app.stand.make_key()
+    text = f"{app.env.read_text()}# OLD={commented}\nSECOND={second}\n"
+    app.env.write_text(text)
+    assert f"{app.env} has the leaked key in a comment" in leak(app, commented, code=0)
+    assert f"{app.env} still has the leaked key" in leak(app, second, code=3)
+    assert app.env.read_text() == text
+
+
+def test_leaked_searches_the_files_of_a_removed_target(app):
+    app.configure()
+    app.wait()
+    app.stand.write(names=["other"])
+    pasted = app.stand.make_key()
+    app.deploy(pasted)
+    assert f"{app.env} still has the leaked key" in leak(app, pasted, code=3)
+
+
+def test_a_key_that_was_copied_into_another_targets_file_stays_enabled_or_is_named(app):
+    other_file = app.folder / "other.env"
+    other_key = app.stand.make_key()
+    app.stand.put(other_key, "other")
+    other_file.write_text(f"KEY={other_key}\nCOPY={app.first}\n")
+    app.configure(
+        settings=f'[[target]]\nname = "other"\nsecret = "secret/apps/other"\nfiles = ["{other_file}"]'
+    )
+    app.run("rotate", NAME)
+    assert f"still in {other_file}" in app.drain(code=3)
+    assert app.stand.works(app.first)
+    assert f"also in {other_file}" in app.run("rotate", NAME, "--compromised")

@@ -134,6 +134,7 @@ def leaked(
         on_identified=console.print_owner,
         on_result=console.print_result,
         on_delivered=console.print_deliveries,
+        on_files_searched=console.print_file_notes,
         defer_interrupts=interrupt.catch_signals,
     )
     with nullcontext() if isinstance(access, Config) else exit_on_service_error():

@@ -142,6 +142,11 @@ class LeakConsole:
         if not self.as_json:
             print_deliveries(outcomes, with_details=True)
 
+    def print_file_notes(self, notes: Sequence[str]) -> None:
+        """Print which files still have a leaked key. With --json, the document has the notes."""
+        for note in () if self.as_json else notes:
+            warn(note)
+
 
 def _ask_for_target_name(target: str) -> bool:
     """Prompt for the target's name, and return whether the operator typed it correctly.
