@@ -16,6 +16,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from http.cookiejar import CookieJar, DefaultCookiePolicy
 from typing import Any
+from urllib.parse import urlsplit
 
 import httpcore
 import httpx
@@ -67,7 +68,7 @@ class OpenRouterClient:
         self._base_url = base_url.rstrip("/")
         self._transport_config = transport_config
         self._client = httpx.Client(
-            transport=transport or _DeadlineTransport(transport_config),
+            transport=transport or _DeadlineTransport(transport_config, urlsplit(base_url).scheme),
             trust_env=False,
             cookies=CookieJar(DefaultCookiePolicy(allowed_domains=())),
             headers={
@@ -162,7 +163,7 @@ class _DeadlineTransport(httpx.BaseTransport):
     another thread can send a request, whose response is then lost with "bad file descriptor".
     """
 
-    def __init__(self, transport_config: TransportConfig) -> None:
+    def __init__(self, transport_config: TransportConfig, scheme: str) -> None:
         proxy = None
         if transport_config.proxy_origin is not None:
             # An HTTPS proxy is verified against the same authorities as OpenRouter.
@@ -177,7 +178,8 @@ class _DeadlineTransport(httpx.BaseTransport):
             )
         self._create_pool = partial(
             httpcore.ConnectionPool,
-            ssl_context=transport_config.tls_context,
+            # Loading the system's trust store takes about 50 ms, and the sandbox needs none.
+            ssl_context=None if scheme == "http" else transport_config.tls_context,
             proxy=proxy,
             max_connections=None,
             keepalive_expiry=KEEPALIVE_SECONDS,
