@@ -62,3 +62,12 @@ def read_regular_file(path: Path, max_bytes: int) -> bytes:
     if len(content) > max_bytes:
         raise UnsuitableFileError(errno.EFBIG, f"is larger than {max_bytes} bytes")
     return content
+
+
+def is_gone(path: str | Path) -> bool:
+    """Return whether a file or directory certainly does not exist. An inaccessible one may."""
+    try:
+        Path(path).stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError | NotADirectoryError)
+    return False

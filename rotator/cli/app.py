@@ -45,6 +45,7 @@ if TYPE_CHECKING:
 COMMAND_SECTIONS = {
     "Common commands": {
         "add": ("add.command", "Rotate an application's key, and deliver each new key."),
+        "remove": ("remove", "Stop rotating an application's key, or revoke its keys."),
         "service": ("service", "Run rotator every 15 minutes, with systemd, launchd or cron."),
         "status": ("status", "Show each target's key, next rotation and problems."),
         "leaked": ("leaked.command", "Identify leaked keys, replace them and revoke them."),

@@ -2,16 +2,32 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from rotator.config.generator import IMPORTED_FROM_COMMENT, render_string, render_strings
-from rotator.config.toml_edit import find_line_end, find_line_start, remove_value, set_value
+from rotator.config.targets import HookTable
+from rotator.config.toml_edit import (
+    find_line_end,
+    find_line_start,
+    find_table_lines,
+    remove_table,
+    remove_value,
+    set_value,
+)
 from rotator.config.toml_positions import index_key_lines, index_value_spans
 
 SHELL = ("sh", "-c")
 """How the hooks that `rotator add` writes run their command."""
 
 _HOOK_TIMEOUT = "5m"
+
+_LIMIT_COMMENT = re.compile(
+    r"(?:# This target's key has .*\n(?:#   .*\n)*)?# key = \{ limit = .*(?:\n|\Z)"
+)
+"""The commented-out limit that `rotator.config.generator` writes at the end of a target."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +76,13 @@ def render_hook_label(file: str | None) -> str:
     return f"# written by `rotator add {subject}`"
 
 
+def describe_hook(table: HookTable) -> str:
+    """Return a hook's command, or the kind of the hook. A webhook's URL may be secret."""
+    if isinstance(table.call, str):
+        return "a webhook" if "://" in table.call else "a notification"
+    return table.call[-1] if table.call[:-1] == SHELL else shlex.join(table.call)
+
+
 def read_hook_labels(text: str) -> tuple[str, ...]:
     """Return the comment after each ``[[hook]]`` header, or "" for a header without one."""
     lines, numbers = text.split("\n"), index_key_lines(text)
@@ -74,6 +97,26 @@ def update_hook(text: str, index: int, hook: ShellHook) -> str:
     values = {"call": [*SHELL, hook.command], "directory": hook.directory, "path": hook.path}
     for key, value in values.items():
         text = set_value(text, ("hook", index, key), value)
+    return text
+
+
+def remove_hook_target(text: str, index: int, targets: Sequence[str], name: str) -> str:
+    """Return the text without a name in the `targets` of a hook."""
+    for position in reversed(range(len(targets))):
+        if targets[position] == name:
+            text = remove_value(text, ("hook", index, "targets", position))
+    return text
+
+
+def remove_target(text: str, index: int) -> str:
+    """Return the text without a ``[[target]]``."""
+    return remove_table(_remove_limit_comment(text, index), ("target", index))
+
+
+def _remove_limit_comment(text: str, index: int) -> str:
+    for lines in find_table_lines(text, ("target", index))[:1]:
+        if comment := _LIMIT_COMMENT.match(text, lines.stop):
+            return text[: comment.start()] + text[comment.end() :]
     return text
 
 

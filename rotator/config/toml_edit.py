@@ -26,6 +26,7 @@ from rotator.config.toml_positions import (
 from rotator.errors import ConfigurationError
 
 _SEPARATOR = re.compile(r"[ \t]*,?[ \t]*")
+_LAST_BLANK_LINE = re.compile(r"(?<=\n)[ \t]*\r?\n\Z")
 
 
 class TomlEditError(ConfigurationError):
@@ -54,6 +55,42 @@ def remove_value(text: str, path: KeyPath) -> str:
     expected = tomllib.loads(text)
     del _open_parent(expected, path)[path[-1]]
     return _verify(_remove(text, path), expected, path)
+
+
+def remove_table(text: str, path: KeyPath) -> str:
+    """Return the text without a table, and without the comments from its header to its last key."""
+    if not (sections := find_table_lines(text, path)):
+        return remove_value(text, path)
+    expected = tomllib.loads(text)
+    del _open_parent(expected, path)[path[-1]]
+    for lines in reversed(sections):
+        before = text[: lines.start]
+        after = text[lines.stop :]
+        # One of the blank lines around the table goes too.
+        if not after[: find_line_end(after, 0)].strip():
+            before = _LAST_BLANK_LINE.sub("", before)
+        text = before + after
+    # An array or a table may have existed only through the headers of its elements.
+    if not expected[str(path[0])] and not any(_list_statements(text, path[:1])):
+        del expected[str(path[0])]
+    return _verify(text, expected, path)
+
+
+def find_table_lines(text: str, path: KeyPath) -> list[slice]:
+    """Return the lines from each header of a table and of its sub-tables to the header's last key."""
+    statements = list(_list_statements(text, path))
+    if not any(statement.is_header and statement.path == path for statement in statements):
+        return []
+    return [
+        slice(
+            find_line_start(text, header.span.start),
+            find_line_end(
+                text, max(item.span.stop for item in statements if item.table == header.path)
+            ),
+        )
+        for header in statements
+        if header.is_header
+    ]
 
 
 def append_element(text: str, path: KeyPath, value: object) -> str:

@@ -61,6 +61,7 @@ class Mode(StrEnum):
     KEYS_DISABLE = "keys disable", Needs.KEY_CHANGES
     KEYS_ENABLE = "keys enable", Needs.KEY_CHANGES
     LEAKED = "leaked", Needs.KEY_CHANGES
+    REMOVE = "remove", Needs.KEY_CHANGES
     RETIRE = "retire", Needs.KEY_CHANGES
     ROLLBACK = "rollback", Needs.KEY_CHANGES
     ROTATE = "rotate", Needs.KEY_CHANGES

@@ -84,6 +84,7 @@ _COMMAND_DESCRIPTIONS = {
     "release": "released it",
     "retire": "retired old keys",
     "adopt": "asked to adopt its key",
+    "remove": "asked to remove it",
     "deliver": "asked to deliver its key again",
     "member": "changed its settings",
 }

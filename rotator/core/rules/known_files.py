@@ -17,6 +17,7 @@ from rotator.core.model.actions import Finding
 from rotator.core.model.application_files import ObservedFile
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
+from rotator.core.rules.removal import is_retired_by_removal
 
 
 def list_keys_in_file(ledger: Ledger, file: ObservedFile) -> tuple[ServedKey | RetiringKey, ...]:
@@ -144,7 +145,7 @@ def check_known_copy(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
             f"use. {' '.join(advice)}"
         )
         return Finding(Reason.NOT_SWITCHED, detail, entry.hash)
-    for file in files:
+    for file in snapshot.peer_files if is_retired_by_removal(snapshot.target, entry) else files:
         if file.problem and not file.is_source:
             return Finding(Reason.FILE_UNUSABLE, describe_unusable_file(snapshot, file))
     return None

@@ -12,6 +12,7 @@ from rotator.core.rules.known_files import (
     check_source_file_unreadable,
     is_known_invalid,
 )
+from rotator.core.rules.removal import is_retired_by_removal
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
 from rotator.core.rules.switching import LATE_USE_REPORTED_FOR, LIKELY_CAUSES, was_used_late
 
@@ -25,7 +26,11 @@ def find_routine_disable_blocker(snapshot: Snapshot, entry: RetiringKey) -> Find
     if not _is_awaiting_drain(snapshot, entry):
         return None
     peers = snapshot.peer_entries.get(entry.hash, ())
-    if _awaits_delivery(snapshot) or any(peer.is_delivery_pending for peer in peers):
+    is_pending = _awaits_delivery(snapshot) and not is_retired_by_removal(snapshot.target, entry)
+    if is_pending or any(
+        peer.is_delivery_pending and not is_retired_by_removal(peer.target, peer.key)
+        for peer in peers
+    ):
         detail = "The old key stays enabled until then."
         if not snapshot.target.is_configured:
             detail += " Only a configuration that has this target can deliver the key."

@@ -15,6 +15,7 @@ from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger.model import RemovalMode, RetirementPolicy, RetiringKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
+from rotator.core.rules.removal import is_retired_by_removal
 from rotator.core.target import DeadlineAction, HookEvent
 
 LATE_USE_REPORTED_FOR = timedelta(days=1)
@@ -62,6 +63,8 @@ def is_awaiting_switch(snapshot: Snapshot, entry: RetiringKey, policy: Retiremen
     deadline.
     """
     if entry.removal is not RemovalMode.AFTER_GRACE or entry.disabled_at is not None:
+        return False
+    if is_retired_by_removal(snapshot.target, entry):
         return False
     is_overridden = (
         policy.then is DeadlineAction.DISABLE

@@ -10,6 +10,7 @@ from rotator.core.ledger.model import RemovalMode
 from rotator.core.model.application_files import DeliveryRecord, ObservedFile
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.rules.drain import get_retirement_policy
+from rotator.core.rules.removal import is_retired_by_removal
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.storage.delivery_records import read_delivery_record, update_delivery_record
@@ -58,6 +59,7 @@ def inspect_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
         for entry in retiring
         if entry.disabled_at is None and not entry.compromised
         for peer in snapshot.peer_entries.get(entry.hash, ())
+        if not is_retired_by_removal(peer.target, peer.key)
     }
     peer_files = tuple(
         file

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 
 from rotator.config import Config, SecretResolver, SecretSource, editor, parse, toml_edit
 from rotator.config.generator import render_target
@@ -20,12 +21,24 @@ def apply_plan(plan: AddPlan, config: Config, text: str) -> tuple[Config, str]:
     Raises:
         AddRefusedError: the text cannot be edited, or the result would be invalid.
     """
-    try:
+    with refuse_uneditable(config):
         text = _edit_targets_and_hooks(plan, config, text)
+    return parse_edited(config, text), text
+
+
+@contextmanager
+def refuse_uneditable(config: Config) -> Iterator[None]:
+    """Raise `AddRefusedError` if the block cannot edit the configuration's text."""
+    try:
+        yield
     except toml_edit.TomlEditError as error:
         raise AddRefusedError(f"{config.source}: {error.summary}") from None
+
+
+def parse_edited(config: Config, text: str) -> Config:
+    """Return the configuration that an edited text gives, or raise `AddRefusedError`."""
     try:
-        return parse(text.encode(), config.source), text
+        return parse(text.encode(), config.source)
     except ConfigurationError as error:
         raise AddRefusedError(
             f"cannot edit {config.source}, because the result would be invalid: {error.problems[0]}"

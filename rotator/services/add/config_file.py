@@ -52,7 +52,7 @@ def ensure_replaceable(file: Path) -> None:
 
 @contextmanager
 def lock_config(file: Path, report: Callable[[str], None]) -> Iterator[None]:
-    """Keep other `add` commands from changing the file during the block. Creates its directory.
+    """Keep other commands from changing the file during the block. Creates its directory.
 
     The lock is on the directory, because the file may not exist yet, and is replaced by a rename.
     """
@@ -69,7 +69,7 @@ def lock_config(file: Path, report: Callable[[str], None]) -> Iterator[None]:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            report("waiting for another `rotator add` to finish")
+            report("waiting for another command that changes the configuration")
             fcntl.flock(descriptor, fcntl.LOCK_EX)
         yield
     finally:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
@@ -13,7 +12,13 @@ from pathlib import Path, PurePath
 from shutil import which
 
 from rotator.config import Config
-from rotator.config.editor import SHELL, ShellHook, read_hook_labels, render_hook_label
+from rotator.config.editor import (
+    SHELL,
+    ShellHook,
+    describe_hook,
+    read_hook_labels,
+    render_hook_label,
+)
 from rotator.config.generator import DEFAULT_FIELD
 from rotator.config.targets import HookTable
 from rotator.core.formatting import format_names
@@ -286,7 +291,7 @@ def _plan_hooks(given: PlanInput, plan: TargetPlan) -> TargetPlan:
     }
     change = _plan_hook_change(given, plan.name, hooks)
     others = tuple(
-        _describe_hook(table)
+        describe_hook(table)
         for index, table in hooks.items()
         if change is None or index != change.index
     )
@@ -325,7 +330,7 @@ def _plan_hook_change(
         # A push command in another directory has another destination, which still needs the key.
         is_same_place = not hook.is_push or find_same_file(hook.directory, [str(table.directory)])
         if labels[index] in own_labels and table.targets == (name,) and is_same_place:
-            return HookChange(hook, index, _describe_hook(table))
+            return HookChange(hook, index, describe_hook(table))
     return HookChange(hook)
 
 
@@ -338,13 +343,6 @@ def _needs_new_path(table: HookTable, hook: ShellHook) -> bool:
         which(word, path=hook.path) and not which(word, path=table.path or hook.path)
         for word in hook.command.split()
     )
-
-
-def _describe_hook(table: HookTable) -> str:
-    """Return a hook's command, or the kind of the hook. A webhook's URL may be secret."""
-    if isinstance(table.call, str):
-        return "a webhook" if "://" in table.call else "a notification"
-    return table.call[-1] if table.call[:-1] == SHELL else shlex.join(table.call)
 
 
 def suggest_name(file: str) -> str:

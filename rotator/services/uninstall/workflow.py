@@ -17,6 +17,7 @@ from rotator.engine.context import Context, ledger_document_name, walk_documents
 from rotator.engine.observation.known_files import store_known_files
 from rotator.engine.observation.observe import parse_ledger_record
 from rotator.engine.operations.outcome import describe_blocker
+from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.resync import resync
 from rotator.engine.storage.audit import audit_command, run_audited
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT, read_last_run
@@ -49,8 +50,6 @@ _OWN_PATHS = (
     INSTALLATION_DOCUMENT,
 )
 """This installation's paths below `vault.state`. Other paths may belong to another installation."""
-
-_WAIT_REASONS = (Reason.CLAIMED, Reason.BACKING_OFF)
 
 
 @dataclass(frozen=True, slots=True)
@@ -285,6 +284,7 @@ def _remove_old_keys(
         if target.files or target.imported_from:
             store_known_files(context, target)
     context.fleet.configure(())
+    started_at = context.clock.now()
     result = resync(
         context, (), map_targets=lambda work, items: map_in_threads(workers, work, items)
     )
@@ -292,7 +292,7 @@ def _remove_old_keys(
     for report in result.reports:
         if actions := summarize_actions(report.executed_actions):
             callbacks.on_old_keys_changed(report.target.name, actions)
-        if report.failure or (report.plan and report.plan.reason in _WAIT_REASONS):
+        if _may_succeed_later(report, started_at):
             problems.append(f"{report.target.name}: {describe_blocker(report)}")
     # With a rejected management key, a later attempt could not remove the old keys either.
     if problems and context.rate_limiter.blocked_reason() is None:
@@ -304,3 +304,16 @@ def _remove_old_keys(
         caller.warn(f"old keys were not removed: {format_names(problems)}")
     # Save the write quota now. Otherwise closing the runtime would recreate its document.
     sync_write_count(context)
+
+
+def _may_succeed_later(report: ReconcileReport, started_at: datetime) -> bool:
+    """Return whether a target has work left that only needs another attempt.
+
+    No process retries the delivery or the rotation of an unconfigured target, so such a failure
+    stays recorded forever. The keys that it leaves enabled are listed instead.
+    """
+    if (failure := report.failure) is not None:
+        is_current = report.plan is None or failure.next_try > started_at
+        if is_current and failure.reason is not Reason.HOOK_FAILED:
+            return True
+    return report.plan is not None and report.plan.reason is Reason.CLAIMED

@@ -25,9 +25,9 @@ from rotator.cli.commands.init.command import set_default
 from rotator.cli.commands.init.console import TerminalPrompts
 from rotator.cli.common.network_options import network_options
 from rotator.cli.common.outcome_output import results_exit_code
+from rotator.cli.common.preview import require_confirmation
 from rotator.cli.common.session import (
     InterruptFlag,
-    is_confirmed,
     pass_session,
     terminal_caller,
 )
@@ -255,14 +255,8 @@ class _TerminalConsole:
 
     def confirm(self, plan: AddPlan) -> None:
         print_preview(plan, self._request.config_file)
-        if not plan.has_work:
-            return
-        if not is_confirmed("Continue?", yes=self._yes):
-            if os.isatty(0):
-                raise click.Abort
-            raise AddRefusedError("cannot ask for confirmation without a terminal: add --yes")
-        # From here on, a signal must not stop the command between creating a key and storing it.
-        click.get_current_context().with_resource(self.interrupt.catch_signals())
+        if plan.has_work:
+            require_confirmation(self.interrupt, yes=self._yes)
 
     def report(self, message: str) -> None:
         echo(message)

@@ -7,13 +7,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from rotator.cli.common.outcome_output import print_deliveries
+from rotator.cli.common.preview import Row, describe_key, print_rows
 from rotator.cli.output import echo, short_hash, terminal_width, warn
 from rotator.core.formatting import (
-    format_limit,
     format_time_ago,
     format_time_until,
     pluralize,
-    quote_untrusted,
 )
 from rotator.core.keys.model import IssuedKey
 from rotator.core.model.outcome import Outcome
@@ -22,15 +21,11 @@ from rotator.services.add.workflow import AddResult
 from rotator.services.clock import current_time
 from rotator.services.schedule.lookup import find_schedules
 
-_LABEL_WIDTH = len("  Rotation  ")
-
 _HEADINGS = {
     TargetOrigin.NEW: "New target {}",
     TargetOrigin.STORE: "Target {}, which the store already has",
     TargetOrigin.CONFIGURATION: "Existing target {}",
 }
-
-Row = tuple[str, str]
 
 
 def print_preview(plan: AddPlan, config_file: Path) -> None:
@@ -38,15 +33,15 @@ def print_preview(plan: AddPlan, config_file: Path) -> None:
     if plan.new_store is not None:
         echo("New configuration")
         existing = " (continues the existing store)" if plan.continues_store else ""
-        _print_rows((("File", str(config_file)), ("Store", f"{plan.new_store}{existing}")))
+        print_rows((("File", str(config_file)), ("Store", f"{plan.new_store}{existing}")))
         echo()
     if plan.network_changes:
         echo("New settings in [openrouter], for all targets")
-        _print_rows(plan.network_changes)
+        print_rows(plan.network_changes)
         echo()
     for target in plan.targets:
         echo(_HEADINGS[target.origin].format(target.name))
-        _print_rows(_list_rows(target))
+        print_rows(_list_rows(target))
         echo()
     for warning in (*plan.warnings, *(target.problem for target in plan.targets)):
         if warning:
@@ -61,11 +56,6 @@ def print_manual_steps(steps: Iterable[tuple[str, str]]) -> None:
         for line in text.split("\n"):
             echo(f"   {line}".rstrip(), wrap=False)
         echo()
-
-
-def _print_rows(rows: Iterable[Row]) -> None:
-    for label, text in rows:
-        echo(f"  {label}".ljust(_LABEL_WIDTH) + text, indent=_LABEL_WIDTH)
 
 
 def _list_rows(target: TargetPlan) -> Iterator[Row]:
@@ -99,7 +89,7 @@ def _list_key_rows(target: TargetPlan) -> Iterator[Row]:
     key = target.key
     if not target.creates_key:
         if key is not None:
-            yield "Key", _describe_key(key)
+            yield "Key", describe_key(key)
         if target.displaced_key is not None:
             yield "", f"replaces {short_hash(target.displaced_key)}, which becomes an old key"
     elif key is None:
@@ -107,14 +97,9 @@ def _list_key_rows(target: TargetPlan) -> Iterator[Row]:
         yield "", "If a key is in use there now, name it with --replaces HASH."
     else:
         yield "Key", "a new key, with the old key's limit and protections"
-        yield "Old key", _describe_key(key)
+        yield "Old key", describe_key(key)
         yield "", f"{_describe_last_use(key)}; {_describe_retirement(key)}"
         yield "", "No rollback to it is possible, because rotator cannot read it."
-
-
-def _describe_key(key: IssuedKey) -> str:
-    limit = "no limit" if key.limit is None else format_limit(key.limit, key.limit_reset)
-    return f"{short_hash(key.hash)} {quote_untrusted(key.name)}" + f", {limit}" * key.limits_known
 
 
 def _describe_last_use(key: IssuedKey) -> str:

@@ -1,0 +1,40 @@
+"""Shows the change that a command is about to make to the configuration, and asks once."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+
+import click
+
+from rotator.cli.common.session import InterruptFlag, is_confirmed
+from rotator.cli.output import echo, short_hash
+from rotator.core.formatting import format_limit, quote_untrusted
+from rotator.core.keys.model import IssuedKey
+from rotator.services.add.model import AddRefusedError
+
+_LABEL_WIDTH = len("  Rotation  ")
+
+Row = tuple[str, str]
+"""A label, which is "" for a continuation, and a text."""
+
+
+def print_rows(rows: Iterable[Row]) -> None:
+    for label, text in rows:
+        echo(f"  {label}".ljust(_LABEL_WIDTH) + text, indent=_LABEL_WIDTH)
+
+
+def describe_key(key: IssuedKey) -> str:
+    """Return a key's short hash, name and limit."""
+    limit = "no limit" if key.limit is None else format_limit(key.limit, key.limit_reset)
+    return f"{short_hash(key.hash)} {quote_untrusted(key.name)}" + f", {limit}" * key.limits_known
+
+
+def require_confirmation(interrupt: InterruptFlag, *, yes: bool) -> None:
+    """Ask whether to continue, and raise an error if not. Later signals only set `interrupt`."""
+    if not is_confirmed("Continue?", yes=yes):
+        if os.isatty(0):
+            raise click.Abort
+        raise AddRefusedError("cannot ask for confirmation without a terminal: add --yes")
+    # A signal must not stop the command between changing a key and recording that.
+    click.get_current_context().with_resource(interrupt.catch_signals())

@@ -1,0 +1,1 @@
+"""`rotator remove`: removes a target from the configuration, and decides about its keys."""

@@ -1,0 +1,58 @@
+"""Removes a target from the text of the configuration, with the tables that only it needs."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from rotator.config import Config, editor, toml_edit
+from rotator.services.add.config_edit import parse_edited, refuse_uneditable
+
+
+@dataclass(frozen=True, slots=True)
+class ConfigRemoval:
+    """The configuration without a target.
+
+    Attributes:
+        has_target: whether the configuration had the target, and not only its hooks.
+        hooks: a description of each hook that is removed.
+        shared_hooks: a description of each hook that stays, because it names other targets too.
+    """
+
+    text: str
+    has_target: bool
+    hooks: tuple[str, ...]
+    shared_hooks: tuple[str, ...]
+
+    @property
+    def changes_config(self) -> bool:
+        """Whether the configuration file changes."""
+        return self.has_target or bool(self.hooks or self.shared_hooks)
+
+
+def remove_from_config(config: Config, text: str, name: str) -> ConfigRemoval:
+    """Return the configuration without a target and its hooks. No file is changed.
+
+    Raises:
+        AddRefusedError: the text cannot be edited, or the result would be invalid.
+    """
+    hooks = {index: hook for index, hook in enumerate(config.hooks) if name in hook.targets}
+    own = [index for index, hook in hooks.items() if set(hook.targets) == {name}]
+    names = [target.name for target in config.targets]
+    with refuse_uneditable(config):
+        # Going backwards keeps the positions of earlier hooks valid.
+        for index, hook in reversed(hooks.items()):
+            if index in own:
+                text = toml_edit.remove_table(text, ("hook", index))
+            else:
+                text = editor.remove_hook_target(text, index, hook.targets, name)
+        if name in names:
+            text = editor.remove_target(text, names.index(name))
+    parse_edited(config, text)
+    return ConfigRemoval(
+        text,
+        has_target=name in names,
+        hooks=tuple(editor.describe_hook(hooks[index]) for index in own),
+        shared_hooks=tuple(
+            editor.describe_hook(hooks[index]) for index in hooks if index not in own
+        ),
+    )

@@ -1,0 +1,170 @@
+"""Decides what happens to each working key of a target that is removed. Changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+from rotator.config.targets import HookTable
+from rotator.core.formatting import format_names
+from rotator.core.keys.model import IssuedKey, find_invalid_reason
+from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey, TrackedKey
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.drift import build_empty_ledger
+from rotator.core.planner.key_records import build_retiring_key
+from rotator.core.reasons import Reason
+from rotator.core.target import NOTIFY_HOOK, HookEvent
+from rotator.engine.context import Context
+from rotator.engine.observation.observe import find_unmanaged_refs
+from rotator.regular_files import is_gone
+
+
+class KeyFate(Enum):
+    """What `remove` does with a key."""
+
+    KEPT = auto()
+    RETIRES = auto()
+    REVOKED = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class KeyDecision:
+    """The fate of one working key.
+
+    Attributes:
+        cause: why the key is kept, as a clause such as "it is the served key", or "".
+        is_shared: whether the key is kept for another target, so that ``--revoke`` keeps it too.
+    """
+
+    hash: str
+    fate: KeyFate
+    key: IssuedKey = field(compare=False)
+    cause: str = ""
+    is_shared: bool = False
+
+
+def decide_keys(
+    context: Context,
+    snapshot: Snapshot,
+    account: Mapping[str, IssuedKey],
+    hooks: Iterable[HookTable],
+    *,
+    revoke: bool,
+) -> tuple[KeyDecision, ...]:
+    """Return the fate of each of the target's keys that still works.
+
+    The snapshot must have the target's known files, and the index must know all other targets.
+    """
+    ledger = snapshot.observed_ledger.ledger or build_empty_ledger(snapshot)
+    awaits_hook = ledger.is_delivery_pending and _may_await_hook(snapshot, hooks)
+    decisions = []
+    for entry in _list_entries(snapshot, ledger, account):
+        # The listing lacks the workspaces that cannot be listed.
+        key = account.get(entry.hash) or context.issuer.get(entry.hash)
+        if key is None or find_invalid_reason(key, snapshot.earliest_now) is not None:
+            continue
+        shared = _describe_other_users(context, snapshot, entry)
+        kept = _describe_possible_use(snapshot, ledger, entry, awaits_hook=awaits_hook)
+        if shared and (kept or revoke):
+            decisions.append(KeyDecision(key.hash, KeyFate.KEPT, key, shared, is_shared=True))
+        elif revoke:
+            decisions.append(KeyDecision(key.hash, KeyFate.REVOKED, key))
+        else:
+            decisions.append(
+                KeyDecision(key.hash, KeyFate.KEPT if kept else KeyFate.RETIRES, key, kept)
+            )
+    return tuple(decisions)
+
+
+def _list_entries(
+    snapshot: Snapshot, ledger: Ledger, account: Mapping[str, IssuedKey]
+) -> Iterator[TrackedKey]:
+    """Yield the ledger's keys, and those that only the secret or their name links to the target."""
+    yield from ledger.list_tracked_keys()
+    for key in account.values():
+        is_own = _is_in_secret(snapshot, key.hash) or snapshot.find_own_marker(key) is not None
+        if is_own and not ledger.tracks_key(key.hash):
+            yield build_retiring_key(key, ledger.secret, since=snapshot.now, why=Reason.ORPHANED)
+
+
+def _is_in_secret(snapshot: Snapshot, digest: str) -> bool:
+    return snapshot.secret.value is not None and snapshot.secret.value.sha256 == digest
+
+
+def _describe_possible_use(
+    snapshot: Snapshot, ledger: Ledger, entry: TrackedKey, *, awaits_hook: bool
+) -> str:
+    """Return why the application may have a key, or "" if the key can retire."""
+    if not isinstance(entry, RetiringKey) or _is_in_secret(snapshot, entry.value_sha256):
+        return "it is the served key"
+    if not ledger.tracks_key(entry.hash):
+        return "rotator has no record of where it went"
+    if entry.removal is RemovalMode.AT_ONCE:
+        return ""
+    if entry.removal is RemovalMode.NEVER or entry.secret_recreated:
+        return f"it may still be served in {entry.secret}"
+    if entry.disabled_at is not None:
+        return "it was enabled manually"
+    # An earlier `remove` may have known from the hook's directory that the application is gone.
+    if awaits_hook and entry.hash == ledger.announced and entry.why is not Reason.RETIRED:
+        return "it is the last key that was delivered"
+    return _describe_file_copy(snapshot, entry)
+
+
+def _describe_file_copy(snapshot: Snapshot, entry: TrackedKey) -> str:
+    """Return which existing file has a key or may have it, or ""."""
+    if paths := [file.path for file in snapshot.files if entry.value_sha256 in file.digests]:
+        return f"it is in {format_names(paths)}"
+    for file in snapshot.files:
+        if file.problem and not file.is_source and not is_gone(file.path):
+            return f"it may be in {file.path}, which {file.problem}"
+    return ""
+
+
+def _may_await_hook(snapshot: Snapshot, hooks: Iterable[HookTable]) -> bool:
+    """Return whether a hook of a pending delivery belongs to an application that may still exist.
+
+    The directories of the target's files stand in for a hook that has no directory, and for the
+    unknown hooks of a target that was deleted from the configuration.
+    """
+    target = snapshot.target
+    directories = [
+        hook.directory
+        for hook in hooks
+        if HookEvent(hook.on) is HookEvent.PUBLISHED and hook.call != NOTIFY_HOOK
+        if any(fnmatchcase(target.name, pattern) for pattern in hook.targets)
+    ]
+    if not directories and not target.is_configured:
+        directories = [None]
+    folders = [Path(file).parent for file in snapshot.file_settings.files]
+    has_folder = not folders or not all(map(is_gone, folders))
+    return any(has_folder if path is None else not is_gone(path) for path in directories)
+
+
+def _describe_other_users(context: Context, snapshot: Snapshot, entry: TrackedKey) -> str:
+    """Return which other target, secret or installation uses a key, or ""."""
+    target = snapshot.target
+    index = context.fleet.index
+    served = snapshot.served
+    if served is not None and served.hash == entry.hash and served.is_read_only:
+        return "it belongs to another installation"
+    fields = find_unmanaged_refs(context, target, entry, final_check=True)
+    users = {
+        *index.other_targets_serving(entry.hash, target.name),
+        *(str(field.secret) for field in fields),
+    }
+    if not entry.compromised:
+        peers = index.peer_entries(target.name, [entry.hash]).get(entry.hash, ())
+        users.update(peer.target.name for peer in peers if peer.target.is_configured)
+        users.update(
+            other.name
+            for other in index.all_targets()
+            if other.name != target.name
+            if any(
+                entry.value_sha256 in context.files.inspect(path).digests for path in other.files
+            )
+        )
+    return f"it is also used by {format_names(sorted(users))}" if users else ""
