@@ -5,9 +5,11 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+from datetime import timedelta
 
 import pytest
 
+from tests.support.clock import shift_system_clock
 from tests.support.stand import FIELD
 
 RESTART = "test ! -e broken"
@@ -31,8 +33,12 @@ def rotate(user, name, code=0):
 
 
 def pass_weeks(user):
+    """Move the system clock too: a run that sends no request cannot learn the sandbox's time."""
     for days in (5, 1, 1):
-        user.wait(days=days, code=None)
+        user.stand.times.shift += timedelta(days=days)
+        with pytest.MonkeyPatch.context() as patch:
+            shift_system_clock(user.stand.times.shift, patch.setattr)
+            user.wait(code=None)
 
 
 def test_removing_a_target_restores_the_configuration_and_keeps_the_served_key(user):
