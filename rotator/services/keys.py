@@ -11,7 +11,7 @@ from rotator.core.formatting import pluralize
 from rotator.core.keys.model import IssuedKey
 from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole
 from rotator.engine.actions.direct import set_key_disabled
-from rotator.engine.observation.key_owners import find_owners
+from rotator.engine.observation.key_owners import add_unconfigured_owners, find_owners
 from rotator.errors import RotatorError, ServiceError
 from rotator.ports import KeyIssuer
 from rotator.services.account_keys import list_account_keys
@@ -158,7 +158,8 @@ def _try_find_owners(runtime: Runtime, caller: Caller) -> KeyOwners | None:
     If only some targets are unreadable, warn and still return the owners.
     """
     try:
-        owners = _find_all_owners(runtime)
+        context, targets = runtime.load_targets(runtime.context())
+        owners = add_unconfigured_owners(context, find_owners(context, targets))
     except ServiceError as error:
         caller.warn(f"failed to look up the owners of the keys: {error}")
         return None

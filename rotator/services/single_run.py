@@ -58,7 +58,8 @@ class SingleRunResult:
 
     Attributes:
         targets: the configured targets and customers, in the order of the configuration.
-        unconfigured_targets: targets outside this configuration whose keys the run changed.
+        unconfigured_targets: targets outside this configuration whose keys the run changed, or
+            that have an old key which stays enabled after its deadline.
         warnings: problems with customer lists or credits that an operator has to fix.
         listing_error: why the account's keys could not be listed, or None.
         interrupted: whether the run was asked to stop before its end.
@@ -155,7 +156,7 @@ def _reconcile_and_notify(
         notify_run_result(
             runtime.notifier,
             context,
-            run.reports,
+            run.reports | run.others,
             roster_warnings,
             credit,
             anomalies,
@@ -175,7 +176,7 @@ def _reconcile_and_notify(
         unconfigured_targets=tuple(
             _summarize(report)
             for _, report in sorted(run.others.items())
-            if summarize_actions(report.executed_actions)
+            if summarize_actions(report.executed_actions) or report.status.blocked_findings
         ),
         warnings=(*roster_warnings, *credit_warnings),
         listing_error=run.listing_failed,

@@ -44,6 +44,7 @@ from rotator.engine.observation.observe import (
     sync_with_fleet,
 )
 from rotator.engine.observation.peer_ledgers import select_possible_peers
+from rotator.engine.observation.removed_targets import find_removed_targets_past_deadline
 from rotator.engine.observation.resolve_plan import resolve_plan
 from rotator.engine.spend_monitor import find_current_spend_anomalies, read_credit
 from rotator.engine.storage.incidents import read_incidents
@@ -552,7 +553,7 @@ class _SharedObservation:
     def build_report(self) -> StatusReport:
         """Plan each reported or named target, and return the rows, the most serious state first."""
         rows = [*map(_build_row, self._with_row()), *self._unreadable.values()]
-        rows.sort(key=lambda row: (_STATE_SORT_ORDER[row.state], row.target.name))
+        rows.sort(key=_get_sort_key)
         return StatusReport(
             [row for row in rows if row.target.name in self._reported],
             self._context.clock.now(),
@@ -738,7 +739,30 @@ def _build_status_report(
     report = replace(report, question=runtime.question(context, report.listing))
     if names:
         return replace(report, customer_settings=_find_customer_settings(runtime, names))
-    return _summarize_customers(runtime, context, report, warn, observes_all=observes_all)
+    report = _summarize_customers(runtime, context, report, warn, observes_all=observes_all)
+    return report if request.preview else _add_removed_targets(context, config, report)
+
+
+def _add_removed_targets(context: Context, config: Config, report: StatusReport) -> StatusReport:
+    """Add a row for each unconfigured target whose old key stays enabled after its deadline."""
+    if report.listing is None or report.is_incomplete:
+        return report
+    targets = find_removed_targets_past_deadline(context, report.listing)
+    if not targets:
+        return report
+    observed = observe_targets(context, config, targets, [target.name for target in targets])
+    rows = [
+        replace(
+            row, view=replace(row.view, state=TargetState.BLOCKED, findings=blocked, failure=None)
+        )
+        for row in observed.rows
+        if (blocked := row.view.blocked_findings)
+    ]
+    return replace(report, rows=sorted((*report.rows, *rows), key=_get_sort_key))
+
+
+def _get_sort_key(row: StatusRow) -> tuple[int, str]:
+    return _STATE_SORT_ORDER[row.state], row.target.name
 
 
 def build_check_report(

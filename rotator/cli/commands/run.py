@@ -128,6 +128,8 @@ def _choose_exit_code(result: SingleRunResult) -> int:
     states = {target.status.state for target in result.targets}
     if any(target.status.failure for target in result.targets):
         states.add(TargetState.FAILING)
+    if any(target.status.blocked_findings for target in result.unconfigured_targets):
+        states.add(TargetState.BLOCKED)
     rejected = result.management_key_rejected
     is_incomplete = result.listing_error is not None or bool(result.pending_rotations)
     failed = result.interrupted or (is_incomplete and not rejected)
@@ -163,8 +165,9 @@ def _print_result(result: SingleRunResult, *, force: bool) -> None:
     if result.listing_error is not None:
         warn(f"failed to list the account's keys: {result.listing_error}")
     for target in result.unconfigured_targets:
-        actions = summarize_actions(target.actions)
-        echo(f"{target.name}, which is not in this configuration: {actions}")
+        blocked = "an old key stays enabled" if target.status.blocked_findings else ""
+        summary = ", ".join(filter(None, (summarize_actions(target.actions), blocked)))
+        echo(f"{target.name}, which is not in this configuration: {summary}")
     for warning in result.warnings:
         warn(warning)
 

@@ -77,6 +77,12 @@ def _describe_changes(config: Config, result: RestoreResult) -> Iterator[str]:
             f"Issued a new key, because the current key was lost or invalid: {_shorten(rotated)}. "
             "Restart applications that no hook restarts."
         )
+    if report.forgotten:
+        yield (
+            f"Added after the backup: {_shorten(report.forgotten)}. rotator no longer knows which "
+            "key such a target had at first, and will not disable that key. Look for it with "
+            "`rotator keys`, and run `rotator keys disable HASH` once it is unused."
+        )
     if report.disabled_keys:
         yield (
             f"Marked {pluralize(report.disabled_keys, 'disabled key')} as possibly leaked, so "

@@ -19,7 +19,7 @@ class KeyRole(StrEnum):
     OLD = "old"
     """an old key of `target`"""
     LEFT_BEHIND = "left_behind"
-    """created by this installation, but no longer tracked by any target"""
+    """created or imported by this installation, but no configured target tracks it"""
     OF_ANOTHER = "of_another"
     """created by another rotator installation, which may be serving it"""
     UNKNOWN = "unknown"

@@ -376,8 +376,10 @@ def check_retiring_key(
             f"key. If you do not recognize that use, {retire} to disable the key now."
         )
         if not snapshot.target.is_customer:
+            is_replaced = entry.why is Reason.REQUESTED
+            cause = "It is the key that `--replaces` named." if is_replaced else LIKELY_CAUSES
             advice = (
-                f"{last_use}{LIKELY_CAUSES} rotator disables the old key once it is idle and the "
+                f"{last_use}{cause} rotator disables the old key once it is idle and the "
                 "new key has spent something. If you do not recognize that use, or the application "
                 f"has switched but uses only free models, {retire} to disable the key now."
             )

@@ -20,6 +20,7 @@ from rotator.core.planner.retirement import check_retiring_key
 from rotator.core.planner.rotation import check_overdue, compute_rotation_due
 from rotator.core.reasons import REJECTING_STATES, SEVERITY_BY_STATE, Reason, Severity, TargetState
 from rotator.core.rules.conditions import check_foreign_value, check_key_served_twice
+from rotator.core.rules.deadline import add_deadline_findings
 from rotator.core.rules.desired_state import compute_desired_state, compute_effective_access
 from rotator.core.rules.drain import (
     RetirementProgress,
@@ -133,6 +134,11 @@ class TargetStatus:
     def attention_findings(self) -> tuple[Finding, ...]:
         """The findings that require an operator to act."""
         return tuple(finding for finding in self.findings if finding.attention)
+
+    @property
+    def blocked_findings(self) -> tuple[Finding, ...]:
+        """The findings about old keys that stay enabled after their deadline, until someone acts."""
+        return tuple(found for found in self.attention_findings if found.reason is Reason.BLOCKED)
 
     @property
     def rejections(self) -> tuple[Finding, ...]:
@@ -268,7 +274,7 @@ def build_target_status(
         limit=_get_effective_limit(snapshot),
         consumer_impact=_describe_consumer_impact(snapshot),
         failure=failure,
-        findings=tuple(dict.fromkeys((*planned, *observed))),
+        findings=add_deadline_findings(snapshot, dict.fromkeys((*planned, *observed))),
         observed_at=snapshot.now,
         sibling_ledgers=snapshot.sibling_ledgers,
         served_use=ServedKeyUse(served_key.last_used_at, has_new_key_spent(snapshot))

@@ -24,7 +24,7 @@ from rotator.core.rules.spending_readings import (
     get_idle_duration_after_late_use,
     get_spending_unchanged_time,
 )
-from rotator.core.rules.switching import is_awaiting_switch, was_used_late
+from rotator.core.rules.switching import is_awaiting_switch
 from rotator.core.target import DeadlineAction, DrainEvidence
 
 
@@ -350,8 +350,7 @@ def _wait_for_switch(
 ) -> RetirementProgress:
     """Return a key's stage, corrected for a key that must stay enabled until a newer key is used.
 
-    Such a key is blocked at the deadline only if it was used late, because an application that has
-    merely been idle needs no attention.
+    Such a key is blocked at the deadline, because the wait never ends with only free models.
     """
     now = snapshot.earliest_now
     policy = get_retirement_policy(snapshot)
@@ -364,7 +363,7 @@ def _wait_for_switch(
     if not is_awaiting_switch(snapshot, entry, policy):
         return progress
     until = progress.until if lookup is None else now + policy.quiet_for
-    if now >= entry.get_drain_deadline(policy) and was_used_late(snapshot, entry, policy):
+    if now >= entry.get_drain_deadline(policy):
         return RetirementProgress(
             KeyState.UNCHANGED, until, Reason.BLOCKED, RetirementStage.BLOCKED
         )

@@ -11,12 +11,12 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.model import IssuedKey, get_limit_period_start
 from rotator.core.ledger.model import RemovalMode, RetirementPolicy, RetiringKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.removal import is_retired_by_removal
-from rotator.core.target import DeadlineAction, HookEvent
+from rotator.core.target import DeadlineAction, HookEvent, LimitReset
 
 LATE_USE_REPORTED_FOR = timedelta(days=1)
 """How long after it a late use is reported. A daily job keeps the finding open."""
@@ -95,16 +95,31 @@ def find_served_key(snapshot: Snapshot) -> IssuedKey | None:
 
 
 def _was_newer_key_used(snapshot: Snapshot, entry: RetiringKey) -> bool:
-    """Return whether a key that was served after an old key has been used by an application."""
+    """Return whether spending proves the use of a key that was served after an old key."""
     if has_new_key_spent(snapshot):
         return True
-    # Keys that may have spent before they were served also need a use after the old key's last one.
-    uses: list[datetime | None] = [
-        newer.last_used_at
-        for newer in (*snapshot.ledger.retiring, *snapshot.ledger.deleted)
-        if newer.since > entry.since and newer.usage
-    ]
-    if (served := find_served_key(snapshot)) is not None and served.usage:
-        uses.append(served.last_used_at)
     last_use = max(entry.since, entry.last_used_at or entry.since)
-    return any(used_at is not None and used_at > last_use for used_at in uses)
+    served = find_served_key(snapshot)
+    if served is not None and _has_spent_since(served, last_use, snapshot.earliest_now):
+        return True
+    # An older key that a rollback served in between may have spent before that rollback.
+    return any(
+        newer.minted_by_us and newer.usage and newer.last_used_at and newer.last_used_at > last_use
+        for newer in (*snapshot.ledger.retiring, *snapshot.ledger.deleted)
+        if newer.since > entry.since
+        if not entry.minted_by_us
+        or (newer.minted_at or newer.since) >= (entry.minted_at or entry.since)
+    )
+
+
+def _has_spent_since(key: IssuedKey, since: datetime, now: datetime) -> bool:
+    """Return whether a key has spent in a day, week or month that began after `since`.
+
+    This proves a use even for a key that had spent before it was served, as after a rollback.
+    """
+    spent = (key.credits + key.byok).without_past_periods(now, now)
+    periods: tuple[LimitReset, ...] = ("daily", "weekly", "monthly")
+    return any(
+        spent.get_period_amount(period) and get_limit_period_start(period, now) > since
+        for period in periods
+    )

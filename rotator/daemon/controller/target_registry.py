@@ -122,13 +122,13 @@ class TargetRegistry:
             entry = self._entries.get(target.name)
             return entry is not None and entry.target == target
 
-    def reports(self) -> dict[str, ReconcileReport]:
-        """Return the last report of each configured target that has one, by name."""
+    def reports(self, *, include_removed: bool = False) -> dict[str, ReconcileReport]:
+        """Return the last report of each target that has one, by name."""
         with self._lock:
             return {
                 name: entry.report
                 for name, entry in self._entries.items()
-                if entry.report is not None and entry.target.is_configured
+                if entry.report is not None and (include_removed or entry.target.is_configured)
             }
 
     def report(self, name: str) -> ReconcileReport | None:

@@ -249,6 +249,21 @@ class KeyIndex:
             unmanaged = self.unmanaged_references(key_hash)
             return frozenset((*self._entries_by_key.get(key_hash, ()), *unmanaged.values()))
 
+    def list_unconfigured_keys(self) -> Mapping[str, str]:
+        """Return, by key hash, a target that is not configured and whose ledger has the key."""
+        with self._lock:
+            served = (
+                (key_hash, name)
+                for key_hash, references in self._references_by_key.items()
+                for name in references.values()
+            )
+            retiring = (
+                (key_hash, name)
+                for key_hash, entries in self._entries_by_key.items()
+                for name in entries
+            )
+            return {key: name for key, name in chain(served, retiring) if name not in self._targets}
+
     # Vault fields that reference a key
 
     def record_reference(self, key_hash: str, secret: SecretRef, target: str) -> None:

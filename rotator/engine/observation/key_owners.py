@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import replace
 
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
@@ -11,7 +12,7 @@ from rotator.core.planner.emergency import is_ledger_stale
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.observation.observe import observe_with_value
-from rotator.engine.observation.peer_ledgers import select_possible_peers
+from rotator.engine.observation.peer_ledgers import scan_peer_ledgers, select_possible_peers
 from rotator.errors import ServiceError
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 
@@ -87,3 +88,16 @@ def find_owners(
     context.run_in_parallel(collect_keys, targets, timeout)
     unchecked_targets = tuple(sorted(unreadable))
     return KeyOwners(retiring | served, unchecked_targets, context.identity.installation, deleted)
+
+
+def add_unconfigured_owners(context: Context, owners: KeyOwners) -> KeyOwners:
+    """Return the owners, with the keys in the ledgers of targets that were removed or renamed.
+
+    An imported key has no marker, so only such a ledger shows whose key it is.
+    """
+    scan_peer_ledgers(context)
+    left_behind = {
+        key_hash: KeyOwner(KeyRole.LEFT_BEHIND, name)
+        for key_hash, name in context.fleet.index.list_unconfigured_keys().items()
+    }
+    return replace(owners, known={**left_behind, **owners.known})

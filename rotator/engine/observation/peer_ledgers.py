@@ -5,16 +5,15 @@ A peer can be in this configuration, or in another one that uses the same state 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from contextlib import suppress
-from fnmatch import fnmatchcase
 from itertools import islice
 
-from rotator.core.ledger.model import Claim, ClaimKind, Ledger
+from rotator.core.ledger.model import Claim, ClaimKind
 from rotator.core.target import Target
 from rotator.engine.context import Context, ledger_document_name, log
 from rotator.engine.fleet.caches import KeyLocations
-from rotator.engine.fleet.key_index import MAX_CANARY_KEYS, build_unconfigured_target
+from rotator.engine.fleet.key_index import MAX_CANARY_KEYS
 from rotator.engine.observation.observe import observe_with_value, parse_ledger_record
 from rotator.errors import STORE, RejectedError, ServiceError, TransientError, UnauthorizedError
 from rotator.ports import KeySearch
@@ -212,35 +211,6 @@ def _scan_if_stale(context: Context, timeout: float) -> ServiceError | None:
         log.info("skipping unreadable ledgers of other configurations: %s", rejection)
     fleet.peer_scan.record(started_at, rejection)
     return rejection
-
-
-def read_unconfigured_targets(context: Context, pattern: str) -> Iterator[Target]:
-    """Index and yield the targets that match a glob pattern, and have a ledger but no `[[target]]`.
-
-    Customers and unreadable ledgers are left out.
-
-    Raises:
-        ServiceError: the ledgers could not be listed.
-    """
-    is_glob = any(character in pattern for character in "*?[")
-    names = context.ledgers.names(ledger_document_name("")) if is_glob else (pattern,)
-    for name in context.fleet.index.unconfigured_names(names):
-        is_match = "/" not in name and fnmatchcase(name, pattern)
-        if is_match and (ledger := read_unconfigured_ledger(context, name)) is not None:
-            yield build_unconfigured_target(name, ledger)
-
-
-def read_unconfigured_ledger(context: Context, name: str) -> Ledger | None:
-    """Read, index and return a ledger. None if it is missing, unusable or cannot be read."""
-    try:
-        ledger = parse_ledger_record(context.ledgers.read(ledger_document_name(name))).ledger
-    except (
-        ServiceError
-    ) as error:  # we may have no permission to read another configuration's target
-        log.debug("target %s: %s", name, error)
-        return None
-    context.fleet.index.update_from_ledger(name, ledger)
-    return ledger
 
 
 def refresh_peer_ledgers(context: Context, target: str, key_hash: str) -> dict[str, ClaimKind]:

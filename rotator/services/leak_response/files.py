@@ -13,7 +13,7 @@ from rotator.core.target import Target
 from rotator.engine.context import ledger_document_name
 from rotator.engine.observation.known_files import inspect_as_sources, read_optional_record
 from rotator.engine.observation.observe import parse_ledger_record
-from rotator.engine.observation.peer_ledgers import read_unconfigured_targets
+from rotator.engine.observation.removed_targets import read_unconfigured_targets
 from rotator.engine.storage.delivery_records import update_delivery_record
 from rotator.errors import AuditUnavailableError, ServiceError
 from rotator.services.leak_response.results import CandidateResult, KeyResult

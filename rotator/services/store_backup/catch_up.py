@@ -61,6 +61,8 @@ class CatchUpReport:
         stopped: customers without a working key, who are suspended or ended in the backup too.
         stopped_again: customers with a working key, who are suspended or ended in the backup.
         unlisted: they have a working key, but are neither configured nor on a customer list.
+        forgotten: they were first rotated after the backup, which lacks their original key. That
+            key may be one of the account's working keys that no target tracks.
         disabled_keys: the number of keys that are treated as leaked.
         lost_files: the paths of the secrets whose file is recreated.
         damaged_files: the paths of the secrets whose file is unusable, and is replaced.
@@ -74,6 +76,7 @@ class CatchUpReport:
     stopped: list[str] = field(default_factory=list)
     stopped_again: list[str] = field(default_factory=list)
     unlisted: list[str] = field(default_factory=list)
+    forgotten: list[str] = field(default_factory=list)
     disabled_keys: int = 0
     lost_files: set[str] = field(default_factory=set)
     damaged_files: set[str] = field(default_factory=set)
@@ -160,6 +163,7 @@ class _CatchUp:
             self._context.secrets, dict.fromkeys(target.secret.path for target in targets)
         )
         self._report.damaged_files.update(surviving.damaged)
+        newer = [name for name in self._marked if not self._list_tracked(name)]
         fields = {target.secret for target in targets}
         for name in sorted(self._ledgers.keys() - {target.name for target in targets}):
             self._update_unconfigured(name, is_superseded=self._ledgers[name].secret in fields)
@@ -171,6 +175,9 @@ class _CatchUp:
             for name, hashes in sorted(self._marked.items())
             if name not in self._targets and any(map(self._works, set(hashes) - tracked))
         ]
+        untracked = self._keys.keys() - tracked.union(*self._marked.values())
+        if any(map(self._works, untracked)):
+            self._report.forgotten = sorted(name for name in newer if not parse_customer_ref(name))
         return self._report
 
     def _update_unconfigured(self, name: str, *, is_superseded: bool) -> None:

@@ -100,3 +100,16 @@ def test_deliver_does_not_end_the_protection_of_a_key_that_was_used_late(app):
     app.run("deliver", NAME)
     app.drain()
     assert app.stand.works(app.first)
+
+
+def test_an_enabled_key_of_a_removed_target_is_listed_and_reported(app):
+    app.configure(app.hook("restart"))
+    app.run("rotate", NAME)
+    use_old_key(app, app.first, hours=2)
+    app.wait(code=3)
+    old = target(app, code=3)["retiring"][0]["hash"]
+    app.stand.write(["other"], POLICY)
+    app.wait(code=3, days=8)
+    assert old[:12] in app.run("status", "--json", code=3)
+    roles = {key["hash"]: key["role"] for key in app.stand.document("keys")["keys"]}
+    assert roles[old] == "left_behind"

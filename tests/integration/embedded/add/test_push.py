@@ -61,6 +61,14 @@ def test_the_first_key_inherits_from_the_replaced_key_which_is_then_retired(user
     assert len(created_keys(user)) == 1
 
 
+def test_a_replaced_key_whose_successor_never_spends_is_reported(user, instant_sleep):
+    old = user.hash(user.key)
+    user.add(*PUSH, "--replaces", old)
+    user.wait(days=1)
+    assert f"rotator retire ci {old[:12]}" in user.wait(code=3, days=25)
+    assert user.account.works(old)
+
+
 def test_a_replaced_lifetime_limit_is_not_refilled(user):
     old = user.hash(user.create_key(limit=10))
     user.account.spend(old, 4.0)

@@ -1,0 +1,71 @@
+"""Reads the ledgers of targets that were removed or renamed, or that another configuration has."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from fnmatch import fnmatchcase
+
+from rotator.core.ledger.model import Ledger
+from rotator.core.rules.deadline import may_have_key_past_deadline
+from rotator.core.target import Target, parse_customer_ref
+from rotator.engine.context import Context, ledger_document_name, log
+from rotator.engine.fleet.key_index import build_unconfigured_target
+from rotator.engine.observation.key_listing import AccountListing
+from rotator.engine.observation.observe import parse_ledger_record
+from rotator.errors import ServiceError
+
+_MAX_REMOVED_CUSTOMERS = 200
+"""`status` reads no more ledgers of a removed group, which can be large. A run reads them all."""
+
+
+def find_removed_targets_past_deadline(
+    context: Context, account: AccountListing
+) -> tuple[Target, ...]:
+    """Return the unconfigured targets whose ledger has an enabled old key past its deadline.
+
+    The targets are found by the markers in their keys' names, so this takes no request unless there
+    are such targets. A customer is read only if several of the customer's keys are enabled.
+    """
+    names = context.fleet.index.unconfigured_names(account.keys_by_target)
+    customers = [
+        name
+        for name in names
+        if parse_customer_ref(name) is not None
+        if sum(not account.keys[key].disabled for key in account.keys_by_target[name]) > 1
+    ]
+    standalone = [name for name in names if parse_customer_ref(name) is None]
+    return tuple(
+        build_unconfigured_target(name, ledger)
+        for name in (*standalone, *customers[:_MAX_REMOVED_CUSTOMERS])
+        if (ledger := _read_ledger(context, name)) is not None
+        if may_have_key_past_deadline(ledger, context.clock.now())
+    )
+
+
+def read_unconfigured_targets(context: Context, pattern: str) -> Iterator[Target]:
+    """Index and yield the targets that match a glob pattern, and have a ledger but no `[[target]]`.
+
+    Customers and unreadable ledgers are left out.
+
+    Raises:
+        ServiceError: the ledgers could not be listed.
+    """
+    is_glob = any(character in pattern for character in "*?[")
+    names = context.ledgers.names(ledger_document_name("")) if is_glob else (pattern,)
+    for name in context.fleet.index.unconfigured_names(names):
+        is_match = "/" not in name and fnmatchcase(name, pattern)
+        if is_match and (ledger := _read_ledger(context, name)) is not None:
+            yield build_unconfigured_target(name, ledger)
+
+
+def _read_ledger(context: Context, name: str) -> Ledger | None:
+    """Read, index and return a ledger. None if it is missing, unusable or cannot be read."""
+    try:
+        ledger = parse_ledger_record(context.ledgers.read(ledger_document_name(name))).ledger
+    except (
+        ServiceError
+    ) as error:  # we may have no permission to read another configuration's target
+        log.debug("target %s: %s", name, error)
+        return None
+    context.fleet.index.update_from_ledger(name, ledger)
+    return ledger
