@@ -35,13 +35,26 @@ user: 10001
 # Additional fields of the pod spec, such as nodeSelector, tolerations, affinity or imagePullSecrets.
 pod: {}
 
-# Restricts egress to DNS, port 443 and the ports below, and ingress to the namespaces below.
+# The namespaces of backends that read /allowances. If set, the chart creates the Service
+# RELEASE-allowances. Their pods then also reach the metrics, and the status page if it is enabled.
+backendNamespaces: []
+
+# Restricts egress to DNS, port 443 of public addresses, Vault and the ports below, and ingress to the
+# namespaces below and backendNamespaces.
 networkPolicy:
   enabled: true
   # The namespaces that may reach the metrics and the status page on port 9464.
   namespaces: [monitoring]
   # Additional egress ports: Vault's, and those of your proxy and mail server if rotator uses them.
   ports: [8200]
+  # An IP address in vault.address is allowed automatically. A policy cannot name a host, so for a host
+  # name with a private address and a port that is not listed above, say where Vault is.
+  vault:
+    # Its addresses, such as 10.0.0.0/24.
+    cidr: ""
+    # If it runs in this cluster: its namespace, and optionally the labels of its pods.
+    namespace: ""
+    podLabels: {}
 
 # serviceMonitor and prometheusRule require the Prometheus Operator. Your Prometheus may select them
 # by label, such as `release: prometheus`.

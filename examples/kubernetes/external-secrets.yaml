@@ -37,6 +37,11 @@ spec:
         key: apps/billing
         property: OPENROUTER_API_KEY
 ---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: billing
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -45,6 +45,11 @@ spec:
     - kind: Deployment
       name: billing
 ---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: billing
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:

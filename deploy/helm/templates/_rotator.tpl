@@ -93,3 +93,19 @@ volumes:
       defaultMode: 0440
   {{- end }}
 {{- end }}
+
+{{- /* The host and the port of vault.address, as JSON. `cidr` is empty unless the host is an IP address. */}}
+{{- define "rotator.vault" -}}
+{{- $setting := regexFind `(?m)^[ \t]*(vault\.|vault[ \t]*=[ \t]*\{[^#\n]*)?address[ \t]*=[ \t]*["']https?://[^"'/\s]+` .Values.config }}
+{{- $origin := regexFind `https?://[^"'/\s]+$` $setting }}
+{{- $port := regexFind `:[0-9]+$` $origin }}
+{{- $host := regexReplaceAll `^https?://` $origin "" | trimSuffix $port }}
+{{- $cidr := "" }}
+{{- if regexMatch `^[0-9]{1,3}(\.[0-9]{1,3}){3}$` $host }}
+{{- $cidr = printf "%s/32" $host }}
+{{- else if regexMatch `^\[[0-9A-Fa-f:]+\]$` $host }}
+{{- $cidr = printf "%s/128" (trimAll "[]" $host) }}
+{{- end }}
+{{- $default := ternary "80" "443" (hasPrefix "http:" $origin) }}
+{{- toJson (dict "host" $host "cidr" $cidr "port" (trimPrefix ":" $port | default $default | atoi)) }}
+{{- end }}

@@ -10,9 +10,9 @@ spec:
     matchLabels:
       {{- include "rotator.labels" . | nindent 6 }}
   policyTypes: [Ingress, Egress]
-  {{- with .Values.networkPolicy.namespaces }}
+  {{- with concat (.Values.networkPolicy.namespaces | default list) (.Values.backendNamespaces | default list) | uniq }}
   ingress:
-    # Metrics and the status page. The node's own health checks always get through.
+    # Metrics, the status page and /allowances. The node's own health checks always get through.
     - ports:
         - port: 9464
       from:
@@ -32,6 +32,40 @@ spec:
         {{- range .Values.networkPolicy.ports }}
         - port: {{ . }}
         {{- end }}
+    {{- $vault := include "rotator.vault" . | fromJson }}
+    {{- with $vault.cidr }}
+    # Vault, at the IP address in vault.address.
+    - ports:
+        - port: {{ int $vault.port }}
+      to:
+        - ipBlock:
+            cidr: {{ quote . }}
+    {{- end }}
+    {{- with .Values.networkPolicy.vault }}
+    {{- with .cidr }}
+    # Vault, in the network that its host name leads to.
+    - ports:
+        - port: {{ int $vault.port }}
+      to:
+        - ipBlock:
+            cidr: {{ quote . }}
+    {{- end }}
+    {{- if or .namespace .podLabels }}
+    # Vault's pods. A policy sees the pod's port, which may differ from the Service's.
+    - to:
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: {{ .namespace | default $.Release.Namespace | quote }}
+          {{- with .podLabels }}
+          podSelector:
+            matchLabels: {{ toJson . }}
+          {{- end }}
+      ports:
+        {{- range list (int $vault.port) 8200 | uniq }}
+        - port: {{ . }}
+        {{- end }}
+    {{- end }}
+    {{- end }}
     # OpenRouter. A policy cannot name a host, so this is the whole internet, without private networks.
     - ports:
         - port: 443

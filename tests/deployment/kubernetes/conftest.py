@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -17,6 +18,7 @@ from tests.deployment.guides import GuideShell, blocks, prepend_to_path, run_qui
 from tests.deployment.kubernetes.node import Node
 from tests.support.paths import EXECUTABLE
 from tests.support.programs import find_program
+from tests.support.schemas.extract import OPERATORS
 from tests.support.servers.kubernetes_server import KubernetesServer
 from tests.support.servers.vault_server import VaultServer
 
@@ -125,8 +127,19 @@ def prepare_installation(
 
 
 @pytest.fixture(scope="session")
+def operators(cluster: KubernetesServer) -> KubernetesServer:
+    """The cluster, with the CRDs of both operators installed."""
+    for definition in json.loads(OPERATORS.read_bytes())["definitions"]:
+        file = cluster.home / "definition.json"
+        file.write_text(json.dumps(definition), encoding="utf-8")
+        cluster.kubectl("create", "-f", str(file))
+    cluster.kubectl("wait", "--for=condition=Established", "crd", "--all", "--timeout=60s")
+    return cluster
+
+
+@pytest.fixture(scope="session")
 def installed(
-    cluster: KubernetesServer,
+    operators: KubernetesServer,
     engine: None,
     context: Path,
     tmp_path_factory: pytest.TempPathFactory,
@@ -135,7 +148,7 @@ def installed(
     workdir = tmp_path_factory.mktemp("kubernetes")
     checkout = containers.copy_of_context(workdir / "checkout", context)
     with prepare_installation(
-        cluster, workdir, checkout, blocks("install-kubernetes.md"), REPLICAS
+        operators, workdir, checkout, blocks("install-kubernetes.md"), REPLICAS
     ) as installation:
         run_quickstart(installation.shell.folder, installation.vault, installation.sandbox)
         installation.follow_guide(until="> cluster.toml")

@@ -31,6 +31,7 @@ VARIANTS = {
     "job": ("schedule=*/15 * * * *",),
     "secret": ("secret=rotator-secrets",),
     "operator": ("serviceMonitor.enabled=true", "prometheusRule.enabled=true"),
+    "backend": ("backendNamespaces={shop}", "networkPolicy.vault.namespace=vault"),
     "without a policy": ("networkPolicy.enabled=false",),
 }
 
@@ -206,6 +207,33 @@ def test_only_the_named_namespaces_reach_the_metrics(helm: Helm) -> None:
     assert admitted() == ["monitoring"]
     assert admitted("networkPolicy.namespaces={ops,prometheus}") == ["ops", "prometheus"]
     assert admitted("networkPolicy.namespaces=null") == []
+    assert admitted("backendNamespaces={shop}") == ["monitoring", "shop"]
+    assert admitted("backendNamespaces=null", "networkPolicy.vault=null") == ["monitoring"]
+
+
+@pytest.mark.parametrize(
+    ("address", "settings", "cidr", "port"),
+    [
+        ("https://10.0.0.5", (), "10.0.0.5/32", 443),
+        ("https://[fd00::5]:8443/", (), "fd00::5/128", 8443),
+        ("https://vault.internal", ("networkPolicy.vault.cidr=10.1.0.0/24",), "10.1.0.0/24", 443),
+    ],
+)
+def test_the_policy_allows_a_private_vault(
+    helm: Helm,
+    config: Path,
+    tmp_path: Path,
+    *,
+    address: str,
+    settings: tuple[str, ...],
+    cidr: str,
+    port: int,
+) -> None:
+    file = tmp_path / "private.toml"
+    file.write_text(re.sub("(?m)^address = .*", f'address = "{address}"', config.read_text()))
+    documents = list(filter(None, yaml.safe_load_all(helm("template", *settings, file=file).stdout)))
+    rule = {"ports": [{"port": port}], "to": [{"ipBlock": {"cidr": cidr}}]}
+    assert rule in only_manifest(documents, "NetworkPolicy")["spec"]["egress"]
 
 
 def test_an_existing_secret_is_mounted_as_files(helm: Helm) -> None:

@@ -12,21 +12,9 @@ from typing import Any
 import pytest
 
 from tests.support.paths import ROOT
-from tests.support.schemas.extract import OPERATORS
 from tests.support.servers.kubernetes_server import KubernetesServer
 
 EXAMPLES = sorted((ROOT / "examples/kubernetes").glob("*.yaml"))
-
-
-@pytest.fixture(scope="module")
-def operators(cluster: KubernetesServer) -> KubernetesServer:
-    """The cluster, with the CRDs of both operators installed."""
-    for definition in json.loads(OPERATORS.read_bytes())["definitions"]:
-        file = cluster.home / "definition.json"
-        file.write_text(json.dumps(definition), encoding="utf-8")
-        cluster.kubectl("create", "-f", str(file))
-    cluster.kubectl("wait", "--for=condition=Established", "crd", "--all", "--timeout=60s")
-    return cluster
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.stem)

@@ -115,7 +115,7 @@ def test_vault_rejects_another_audience_and_another_service_account(
 
 
 def test_the_commands_of_the_guide_worked_inside_a_pod(installed: ClusterInstallation) -> None:
-    assert "billing-api" in installed.output_of("-- rotator check")
+    assert "billing-api" in installed.output_of("-- rotator status")
     logs = installed.output_of("-- rotator rotate billing-api")
     lines = [json.loads(line) for line in logs.splitlines() if line.startswith("{")]
     assert {"seq", "prev"} <= set().union(*lines)  # the audit trail, on standard output
