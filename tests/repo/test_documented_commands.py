@@ -167,6 +167,7 @@ MOUNT = "rotator vault-policy --mount team-a/secret"
 
 NAMES_ONLY = {
     "rotator add /srv/billing/.env",
+    "rotator add secret/apps/NAME",
     "rotator deliver NAME",
     "rotator rollback billing",
     "rotator demo",

@@ -1,4 +1,4 @@
-"""Explains how to add an application to a configuration that uses Vault."""
+"""Explains how to add a file or a push command to a configuration that uses Vault."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from rotator.config import Config
 from rotator.config.editor import ShellHook, render_hook
 from rotator.config.generator import DEFAULT_FIELD, render_strings, render_target
 from rotator.core.keys.discovery import ProposedTarget
-from rotator.services.add.model import AddRequest
+from rotator.services.add.model import AddRefusedError, AddRequest
 from rotator.services.add.plan import find_free_name, suggest_name
 
 
 class ManualStepsRequiredError(Exception):
-    """`add` does not change a configuration that uses Vault.
+    """`add` does not add files or push commands to a configuration that uses Vault.
 
     Attributes:
         steps: each step for the operator, with the text to copy.
@@ -32,6 +32,10 @@ def explain_manual_steps(
 ) -> ManualStepsRequiredError:
     """Return the error that says what to write instead. Nothing is read from Vault."""
     files = [str(file) for file in request.files]
+    if missing := [file for file in request.files if not os.path.lexists(file)]:
+        raise AddRefusedError(
+            f"there is no file {missing[0]}: name a file, or a Vault secret such as secret/apps/NAME"
+        )
     names = {target.name for target in config.targets}
     name = request.name or find_free_name(suggest_name(files[0]), names.__contains__)
     folder = config.targets[-1].secret.path.rpartition("/")[0] if config.targets else "secret"
@@ -47,10 +51,13 @@ def explain_manual_steps(
         )
     steps = []
     if files and name not in names:
-        store_key = shlex.join(("vault", "kv", "put", target.secret, f"{DEFAULT_FIELD}=-"))
+        store_key = shlex.join(
+            ("vault", "kv", "put", "-cas=0", target.secret, f"{DEFAULT_FIELD}=-")
+        )
         instruction = (
             "Store the application's key in Vault, unless a target has it already. Paste the key, "
-            "and press Ctrl-D:"
+            "and press Ctrl-D. If the secret exists, Vault refuses: then replace `put -cas=0` "
+            "with `patch`, which keeps its other fields:"
         )
         steps.append((instruction, store_key))
     elif files:

@@ -175,7 +175,7 @@ def _propose(
         opened = open_new_setup(request, resolve_access(), account)
     else:
         config, text = existing
-        _require_same_base_url(request, config)
+        require_same_base_url(request, config)
         if config.store is None:
             raise explain_manual_steps(request, config, environ)
         files = read_key_files(request.files, config.store.path)
@@ -212,7 +212,7 @@ def _propose(
     return _Proposal(replace(plan, targets=targets), setup, keys)
 
 
-def _require_same_base_url(request: AddRequest, config: Config) -> None:
+def require_same_base_url(request: AddRequest, config: Config) -> None:
     if request.base_url not in {None, config.openrouter.base_url}:
         raise AddRefusedError(
             f"--base-url is {request.base_url}, but {config.source} uses "

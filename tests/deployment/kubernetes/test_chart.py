@@ -231,7 +231,9 @@ def test_the_policy_allows_a_private_vault(
 ) -> None:
     file = tmp_path / "private.toml"
     file.write_text(re.sub("(?m)^address = .*", f'address = "{address}"', config.read_text()))
-    documents = list(filter(None, yaml.safe_load_all(helm("template", *settings, file=file).stdout)))
+    documents = list(
+        filter(None, yaml.safe_load_all(helm("template", *settings, file=file).stdout))
+    )
     rule = {"ports": [{"port": port}], "to": [{"ipBlock": {"cidr": cidr}}]}
     assert rule in only_manifest(documents, "NetworkPolicy")["spec"]["egress"]
 

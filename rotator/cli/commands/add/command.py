@@ -20,6 +20,8 @@ from rotator.cli.commands.add.output import (
     print_new_key,
     print_preview,
     print_summary,
+    print_vault_preview,
+    print_vault_summary,
 )
 from rotator.cli.commands.init.command import set_default
 from rotator.cli.commands.init.console import TerminalPrompts
@@ -44,6 +46,7 @@ from rotator.core.model.outcome import Outcome
 from rotator.redaction import mask_keys, redact_bytes
 from rotator.services.add.model import AddPlan, AddRefusedError, AddRequest
 from rotator.services.add.vault import ManualStepsRequiredError
+from rotator.services.add.vault_secrets import add_vault_secrets
 from rotator.services.add.workflow import AddFailedError, add_application
 from rotator.services.init.access import OpenRouterAccess, resolve_openrouter_access
 from rotator.services.init.embedded import find_configured_store, is_same_store
@@ -132,6 +135,10 @@ def add(
     YAML. Each key of your account in those files gets a target. After a rotation, rotator replaces
     the key in the files, changes no other byte, and runs the --restart command.
 
+    With Vault, name a secret instead of a FILE, as in secret/apps/shop. Each key in it gets a
+    target. The command reads the secret, with your own Vault login if necessary, and changes
+    nothing in Vault.
+
     If the key cannot be read back, as in a CI secret, use --name and --push instead of a FILE.
     The first key is then created and pushed now. With --replaces, that key inherits the limit and
     the protections of the old key, which stays enabled until the new key has been used.
@@ -173,11 +180,18 @@ def add(
     console = _TerminalConsole(
         request, yes=yes, has_config_option=source is ParameterSource.COMMANDLINE
     )
+    caller = terminal_caller(console.interrupt)
+    secrets = [file for file in files if _may_be_secret(file)]
     try:
         with exit_on_service_error():
-            result = add_application(
-                request, os.environ, console, terminal_caller(console.interrupt)
-            )
+            if secrets and (
+                plan := add_vault_secrets(
+                    request, secrets, os.environ, console.confirm_secrets, caller
+                )
+            ):
+                print_vault_summary(plan, request.config_file, console.rotator_command)
+                return exit_codes.DONE
+            result = add_application(request, os.environ, console, caller)
     except ManualStepsRequiredError as error:
         print_manual_steps(error.steps)
         warn(str(error))
@@ -191,6 +205,11 @@ def add(
         results_exit_code(result.deliveries),
         exit_codes.ATTENTION if has_problem else exit_codes.DONE,
     )
+
+
+def _may_be_secret(argument: str) -> bool:
+    """Return whether an argument has the form of a Vault path, and names no file."""
+    return "/" in argument and argument[0] not in "/.~" and not os.path.lexists(argument)
 
 
 def _validate_options(
@@ -257,6 +276,10 @@ class _TerminalConsole:
         print_preview(plan, self._request.config_file)
         if plan.has_work:
             require_confirmation(self.interrupt, yes=self._yes)
+
+    def confirm_secrets(self, plan: AddPlan) -> None:
+        print_vault_preview(plan)
+        require_confirmation(self.interrupt, yes=self._yes)
 
     def report(self, message: str) -> None:
         echo(message)

@@ -48,6 +48,40 @@ def print_preview(plan: AddPlan, config_file: Path) -> None:
             warn(warning)
 
 
+def print_vault_preview(plan: AddPlan) -> None:
+    """Print the target for each key in a Vault secret, followed by the warnings."""
+    for target in plan.targets:
+        echo(_HEADINGS[target.origin].format(target.name))
+        secret = f"{target.secret.path}, field {target.secret.field}"
+        print_rows((("Secret", secret), *_list_key_rows(target)))
+        print_rows((("Now", "changes only the configuration"),))
+        echo()
+    for warning in plan.warnings:
+        warn(warning)
+
+
+def print_vault_summary(plan: AddPlan, config_file: Path, rotator: Sequence[str]) -> None:
+    """Print the steps that remain after targets for Vault secrets were written."""
+    if plan.changes_config:
+        print_configured(plan, config_file)
+    else:
+        echo("Nothing was changed, because this is already configured.")
+    command = shlex.join(rotator)
+    echo()
+    print_manual_steps(
+        (
+            (
+                "Update rotator's policy in Vault. If it has another name, replace the last `rotator`:",
+                f"{command} vault-policy | vault policy write rotator -",
+            ),
+            (
+                "If a daemon is running, send it SIGHUP. Preview what its next run will do:",
+                f"{command} plan",
+            ),
+        )
+    )
+
+
 def print_manual_steps(steps: Iterable[tuple[str, str]]) -> None:
     """Print numbered steps, each with its text to copy."""
     for number, (instruction, text) in enumerate(steps, 1):

@@ -334,7 +334,7 @@ def test_with_vault_the_command_prints_tables_that_work(user):
     text = stand.write(["app"]).read_text()
     result = stand.call("add", ".env", "--restart", RESTART, "--yes")
     assert (result.exit_code, stand.path.read_text()) == (2, text)
-    assert "vault kv put secret/apps/billing" in result.stdout
+    assert "vault kv put -cas=0 secret/apps/billing" in result.stdout
     assert "rotator vault-policy" in result.stdout
     stand.put(user.key, "billing")
     tables = result.stdout[result.stdout.index("[[target]]") : result.stdout.index("\n3. ")]

@@ -1,0 +1,199 @@
+"""Adds targets for the keys in Vault secrets. Only the configuration file is ever written."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from rotator.config import Config, parsers
+from rotator.config.generator import DEFAULT_FIELD, is_configurable
+from rotator.config.schema import TokenAuth
+from rotator.core.keys.discovery import KeyLocation, propose_targets, slugify
+from rotator.core.keys.installation import Installation
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import IssuedKey
+from rotator.core.target import SecretRef
+from rotator.engine.installation import read_installation
+from rotator.engine.observation.discovery import find_keys_in_secret
+from rotator.errors import RejectedError, UnauthorizedError, UnreadableSecretError
+from rotator.services.account_keys import fetch_keys_by_hash
+from rotator.services.add.config_edit import apply_plan
+from rotator.services.add.config_file import (
+    ensure_replaceable,
+    lock_config,
+    read_config,
+    write_config,
+)
+from rotator.services.add.model import (
+    AddPlan,
+    AddRefusedError,
+    AddRequest,
+    TargetOrigin,
+    TargetPlan,
+)
+from rotator.services.add.plan import find_free_name
+from rotator.services.add.workflow import AddFailedError, require_same_base_url
+from rotator.services.clock import current_time
+from rotator.services.connection import Caller, open_runtime
+from rotator.services.init.vault_environment import VaultEnvironment
+from rotator.wiring.mode import Mode
+
+_Findings = tuple[list[KeyLocation], Mapping[str, IssuedKey], Installation | None]
+"""The fields that have keys, the account's keys by hash, and the installation."""
+
+_ACCESS_ERRORS = (RejectedError, UnauthorizedError, UnreadableSecretError)
+
+
+def add_vault_secrets(
+    request: AddRequest,
+    paths: Sequence[str],
+    environ: Mapping[str, str],
+    confirm: Callable[[AddPlan], None],
+    caller: Caller,
+) -> AddPlan | None:
+    """Write a target for each key in the secrets, or return None if Vault is not configured.
+
+    Args:
+        confirm: shows the plan, and raises an error to cancel.
+
+    Raises:
+        AddRefusedError, AddFailedError, ConfigurationError, ServiceError: nothing was changed.
+    """
+    existing = read_config(request.config_file)
+    if existing is None or existing[0].vault is None:
+        return None
+    config, text = existing
+    require_same_base_url(request, config)
+    paths = _validate_request(request, paths)
+    findings = _read_with_any_login(request.network.override(config), paths, environ, caller)
+    plan = _plan_targets(request, config, paths, findings)
+    _, edited = apply_plan(plan, config, text)
+    if edited == text:
+        return plan
+    ensure_replaceable(request.config_file)
+    confirm(plan)
+    with lock_config(request.config_file, caller.warn):
+        try:
+            write_config(request.config_file, edited, text)
+        except OSError as error:
+            raise AddFailedError(f"cannot write {request.config_file}: {error.strerror}") from None
+    return plan
+
+
+def _validate_request(request: AddRequest, paths: Sequence[str]) -> list[str]:
+    """Return the distinct paths, or raise `AddRefusedError`."""
+    if len(paths) != len(request.files):
+        raise AddRefusedError(f"{paths[0]} is not a file: add files and Vault secrets separately")
+    if request.restart is not None:
+        raise AddRefusedError(
+            f"--restart is for a file, and there is no file {paths[0]}. For a Vault secret, let "
+            "the agent or the operator that delivers the key restart the application: see "
+            "`rotator docs vault`"
+        )
+    valid = []
+    for path in paths:
+        try:
+            valid.append(parsers.parse_vault_path(path))
+        except ValueError as error:
+            raise AddRefusedError(f"there is no file {path}, and a Vault path {error}") from None
+    return list(dict.fromkeys(valid))
+
+
+def _read_with_any_login(
+    config: Config, paths: Sequence[str], environ: Mapping[str, str], caller: Caller
+) -> _Findings:
+    """Read with rotator's login, or else the operator's: rotator's policy has only its targets."""
+    assert config.vault is not None
+    try:
+        return _read(config, paths, caller)
+    except _ACCESS_ERRORS as error:
+        environment = VaultEnvironment(environ)
+        source, token = environment.find_token()
+        address = environment.find_address()
+        # The operator's token must not go to any server but the one that it is for.
+        if not token or address is None or address.value.rstrip("/") != config.vault.address:
+            raise AddRefusedError(
+                f"cannot read {', '.join(paths)} with rotator's login: {error}",
+                f"to use your own login, set {environment.prefix}_ADDR to {config.vault.address}, "
+                f"run `{environment.command} login`, and repeat this command",
+            ) from None
+    caller.warn("rotator's login cannot read the secret, so your own Vault login is used")
+    vault = config.vault.model_copy(update={"auth": TokenAuth(method="token", token=source)})
+    return _read(replace(config, vault=vault), paths, caller)
+
+
+def _read(config: Config, paths: Sequence[str], caller: Caller) -> _Findings:
+    with open_runtime(config, Mode.READ_ACCOUNT, caller) as runtime:
+        secrets = {path: runtime.secrets.read(path) for path in paths}
+        keys = fetch_keys_by_hash(runtime.issuer, caller.warn)
+        locations = [
+            location
+            for path, secret in secrets.items()
+            for location in find_keys_in_secret(path, secret, keys)
+        ]
+        return locations, keys, read_installation(runtime.ledgers)
+
+
+def _plan_targets(
+    request: AddRequest, config: Config, paths: Sequence[str], findings: _Findings
+) -> AddPlan:
+    locations, keys, installation = findings
+    configured = {target.secret: target.name for target in config.targets}
+    names = {*configured.values(), *(group.name for group in config.groups)}
+    plans = []
+    warnings: list[str] = []
+    for path in paths:
+        found = [entry for entry in locations if entry.secret == path and is_configurable(entry)]
+        targets = propose_targets(found, keys, installation, current_time()).targets
+        if not targets:
+            raise AddRefusedError(*_explain_missing_key(path, has_keys=bool(found)))
+        for target in targets:
+            assert target.key is not None
+            secret = SecretRef(path, target.field)
+            if secret in configured:
+                name, origin = configured[secret], TargetOrigin.CONFIGURATION
+            else:
+                name, origin = _choose_name(request, secret, target.key, names), TargetOrigin.NEW
+                names.add(name)
+            plans.append(TargetPlan(name, secret, origin, key=target.key))
+        fields = {target.field for target in targets}
+        warnings += (
+            f"{entry} gets no target, because it does not have exactly one key that this "
+            "installation can manage"
+            for entry in found
+            if entry.field not in fields
+        )
+    return AddPlan(tuple(plans), warnings=tuple(dict.fromkeys(warnings)))
+
+
+def _choose_name(request: AddRequest, secret: SecretRef, key: IssuedKey, taken: set[str]) -> str:
+    marker = parse_marker(key.name)
+    if marker is not None and marker.target in taken:
+        raise AddRefusedError(
+            f"the key in {secret.path} already belongs to {marker.target}, and one key makes one "
+            "target: let the application read that target's secret, or give it a key of its own"
+        )
+    if request.name in taken:
+        raise AddRefusedError(
+            f"cannot name the target for {secret.path}, field {secret.field}, because the name "
+            f"{request.name} is taken: choose another --name, or omit it"
+        )
+    # Only the name in the marker leads to the ledger of a target that was removed.
+    suggested = marker.target if marker else slugify(secret.path.split("/")[-1:])
+    return request.name or find_free_name(suggested, taken.__contains__)
+
+
+def _explain_missing_key(path: str, *, has_keys: bool) -> Iterator[str]:
+    if has_keys:
+        yield (
+            f"{path} has no key that rotator can manage: a field must have exactly one key of "
+            "this account, which belongs to no customer and no other installation. "
+            "`rotator keys` lists the account's keys"
+        )
+        return
+    yield f"there is no file {path}, and Vault has no OpenRouter key at that path"
+    yield (
+        f"check the path. To add a key to an existing secret, run `vault kv patch {path} "
+        f"{DEFAULT_FIELD}=-`, paste the key, and press Ctrl-D. For a new secret, use "
+        "`vault kv put -cas=0` instead of `vault kv patch`"
+    )

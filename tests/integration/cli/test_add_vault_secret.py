@@ -1,0 +1,51 @@
+"""`rotator add` with the path of a secret in the real Vault."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import hvac
+
+from tests.support.servers.vault_server import VaultServer
+from tests.support.stand import Stand
+
+
+def test_a_secret_that_the_policy_cannot_read_is_added_with_the_operator_s_login(
+    stand: Stand, real_vault: VaultServer, tmp_path: Path
+) -> None:
+    folder = tmp_path.name
+    path = f"secret/{folder}/shop"
+    text = stand.write(vault=real_vault.address).read_text().replace("secret/", f"secret/{folder}/")
+    stand.path.write_text(text)
+    admin = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    fields = {"LLM_KEY": stand.make_key(), "DB_PASSWORD": "keep me"}
+    admin.secrets.kv.v2.create_or_update_secret(f"{folder}/shop", fields)
+    admin.sys.create_or_update_policy(folder, stand.call("vault-policy").stdout)
+    token = admin.auth.token.create(policies=[folder])["auth"]["client_token"]
+    stand.environment["STAND_VAULT_TOKEN"] = token
+    login = {"VAULT_ADDR": real_vault.address, "VAULT_TOKEN": real_vault.root_token}
+
+    elsewhere = stand.call("add", path, "--yes", **login | {"VAULT_ADDR": "http://127.0.0.1:1"})
+    assert (elsewhere.exit_code, stand.path.read_text()) == (2, text)
+    assert "vault login" in " ".join(elsewhere.output.split())
+    missing = stand.call("add", f"{path}-typo", "--yes", **login)
+    assert (missing.exit_code, stand.path.read_text()) == (2, text)
+    assert "vault kv patch" in " ".join(missing.output.split())
+
+    added = stand.call("add", path, "--yes", **login)
+    assert added.exit_code == 0, added.output
+    assert "vault-policy | vault policy write rotator -" in added.stdout
+    secret = admin.secrets.kv.v2.read_secret_version(
+        f"{folder}/shop", raise_on_deleted_version=True
+    )
+    assert secret["data"]["metadata"]["version"] == 1
+
+    admin.sys.create_or_update_policy(folder, stand.call("vault-policy").stdout)
+    assert "already configured" in stand.call("add", path, "--yes").stdout
+    assert stand.call("rotate", "shop").exit_code == 0
+    secret = admin.secrets.kv.v2.read_secret_version(
+        f"{folder}/shop", raise_on_deleted_version=True
+    )
+    admin.adapter.close()
+    assert secret["data"]["data"]["DB_PASSWORD"] == "keep me"
+    assert secret["data"]["data"]["LLM_KEY"] != fields["LLM_KEY"]
