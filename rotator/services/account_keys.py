@@ -11,12 +11,13 @@ from rotator.ports import KeyIssuer
 
 
 def list_account_keys(
-    issuer: KeyIssuer, warn: Callable[[str], None]
+    issuer: KeyIssuer, warn: Callable[[str], None], *, may_skip: bool = True
 ) -> list[tuple[IssuedKey, str]]:
     """Return each key with the name of its workspace, and warn about workspaces that are skipped.
 
     If the management key may not list workspaces, only its default workspace is listed. That
-    workspace is then named "default". A workspace whose listing is rejected is skipped.
+    workspace is then named "default". A workspace whose listing is rejected is skipped, or is an
+    error if `may_skip` is False.
 
     Raises:
         ServiceError: the keys could not be listed.
@@ -36,6 +37,8 @@ def list_account_keys(
         try:
             by_hash |= {key.hash: (key, workspace.name) for key in issuer.list_keys(workspace_id)}
         except RejectedError as error:
+            if not may_skip:
+                raise
             warn(f"workspace {workspace.name} is skipped: {error}")
     return list(by_hash.values())
 

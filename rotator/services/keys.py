@@ -1,16 +1,18 @@
-"""Lists the keys of an account, and disables or enables a key that belongs to no target."""
+"""Lists the keys of an account, and disables, enables or limits a key that belongs to no target."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import Literal
 
 from rotator.config import Config
 from rotator.core.formatting import pluralize
-from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.model import IssuedKey, KeyLimit
 from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole
-from rotator.engine.actions.direct import set_key_disabled
+from rotator.core.target import LimitReset
+from rotator.engine.actions.direct import set_key_disabled, set_unmanaged_key_limit
 from rotator.engine.observation.key_owners import add_unconfigured_owners, find_owners
 from rotator.errors import RotatorError, ServiceError
 from rotator.ports import KeyIssuer
@@ -23,6 +25,18 @@ from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 
 _MAX_TARGETS_IN_MESSAGE = 3
+
+_LIMIT_ADVICE = "set `limit` in the configuration (see `rotator docs spending`)"
+_ADVICE_FOR_MANAGED_KEYS = {
+    (Mode.KEYS_DISABLE, KeyRole.SERVED): (
+        "`rotator rotate {target}` replaces it. To revoke the key, see `rotator docs leaked-key`"
+    ),
+    (Mode.KEYS_DISABLE, KeyRole.OLD): "use `rotator retire {target} {key}`",
+    (Mode.KEYS_ENABLE, KeyRole.SERVED): "`rotator status {target}` shows why it is disabled",
+    (Mode.KEYS_ENABLE, KeyRole.OLD): "use `rotator rollback {target} {key}`",
+    (Mode.KEYS_LIMIT, KeyRole.SERVED): _LIMIT_ADVICE,
+    (Mode.KEYS_LIMIT, KeyRole.OLD): _LIMIT_ADVICE,
+}
 
 
 class KeyInUseError(RotatorError):
@@ -70,6 +84,15 @@ class KeyListEntry:
             return False
         return self.listed_at - last_activity >= duration
 
+    @property
+    def age(self) -> timedelta | None:
+        """The time since the key's creation, or None if OpenRouter did not report that."""
+        return self.listed_at - self.key.created_at if self.key.created_at is not None else None
+
+    def works_beyond(self, max_age: timedelta) -> bool:
+        """Return whether the key works and is older than `max_age`, or is of unknown age."""
+        return self.state == "works" and (self.age is None or self.age > max_age)
+
 
 @dataclass(frozen=True, slots=True)
 class KeyStateRequest:
@@ -94,20 +117,45 @@ class KeyStateResult:
     propagation_seconds: float = 0.0
 
 
-def list_keys(access: Config | StandaloneAccess, caller: Caller) -> list[KeyListEntry]:
+@dataclass(frozen=True, slots=True)
+class KeyLimitRequest:
+    """A request to set the limit of the one key whose hash begins with `hash_prefix`.
+
+    Attributes:
+        amount: the limit in US dollars, or None to remove the limit.
+        reset: the limit's period, or None to keep the key's current period.
+    """
+
+    hash_prefix: str
+    amount: float | None
+    reset: LimitReset | Literal["never"] | None
+
+    def resolve_limit(self, key: IssuedKey) -> KeyLimit:
+        """Return the limit that the key is to get. Whether BYOK counts stays as it is."""
+        reset = self.reset or key.limit_reset
+        if self.amount is None or reset == "never":
+            return KeyLimit(self.amount, None, key.include_byok_in_limit)
+        return KeyLimit(self.amount, reset, key.include_byok_in_limit)
+
+
+def list_keys(
+    access: Config | StandaloneAccess, caller: Caller, *, may_skip: bool = True
+) -> list[KeyListEntry]:
     """Return the keys of all workspaces, ordered by this month's spending, highest first.
 
     With a configuration, each entry also has the key's owner. If the owners cannot be looked up,
-    that is a warning, and the entries have none.
+    that is a warning, and the entries have none. For `may_skip`, see `list_account_keys`.
 
     Raises:
         ServiceError: the keys could not be listed.
     """
     if isinstance(access, StandaloneAccess):
         with access.open_issuer() as issuer:
-            return _list_entries(issuer, None, caller)
+            return _list_entries(issuer, None, caller, may_skip=may_skip)
     with open_runtime(access, Mode.KEYS, caller) as runtime:
-        return _list_entries(runtime.issuer, _try_find_owners(runtime, caller), caller)
+        return _list_entries(
+            runtime.issuer, _try_find_owners(runtime, caller), caller, may_skip=may_skip
+        )
 
 
 def change_key_state(
@@ -139,12 +187,37 @@ def change_key_state(
         if request.disabled and not confirm(entry):
             raise CancelledError
         # This check follows the prompt, because a target may get the key while the prompt waits.
-        _ensure_unused(_find_all_owners(runtime), entry.key, disabling=request.disabled)
+        _ensure_unused(_find_all_owners(runtime), entry.key, mode)
         context = runtime.context()
         runtime.audit_start(context)
         set_key_disabled(context, entry.key, disabled=request.disabled, by=current_operator())
     seconds = context.propagation.remaining_seconds(context.clock.monotonic())
     return KeyStateResult(entry.key, changed=True, propagation_seconds=seconds)
+
+
+def change_key_limit(
+    config: Config,
+    request: KeyLimitRequest,
+    caller: Caller,
+    confirm: Callable[[KeyListEntry], bool],
+) -> IssuedKey:
+    """Set or remove the limit of a key that belongs to no target. Return the key as it was before.
+
+    Raises:
+        InvalidRequestError, CancelledError, KeyInUseError, ServiceError, AuditUnavailableError: as
+            `change_key_state`.
+    """
+    with open_runtime(config, Mode.KEYS_LIMIT, caller) as runtime:
+        entry = _select_entry(_list_entries(runtime.issuer, None, caller), request.hash_prefix)
+        if not confirm(entry):
+            raise CancelledError
+        # This check follows the prompt, because a target may get the key while the prompt waits.
+        _ensure_unused(_find_all_owners(runtime), entry.key, Mode.KEYS_LIMIT)
+        context = runtime.context()
+        runtime.audit_start(context)
+        limit = request.resolve_limit(entry.key)
+        set_unmanaged_key_limit(context, entry.key, limit, by=current_operator())
+    return entry.key
 
 
 def _find_all_owners(runtime: Runtime) -> KeyOwners:
@@ -172,13 +245,13 @@ def _try_find_owners(runtime: Runtime, caller: Caller) -> KeyOwners | None:
 
 
 def _list_entries(
-    issuer: KeyIssuer, owners: KeyOwners | None, caller: Caller
+    issuer: KeyIssuer, owners: KeyOwners | None, caller: Caller, *, may_skip: bool = True
 ) -> list[KeyListEntry]:
     """Return an entry for each key of the account, by this month's spending, highest first."""
     now = current_time()
     entries = [
         KeyListEntry(key, workspace, owners.find_owner(key) if owners is not None else None, now)
-        for key, workspace in list_account_keys(issuer, caller.warn)
+        for key, workspace in list_account_keys(issuer, caller.warn, may_skip=may_skip)
     ]
     return sorted(entries, key=lambda entry: (-(entry.key.credits.monthly or 0), entry.key.name))
 
@@ -194,23 +267,19 @@ def _select_entry(entries: Iterable[KeyListEntry], prefix: str) -> KeyListEntry:
     )
 
 
-def _ensure_unused(owners: KeyOwners, key: IssuedKey, *, disabling: bool) -> None:
+def _ensure_unused(owners: KeyOwners, key: IssuedKey, mode: Mode) -> None:
     """Raise `KeyInUseError` if the key belongs to a target, or if that cannot be ruled out.
 
     That includes an old key, another installation's key, and every key while a target is
-    unreadable. `disabling` only selects the advice in the message.
+    unreadable. `mode` only selects the advice in the message.
     """
     owner, short_hash = owners.find_owner(key), key.hash[:12]
+    advice = _ADVICE_FOR_MANAGED_KEYS.get((mode, owner.role), "")
+    next_step = advice.format(target=owner.target, key=short_hash)
     if owner.role is KeyRole.SERVED:
-        next_step = (
-            f"`rotator rotate {owner.target}` replaces it. To revoke the key, see `rotator docs leaked-key`"
-            if disabling
-            else f"`rotator status {owner.target}` shows why it is disabled"
-        )
         cause = f"{owner.target} serves it: {next_step}"
     elif owner.role is KeyRole.OLD:
-        command = f"{'retire' if disabling else 'rollback'} {owner.target} {short_hash}"
-        cause = f"it is an old key of {owner.target}: use `rotator {command}`"
+        cause = f"it is an old key of {owner.target}: {next_step}"
     elif owner.role is KeyRole.OF_ANOTHER:
         cause = (
             f"another installation of rotator created it for {owner.target}: use that installation, or "

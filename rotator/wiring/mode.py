@@ -60,6 +60,7 @@ class Mode(StrEnum):
     DELIVER = "deliver", Needs.KEY_CHANGES
     KEYS_DISABLE = "keys disable", Needs.KEY_CHANGES
     KEYS_ENABLE = "keys enable", Needs.KEY_CHANGES
+    KEYS_LIMIT = "keys limit", Needs.KEY_CHANGES
     LEAKED = "leaked", Needs.KEY_CHANGES
     REMOVE = "remove", Needs.KEY_CHANGES
     RETIRE = "retire", Needs.KEY_CHANGES

@@ -1,14 +1,17 @@
-"""``rotator keys``: list all keys of the account, and disable or enable an unmanaged key."""
+"""``rotator keys``: list all keys of the account, and disable, enable or limit an unmanaged key."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
+from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import click
 
+from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.network_options import network_options
 from rotator.cli.common.options import csv_option, json_option, parse_duration_option
@@ -31,15 +34,28 @@ from rotator.cli.output import (
 )
 from rotator.core.formatting import (
     format_age,
+    format_exact_money,
     format_limit,
     format_money,
     format_time_ago,
     format_timestamp,
+    format_until_reset,
     pluralize,
 )
-from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.model import MAX_LIMIT_USD, IssuedKey, KeyLimit, get_limit_period_end
 from rotator.core.keys.owner import KeyOwner, KeyRole
-from rotator.services.keys import KeyListEntry, KeyStateRequest, change_key_state, list_keys
+from rotator.core.scheduling.durations import format_duration
+from rotator.core.spending.limits import count_against_limit
+from rotator.core.target import LimitReset
+from rotator.services.clock import current_time
+from rotator.services.keys import (
+    KeyLimitRequest,
+    KeyListEntry,
+    KeyStateRequest,
+    change_key_limit,
+    change_key_state,
+    list_keys,
+)
 from rotator.services.operation_runner import format_propagation_warning
 from rotator.services.standalone import NetworkOptions
 
@@ -53,6 +69,12 @@ _MAX_ROWS_ON_TERMINAL = 40
     type=parse_duration_option,
     metavar="DURATION",
     help="Show only keys that have been unused for this long, such as 90d.",
+)
+@click.option(
+    "--older-than",
+    type=parse_duration_option,
+    metavar="DURATION",
+    help="Show only working keys that are older than this, such as 90d. Exit with 3 if there is one.",
 )
 @click.option(
     "--unlimited", is_flag=True, help="Show only working keys that have no spending limit."
@@ -70,6 +92,7 @@ def keys(
     session: CliSession,
     *,
     idle: timedelta | None,
+    older_than: timedelta | None,
     unlimited: bool,
     key_file: Path | None,
     base_url: str,
@@ -77,8 +100,8 @@ def keys(
     everything: bool,
     as_csv: bool,
     as_json: bool,
-) -> None:
-    """List all keys of the OpenRouter account, with last use, spending and limit.
+) -> int:
+    """List all keys of the OpenRouter account, with age, last use, spending and limit.
 
     The list includes keys that rotator does not manage. Listing changes nothing.
 
@@ -90,23 +113,33 @@ def keys(
     Examples:
       rotator keys
       rotator keys --idle 90d   # find unused keys
+      rotator keys --older-than 90d   # evidence for a 90-day rule
       rotator keys --unlimited --csv > keys.csv
       rotator keys disable 3f9a21c07b44
+
+    \b
+    Exit codes with --older-than:
+      0  no working key is older
+      1  the keys could not be listed
+      3  a working key is older, or its age is unknown
     """
     if ctx.invoked_subcommand is not None:
-        return
+        return exit_codes.DONE
     if as_csv and as_json:
         raise click.UsageError("use --csv or --json, not both")
+    may_skip = older_than is None  # a skipped workspace would make the exit code false evidence
     if key_file is None and should_use_configuration(session):
-        entries = list_keys(network.override(session.load_config(lenient=True)), terminal_caller())
+        config = network.override(session.load_config(lenient=True))
+        entries = list_keys(config, terminal_caller(), may_skip=may_skip)
     else:
         access = read_standalone_access(session, base_url, key_file, network)
         with exit_on_service_error():
-            entries = list_keys(access, terminal_caller())
+            entries = list_keys(access, terminal_caller(), may_skip=may_skip)
     matching = [
         entry
         for entry in entries
         if (idle is None or entry.is_idle(idle))
+        and (older_than is None or entry.works_beyond(older_than))
         and (not unlimited or (entry.state == "works" and entry.key.limit is None))
     ]
     if as_json:
@@ -116,6 +149,12 @@ def keys(
     else:
         _print_table(matching, show_all=everything)
         _print_summary(entries, idle or _DEFAULT_IDLE_THRESHOLD)
+        if older_than is not None:
+            count = sum(entry.works_beyond(older_than) for entry in entries)
+            echo(
+                f"Older than {format_duration(older_than)}: {count or 'none'} of the working keys."
+            )
+    return exit_codes.ATTENTION if older_than is not None and matching else exit_codes.DONE
 
 
 def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
@@ -123,7 +162,7 @@ def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
     shown_entries = entries if show_all or not is_terminal() else entries[:_MAX_ROWS_ON_TERMINAL]
     has_several_workspaces = len({entry.workspace for entry in entries}) > 1
     has_owners = any(entry.owner is not None for entry in entries)
-    header = ["KEY", "NAME", "LAST USE", "THIS MONTH", "LIMIT", "CAN STILL SPEND"]
+    header = ["KEY", "NAME", "AGE", "LAST USE", "THIS MONTH", "LIMIT", "CAN STILL SPEND"]
     header += ["WORKSPACE"] * has_several_workspaces + ["OWNER"] * has_owners
     lines = []
     for entry in shown_entries:
@@ -134,6 +173,7 @@ def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
         line = [
             short_hash(key.hash),
             key.name,
+            format_age(entry.age.total_seconds()) if entry.age is not None else "?",
             format_time_ago(key.last_used_at, entry.listed_at)
             if key.last_used_at is not None
             else "never",
@@ -149,7 +189,7 @@ def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
     # A target says more about a key than the long name that rotator generated for it.
     detail_columns = ("WORKSPACE", "NAME") if has_owners else ("WORKSPACE",)
     if lines:
-        print_table(header, lines, right_aligned=(3, 4, 5), detail_columns=detail_columns)
+        print_table(header, lines, right_aligned=(4, 5, 6), detail_columns=detail_columns)
     if len(shown_entries) < len(entries):
         echo(f"... and {len(entries) - len(shown_entries)} more, see --all")
     echo()
@@ -283,6 +323,98 @@ def _change_state(session: CliSession, request: KeyStateRequest, *, yes: bool = 
     echo(f"{name} is {state}{undo if request.disabled else ''}")
     if result.propagation_seconds:
         warn(format_propagation_warning(result.propagation_seconds))
+
+
+def _parse_amount(value: str) -> float | None:
+    """Return a limit in US dollars, or None for ``none``."""
+    if value.lower() == "none":
+        return None
+    with suppress(ValueError):
+        if 0 <= (amount := float(value)) <= MAX_LIMIT_USD:  # also False for NaN
+            return abs(amount)  # not -0.0
+    raise click.BadParameter(
+        f"must be US dollars from 0 to {MAX_LIMIT_USD}, such as 50 or 12.50, or none",
+        param_hint="AMOUNT",
+    )
+
+
+# Without `ignore_unknown_options`, click would call a negative amount an unknown option.
+@keys.command(
+    "limit",
+    short_help="Cap the spending of a key that no target uses.",
+    context_settings={"ignore_unknown_options": True},
+)
+@click.argument("key", metavar="HASH")
+@click.argument("amount")
+@click.option(
+    "--reset",
+    type=click.Choice(["daily", "weekly", "monthly", "never"]),
+    help="How often the limit resets. By default, the key keeps its period, or else gets a lifetime limit.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@pass_session
+def set_limit(
+    session: CliSession,
+    *,
+    key: str,
+    amount: str,
+    reset: LimitReset | Literal["never"] | None,
+    yes: bool,
+) -> None:
+    """Set the spending limit of a key that no target uses. OpenRouter enforces the limit.
+
+    HASH is the key's hash or the start of it, as shown by `rotator keys`. AMOUNT is in US dollars,
+    and `none` removes the limit. What the key has already spent in the period counts. The command
+    needs a configuration, because it records the change in the audit trail.
+
+    It does not accept a target's keys. Set their `limit` in the configuration.
+
+    \b
+    Examples:
+      rotator keys limit 3f9a21c07b44 50 --reset monthly
+      rotator keys limit 3f9a21c07b44 none
+    """
+    request = KeyLimitRequest(key, _parse_amount(amount), reset)
+    if request.amount is None and reset is not None:
+        raise click.UsageError("--reset needs an amount, but `none` removes the limit")
+
+    def confirm(entry: KeyListEntry) -> bool:
+        limit = request.resolve_limit(entry.key)
+        sentences = (
+            f"{_format_key(entry.key)} has spent {format_money(entry.key.credits.monthly)} this month.",
+            *_describe_limit_effects(entry.key, limit),
+            f"Change its limit {_format_limit_change(entry.key, limit)}?",
+        )
+        # A script has no terminal, and needs no --yes: the output names the previous limit.
+        return not os.isatty(0) or is_confirmed(" ".join(sentences), yes=yes)
+
+    before = change_key_limit(session.load_config(), request, terminal_caller(), confirm)
+    limit = request.resolve_limit(before)
+    echo(f"{_format_key(before)}: changed the limit {_format_limit_change(before, limit)}")
+    for effect in _describe_limit_effects(before, limit):
+        warn(effect)
+
+
+def _format_limit_change(key: IssuedKey, limit: KeyLimit) -> str:
+    """Return text such as ``from none to $50/month``."""
+    old = "none" if key.limit is None else format_limit(key.limit, key.limit_reset)
+    new = "none" if limit.amount is None else format_limit(limit.amount, limit.reset)
+    return f"from {old} to {new}"
+
+
+def _describe_limit_effects(key: IssuedKey, limit: KeyLimit) -> Iterator[str]:
+    """Yield a sentence if a limit stops the key immediately, or misses some of its spending."""
+    if limit.amount is None:
+        return
+    spent = count_against_limit(limit, key) or 0.0
+    if spent >= limit.amount:
+        resets_at = get_limit_period_end(limit.reset, current_time()) if limit.amount else None
+        yield (
+            f"The key has already spent {format_money(spent)} of {format_exact_money(limit.amount)}, "
+            f"so this limit rejects its requests {format_until_reset(resets_at)}."
+        )
+    if key.byok.monthly and not limit.include_byok:
+        yield "The limit does not count the key's BYOK spending; OpenRouter's console can change that."
 
 
 def _format_key(key: IssuedKey) -> str:

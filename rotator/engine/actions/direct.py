@@ -1,4 +1,4 @@
-"""Disables, enables and deletes a key directly at OpenRouter, on an operator's command.
+"""Disables, enables, limits and deletes a key directly at OpenRouter, on an operator's command.
 
 These actions bypass the planner and its invariants on purpose: they are for keys that no target
 knows, and for leaked keys, which must be stopped even if Vault is unavailable. They need no ledger.
@@ -6,12 +6,20 @@ knows, and for leaked keys, which must be stopped even if Vault is unavailable. 
 
 from __future__ import annotations
 
-from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.model import IssuedKey, KeyLimit
 from rotator.engine.context import Context
 from rotator.engine.rate_limiter import WritePriority
-from rotator.engine.storage.audit import append_audit_event, run_audited
+from rotator.engine.storage.audit import append_audit_event, audit_command, run_audited
 from rotator.engine.storage.propagation import record_propagation
-from rotator.events import KeyDelete, KeyDisable, KeyEnable, OperatorCommand, Phase, Result
+from rotator.events import (
+    KeyDelete,
+    KeyDisable,
+    KeyEnable,
+    KeyLimitSet,
+    OperatorCommand,
+    Phase,
+    Result,
+)
 
 
 def set_key_disabled(
@@ -66,6 +74,25 @@ def change_key_without_claim(
         record_propagation(
             context, intent, updated.propagation_seconds, was_enabled=not key.disabled
         )
+
+
+def set_unmanaged_key_limit(context: Context, key: IssuedKey, limit: KeyLimit, *, by: str) -> None:
+    """Set or remove a key's spending limit, and audit both the command and the change.
+
+    Raises:
+        ServiceError, AuditUnavailableError: see `set_key_disabled`.
+    """
+    audit_command(context, "keys limit", None, by, key=key.hash)
+    context.rate_limiter.acquire(WritePriority.URGENT)
+    intent = KeyLimitSet(
+        phase=Phase.INTENT,
+        op=f"{context.new_id()}/limit",
+        key_hash=key.hash,
+        limit=limit.amount,
+        limit_reset=limit.reset,
+        include_byok_in_limit=limit.include_byok,
+    )
+    run_audited(context, intent, lambda: context.issuer.set_limit(key.hash, limit))
 
 
 def force_delete_key(context: Context, key: IssuedKey, target: str | None) -> None:

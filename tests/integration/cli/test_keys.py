@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import json
+import os
 import random
 from datetime import timedelta
 from pathlib import Path
@@ -247,3 +248,74 @@ def test_a_key_that_a_damaged_ledger_may_track_is_not_disabled(stand: Stand) -> 
     result = stand.call("keys", "disable", old, "--yes")
     assert result.exit_code == 1
     assert "billing-api could not be read, and may use the key" in result.output
+
+
+def test_older_than_lists_the_old_working_keys_and_exits_with_3() -> None:
+    times = ShiftedClock()
+    times.shift = -timedelta(days=96)
+    with Sandbox(now=times) as sandbox:
+        old = make(sandbox, "old")
+        sandbox.account.set_disabled(make(sandbox, "revoked"), disabled=True)
+        times.shift = timedelta()
+        make(sandbox, "young")
+        table = call(sandbox, "--older-than", "90d")
+        document = call(sandbox, "--older-than", "90d", "--json")
+        compliant = call(sandbox, "--older-than", "97d")
+    assert (table.exit_code, document.exit_code, compliant.exit_code) == (3, 3, 0)
+    header, row, end = table.stdout.splitlines()[:3]
+    assert (header.split()[2], row.split()[1:3], end) == ("AGE", ["old", "96d"], "")
+    assert [key["hash"] for key in json.loads(document.stdout)["keys"]] == [old]
+    assert compliant.stdout.endswith("Older than 97d: none of the working keys.\n")
+
+
+def test_older_than_fails_if_a_workspace_cannot_be_listed() -> None:
+    with Sandbox() as sandbox:
+        sandbox.faults.add(
+            Fault(kind=FaultKind.ERROR, api="openrouter", path="*/keys", status=404, count=None)
+        )
+        assert call(sandbox).exit_code == 0
+        assert call(sandbox, "--older-than", "90d").exit_code == 1
+
+
+@pytest.mark.usefixtures("fixed_date")
+def test_an_unmanaged_key_is_capped_and_released(stand: Stand) -> None:
+    key = make(stand.sandbox, "notebook", include_byok_in_limit=True)
+    stand.sandbox.account.spend(key, 60)
+
+    def set_limit(*words: str):
+        result = stand.call("keys", "limit", key[:12], *words)
+        assert result.exit_code == 0, result.output
+        stored = stand.issued()[key]
+        assert stored["include_byok_in_limit"]
+        return stored["limit"], stored["limit_reset"], "already spent $60" in result.stderr
+
+    assert set_limit("50", "--reset", "monthly") == (50, "monthly", True)
+    assert set_limit("70.5") == (70.5, "monthly", False)
+    assert set_limit("0", "--reset", "never") == (0, None, True)
+    assert set_limit("none") == (None, None, False)
+    events = [event for event in stand.events() if event["key_hash"] == key]
+    assert [event["event"] for event in events[:3]] == ["operator.command", *["key.limit"] * 2]
+    assert (events[0]["command"], events[2]["limit"]) == ("keys limit", 50)
+    assert stand.call("audit", "verify").exit_code == 0
+
+
+def test_a_limit_is_not_set_if_it_is_invalid_or_declined_or_for_a_managed_key(
+    stand: Stand, monkeypatch
+) -> None:
+    stand.call("run", "--once")
+    key = make(stand.sandbox, "notebook")
+    before = stand.issued()
+    for amount in ("-5", "nan", "inf", "1e6", "12,50", ""):
+        result = stand.call("keys", "limit", key, amount)
+        assert (result.exit_code, "must be US dollars" in result.stderr) == (2, True), amount
+    assert stand.call("keys", "limit", key, "none", "--reset", "daily").exit_code == 2
+    managed = stand.call("keys", "limit", stand.served(), "5")
+    assert managed.exit_code == 1
+    assert "billing-api serves it: set `limit` in the configuration" in managed.stderr
+    monkeypatch.setattr(os, "isatty", lambda _: True)
+    arguments = ["--config", str(stand.path), "keys", "limit", key, "5"]
+    with preserve_logging():
+        declined = CliRunner().invoke(cli, arguments, input="n\n")
+    assert declined.exit_code == 1
+    assert "(notebook) has spent $0 this month. Change its limit from none to $5" in declined.stderr
+    assert stand.issued() == before
