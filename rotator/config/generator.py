@@ -31,6 +31,7 @@ instance = {instance}    # part of the name of every key that rotator creates
 
 [openrouter]
 {base_url}management_key = {management_key}
+warn_unmanaged_keys = true    # also notify about the spending of keys that no target manages
 {network}
 {store}
 

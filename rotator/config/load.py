@@ -395,7 +395,12 @@ class _ConfigBuilder:
     def warnings(self) -> Iterator[ConfigProblem]:
         """Yield the warnings about a configuration that has passed validation."""
         yield from self._schema_warnings
-        if not self._targets and not self._groups:
+        only_monitors = (
+            self._openrouter is not None
+            and self._openrouter.warn_unmanaged_keys
+            and self._notify is not None
+        )
+        if not self._targets and not self._groups and not only_monitors:
             message = "there is no [[target]] and no [[group]], so there is nothing to rotate"
             yield ConfigProblem(("target",), message)
         if self._notify is not None and not self._notify.to:

@@ -17,8 +17,10 @@ from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import BackgroundJob
 from rotator.engine.context import Context
+from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.key_watch import poll_key_listing
 from rotator.engine.resync import ResyncReport, close_interrupted_intents, resync
+from rotator.engine.spend_monitor import collect_key_alerts
 from rotator.engine.storage.write_quota import sync_write_count
 from rotator.engine.usage import update_usage
 from rotator.errors import (
@@ -153,6 +155,8 @@ class AccountWatcher:
             update_usage(context, snapshots, listing),
             listing.started_at,
         )
+        if state.resynced_at is not None:  # until then, adopted keys would seem to be unmanaged
+            self._update_key_alerts(context, listing)
         request_count = 1 + len(listing.workspaces) + len(listing.keys) // 100
         if context.rate_limiter.throttled_until() is not None:
             self._rate_limited_at = started_at
@@ -169,6 +173,15 @@ class AccountWatcher:
             return
         for name in changed_targets:
             self._reconciler.enqueue(name, listing)
+
+    def _update_key_alerts(self, context: Context, listing: AccountListing) -> None:
+        """Publish the alerts about the unmanaged and exempt keys of a listing."""
+        state = self._state
+        unmanaged = state.config.openrouter.warn_unmanaged_keys
+        alerts = collect_key_alerts(
+            context, state.registry.snapshots(), listing, unmanaged=unmanaged
+        )
+        state.key_alerts = {**state.key_alerts, **alerts}
 
     def _run_resync(self) -> None:
         """Resync all targets, and publish the result in the daemon's state (resync job).
@@ -245,4 +258,6 @@ class AccountWatcher:
             # The registry ignored the workers' reports for targets that it did not have yet.
             for target, report in removed:
                 self._reconciler.record_report(target, report)
+        if resync_report.account is not None:
+            self._update_key_alerts(context, resync_report.account)
         return resync_report

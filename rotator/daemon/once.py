@@ -13,6 +13,7 @@ from rotator.core.target import Target
 from rotator.daemon.controller.target_registry import TargetRegistry
 from rotator.daemon.rotate_all import request_rotation_of_all
 from rotator.engine.context import Context
+from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.engine.resync import close_interrupted_intents, resync
 
@@ -31,6 +32,7 @@ class RunResult:
         listing_failed: why the account's keys could not be listed, or None.
         stopped: whether the process was asked to stop before the run finished.
         pending_rotations: the targets whose forced rotation a daemon would still retry.
+        account: the listing of the account's keys, or None if it failed.
     """
 
     reports: dict[str, ReconcileReport]
@@ -38,6 +40,7 @@ class RunResult:
     listing_failed: str | None
     stopped: bool
     pending_rotations: tuple[str, ...] = ()
+    account: AccountListing | None = None
 
 
 def run_once(
@@ -120,6 +123,7 @@ def run_once(
         resync_report.listing_error,
         context.is_stopping(),
         tuple(registry.pending_requests()),
+        resync_report.account,
     )
 
 

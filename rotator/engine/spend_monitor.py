@@ -2,17 +2,28 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from math import inf
 
-from rotator.core.keys.model import get_limit_period_start
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import IssuedKey, get_limit_period_start
+from rotator.core.model.alerts import AlertSet
+from rotator.core.model.snapshot import Snapshot
 from rotator.core.spending.anomalies import find_spend_anomalies, needs_last_month
 from rotator.core.spending.credit import CreditBalance, compute_daily_spend
-from rotator.core.spending.usage import format_period_name
+from rotator.core.spending.key_alerts import (
+    EXEMPT_SUBJECT_PREFIX,
+    UNMANAGED_SUBJECT_PREFIX,
+    build_exempt_key_alerts,
+    build_unmanaged_key_alerts,
+)
+from rotator.core.spending.usage import format_period_name, is_near_daily_reset
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
+from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.storage.audit import append_audit_event, audit_attention
 from rotator.engine.storage.usage_reports import load_usage, read_period_usage
 from rotator.errors import AuditUnavailableError, ServiceError
@@ -120,6 +131,42 @@ def poll_spend_anomalies(context: Context) -> dict[str, str]:
         with suppress(AuditUnavailableError):
             audit_attention(context, name, anomalies[name])
     return anomalies
+
+
+def collect_key_alerts(
+    context: Context, snapshots: Iterable[Snapshot], account: AccountListing, *, unmanaged: bool
+) -> dict[str, AlertSet]:
+    """Return the alerts about exempt keys, and optionally unmanaged keys, without any request.
+
+    A subject that the listing does not cover is left out, so that its alerts stay as they are.
+    Around midnight UTC that is every subject, because the figures may belong to either day.
+    """
+    now = account.started_at
+    if is_near_daily_reset(now):
+        return {}
+    alerts: dict[str, dict[str, str]] = {}
+    for snapshot in snapshots:
+        target, ledger = snapshot.target, snapshot.observed_ledger.ledger
+        served = ledger.served if ledger is not None and target.is_configured else None
+        if served is not None and served.limit_kept and served.hash in account.keys:
+            alerts[EXEMPT_SUBJECT_PREFIX + target.name] = build_exempt_key_alerts(
+                target, account.keys[served.hash], now
+            )
+    for key in account.keys.values() if unmanaged else ():
+        of_workspace = alerts.setdefault(f"{UNMANAGED_SUBJECT_PREFIX}{key.workspace_id}", {})
+        if (found := build_unmanaged_key_alerts(key, now)) and _is_unmanaged(context, key):
+            of_workspace.update(found)
+    return {subject: AlertSet(now, texts) for subject, texts in alerts.items()}
+
+
+def _is_unmanaged(context: Context, key: IssuedKey) -> bool:
+    """Return whether a key belongs neither to a target nor to another installation."""
+    index, marker = context.fleet.index, parse_marker(key.name)
+    if marker is not None and (
+        marker.installation != context.identity.installation or index.find_target(marker.target)
+    ):
+        return False
+    return not (index.other_targets_serving(key.hash, "") or index.peer_entries("", [key.hash]))
 
 
 def _estimate_daily_spend(context: Context) -> float:

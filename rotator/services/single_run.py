@@ -18,7 +18,7 @@ from rotator.daemon.secret_watch import refresh_shared_documents
 from rotator.engine.context import Context
 from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.reconcile import ReconcileReport
-from rotator.engine.spend_monitor import poll_credit, poll_spend_anomalies
+from rotator.engine.spend_monitor import collect_key_alerts, poll_credit, poll_spend_anomalies
 from rotator.engine.storage.liveness import write_liveness
 from rotator.errors import (
     AuditUnavailableError,
@@ -153,6 +153,11 @@ def _reconcile_and_notify(
     with suppress(ServiceError):
         anomalies = poll_spend_anomalies(context)
     if runtime.notifier is not None:
+        key_alerts = None
+        if run.account is not None:
+            snapshots = (report.snapshot for report in run.reports.values() if report.snapshot)
+            unmanaged = config.openrouter.warn_unmanaged_keys
+            key_alerts = collect_key_alerts(context, snapshots, run.account, unmanaged=unmanaged)
         notify_run_result(
             runtime.notifier,
             context,
@@ -161,6 +166,7 @@ def _reconcile_and_notify(
             credit,
             anomalies,
             store_title=config.backend.kind.title,
+            key_alerts=key_alerts,
         )
     refresh_shared_documents(context, config.groups)
     write_liveness(

@@ -293,6 +293,11 @@ class ServedKey(TrackedKey):
     unguarded: Annotated[bool, Stored("unguarded", omit_if_default=True)] = False
 
     @property
+    def age_from(self) -> datetime:
+        """The time from which `max_age` counts. An adoption or a rollback does not restart it."""
+        return self.due_from if self.claimed_at else min(self.minted_at, self.due_from)
+
+    @property
     def is_read_only(self) -> bool:
         """Whether the key belongs to another installation. A leaked key is disabled regardless."""
         return self.borrowed and not self.compromised

@@ -22,6 +22,7 @@ from rotator.core.rules.desired_state import is_compromised
 from rotator.core.scheduling.schedule import (
     RotationDue,
     compute_scheduled_rotation,
+    compute_too_old_time,
     get_min_rotation_age,
 )
 from rotator.core.spending.limits import (
@@ -92,6 +93,21 @@ def _compute_scheduled_due(snapshot: Snapshot, served: ServedKey, now: datetime)
         # A rotated key never counts as adopted, even if a wrong clock dates it before `first_seen`.
         first_seen=snapshot.ledger.first_seen if served.claimed_at is None else None,
         adopt_over=snapshot.settings.adopt_over,
+        too_old_at=_compute_too_old_time(snapshot, served),
+    )
+
+
+def _compute_too_old_time(snapshot: Snapshot, served: ServedKey) -> datetime | None:
+    """Return when `max_age` replaces an adopted or rolled-back key ahead of its schedule, or None."""
+    max_age = snapshot.target.policy.max_age
+    if max_age is None or served.age_from == served.due_from:
+        return None
+    max_age_at = served.age_from + max_age
+    if served.minted_by_us and max_age_at <= served.due_from:
+        return None  # The operator has rolled back to a key that was already too old.
+    noticed_at = snapshot.age_noticed_at or snapshot.earliest_now
+    return compute_too_old_time(
+        snapshot.target.name, max_age_at, served.due_from, noticed_at, snapshot.settings.adopt_over
     )
 
 

@@ -431,4 +431,4 @@ def _compute_max_age_time(snapshot: Snapshot) -> datetime | None:
     max_age = snapshot.target.policy.max_age
     if served is None or snapshot.ledger.paused is not None or max_age is None:
         return None
-    return served.due_from + max_age
+    return served.age_from + max_age

@@ -36,6 +36,9 @@ BACKOFF_BASE = timedelta(seconds=30)
 BACKOFF_CAP = timedelta(hours=1)
 """The longest delay after a failure."""
 
+_MIN_POSTPONEMENT = timedelta(days=1)
+"""How long `max_age` spares a key after an operator has adopted it or rolled back to it."""
+
 _MICROSECOND = timedelta(microseconds=1)
 
 # Properties of a cron expression as a whole, such as its longest gap, are computed from a fixed
@@ -66,6 +69,7 @@ def compute_scheduled_rotation(
     due_from: datetime,
     first_seen: datetime | None,
     adopt_over: timedelta,
+    too_old_at: datetime | None = None,
 ) -> RotationDue:
     """Return when the schedule allows a target's served key to be replaced.
 
@@ -81,6 +85,7 @@ def compute_scheduled_rotation(
             instead of being adopted.
         adopt_over: the period over which to spread targets that were already overdue when first
             seen.
+        too_old_at: when `max_age` replaces a key that is older than `due_from`, or None.
 
     Raises:
         ValueError: the policy has no opening, or its cron expression never matches. Configuration
@@ -97,6 +102,8 @@ def compute_scheduled_rotation(
             # Even a key past `max_age` waits for its turn, and for the first window after that.
             # Windows are overridden only if that window is missed.
             max_age_at = max(max_age_at, find_next_opening(policy, due_at))
+    if max_age_at is not None and too_old_at is not None:
+        max_age_at = min(max_age_at, too_old_at)
     due = RotationDue(
         _find_current_or_next_opening(partial(find_next_opening, policy), due_at, now), reason
     )
@@ -106,6 +113,17 @@ def compute_scheduled_rotation(
     if forced_at < due.at:
         return RotationDue(forced_at, Reason.MAX_AGE)
     return due
+
+
+def compute_too_old_time(
+    name: str, max_age_at: datetime, due_from: datetime, noticed_at: datetime, adopt_over: timedelta
+) -> datetime:
+    """Return when `max_age` replaces a key whose schedule was restarted at `due_from`.
+
+    Such rotations are spread from `noticed_at`, so that an upgrade does not start them together.
+    """
+    turn = noticed_at + compute_stable_jitter(name, adopt_over)
+    return max(max_age_at, turn, due_from + _MIN_POSTPONEMENT)
 
 
 def get_min_rotation_age(policy: RotationPolicy) -> timedelta:

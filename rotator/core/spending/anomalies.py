@@ -6,7 +6,7 @@ from datetime import datetime
 from math import inf
 
 from rotator.core.formatting import format_money
-from rotator.core.keys.model import get_limit_period_start
+from rotator.core.keys.model import IssuedKey, get_limit_period_start
 from rotator.core.spending.usage import PeriodUsage, SpendAmount, UsageSnapshot
 from rotator.core.target import LimitReset
 
@@ -65,9 +65,33 @@ def find_spend_anomalies(
                     _DAYS_PER_MONTH,
                 )
             )
-        baseline = max((amount / days for amount, days in periods if days), default=inf)
-        if today >= _MIN_ANOMALY_USD and today > _ANOMALY_FACTOR * baseline:
-            anomalies[name] = (
-                f"has spent {format_money(today)} today, compared with a usual {format_money(baseline)} a day"
-            )
+        if description := _describe_anomaly(today, periods):
+            anomalies[name] = description
     return anomalies
+
+
+def describe_key_anomaly(key: IssuedKey, now: datetime, *, only_byok: bool = False) -> str:
+    """Describe one key's anomaly as `find_spend_anomalies` does, or return "" if it has none.
+
+    A listing does not have last month's spending, so the key's lifetime takes its place.
+    """
+    today = (key.byok.daily or 0.0) + (0.0 if only_byok else key.credits.daily or 0.0)
+    if today < _MIN_ANOMALY_USD:
+        return ""
+    spent = key.byok if only_byok else key.credits + key.byok
+    periods = [
+        ((spent.weekly or 0.0) - today, _count_elapsed_days("weekly", now)),
+        ((spent.monthly or 0.0) - today, _count_elapsed_days("monthly", now)),
+    ]
+    if needs_last_month(now) and key.created_at is not None:
+        lifetime = (spent.get_period_amount(None) or 0.0) - today
+        periods.append((lifetime, max(1, (now - key.created_at).days)))
+    return _describe_anomaly(today, periods)
+
+
+def _describe_anomaly(today: float, periods: list[tuple[float, int]]) -> str:
+    """Describe today's spending if it is far above that of each (amount, days), or return ""."""
+    baseline = max((amount / days for amount, days in periods if days), default=inf)
+    if today < _MIN_ANOMALY_USD or today <= _ANOMALY_FACTOR * baseline:
+        return ""
+    return f"has spent {format_money(today)} today, compared with a usual {format_money(baseline)} a day"

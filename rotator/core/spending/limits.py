@@ -214,7 +214,7 @@ def build_configured_budget(
     now = snapshot.earliest_now
     if settings.limit is None or not snapshot.target.is_configured:
         return None
-    limit = _resolve_limit(settings, inherit_from)
+    limit = resolve_limit(settings, inherit_from)
     # A reading from just after a reset may still show the previous period's spending.
     reliable_from = get_limit_period_start(limit.reset, now) + RESET_LAG
 
@@ -291,7 +291,7 @@ def record_handover_spending(snapshot: Snapshot, before: Ledger, after: Ledger) 
     return after.with_retiring_key(replace(retiring, spending=get_key_spending(snapshot, served)))
 
 
-def _resolve_limit(settings: KeySettings, inherit_from: IssuedKey | KeyTerms | None) -> KeyLimit:
+def resolve_limit(settings: KeySettings, inherit_from: IssuedKey | KeyTerms | None) -> KeyLimit:
     """Return the configured limit, inheriting the period and BYOK setting if they are not set."""
     include_byok = settings.include_byok_in_limit
     if inherit_from is not None and include_byok is None:
@@ -306,7 +306,7 @@ def has_spent_limit(settings: KeySettings, key: IssuedKey) -> bool:
     """Return whether one key alone has spent the target's configured limit."""
     if settings.limit is None:
         return False
-    return (count_against_limit(_resolve_limit(settings, key), key) or 0.0) >= settings.limit
+    return (count_against_limit(resolve_limit(settings, key), key) or 0.0) >= settings.limit
 
 
 def get_enforced_budget(snapshot: Snapshot) -> Budget | None:

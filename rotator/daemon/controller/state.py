@@ -9,6 +9,7 @@ from datetime import datetime
 
 from rotator.config import Config
 from rotator.core.formatting import format_target_count
+from rotator.core.model.alerts import AlertSet
 from rotator.core.spending.credit import CreditBalance
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.daemon.controller.target_registry import TargetRegistry
@@ -70,6 +71,8 @@ class DaemonState:
         credit: the account's remaining credits, or None if they are unknown or none were bought
             (liveness job).
         spend_anomalies: a description of unusually high spending, by target name (liveness job).
+        key_alerts: the alerts about unmanaged and exempt keys, by subject (listing and resync jobs;
+            a lost update is repeated by the next listing).
     """
 
     config: Config
@@ -94,6 +97,7 @@ class DaemonState:
     key_expires_at: datetime | None = None
     credit: CreditBalance | None = None
     spend_anomalies: Mapping[str, str] = field(default_factory=dict)
+    key_alerts: Mapping[str, AlertSet] = field(default_factory=dict)
 
     @property
     def store_title(self) -> str:

@@ -48,6 +48,7 @@ from rotator.engine.observation.key_listing import (
     list_account_keys,
 )
 from rotator.engine.observation.known_files import observe_known_files
+from rotator.engine.storage.max_age_records import read_age_noticed_at
 from rotator.engine.storage.usage_reports import load_usage
 from rotator.errors import STORE, RejectedError, ServiceError, TransientError
 from rotator.ports import LedgerRecord, SecretVersion
@@ -152,6 +153,8 @@ def observe(
         secret_file=None if secret_file is None else str(secret_file),
         sibling_ledgers=_read_sibling_ledgers(context, target),
     )
+    if (noticed_at := read_age_noticed_at(context, snapshot)) is not None:
+        snapshot = replace(snapshot, age_noticed_at=noticed_at)
     snapshot = observe_known_files(context, sync_with_fleet(context, snapshot))
     return Observation(snapshot, started_at)
 

@@ -26,7 +26,7 @@ from rotator.core.model.liveness import LastRun
 from rotator.core.model.outcome import Outcome
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain_evidence import MISSING_LAST_USE, advise_on_missing_last_use
-from rotator.core.scheduling.schedule import compute_scheduled_rotation
+from rotator.core.scheduling.schedule import compute_scheduled_rotation, compute_too_old_time
 from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.operations.adopt import adopt_key
@@ -380,6 +380,11 @@ def predict_rotation(
         # Adoption restarts an overdue schedule, and so does a key that displaces another.
         if reason is Reason.ADOPTED or ledger is not None:
             due_at, _ = schedule(now, None)
+    if (max_age := target.policy.max_age) is not None and ledger is None:
+        too_old_at = compute_too_old_time(
+            target.name, served.age_from + max_age, now, now, config.daemon.adopt_over
+        )
+        due_at = min(due_at, too_old_at)
     return max(now, min(due_at, compute_renewal_time(target, served) or due_at))
 
 

@@ -1,0 +1,80 @@
+"""Spending alerts for keys that no configured limit covers: unmanaged keys and exempt keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+
+from rotator.core.formatting import format_limit, format_money, quote_untrusted
+from rotator.core.keys.model import IssuedKey, KeyLimit, find_invalid_reason, get_limit_period_start
+from rotator.core.spending.anomalies import describe_key_anomaly
+from rotator.core.spending.limits import count_against_limit, resolve_limit
+from rotator.core.spending.thresholds import WARNING_THRESHOLDS_PERCENT
+from rotator.core.target import Target
+
+UNMANAGED_SUBJECT_PREFIX = "*unmanaged "
+"""Followed by a workspace's id, because not every listing covers all workspaces."""
+
+EXEMPT_SUBJECT_PREFIX = "*exempt "
+"""Followed by a target's name."""
+
+
+def build_unmanaged_key_alerts(key: IssuedKey, now: datetime) -> dict[str, str]:
+    """Return a working key's alerts about its limit and about unusual spending, by stable name."""
+    if not key.usage or find_invalid_reason(key, now) is not None:
+        return {}
+    short_hash = key.hash[:12]
+    return {
+        f"{short_hash} {name}": f"Unmanaged key {short_hash} {_quote_name(key)} {text}"
+        for name, text in _check_unmanaged_key(key, now)
+    }
+
+
+def _check_unmanaged_key(key: IssuedKey, now: datetime) -> Iterator[tuple[str, str]]:
+    """Yield the name and description of each condition. A limit of 0 is deliberate, and has none."""
+    if key.limit:
+        limit = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
+        spent = count_against_limit(limit, key) or 0.0
+        share = 100 if key.limit_remaining == 0 else spent * 100 / key.limit
+        if crossed := [percent for percent in WARNING_THRESHOLDS_PERCENT if share >= percent]:
+            amounts = f"{format_money(spent)} of {format_limit(key.limit, key.limit_reset)}"
+            effect = ". Its requests are rejected" if share >= 100 else ""
+            yield (
+                f"limit {max(crossed)} of {_name_limit_period(limit, now)}",
+                f"has spent {max(crossed)}% of its limit: {amounts}{effect}",
+            )
+    if key.limit is None:
+        if anomaly := describe_key_anomaly(key, now):
+            command = f"rotator keys limit {key.hash[:12]} AMOUNT --reset monthly"
+            yield "runaway", f"{anomaly}. It has no limit: set one with `{command}`"
+    elif not key.include_byok_in_limit and (
+        anomaly := describe_key_anomaly(key, now, only_byok=True)
+    ):
+        yield "runaway", f"{anomaly}, through BYOK. Its limit does not count BYOK"
+
+
+def build_exempt_key_alerts(target: Target, key: IssuedKey, now: datetime) -> dict[str, str]:
+    """Return an alert, named after the period, if an exempt key exceeds the configured limit."""
+    limit = resolve_limit(target.key, key)
+    spent = count_against_limit(limit, key) or 0.0
+    if limit.amount is None or spent <= limit.amount or find_invalid_reason(key, now) is not None:
+        return {}
+    return {
+        _name_limit_period(limit, now): (
+            f"{target.name}: has spent {format_money(spent)} of "
+            f"{format_limit(limit.amount, limit.reset)}. That limit is not enforced, because the "
+            "adopted key keeps its own limit until it is replaced. To apply the limit, run "
+            f"`rotator rotate {target.name}`"
+        )
+    }
+
+
+def _name_limit_period(limit: KeyLimit, now: datetime) -> str:
+    """Return a text that changes only if the limit changes or resets."""
+    since = f" {get_limit_period_start(limit.reset, now):%Y-%m-%d}" if limit.reset else ""
+    return f"{limit.amount:g}{since}"
+
+
+def _quote_name(key: IssuedKey) -> str:
+    """Quote a key's name, with a zero-width space that breaks up markup such as ``<!channel>``."""
+    return quote_untrusted(key.name).replace("<", "<\u200b")

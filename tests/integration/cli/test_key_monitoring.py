@@ -1,0 +1,86 @@
+"""Notifications about unmanaged and exempt keys, and `max_age` for adopted keys."""
+
+from __future__ import annotations
+
+import hashlib
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.notify import Notifier
+from tests.support.stand import Stand
+
+
+@pytest.fixture
+def sent(stand: Stand, monkeypatch) -> list[str]:
+    """Start both clocks in the middle of a month, and collect the notifications."""
+    messages: list[str] = []
+    noon = datetime(datetime.now(UTC).year + 1, 1, 14, 12, tzinfo=UTC)
+    stand.times.shift = noon - datetime.now(UTC)
+    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
+    monkeypatch.setattr(Notifier, "send", lambda _, __, text, **___: messages.append(text))
+    stand.environment["DESTINATION"] = "json://127.0.0.1:9/"
+    return messages
+
+
+NOTIFY = '[notify]\nto = [{ env = "DESTINATION" }]\n'
+
+
+def spend(stand: Stand, value: str, amount: float) -> None:
+    stand.sandbox.account.spend(hashlib.sha256(value.encode()).hexdigest(), amount)
+
+
+def run(stand: Stand, days: float = 0) -> int:
+    stand.times.shift += timedelta(days=days)
+    return stand.call("run", "--once").exit_code
+
+
+def test_unmanaged_keys_are_reported_once_and_their_names_stay_text(stand: Stand, sent) -> None:
+    stand.write((), more=NOTIFY)
+    name = '`@all` <!here> "[a](http://b.c)\n'
+    for _ in range(7):
+        spend(stand, stand.make_key(name), 60)
+    assert (run(stand), sent) == (0, [])
+    setting = "[openrouter]\nwarn_unmanaged_keys = true\n"
+    stand.path.write_text(stand.path.read_text().replace("[openrouter]\n", setting))
+    assert (run(stand), run(stand), len(sent)) == (0, 0, 1)
+    *lines, summary = sent[0].splitlines()
+    assert ["has spent $60" in line for line in lines] == [True] * 5
+    assert "2 more about unmanaged keys" in summary
+    assert not [part for part in ("@all", "<!", "](", "://", "b.c") if part in sent[0]]
+
+    spend(stand, stand.make_key("capped"), 8)
+    (capped,) = (key for key, data in stand.issued().items() if data["name"] == "capped")
+    stand.call("keys", "limit", capped, "10")
+    run(stand)
+    assert '"capped" has spent 75% of its limit' in sent[1]
+
+
+def test_an_exempt_key_is_reported_once_in_each_period(stand: Stand, sent) -> None:
+    stand.write(policy='every = "365d"', more=NOTIFY)
+    limit = 'key = { limit = 50, limit_reset = "monthly" }\n'
+    stand.path.write_text(stand.path.read_text() + limit)
+    stand.put(value := stand.make_key())
+    for month in (1, 2):
+        spend(stand, value, 80)
+        run(stand)
+        run(stand)
+        assert sum("`rotator rotate billing-api`" in text for text in sent) == month
+        run(stand, days=31)
+
+
+@pytest.mark.usefixtures("sent")
+def test_max_age_counts_from_creation_and_is_spread_from_when_it_is_noticed(stand: Stand) -> None:
+    stand.write(policy='every = "85d"')
+    stand.put(value := stand.make_key())
+    stand.times.shift += timedelta(days=400)
+    assert stand.call("adopt", "billing-api").exit_code == 0
+    stand.write(policy='every = "85d"\nmax_age = "90d"')
+    stand.path.write_text(stand.path.read_text().replace('adopt_over = "0s"', 'adopt_over = "7d"'))
+    run(stand, days=30)
+    run(stand)
+    assert stand.value() == value
+    assert "overdue" in stand.call("status").stdout
+    run(stand, days=7)
+    assert stand.value() != value
