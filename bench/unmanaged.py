@@ -46,9 +46,9 @@ def main() -> None:
         off = f'{config.read_text()}\n[notify]\nto = [{{ file = "{url}" }}]\n'
         on = off.replace("[openrouter]\n", "[openrouter]\nwarn_unmanaged_keys = true\n")
         for number in range(KEYS):  # All have spent something, and every tenth is near its limit.
-            settings = {"name": f"key {number}", "limit": 10}
+            settings = {"name": f"key {number}", "limit": 0.001}
             key = sandbox.account.create_key(f"Bearer {sandbox.management_key}", settings)
-            sandbox.account.spend(key["data"]["hash"], 1 if number % 10 else 9)
+            sandbox.account.spend(key["data"]["hash"], 0.0001 if number % 10 else 0.0008)
 
         def measure(text: str) -> tuple[float, int]:
             config.write_text(text)

@@ -119,6 +119,7 @@ rotator generate examples --output examples
 rotator help COMMAND
 rotator history NAME
 rotator keys --json
+rotator keys --older-than 90d
 rotator keys --key-file FILE
 rotator plan --horizon 7d
 rotator plan --json
@@ -171,6 +172,7 @@ NAMES_ONLY = {
     "rotator deliver NAME",
     "rotator rollback billing",
     "rotator demo",
+    "rotator keys limit",
     "rotator member",
     "rotator rotate --compromised",
 }
