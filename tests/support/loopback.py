@@ -96,6 +96,24 @@ def read_message(connection: socket.socket) -> Message | None:
     return Message(method, target, headers, body)
 
 
+class Receiver(Loopback):
+    """Records each request, and responds with `status`."""
+
+    def __init__(self, status: int = 200) -> None:
+        super().__init__()
+        self.status = status
+        self.messages: list[Message] = []
+
+    def serve(self, connection: socket.socket) -> None:
+        with connection:
+            if (message := read_message(connection)) is not None:
+                self.messages.append(message)
+                connection.sendall(head(self.status, {"Content-Length": "0"}))
+
+    def url(self, scheme: str = "http") -> str:
+        return f"{scheme}://{self.host_and_port}/private-token"
+
+
 Reply = Callable[[Loopback, socket.socket], None]
 """A scripted response: a function that writes to the client's connection."""
 

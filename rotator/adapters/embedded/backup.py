@@ -26,6 +26,15 @@ _OPERATION = "back up the store"
 
 _CHUNK_BYTES = 1024 * 1024
 
+_FIND_CONTENT = """
+    SELECT 1 FROM versions
+    WHERE kind != 'state' OR NOT (path GLOB 'spend/*' OR path = 'writes') LIMIT 1
+"""
+"""Finds a version that is not a run's bookkeeping, such as the record of sent notifications.
+
+The run that reports a lost database writes such documents to a new one.
+"""
+
 # The header of a SQLite database: https://www.sqlite.org/fileformat.html#the_database_header
 _MAGIC = b"SQLite format 3\0"
 _HEADER_BYTES = 100
@@ -84,9 +93,9 @@ def scratch_directory(store: Path) -> Iterator[Path]:
 
 
 def is_empty(database: Database) -> bool:
-    """Return whether a store is missing, or has neither secrets nor state."""
+    """Return whether a store is missing, or has only the bookkeeping of runs."""
     with database.reading(_OPERATION) as connection:
-        return connection.execute("SELECT 1 FROM versions LIMIT 1").fetchone() is None
+        return connection.execute(_FIND_CONTENT).fetchone() is None
 
 
 def import_edits(
@@ -198,7 +207,8 @@ def verify_backup(file: Path) -> BackupContent:
                 " FROM versions"
             ).fetchone()
             (secrets,) = connection.execute("SELECT count(*) FROM files").fetchone()
-        if changed_at is None:
+            has_content = connection.execute(_FIND_CONTENT).fetchone() is not None
+        if not has_content:
             raise InvalidBackupError("contains no keys and no state")
         if invalid:
             raise _damaged_error("a document is not JSON")

@@ -139,7 +139,10 @@ def _check_destination(file: Path, store: Path) -> list[str]:
 @contextmanager
 def _take_snapshot(config: Config, store: StoreConfig) -> Iterator[_Snapshot]:
     """Import manual edits, and yield a verified copy of the database."""
-    nothing = f"there is no state to back up in {store.path}: check `store.path` in {config.source}"
+    nothing = (
+        f"there is no state to back up in {store.path}: check `store.path` in {config.source}. If "
+        "the database was lost, restore it with `rotator store restore FILE`"
+    )
     database = build_embedded_settings(store).create_database(may_create=False)
     with backup.scratch_directory(store.path) as scratch:
         file = scratch / DATABASE_NAME

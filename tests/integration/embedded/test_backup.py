@@ -19,6 +19,7 @@ from rotator.sandbox.faults import Fault, FaultKind
 from tests.compatibility.history import PREVIOUS
 from tests.compatibility.stages import Program
 from tests.integration.embedded.test_move import edit_state, run
+from tests.support.loopback import Receiver
 from tests.support.stand import eventually
 
 HOLD_LOCK = """
@@ -74,6 +75,20 @@ def test_a_backup_refuses_a_destination_at_which_something_would_be_lost(embedde
     }.items():
         assert cause in run(embedded, "store", "backup", embedded.folder / file, "--force", code=2)
     assert (read_store(embedded), backup.read_bytes()) == before
+
+
+def test_the_run_that_reports_a_lost_database_leaves_nothing_to_back_up(embedded, backup):
+    earlier = backup.read_bytes()
+    for file in embedded.store.glob("rotator.db*"):
+        file.unlink()
+    with Receiver() as receiver:
+        embedded.write(more='[notify]\nto = [{ env = "URL" }]\n')
+        assert embedded.call("run", "--once", URL=receiver.url("json")).exit_code == 3
+    assert receiver.messages
+    assert "no state to back up" in run(embedded, "store", "backup", backup, "--force", code=2)
+    assert backup.read_bytes() == earlier
+    output = run(embedded, "store", "restore", embedded.store / "rotator.db", "--yes", code=1)
+    assert "contains no keys and no state" in output
 
 
 @pytest.mark.full
