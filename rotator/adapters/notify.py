@@ -48,11 +48,13 @@ class _Delivery:
 
     Attributes:
         is_probe: whether to request the server's root page instead of sending the notification.
+        advice: the next step if the server rejects the request.
         causes: collects why the attempt failed, without secrets.
     """
 
     url: Secret
     is_probe: bool
+    advice: str
     causes: list[str] = field(default_factory=list)
 
 
@@ -102,7 +104,7 @@ def _build_http_adapter_class() -> Any:
                 delivery.causes.append(f"{problem.cause}; {problem.advice}")
                 raise
             if not response.ok and not delivery.is_probe:
-                advice = "; check its URL in `notify.to`" if response.status_code < 500 else ""
+                advice = f"; {delivery.advice}" if response.status_code < 500 else ""
                 delivery.causes.append(f"{hostname} returned HTTP {response.status_code}{advice}")
             return response
 
@@ -174,7 +176,9 @@ _FAILURE_LOG_HANDLER = _FailureLogHandler(logging.WARNING)
 
 
 @contextmanager
-def _delivery_scope(url: Secret, *, probe: bool = False) -> Iterator[list[str]]:
+def _delivery_scope(
+    url: Secret, *, probe: bool = False, advice: str = "check its URL in `notify.to`"
+) -> Iterator[list[str]]:
     """Route apprise's requests and log messages in this block to one delivery. Yield its causes.
 
     The list collects why the delivery failed. With `probe`, each HTTP request is replaced by a HEAD
@@ -185,7 +189,7 @@ def _delivery_scope(url: Secret, *, probe: bool = False) -> Iterator[list[str]]:
     log.handlers = [_FAILURE_LOG_HANDLER]
     log.propagate = False
     log.setLevel(logging.WARNING)
-    delivery = _Delivery(url, probe)
+    delivery = _Delivery(url, probe, advice)
     token = _current_delivery.set(delivery)
     try:
         with _LIBRARY_OVERRIDES:
@@ -215,9 +219,9 @@ def _load_destination(url: Secret) -> tuple[Any, list[str]]:
     return destination, causes
 
 
-def _describe_invalid_url(number: int, url: Secret, problems: list[str]) -> str:
+def _describe_invalid_url(subject: str, url: Secret, problems: list[str]) -> str:
     """Return the error for a destination that apprise rejects, without any secret part of its URL."""
-    message = f"destination {number} {_INVALID_URL_MESSAGE}"
+    message = f"{subject} {_INVALID_URL_MESSAGE}"
     scheme = url.reveal().partition("://")[0].lower()
     if replacement := _WEBHOOK_SCHEMES.get(scheme):
         return (
@@ -225,6 +229,21 @@ def _describe_invalid_url(number: int, url: Secret, problems: list[str]) -> str:
             f"as in {replacement}://HOST/PATH"
         )
     return ": ".join((message, *problems[:1]))
+
+
+def find_url_problem(url: Secret) -> str:
+    """Return why a URL is not a destination, or "" if it is one. Nothing is sent."""
+    destination, problems = _load_destination(url)
+    return _describe_invalid_url("the URL", url, problems) if destination is None else ""
+
+
+def send_to_url(url: Secret, title: str, text: str) -> str:
+    """Send a notification to a destination that is not configured. Return why it failed, or ""."""
+    destination, problems = _load_destination(url)
+    with _delivery_scope(url, advice="check the URL") as causes:
+        if destination is not None and destination.notify(text, title, body_format="text"):
+            return ""
+    return next(iter(problems + causes), "the destination did not accept it; check the URL")
 
 
 class Notifier:
@@ -251,7 +270,7 @@ class Notifier:
         for number, url in enumerate(self._read_urls(), 1):
             destination, problems = _load_destination(url)
             if destination is None:
-                failures.append(_describe_invalid_url(number, url, problems))
+                failures.append(_describe_invalid_url(f"destination {number}", url, problems))
                 continue
             with _delivery_scope(url) as causes:
                 delivered = any(
@@ -278,7 +297,7 @@ class Notifier:
         for number, url in enumerate(self._read_urls(), 1):
             destination, problems = _load_destination(url)
             if destination is None:
-                yield _describe_invalid_url(number, url, problems)
+                yield _describe_invalid_url(f"destination {number}", url, problems)
             elif all(
                 hasattr(sys.modules[type(service).__module__], "requests")
                 for service in destination

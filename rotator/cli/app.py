@@ -65,7 +65,7 @@ COMMAND_SECTIONS = {
         ),
         "generate": ("generate", "Print systemd units, alert rules and configuration files."),
         "run": ("run", "Run the rotation daemon, or run once from cron with --once."),
-        "notify": ("notify", "Send a test notification."),
+        "notify": ("notify", "Set up and test notifications about problems."),
         "store": ("store", "Back up, restore or move the embedded store."),
         "uninstall": ("uninstall", "Remove rotator's state. Keys in use keep working."),
     },

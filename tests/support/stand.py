@@ -168,12 +168,13 @@ class Stand:
 
     # --- the command line ------------------------------------------------------------------------
 
-    def call(self, *arguments: str, **environment: str) -> Result:
+    def call(self, *arguments: str, stdin: str | None = None, **environment: str) -> Result:
         """Run a command in this process."""
         with preserve_logging():
             return CliRunner().invoke(
                 cli,
                 ["--config", str(self.path), *arguments],
+                input=stdin,
                 env={**self.environment, **environment},
                 prog_name="rotator",
             )

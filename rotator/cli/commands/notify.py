@@ -1,25 +1,90 @@
-"""``rotator notify test``: send a test notification."""
+"""``rotator notify``: add a destination of notifications, or send a test notification."""
 
 from __future__ import annotations
+
+import os
+import sys
 
 import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
-from rotator.cli.common.session import pass_session, terminal_caller
+from rotator.cli.common.preview import require_confirmation
+from rotator.cli.common.session import InterruptFlag, pass_session, terminal_caller
 from rotator.cli.output import echo, warn
+from rotator.config.parsers import strip_quotes
+from rotator.config.secrets import MAX_SECRET_BYTES
 from rotator.core.formatting import pluralize
-from rotator.services.notifications import send_test_notification
+from rotator.secret import Secret
+from rotator.services.notifications import (
+    add_destination,
+    may_daemon_be_running,
+    send_test_notification,
+)
+from rotator.services.secret_files import SecretEdit
 
 
 @click.group()
 def notify() -> None:
-    """Test the notifications that are configured in the [notify] table.
+    """Set up and test notifications about problems.
 
     \b
     Examples:
+      rotator notify add
       rotator notify test
     """
+
+
+# click's own error would repeat an argument, which is probably the secret URL.
+@notify.command(context_settings={"allow_extra_args": True})
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@pass_session
+def add(session: CliSession, *, yes: bool) -> int:
+    """Add a destination for notifications, such as a chat channel.
+
+    The command reads a URL from a prompt or from standard input: a webhook URL of Slack or Discord,
+    or any Apprise URL. It sends a test notification, saves the URL in a private file, and adds that
+    file to `notify.to` in the configuration.
+
+    \b
+    Examples:
+      rotator notify add
+      rotator notify add --yes < webhook-url.txt
+
+    \b
+    Exit codes:
+      0  the destination accepted the test, and is configured
+      1  you declined, or the test failed
+      2  the URL is invalid, or the configuration cannot be changed
+    """
+    if click.get_current_context().args:
+        raise click.UsageError(
+            "the URL is a secret, so it is not an argument: run `rotator notify add`, and paste "
+            "the URL at the prompt"
+        )
+
+    def confirm(edit: SecretEdit) -> None:
+        echo(f"This sends a test notification. {edit.describe('The URL')}")
+        require_confirmation(InterruptFlag(), yes=yes)
+
+    config = session.load_config()
+    if add_destination(config, _read_url, confirm) is None:
+        echo("Sent a test notification. This destination was already configured.")
+        return exit_codes.DONE
+    echo("Sent a test notification, and added the destination.")
+    if may_daemon_be_running(config, terminal_caller()):
+        echo("If a daemon runs this configuration, restart it to use the new destination.")
+    return exit_codes.DONE
+
+
+def _read_url() -> Secret:
+    if os.isatty(0):
+        question = "Slack or Discord webhook URL, or Apprise URL (hidden)"
+        text = str(click.prompt(question, hide_input=True, err=True))
+    else:
+        content = sys.stdin.buffer.read(2 * MAX_SECRET_BYTES) if sys.stdin else b""
+        text = content.decode("utf-8-sig", errors="replace")
+    return Secret(strip_quotes(text.strip()))
 
 
 @notify.command()

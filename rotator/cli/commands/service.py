@@ -78,6 +78,8 @@ def install(session: CliSession, *, yes: bool) -> int:
         echo("rotator starts in the scheduler's environment, but has the problems below.")
     echo(f"{'Updated' if result.is_update else 'Installed'} the schedule: a run every 15 minutes.")
     echo(result.log)
+    if not result.has_destinations:
+        echo("No notifications are set up. To hear about problems, run `rotator notify add`.")
     for warning in result.warnings:
         warn(warning)
     return exit_codes.DONE

@@ -12,6 +12,8 @@ from rotator.secret import Secret
 from rotator.services.errors import InvalidRequestError
 from rotator.services.init.vault_environment import read_text_or_empty
 
+MANAGEMENT_KEY_FILE = "management-key"
+
 
 class ConfigWriteError(Exception):
     """The configuration file cannot be written.
@@ -57,7 +59,7 @@ def locate_key_directory() -> Path:
 
 def save_management_key(key: Secret) -> Path:
     """Write the management key to a private file, as `save_private_file` does."""
-    return save_private_file("management-key", key)
+    return save_private_file(MANAGEMENT_KEY_FILE, key)
 
 
 def save_private_file(name: str, secret: Secret) -> Path:
@@ -67,23 +69,30 @@ def save_private_file(name: str, secret: Secret) -> Path:
     An existing file with the same secret is reused. If the file has a different secret, a number is
     appended to the name.
     """
-    folder = locate_key_directory()
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for number in count(1):
-        file = folder / (name if number == 1 else f"{name}-{number}")
+    locate_key_directory().mkdir(mode=0o700, parents=True, exist_ok=True)
+    while not os.path.lexists(file := locate_private_file(name, secret)):
         try:
             # `O_EXCL` neither overwrites a file nor follows a symbolic link.
             descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         except FileExistsError:
-            if Secret(read_text_or_empty(file).strip()).sha256() == secret.sha256():
-                return file
             continue
         with open(descriptor, "w", encoding="utf-8") as stream:  # noqa: PTH123 - a descriptor has no path
             stream.write(secret.reveal() + "\n")
             # The configuration is about to refer to this file, which may be the only copy.
             stream.flush()
             os.fsync(descriptor)
-        return file
+        break
+    return file
+
+
+def locate_private_file(name: str, secret: Secret) -> Path:
+    """Return the file that `save_private_file` would reuse or create."""
+    for number in count(1):
+        file = locate_key_directory() / (name if number == 1 else f"{name}-{number}")
+        if not os.path.lexists(file):
+            return file
+        if Secret(read_text_or_empty(file).strip()).sha256() == secret.sha256():
+            return file
     raise AssertionError
 
 

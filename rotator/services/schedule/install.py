@@ -36,9 +36,9 @@ from rotator.services.schedule.lookup import (
 from rotator.services.schedule.secrets import (
     KeyMove,
     describe_missing_secrets,
-    move_key_tentatively,
     plan_key_move,
 )
+from rotator.services.secret_files import save_tentatively
 from rotator.wiring.mode import Mode
 
 _CACHE_DIRECTORIES = frozenset({".cache", "Caches"})
@@ -89,6 +89,7 @@ class InstallResult:
         passed_every_check: whether the verification found no problem at all.
         log: a sentence that says where the runs' warnings and errors go.
         warnings: the problems that remain.
+        has_destinations: whether a problem would cause a notification.
     """
 
     is_update: bool
@@ -96,6 +97,7 @@ class InstallResult:
     passed_every_check: bool
     log: str
     warnings: tuple[str, ...]
+    has_destinations: bool
 
 
 def install_schedule(
@@ -157,7 +159,7 @@ def install_schedule(
     if not confirm(InstallPlan(scheduler.render(job), bool(earlier), (*notes,), (*warnings,))):
         raise CancelledError
 
-    with move_key_tentatively(key_move) if key_move else nullcontext() as key_file:
+    with save_tentatively(key_move.edit) if key_move else nullcontext() as key_file:
         problems = _verify_and_install(scheduler, job)
     for owner, entry in misplaced:
         owner.remove(entry.name)
@@ -167,6 +169,7 @@ def install_schedule(
         not problems,
         scheduler.describe_log(job),
         (*problems, *scheduler.find_warnings()),
+        has_destinations=bool(config.notify and config.notify.to),
     )
 
 

@@ -44,6 +44,7 @@ def test_a_schedule_is_shown_installed_updated_and_removed(embedded, machine, sc
     output = call(embedded, *INSTALL)
     assert "Verified that rotator works" in output
     assert "Installed the schedule" in output
+    assert "run `rotator notify add`" in output
     installed = machine.entries()
     new_lines = {*"".join(installed.values()).splitlines()} - {*before["crontab"].splitlines()}
     assert any(PROGRAM in line for line in new_lines)
@@ -127,6 +128,7 @@ def test_problems_that_do_not_stop_a_run_are_warnings(embedded, machine) -> None
     assert "notify.to.1: a scheduled run does not have the variable SLACK_URL" in output
     assert "in a scheduled run: hook: restart-app: not in the PATH" in output
     assert "Verified that rotator works" not in output
+    assert "rotator notify add" not in output
     assert "no cron daemon is running" in output
     assert "is in a cache" in output
     assert b"run --once" in machine.crontab
