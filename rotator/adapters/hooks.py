@@ -77,6 +77,8 @@ def describe_missing_program(
     if "/" in program:
         not_executable = "not executable by this user: run `chmod +x` on it"
         return not_executable if os.access(program, os.F_OK) else "there is no such program"
+    if path is not None:
+        return "not in the hook's `path`: correct that setting, or repeat `rotator add`"
     return "not in the PATH of this process: use its full path"
 
 

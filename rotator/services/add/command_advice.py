@@ -2,12 +2,24 @@
 
 from __future__ import annotations
 
+import os
 import re
-from collections.abc import Iterator, Mapping
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
-from shutil import which
+from pathlib import Path
 
 from rotator.adapters.hooks import INHERITED_ENV_VARS
+from rotator.config.editor import SHELL
+from rotator.core.formatting import format_names
+from rotator.services.add.compose_advice import list_compose_warnings, read_project_file
+from rotator.services.add.model import AddRequest
+from rotator.services.hook_commands import (
+    SimpleCommand,
+    describe_root_risk,
+    find_missing_program,
+    parse_script,
+)
 
 _CONTAINER_VARIABLES = ("DOCKER_*", "COMPOSE_*", "CONTAINER_HOST", "CONTAINER_CONNECTION")
 _PROXY_VARIABLES = ("HTTPS_PROXY", "https_proxy")
@@ -36,17 +48,101 @@ _VARIABLES_BY_PROGRAM: Mapping[str, tuple[str, ...]] = {
 }
 """The variables that tell a program where to connect and how to log in, as glob patterns."""
 
-_SHELL_WORDS = frozenset(
-    {".", "case", "cd", "command", "eval", "exec", "exit", "export", "for", "if", "read", "set"}
-    | {"trap", "ulimit", "umask", "unset", "until", "while"}
+_FOREGROUND_COMMAND = re.compile(
+    r"""
+    (npm|pnpm|yarn|bun)\ (run\ )?(start|dev|serve)
+    | (node|bun|python[\d.]*)\ (\S*/)?(app|bot|index|main|server)\.(py|[cm]?js|ts)
+    | (python[\d.]*\ -m\ )?(uvicorn|gunicorn|hypercorn|litellm|(flask|streamlit)\ run)
+    | (\S+\ )?manage\.py\ runserver | next\ (start|dev) | pm2-runtime | pm2\ logs
+    | pm2\ .*--no-daemon | (docker|podman)\ start\ (-a|--attach)
+    | (tail|journalctl|(docker|podman)\S*\ (.*\ )?logs)\ (.*\ )?(-f|--follow)
+    """,
+    re.VERBOSE,
 )
+_RETURNING_OPTION = re.compile(r"-[a-zA-Z]*d[a-zA-Z]*|-D|--(detach(=true)?|wait|daemon|nostream)")
+_ECOSYSTEM_SUFFIXES = frozenset({".js", ".cjs", ".mjs", ".json", ".json5", ".yml", ".yaml"})
+_ECOSYSTEM_NAME = re.compile(r"ecosystem|pm2|^process\.")
+_ECOSYSTEM_CONTENT = re.compile(r"""\bapps["']?\s*:""")
+
 _SET_BY_SHELL = frozenset({"PWD", "OLDPWD", "IFS", "PPID"})
 _COMMAND_SEPARATOR = re.compile(r"[;&|\n()]")
 _VARIABLE_REFERENCE = re.compile(r"(?<!\\)\$\{?([A-Za-z_][A-Za-z0-9_]*)")
 _VARIABLE_ASSIGNMENT = re.compile(r"(?<![\w$-])([A-Za-z_][A-Za-z0-9_]*)=(?![\"']?\$\{?\1\b)")
 
 
-def list_restart_warnings(command: str) -> Iterator[str]:
+def list_command_warnings(request: AddRequest, environ: Mapping[str, str]) -> Iterator[str]:
+    """Yield each reason why the request's command may fail or do harm as a hook."""
+    script = request.push or request.restart
+    if script is None:
+        return
+    directory = request.files[0].parent if request.files else request.directory
+    files = [str(file) for file in request.files]
+    path = choose_hook_path(environ)
+    yield from list_restart_warnings(request.restart or "", files)
+    if missing := find_missing_program((*SHELL, script), directory, path):
+        program, problem = missing
+        yield (
+            f"{program}: {problem}. The command runs in {directory}, and will fail"
+            if "/" in program
+            else f"{program} is not in your PATH, so the command will fail: check its name"
+        )
+    if variables := list_missing_variables(script, environ):
+        yield (
+            f"hooks do not inherit your environment, so the command will lack "
+            f"{format_names(variables, 10)}. If it needs such a variable, let the command load "
+            "it from a file, as in `set -a; . ~/deploy.env; COMMAND`"
+        )
+    commands = parse_script(script, directory)
+    names = {command.name for command in commands}
+    if "source" in names:
+        yield "the command runs in `sh`, which may not know `source`: write `. ./FILE` instead"
+    provided = None if names & {".", "source", "eval"} else _list_provided_variables(script)
+    for command in commands:
+        if warning := describe_foreground_command(command):
+            yield warning
+        if command.is_compose:
+            yield from list_compose_warnings(command, files, environ, provided)
+    if os.geteuid() == 0 and (risk := describe_root_risk((*SHELL, script), directory, path)):
+        yield risk
+
+
+def choose_hook_path(environ: Mapping[str, str]) -> str:
+    """Return the current PATH, with each link that ends with the session replaced by its target.
+
+    For example, fnm gives each shell its own link to the selected version of Node.js.
+    """
+    runtime = environ.get("XDG_RUNTIME_DIR")
+
+    def is_temporary(entry: Path) -> bool:
+        return "fnm_multishells" in entry.parts or bool(runtime and entry.is_relative_to(runtime))
+
+    entries = (environ.get("PATH", "").strip() or os.defpath).split(os.pathsep)
+    return os.pathsep.join(
+        os.path.realpath(entry) if is_temporary(Path(entry)) else entry for entry in entries
+    )
+
+
+def describe_foreground_command(command: SimpleCommand) -> str:
+    """Return a warning if a command probably runs until it is stopped, or else ""."""
+    words = command.words
+    if command.may_be_in_background or any(map(_RETURNING_OPTION.fullmatch, words)):
+        return ""
+    is_run = command.name in {"docker", "podman"} and words[1:2] == ("run",) and "--rm" not in words
+    line = " ".join((command.name, *words[1:], ""))
+    known = _FOREGROUND_COMMAND.match(line)
+    if is_run or (command.is_compose and "up" in words):
+        advice = "Add -d"
+    elif known is not None and line[known.end()] == " ":
+        advice = "Use a command that returns, such as `systemctl --user restart NAME`"
+    else:
+        return ""
+    return (
+        f"{command.name} seems to stay in the foreground. A hook must exit: at its timeout, rotator "
+        f"kills the command, and with it an application that the command runs. {advice}"
+    )
+
+
+def list_restart_warnings(command: str, key_files: Sequence[str] = ()) -> Iterator[str]:
     """Yield a warning for each part of a restart command that may leave the old key in use."""
     for words in _split_commands(command):
         is_compose = bool({"compose", "docker-compose", "podman-compose"} & words)
@@ -64,22 +160,41 @@ def list_restart_warnings(command: str) -> Iterator[str]:
             )
         elif keeps_containers:
             yield (
-                "`docker compose up -d` does nothing if only a mounted file has changed, and "
-                "with Podman also if only an `env_file` has. In those cases, add --force-recreate"
+                "`docker compose up -d` does nothing if only a mounted file or a file in `secrets` "
+                "has changed, and with Podman also if only an `env_file` has. In those cases, add "
+                "--force-recreate"
             )
-        elif "pm2" in words and {"restart", "reload"} & words and "--update-env" not in words:
+        elif "pm2" in words and {"restart", "reload"} & words:
+            yield from _list_pm2_warnings(words, key_files)
+
+
+def _list_pm2_warnings(words: set[str], key_files: Sequence[str]) -> Iterator[str]:
+    """Yield a warning if pm2 would restart an application with its old environment.
+
+    With an application's name, ``--update-env`` copies only the caller's environment. pm2 reads an
+    ecosystem file again only if the command names that file.
+    """
+    for file in filter(_is_ecosystem_file, map(Path, key_files)):
+        if not {file.name, "--update-env"} <= words:
+            is_here = file.parent == Path(key_files[0]).parent
+            name = shlex.quote(file.name if is_here else str(file))
             yield (
-                "pm2 keeps the old environment when it restarts an application. Unless the "
-                "application reads the file itself, add --update-env"
+                f"pm2 keeps the old key unless the command makes it read {file.name} again: use "
+                f"`pm2 restart {name} --update-env`"
             )
+            return
+    if "--update-env" not in words:
+        yield (
+            "pm2 keeps the old environment when it restarts an application. Unless the application "
+            "reads the file itself, load the file first, as in "
+            "`set -a; . ./.env; pm2 restart NAME --update-env`"
+        )
 
 
-def find_missing_program(command: str, path: str) -> str | None:
-    """Return the program that a command starts with, if it is neither in `path` nor in the shell."""
-    first_word = re.match(r"\s*([\w.-]+)(?:\s|$)", command)
-    if first_word is None or first_word[1] in _SHELL_WORDS:
-        return None
-    return None if which(first_word[1], path=path) else first_word[1]
+def _is_ecosystem_file(file: Path) -> bool:
+    return file.suffix in _ECOSYSTEM_SUFFIXES and bool(
+        _ECOSYSTEM_NAME.search(file.name) or _ECOSYSTEM_CONTENT.search(read_project_file(file))
+    )
 
 
 def list_missing_variables(command: str, environ: Mapping[str, str]) -> list[str]:
@@ -96,13 +211,17 @@ def list_missing_variables(command: str, environ: Mapping[str, str]) -> list[str
         for pattern in _VARIABLES_BY_PROGRAM[program]
     }
     patterns.update(_VARIABLE_REFERENCE.findall(command))
-    available = {*INHERITED_ENV_VARS, *_SET_BY_SHELL, *_VARIABLE_ASSIGNMENT.findall(command)}
+    available = _list_provided_variables(command)
     return sorted(
         name
         for name, value in environ.items()
         if value and name not in available
         if any(fnmatchcase(name, pattern) for pattern in patterns)
     )
+
+
+def _list_provided_variables(command: str) -> set[str]:
+    return {*INHERITED_ENV_VARS, *_SET_BY_SHELL, *_VARIABLE_ASSIGNMENT.findall(command)}
 
 
 def _split_commands(command: str) -> list[set[str]]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -27,11 +26,7 @@ from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 from rotator.core.target import HookEvent, SecretRef
 from rotator.errors import Problem
-from rotator.services.add.command_advice import (
-    find_missing_program,
-    list_missing_variables,
-    list_restart_warnings,
-)
+from rotator.services.add.command_advice import choose_hook_path, list_command_warnings
 from rotator.services.add.key_files import KeyFile, find_same_file
 from rotator.services.add.model import (
     AddPlan,
@@ -88,16 +83,7 @@ def plan_add(given: PlanInput) -> AddPlan:
         if request.push is not None
         else _plan_file_targets(given, warnings)
     )
-    warnings += list_restart_warnings(request.restart or "")
-    command = request.push or request.restart
-    if program := find_missing_program(command or "", given.environ.get("PATH", os.defpath)):
-        warnings.append(f"{program} is not in your PATH, so the command will fail: check its name")
-    if command is not None and (variables := list_missing_variables(command, given.environ)):
-        warnings.append(
-            f"hooks do not inherit your environment, so the command will lack "
-            f"{format_names(variables, 10)}. If it needs such a variable, let the command load "
-            "it from a file, as in `set -a; . ~/deploy.env; COMMAND`"
-        )
+    warnings += list_command_warnings(request, given.environ)
     plans = tuple(_plan_hooks(given, target) for target in targets)
     return AddPlan(plans, warnings=tuple(dict.fromkeys(warnings)))
 
@@ -306,7 +292,7 @@ def _plan_hook_change(
 ) -> HookChange | None:
     """Return the requested hook and the existing hook that it repeats or replaces, or None."""
     request = given.request
-    path = given.environ.get("PATH", "").strip() or os.defpath
+    path = choose_hook_path(given.environ)
     if request.push is not None:
         hook = ShellHook(name, request.push, str(request.directory), path)
     elif request.restart is not None:

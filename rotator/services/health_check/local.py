@@ -9,12 +9,12 @@ from contextlib import suppress
 
 from rotator.adapters.application_files import find_write_problem
 from rotator.adapters.audit.writer import find_audit_file_problem, is_disk_full
-from rotator.adapters.hooks import describe_missing_program
 from rotator.core.formatting import pluralize
 from rotator.core.target import Target
 from rotator.errors import RejectedError, UnreadableSecretError
 from rotator.ports import ApplicationFiles
 from rotator.services.health_check.result import CheckResult
+from rotator.services.hook_commands import find_missing_program
 from rotator.services.schedule.lookup import is_run_by_wrapper
 from rotator.wiring import Runtime, credential_sources, on_demand_secret_sources
 
@@ -90,8 +90,8 @@ def _check_hooks(runtime: Runtime) -> Iterator[CheckResult]:
         if hook.directory is not None and not os.path.isdir(hook.directory):  # noqa: PTH112 - never raises
             detail = f"its `directory` {hook.directory} does not exist"
             yield CheckResult("hook", True, detail, hint, warning=True)
-        elif problem := describe_missing_program(hook.call[0], hook.directory, hook.path):
-            yield CheckResult("hook", True, f"{hook.call[0]}: {problem}", hint, warning=True)
+        elif missing := find_missing_program(hook.call, hook.directory, hook.path):
+            yield CheckResult("hook", True, ": ".join(missing), hint, warning=True)
     if runtime.config.hooks:
         yield CheckResult("hooks", True, "not run by this check; `rotator deliver NAME` runs them")
 

@@ -22,6 +22,7 @@ from rotator.errors import ConfigurationError, OperatorActionRequiredError
 from rotator.network.sanitize import sanitize_message
 from rotator.services.connection import Caller, open_runtime
 from rotator.services.errors import CancelledError
+from rotator.services.hook_commands import describe_root_risk
 from rotator.services.root_files import find_modifiable_entry, find_modifiable_part
 from rotator.services.schedule import lookup
 from rotator.services.schedule.lookup import (
@@ -139,6 +140,7 @@ def install_schedule(
     warnings = [
         *_check_other_runners(config, job, host, caller, is_update=bool(earlier)),
         *describe_missing_secrets(config),
+        *(_list_root_risks(config) if host.is_root else ()),
         *(
             f"{entry.description} runs {entry.config}, which no longer exists: "
             f"{describe_installed(entry).removal}"
@@ -212,6 +214,19 @@ def _find_obstacles(
             "run this command as the user who owns the applications, or keep the program and the "
             "configuration in directories that only root can write to"
         )
+
+
+def _list_root_risks(config: Config) -> list[str]:
+    """Return a warning for each way in which another user could control a hook.
+
+    These are not obstacles, because root may trust the owner of an application.
+    """
+    risks = (
+        describe_root_risk(hook.call, hook.directory, hook.path)
+        for hook in config.hooks
+        if isinstance(hook.call, tuple)
+    )
+    return list(dict.fromkeys(filter(None, risks)))
 
 
 def _check_other_runners(

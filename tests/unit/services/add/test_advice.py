@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
+from rotator.services import root_files
 from rotator.services.add.command_advice import (
-    find_missing_program,
+    choose_hook_path,
+    list_command_warnings,
     list_missing_variables,
     list_restart_warnings,
 )
 from rotator.services.add.key_files import read_key_files
+from rotator.services.add.model import AddRequest
 from rotator.services.add.plan import suggest_name
+from rotator.services.hook_commands import describe_root_risk, find_missing_program
 
 KEY = "sk-or-v1-" + "ab" * 32
 
@@ -102,7 +108,168 @@ def test_only_variables_that_the_command_may_need_are_named(command, missing):
 
 @pytest.mark.parametrize(
     ("command", "missing"),
-    [("pm3 restart app", "pm3"), ("sh restart", None), ("cd app && make", None), ("A=1 pm3", None)],
+    [
+        ("pm3 restart app", "pm3"),
+        ("exec pm3; true", "pm3"),
+        ("./gone.sh", "./gone.sh"),
+        ("./bin/here", None),
+        ("here now", None),
+        ("sh restart", None),
+        ("cd app && make", None),
+        ("PATH=/opt/bin pm3", None),
+        ("f () { true; }; f", None),
+        ("wait", None),
+        ("$HOME/restart", None),
+    ],
 )
-def test_a_mistyped_program_is_noticed(command, missing):
-    assert find_missing_program(command, "/usr/bin:/bin") == missing
+def test_a_mistyped_program_is_noticed(tmp_path, command, missing):
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/here").touch(0o755)
+    found = find_missing_program(("sh", "-c", command), tmp_path, "/usr/bin:/bin:bin")
+    assert (found and found[0]) == missing
+
+
+def test_the_saved_path_has_no_link_that_a_reboot_deletes(tmp_path):
+    (tmp_path / "run").mkdir()
+    for link in ("run/shell", "current"):
+        (tmp_path / link).symlink_to(tmp_path / "node")
+    environ = {
+        "PATH": f"{tmp_path}/run/shell/bin:{tmp_path}/current/bin",
+        "XDG_RUNTIME_DIR": f"{tmp_path}/run",
+    }
+    assert choose_hook_path(environ) == f"{tmp_path}/node/bin:{tmp_path}/current/bin"
+
+
+def advise(file, command, **environ):
+    request = AddRequest(file.with_name("config.toml"), None, file.parent, (file,), command)
+    return "\n".join(list_command_warnings(request, environ))
+
+
+@pytest.mark.parametrize(
+    ("name", "command", "is_stale"),
+    [
+        ("ecosystem.config.js", "pm2 restart billing --update-env", True),
+        ("ecosystem.config.js", "pm2 restart billing", True),
+        ("shop.json", "pm2 reload all --update-env", True),
+        ("ecosystem.config.js", "pm2 restart ./ecosystem.config.js --update-env", False),
+        (".env", "pm2 restart billing --update-env", False),
+    ],
+)
+def test_pm2_must_be_given_the_ecosystem_file_that_has_the_key(tmp_path, name, command, is_stale):
+    (tmp_path / name).write_text('{"apps": []}')
+    assert (f"`pm2 restart {name} --update-env`" in advise(tmp_path / name, command)) is is_stale
+
+
+@pytest.mark.parametrize(
+    ("command", "stays"),
+    [
+        ("docker compose up --force-recreate", True),
+        ("cd app && sudo docker-compose -f a.yml up >log 2>&1", True),
+        ("docker compose up -d; docker compose logs -f", True),
+        ("docker run --env-file .env app", True),
+        ("pkill app\nnohup .venv/bin/python3 bot.py", True),
+        ("A=1 npm run start", True),
+        ("docker compose up -Vd", False),
+        ("docker compose up --wait && docker compose -f a.yml logs", False),
+        ("docker run -itd app", False),
+        ("(npm start; echo ended) >log 2>&1 &", False),
+        ("npm run start:background", False),
+        ("pm2 start 'npm start'", False),
+        ("gunicorn --daemon app:app", False),
+        ("python3 restart.py", False),
+        ("echo 'unbalanced", False),
+    ],
+)
+def test_a_foreground_command_gets_a_warning(tmp_path, command, stays):
+    assert ("foreground" in advise(tmp_path / ".env", command)) is stays
+
+
+COMPOSE = """services:
+  app:  # ${IN_COMMENT}
+    image: app:${TAG:-latest}${SUFFIX:-}
+    command: echo $$ESCAPED $HOME
+    environment:
+      - PASSED
+      - A=${PASSWORD} $UNSET ${SAME} ${OVERRIDDEN} ${API_KEY}
+"""
+
+
+@pytest.mark.parametrize(
+    ("command", "names"),
+    [
+        ("docker compose up -d", ["OVERRIDDEN", "PASSED", "PASSWORD", "TAG", "UNSET"]),
+        ("UNSET=1 TAG=2 docker-compose up -d", ["OVERRIDDEN", "PASSED", "PASSWORD"]),
+        ("cd other && docker compose --file=stack.yml up -d", ["OTHER"]),
+        ("set -a; . ~/deploy.env; docker compose up -d", []),
+        ("ssh host docker compose up -d", []),
+        ("docker compose kill -s HUP", []),
+    ],
+)
+def test_the_shell_variables_of_a_compose_file_are_named(tmp_path, command, names):
+    (tmp_path / "compose.yaml").write_text(COMPOSE)
+    (tmp_path / ".env").write_text(f"SAME=hunter2\nOVERRIDDEN=1\nAPI_KEY={KEY}\n")
+    (tmp_path / "other").mkdir()
+    (tmp_path / "other/stack.yml").write_text("name: $OTHER")
+    exported = [
+        "IN_COMMENT",
+        "ESCAPED",
+        "TAG",
+        "PASSED",
+        "PASSWORD",
+        "SAME",
+        "OVERRIDDEN",
+        "API_KEY",
+    ]
+    advice = advise(tmp_path / ".env", command, **dict.fromkeys(exported, "hunter2"))
+    listed = advice.partition(" takes ")[2].partition(" from the shell")[0]
+    assert listed.replace(" and ", " ").replace(",", "").split() == names
+    assert "hunter2" not in advice
+
+
+@pytest.mark.parametrize(
+    ("service", "command", "options"),
+    [
+        ("build: .", "up -d", ["--build"]),
+        ("build: .", "up -d --build", []),
+        ("build: .\n    env_file: .env", "up -d", []),
+        ("build: .\n    environment: [A=$API_KEY]", "up -d", []),
+        ("profiles: [ai]", "up -d", ["--profile"]),
+        ("profiles: [ai]", "--profile ai up -d", []),
+        ("profiles: [ai]", "up -d app", []),
+    ],
+)
+def test_services_that_compose_would_not_update_get_a_warning(tmp_path, service, command, options):
+    (tmp_path / "docker-compose.yml").write_text(f"services:\n  app:\n    {service}\n")
+    (tmp_path / ".env").write_text(f"API_KEY={KEY}\n")
+    advice = advise(tmp_path / ".env", f"docker compose {command}")
+    assert [option for option in ("--build", "--profile") if option in advice] == options
+
+
+@pytest.mark.parametrize(
+    ("command", "writable", "is_risky"),
+    [
+        ("./restart.sh", "restart.sh", True),
+        ("true && bash restart.sh", "restart.sh", True),
+        ("./restart.sh", "", True),
+        ("docker compose up -d", "compose.yaml", True),
+        ("make restart", "Makefile", True),
+        ("systemctl restart app", "bin", True),
+        ("./restart.sh", "Makefile", False),
+        ("cat restart.sh", "restart.sh", False),
+    ],
+)
+def test_root_is_warned_about_code_that_others_can_change(
+    tmp_path, monkeypatch, command, writable, is_risky
+):
+    monkeypatch.setattr(root_files, "_TRUSTED_USERS", {0, os.geteuid()})
+    monkeypatch.setattr(root_files, "_TRUSTED_GROUPS", {0, os.getegid()})
+    (tmp_path / "bin").mkdir()
+    for name in ("restart.sh", "compose.yaml", "Makefile"):
+        (tmp_path / name).touch(0o755)
+    hook = (("sh", "-c", command), tmp_path, "bin:/usr/bin:/bin")
+    assert not describe_root_risk(*hook)
+    (tmp_path / writable).chmod(0o757)
+    assert (f"can modify {tmp_path / writable}," in describe_root_risk(*hook)) is is_risky
+    for user, is_warned in ((0, is_risky), (1000, False)):
+        monkeypatch.setattr(os, "geteuid", lambda user=user: user)
+        assert ("as root" in advise(tmp_path / ".env", command, PATH=hook[2])) is is_warned
