@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 import shlex
+import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from rotator.config.generator import IMPORTED_FROM_COMMENT, render_string, render_strings
+from rotator.config.parsers import parse_absolute_path
 from rotator.config.targets import HookTable
 from rotator.config.toml_edit import (
     find_line_end,
@@ -15,6 +17,7 @@ from rotator.config.toml_edit import (
     find_table_lines,
     remove_table,
     remove_value,
+    set_header_comment,
     set_value,
 )
 from rotator.config.toml_positions import index_key_lines, index_value_spans
@@ -23,6 +26,7 @@ SHELL = ("sh", "-c")
 """How the hooks that `rotator add` writes run their command."""
 
 _HOOK_TIMEOUT = "5m"
+_LABEL_PREFIX = "# written by `rotator add "
 
 _LIMIT_COMMENT = re.compile(
     r"(?:# This target's key has .*\n(?:#   .*\n)*)?# key = \{ limit = .*(?:\n|\Z)"
@@ -73,7 +77,12 @@ def render_hook_label(file: str | None) -> str:
     settings alone do not show which hook a changed command replaces.
     """
     subject = "--push" if file is None else render_string(file)
-    return f"# written by `rotator add {subject}`"
+    return f"{_LABEL_PREFIX}{subject}`"
+
+
+def is_hook_label(comment: str) -> bool:
+    """Return whether the comment after a ``[[hook]]`` header is a label, and nothing else."""
+    return comment.startswith(_LABEL_PREFIX) and comment.endswith("`")
 
 
 def describe_hook(table: HookTable) -> str:
@@ -94,9 +103,29 @@ def read_hook_labels(text: str) -> tuple[str, ...]:
 
 def update_hook(text: str, index: int, hook: ShellHook) -> str:
     """Return the text with a new command, directory and PATH in an existing hook."""
-    values = {"call": [*SHELL, hook.command], "directory": hook.directory, "path": hook.path}
-    for key, value in values.items():
-        text = set_value(text, ("hook", index, key), value)
+    text = set_value(text, ("hook", index, "call"), [*SHELL, hook.command])
+    return move_hook(text, index, hook.directory, hook.path, hook.file)
+
+
+def move_hook(text: str, index: int, directory: str, path: str | None, file: str | None) -> str:
+    """Return the text with a hook in another directory. None keeps its PATH or its label.
+
+    A hook that the operator wrote gets no label, so that `rotator add` never replaces its command.
+    """
+    text = set_value(text, ("hook", index, "directory"), directory)
+    if path is not None:
+        text = set_value(text, ("hook", index, "path"), path)
+    if file is not None and is_hook_label(read_hook_labels(text)[index]):
+        text = set_header_comment(text, ("hook", index), render_hook_label(file))
+    return text
+
+
+def replace_file(text: str, index: int, old: str, new: str) -> str:
+    """Return the text with another path in the place of one in a target's `files`."""
+    files = tomllib.loads(text)["target"][index]["files"]
+    for position, file in enumerate(files):
+        if str(parse_absolute_path(file)) == old:
+            text = set_value(text, ("target", index, "files", position), new)
     return text
 
 

@@ -50,6 +50,14 @@ def set_value(text: str, path: KeyPath, value: object) -> str:
     return _verify(_set(text, path, value), expected, path)
 
 
+def set_header_comment(text: str, path: KeyPath, comment: str) -> str:
+    """Return the text with another comment in the place of the one after a table's header."""
+    header = next(item for item in _list_statements(text, path) if item.path == path)
+    end = find_line_end(text, header.span.stop)
+    span = slice(text.index("#", header.span.stop, end), len(text[:end].rstrip("\r\n")))
+    return _verify(_splice(text, span, comment), tomllib.loads(text), path)
+
+
 def remove_value(text: str, path: KeyPath) -> str:
     """Return the text without an existing key, table or array element. Comments beside it stay."""
     expected = tomllib.loads(text)

@@ -90,12 +90,17 @@ class LastRun:
             return self.is_stale(now)
         return self.history.has_missed_two_runs(now)
 
+    @property
+    def may_daemon_be_running(self) -> bool:
+        """Whether a daemon wrote the record, and has not recorded that it stopped."""
+        return self.next_at is not None and self.next_at > self.at
+
     def is_daemon_running(self, now: datetime) -> bool:
         """Return whether a daemon seems to be running.
 
         A daemon that was killed seems to be running until its record is stale.
         """
-        return self.next_at is not None and self.next_at > self.at and not self.is_stale(now)
+        return self.may_daemon_be_running and not self.is_stale(now)
 
     def is_healthy(self, now: datetime) -> bool:
         """Return whether the record is current, and its process can write the audit trail."""

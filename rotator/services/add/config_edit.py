@@ -62,9 +62,15 @@ def _edit_targets_and_hooks(plan: AddPlan, config: Config, text: str) -> str:
 
 
 def _edit_target(text: str, config: Config, index: int, plan: TargetPlan) -> str:
-    """Return the text with a plan's files in the `files` of an existing target."""
+    """Return the text with a plan's files in an existing target, and with its moved hooks."""
+    replaced = {move.new: move.old for move in plan.file_moves}
     for file in plan.new_files:
-        text = toml_edit.append_element(text, ("target", index, "files"), file)
+        if file in replaced:
+            text = editor.replace_file(text, index, replaced[file], file)
+        else:
+            text = toml_edit.append_element(text, ("target", index, "files"), file)
+    for move in plan.hook_moves:
+        text = editor.move_hook(text, move.index, move.directory, move.path, move.file)
     imported = config.targets[index].imported_from
     for position in reversed(range(len(imported))):
         if imported[position] in plan.moved_files:

@@ -91,6 +91,31 @@ class HookChange:
 
 
 @dataclass(frozen=True, slots=True)
+class FileMove:
+    """A file in a target's `files` that is gone, and the file that takes its place."""
+
+    old: str
+    new: str
+
+
+@dataclass(frozen=True, slots=True)
+class HookMove:
+    """An existing hook that follows its application to another directory.
+
+    Attributes:
+        index: the hook's position in the configuration.
+        path: the command's ``PATH`` variable, or None if the hook sets none.
+        file: the new path of the file that the hook's label names, or None if the label stays.
+    """
+
+    index: int
+    command: str
+    directory: str
+    path: str | None
+    file: str | None
+
+
+@dataclass(frozen=True, slots=True)
 class TargetPlan:
     """What `add` does for one target.
 
@@ -98,6 +123,8 @@ class TargetPlan:
         matches: the target's keys in the request's files.
         new_files: the files that the target's `files` lacks.
         moved_files: each file that leaves `imported_from`, as that setting spells it.
+        file_moves: the files that are gone, each with the one of `new_files` that replaces it.
+        hook_moves: the hooks that follow `file_moves`. They are changed before `hook` is.
         other_hooks: a description of each other hook that runs for the target's new keys.
         imported_key: the hash of a key that is copied into the store, and becomes the served key.
         displaced_key: the hash of the served key that `imported_key` turns into an old key.
@@ -116,6 +143,8 @@ class TargetPlan:
     matches: tuple[KeyMatch, ...] = ()
     new_files: tuple[str, ...] = ()
     moved_files: tuple[str, ...] = ()
+    file_moves: tuple[FileMove, ...] = ()
+    hook_moves: tuple[HookMove, ...] = ()
     hook: HookChange | None = None
     other_hooks: tuple[str, ...] = ()
     imported_key: str | None = None
@@ -130,8 +159,8 @@ class TargetPlan:
 
     @property
     def changes_hook(self) -> bool:
-        """Whether a hook is added or replaced."""
-        return self.hook is not None and not self.hook.is_unchanged
+        """Whether a hook is added, replaced or moved."""
+        return bool(self.hook_moves) or (self.hook is not None and not self.hook.is_unchanged)
 
     @property
     def changes_config(self) -> bool:

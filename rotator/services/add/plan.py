@@ -15,6 +15,7 @@ from rotator.config.editor import (
     SHELL,
     ShellHook,
     describe_hook,
+    is_hook_label,
     read_hook_labels,
     render_hook_label,
 )
@@ -36,6 +37,12 @@ from rotator.services.add.model import (
     KeyMatch,
     TargetOrigin,
     TargetPlan,
+)
+from rotator.services.add.moves import (
+    is_gone,
+    list_move_warnings,
+    match_moved_files,
+    plan_hook_moves,
 )
 from rotator.services.add.ownership import Inventory, assign_keys, format_key_problem
 from rotator.services.add.state import StoredTarget
@@ -85,7 +92,16 @@ def plan_add(given: PlanInput) -> AddPlan:
     )
     warnings += list_command_warnings(request, given.environ)
     plans = tuple(_plan_hooks(given, target) for target in targets)
+    for plan in plans:
+        warnings += list_move_warnings(plan, _list_files(given, plan.name))
+        warnings += _list_push_warnings(plan)
     return AddPlan(plans, warnings=tuple(dict.fromkeys(warnings)))
+
+
+def _list_files(given: PlanInput, name: str) -> tuple[str, ...]:
+    """Return the `files` that a target has in the existing configuration."""
+    stored = given.inventory.store.targets.get(name)
+    return stored.configured.files if stored and stored.configured else ()
 
 
 # --- keys in files -------------------------------------------------------------------------------
@@ -163,14 +179,15 @@ def _plan_existing_target(
     outdated = files.keys() - {match.file for match in matches if match.key_hash == served_key}
     is_pending = ledger is not None and ledger.announced not in {None, served_key}
     problem = "" if takeover else _describe_served_key_problem(given.inventory, stored)
+    listed = _list_files(given, stored.name)
+    new_files = tuple(file for file in files if not find_same_file(file, listed))
     return TargetPlan(
         stored.name,
         stored.secret,
         TargetOrigin.CONFIGURATION if target else TargetOrigin.STORE,
         matches=tuple(matches),
-        new_files=tuple(
-            file for file in files if not find_same_file(file, target.files if target else ())
-        ),
+        new_files=new_files,
+        file_moves=match_moved_files(listed, new_files),
         moved_files=tuple(filter(None, moved)),
         imported_key=takeover,
         displaced_key=stored.served_key if takeover else None,
@@ -275,7 +292,15 @@ def _plan_hooks(given: PlanInput, plan: TargetPlan) -> TargetPlan:
         if HookEvent(table.on) is HookEvent.PUBLISHED
         if any(fnmatchcase(plan.name, pattern) for pattern in table.targets)
     }
-    change = _plan_hook_change(given, plan.name, hooks)
+    labels = list(read_hook_labels(given.text))
+    moves = tuple(plan_hook_moves(plan, hooks, labels))
+    for move in moves:
+        settings = {"directory": Path(move.directory), "path": move.path}
+        hooks[move.index] = hooks[move.index].model_copy(update=settings)
+        if move.file is not None:
+            labels[move.index] = render_hook_label(move.file)
+    hook = _build_hook(given, plan)
+    change = _plan_hook_change(given, hook, hooks, labels) if hook else None
     others = tuple(
         describe_hook(table)
         for index, table in hooks.items()
@@ -284,22 +309,32 @@ def _plan_hooks(given: PlanInput, plan: TargetPlan) -> TargetPlan:
     # rotator cannot read back a pushed key, so a new destination must get the key now.
     is_new_push = change is not None and change.hook.is_push and not change.is_unchanged
     delivers = plan.delivers or (is_new_push and not plan.problem)
-    return replace(plan, hook=change, other_hooks=others, delivers=delivers)
+    return replace(plan, hook=change, hook_moves=moves, other_hooks=others, delivers=delivers)
 
 
-def _plan_hook_change(
-    given: PlanInput, name: str, hooks: Mapping[int, HookTable]
-) -> HookChange | None:
-    """Return the requested hook and the existing hook that it repeats or replaces, or None."""
+def _build_hook(given: PlanInput, plan: TargetPlan) -> ShellHook | None:
+    """Return the hook that the request asks for, or None."""
     request = given.request
     path = choose_hook_path(given.environ)
     if request.push is not None:
-        hook = ShellHook(name, request.push, str(request.directory), path)
-    elif request.restart is not None:
-        file = given.files[0].path
-        hook = ShellHook(name, request.restart, str(Path(file).parent), path, file)
-    else:
+        return ShellHook(plan.name, request.push, str(request.directory), path)
+    if request.restart is None:
         return None
+    own = {match.file for match in plan.matches}
+    file = next(file.path for file in given.files if file.path in own)
+    directory = Path(given.files[0].path).parent
+    # A file below the first file's directory is part of the same application, such as one service
+    # of a Compose stack. A file elsewhere, with a key of its own, belongs to another application.
+    if not Path(file).is_relative_to(directory):
+        directory = Path(file).parent
+    return ShellHook(plan.name, request.restart, str(directory), path, file)
+
+
+def _plan_hook_change(
+    given: PlanInput, hook: ShellHook, hooks: Mapping[int, HookTable], labels: Sequence[str]
+) -> HookChange:
+    """Return the requested hook with the existing hook that it repeats or replaces."""
+    name = hook.target
     candidates = {index: table for index, table in hooks.items() if table.push is hook.is_push}
     for index, table in candidates.items():
         if table.call == (*SHELL, hook.command) and find_same_file(
@@ -311,13 +346,38 @@ def _plan_hook_change(
     known = [file for target in given.config.targets for file in target.files]
     spellings = [find_same_file(file.path, known) or file.path for file in given.files]
     own_labels = set(map(render_hook_label, spellings)) or {render_hook_label(None)}
-    labels = read_hook_labels(given.text)
     for index, table in candidates.items():
         # A push command in another directory has another destination, which still needs the key.
         is_same_place = not hook.is_push or find_same_file(hook.directory, [str(table.directory)])
         if labels[index] in own_labels and table.targets == (name,) and is_same_place:
             return HookChange(hook, index, describe_hook(table))
+    # A hook whose directory is gone can never run again, unless it follows a listed file.
+    listed_labels = set(map(render_hook_label, _list_files(given, name)))
+    for index, table in candidates.items():
+        is_own = table.targets == (name,) and is_hook_label(labels[index])
+        is_left_over = (
+            table.call == (*SHELL, hook.command)
+            if hook.is_push
+            else labels[index] not in listed_labels
+        )
+        if is_own and is_left_over and table.directory and is_gone(table.directory):
+            return HookChange(hook, index, describe_hook(table))
     return HookChange(hook)
+
+
+def _list_push_warnings(plan: TargetPlan) -> Iterator[str]:
+    """Yield a warning if a push command replaces another, which may have another destination."""
+    change = plan.hook
+    if (
+        change
+        and change.hook.is_push
+        and change.replaced_command not in {None, change.hook.command}
+    ):
+        yield (
+            f"`{change.replaced_command}` gets no more keys of {plan.name}. If it has another "
+            "destination, the key there stops working after the next rotation. To keep both "
+            "destinations, add each with its own --name, or each from its own directory"
+        )
 
 
 def _needs_new_path(table: HookTable, hook: ShellHook) -> bool:

@@ -91,7 +91,7 @@ def _parse_hash_prefix(value: str) -> str:
     "--restart",
     type=_parse_command,
     metavar="COMMAND",
-    help="Run this shell command after each new key is written, in the first FILE's directory.",
+    help="Run this shell command after each new key is written, in the application's directory.",
 )
 @click.option(
     "--push",
@@ -146,6 +146,7 @@ def add(
     The command shows what it will do, and asks once. If you have no configuration, it creates one
     with an embedded store, and takes the management key from OPENROUTER_MANAGEMENT_KEY or a prompt.
     Repeating the command changes nothing, and repeating it with another COMMAND replaces the hook.
+    After an application has moved, name its new FILE, which replaces the file that is gone.
 
     \b
     Examples:

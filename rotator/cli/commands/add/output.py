@@ -103,6 +103,11 @@ def _list_rows(target: TargetPlan) -> Iterator[Row]:
                 yield "", f"line {number}: {line}{' (an old key)' if is_old else ''}"
             if hidden := match.count - len(match.lines):
                 yield "", f"and {pluralize(hidden, 'more line')}"
+    for move in target.file_moves:
+        yield "Moved", f"{move.new} replaces {move.old}, which is gone"
+    for moved in target.hook_moves:
+        if target.hook is None or moved.index != target.hook.index:
+            yield "", f"`{moved.command}` will run in {moved.directory}"
     for file in target.moved_files:
         yield "Moves", f"{file} from `imported_from` to `files`"
     if target.hook is not None:
@@ -221,10 +226,9 @@ def _list_notes(result: AddResult) -> Iterator[str]:
         yield f"Later commands also read the management key from {variable}."
     if not plan.changes_config:
         return
-    is_running = _is_daemon_running(result)
-    if plan.new_store is not None and not is_running:
+    if result.last_run is None or not result.last_run.may_daemon_be_running:
         return
-    subject = "The running daemon" if is_running else "If a daemon is running, it"
+    subject = "The running daemon" if _is_daemon_running(result) else "If a daemon is running, it"
     if plan.new_store is not None or any(target.changes_hook for target in plan.targets):
         yield f"{subject} needs a restart, because it reads hooks only when it starts."
     elif plan.network_changes:

@@ -72,8 +72,7 @@ def test_another_command_replaces_only_the_hook_of_the_same_file(user):
     assert "Also runs web" in user.add(worker, "--restart", "worker")
     output = user.add(worker, "--restart", "worker 2")
     assert "instead of: worker" in output
-    assert "needs a restart" in output
-    assert "needs a reload" in user.add(user.write("third.env", user.key))
+    assert "daemon" not in output
     assert user.commands() == ["web", "worker 2"]
 
 
@@ -327,6 +326,15 @@ def test_no_second_schedule_is_suggested(user, monkeypatch, has_daemon, has_sche
     output = user.add(".env")
     assert "service install" not in output
     assert ("The running daemon needs a restart" in output) is has_daemon
+
+
+def test_a_daemon_that_is_overdue_may_still_be_running(user, monkeypatch):
+    user.add(".env")
+    at = user.stand.times() - timedelta(hours=1)
+    last_run = LastRun(at, "host", next_at=at + LIVENESS_INTERVAL)
+    monkeypatch.setattr(state, "read_last_run", lambda *_: (last_run, ""))
+    assert "If a daemon is running, it needs a reload" in user.add(user.write("b.env", user.key))
+    assert "it needs a restart" in user.add(".env", "--restart", "true")
 
 
 def test_with_vault_the_command_prints_tables_that_work(user):
