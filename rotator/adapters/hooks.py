@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import hmac
 import json
 import os
+import pwd
 import re
 import select
 import signal
 import subprocess
+import termios
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
@@ -23,7 +27,7 @@ from urllib.parse import quote, urlsplit
 
 from rotator import __version__
 from rotator.core.target import NOTIFY_HOOK, HookEvent, HookInfo
-from rotator.errors import ConfigurationError, TransientError
+from rotator.errors import CommandFailedError, ConfigurationError, TransientError
 from rotator.network.connector import TCP_NODELAY, connect
 from rotator.network.deadline import DeadlineResponse
 from rotator.network.failures import describe_network_error
@@ -58,8 +62,21 @@ _NOTIFICATION_TEMPLATES = {
 }
 """The title and the text of each notification."""
 
-INHERITED_ENV_VARS = ("PATH", "HOME", "LANG", "DBUS_SESSION_BUS_ADDRESS", "XDG_RUNTIME_DIR")
+INHERITED_ENV_VARS = (
+    "PATH",
+    "HOME",
+    "USER",
+    "LOGNAME",
+    "LANG",
+    "DBUS_SESSION_BUS_ADDRESS",
+    "XDG_RUNTIME_DIR",
+)
 """The environment variables that a command inherits. Any other variable may contain a secret."""
+
+_UNREAD_INPUT = (
+    "did not read the key from its standard input. Unless the command reads $ROTATOR_FILE instead, "
+    "it may have stored an empty value: rotator does not pass the key in a variable or an argument."
+)
 
 
 def describe_missing_program(
@@ -107,6 +124,41 @@ def _open_output_pipe() -> Iterator[tuple[int, int]]:
             # `communicate` closes the shell's input, and later collects its exit status.
             stack.callback(threading.Thread(target=reader.communicate, daemon=True).start)
         yield read_end, write_end
+
+
+@contextmanager
+def _open_input_pipe(key: Secret | None) -> Iterator[int]:
+    """Yield a command's standard input: the read end of a pipe that contains the key, if any.
+
+    rotator keeps that end open, so that it can tell afterwards whether the key was read.
+    """
+    if key is None:
+        yield subprocess.DEVNULL
+        return
+    read_end, write_end = os.pipe()
+    try:
+        with os.fdopen(write_end, "wb") as writer:
+            writer.write(key.reveal().encode())  # a key is far smaller than a pipe's buffer
+        yield read_end
+    finally:
+        os.close(read_end)
+
+
+def _has_unread_data(pipe: int) -> bool:
+    """Return whether a pipe has data. It stays there, because a background process may read it."""
+    unread = fcntl.ioctl(pipe, termios.FIONREAD, bytes(4))
+    return any(unread)
+
+
+def _build_environment(facts: Mapping[str, str], path: str | None) -> dict[str, str]:
+    """Return a command's minimal environment, with a ``ROTATOR_*`` variable for each fact."""
+    environment = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
+    with suppress(KeyError):  # a container's user may have no name
+        # cron does not set USER, and a command must behave there as it did in a terminal.
+        user = pwd.getpwuid(os.getuid()).pw_name
+        environment = {"USER": user, "LOGNAME": user} | environment
+    environment |= {f"ROTATOR_{name.upper()}": value for name, value in facts.items()}
+    return environment if path is None else environment | {"PATH": path}
 
 
 def _find_program_name(command: tuple[str, ...]) -> str:
@@ -176,8 +228,11 @@ class Hook:
         """Return whether the target's name matches one of the hook's glob patterns."""
         return any(fnmatchcase(target, pattern) for pattern in self.targets)
 
-    def run(self, facts: Mapping[str, str], key: Secret | None = None) -> None:
+    def run(self, facts: Mapping[str, str], key: Secret | None = None) -> str:
         """Run the hook, passing it `facts` about the event. Only a push hook is given `key`.
+
+        Returns:
+            A warning, as the rest of a sentence about the hook, or "".
 
         Raises:
             TransientError: the hook failed or timed out.
@@ -192,46 +247,41 @@ class Hook:
         elif isinstance(self.call, str):
             self._call_webhook(self.call, facts)
         else:
-            self._run_command(self.call, facts, key if self.push else None)
+            return self._run_command(self.call, facts, key if self.push else None)
+        return ""
 
     def _run_command(
         self, command: tuple[str, ...], facts: Mapping[str, str], key: Secret | None
-    ) -> None:
-        """Run a command with a minimal environment, plus a ``ROTATOR_*`` variable per fact.
+    ) -> str:
+        """Run a command, and return a warning if it did not read the key, or else "".
 
         Raises `TransientError` if the command cannot start, times out or exits with an error.
         """
-        environment = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
-        environment |= {f"ROTATOR_{name.upper()}": value for name, value in facts.items()}
-        if self.path is not None:
-            environment["PATH"] = self.path
         name = _find_program_name(command)
         try:
             with (
                 _open_output_pipe() as (read_end, write_end),
+                _open_input_pipe(key) as stdin,
                 subprocess.Popen(
                     command,
-                    stdin=subprocess.DEVNULL if key is None else subprocess.PIPE,
+                    stdin=stdin,
                     stdout=write_end,
                     stderr=write_end,
-                    bufsize=0,
                     cwd=self.directory,
-                    env=environment,
+                    env=_build_environment(facts, self.path),
                     start_new_session=True,  # so that a timeout can kill its children too
                 ) as process,
             ):
-                if key is not None and process.stdin is not None:
-                    with suppress(BrokenPipeError), process.stdin:  # the exit code says why
-                        process.stdin.write(key.reveal().encode())
                 output, exit_code = self._wait_and_read_output(process, read_end)
+                is_key_unread = key is not None and _has_unread_data(stdin)
         except OSError as error:
             detail = self._describe_start_failure(command[0], error)
             raise TransientError("hook", name, detail) from None
         if exit_code != 0:
             timed_out = f"timed out after {self.timeout:.0f} s"
             cause = timed_out if exit_code is None else f"exit code {exit_code}"
-            detail = f"{cause}: {_summarize_output(output, key)}".rstrip(": ")
-            raise TransientError("hook", name, detail)
+            raise CommandFailedError(name, cause, _summarize_output(output, key))
+        return _UNREAD_INPUT if is_key_unread else ""
 
     def _describe_start_failure(self, program: str, error: OSError) -> str:
         """Return why a command could not be started."""
@@ -320,24 +370,58 @@ class ConfiguredHooks:
         locate_file: Callable[[str], Path | None] = lambda _: None,
     ) -> None:
         """Use hooks. `locate_file` returns the file of a secret, if the store has files."""
-        self._hooks = {_identify(position, hook): hook for position, hook in enumerate(hooks)}
+        self._hooks = dict(zip(_identify(hooks), hooks, strict=True))
         self._locate_file = locate_file
 
     def find(self, target: str) -> tuple[HookInfo, ...]:
         """Return a target's hooks, in the order of the configuration."""
         return tuple(info for info, hook in self._hooks.items() if hook.applies_to(target))
 
-    def run(self, hook: HookInfo, facts: Mapping[str, str], key: Secret | None = None) -> None:
-        """Run one hook. A failure raises `TransientError`.
+    def run(self, hook: HookInfo, facts: Mapping[str, str], key: Secret | None = None) -> str:
+        """Run one hook, and return a warning or "". A failure raises `TransientError`.
 
         If the secret in `facts` has a file, its path is added as the fact ``file``.
         """
         if "secret" in facts and (file := self._locate_file(facts["secret"])) is not None:
             facts = {**facts, "file": str(file)}
-        self._hooks[hook].run(facts, key)
+        return self._hooks[hook].run(facts, key)
 
 
-def _identify(position: int, hook: Hook) -> HookInfo:
-    """Return a hook's description. Its id is a digest, because a webhook URL may be a credential."""
-    settings = json.dumps([position, hook.call, str(hook.directory), hook.push])
-    return HookInfo(hashlib.sha256(settings.encode()).hexdigest()[:16], hook.on, hook.push)
+def _identify(hooks: Iterable[Hook]) -> Iterator[HookInfo]:
+    """Yield each hook's description.
+
+    The id is a digest, because a webhook URL may be a credential. It does not depend on the hook's
+    position, so that the removal of one hook does not repeat those that have succeeded.
+    """
+    seen: Counter[str] = Counter()
+    for number, hook in enumerate(hooks, start=1):
+        settings = json.dumps([hook.on, hook.targets, hook.call, str(hook.directory), hook.push])
+        seen[settings] += 1
+        yield HookInfo(
+            hashlib.sha256(f"{settings} {seen[settings]}".encode()).hexdigest()[:16],
+            hook.on,
+            hook.push,
+            is_command=not isinstance(hook.call, str),
+            application=str(hook.directory) if _has_form_of_add(hook) else None,
+            name=_format_name(number, hook),
+        )
+
+
+def _has_form_of_add(hook: Hook) -> bool:
+    """Return whether a hook is a shell command for one target, with a directory and a PATH."""
+    has_one_target = len(hook.targets) == 1 and not re.search(r"[*?\[]", hook.targets[0])
+    has_settings = hook.directory is not None and hook.path is not None
+    return hook.call[:-1] == ("sh", "-c") and has_one_target and has_settings
+
+
+def _format_name(number: int, hook: Hook) -> str:
+    """Return a name such as ``push hook #2 (gh in /srv/shop)``, with the hook's position."""
+    if isinstance(hook.call, str):
+        is_notification = hook.call == NOTIFY_HOOK
+        subject = (
+            "notification" if is_notification else f"webhook at {urlsplit(hook.call).hostname}"
+        )
+    else:
+        place = "" if hook.directory is None else f" in {hook.directory}"
+        subject = f"{_find_program_name(hook.call)}{place}"
+    return f"{'push hook' if hook.push else 'hook'} #{number} ({subject})"

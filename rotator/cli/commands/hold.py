@@ -45,7 +45,8 @@ def hold(
     """Pause the rotation of the target NAME. Its keys keep working.
 
     While a target is on hold, rotator does not rotate its key on schedule, and does not disable or
-    delete its old keys. You can still rotate it manually with `rotator rotate NAME`.
+    delete its old keys. It retries a failed hook only if the application's key is revoked. You can
+    still run `rotator rotate NAME` and `rotator deliver NAME`.
 
     The hold lasts until you run `rotator release NAME`, or until the day given with --until. If a
     change to the target is in progress, the command waits for it to finish.

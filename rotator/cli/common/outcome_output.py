@@ -72,7 +72,7 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
 
 
 def warn_about_files(outcomes: Iterable[Outcome]) -> None:
-    """Warn about known files that have an old key or that git could commit, also with --json."""
+    """Print the warnings about each delivery's files and hooks, also with --json."""
     for outcome in outcomes:
         for warning in outcome.delivery.warnings if outcome.delivery is not None else ():
             warn(f"{outcome.name}: {warning}")

@@ -142,9 +142,7 @@ def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None
         status = row.view
         sentences = [finding.sentence for finding in status.displayed_findings]
         if status.failure is not None:
-            sentences.append(
-                f"failing {format_failure(status.failure, status.consumer_impact, now)}"
-            )
+            sentences.append(f"failing {format_failure(status, status.failure, now)}")
         if row.next_attachments:
             sentences.append(
                 f"the next key gets {', '.join(f'the {attachment}' for attachment in row.next_attachments)}"

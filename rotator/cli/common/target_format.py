@@ -117,7 +117,7 @@ def _detail_lines(status: TargetStatus, now: datetime) -> Iterator[tuple[str, st
     if status.claim is not None and status.claim_expires_at is not None:
         yield "changing", _format_claim(status.claim, status.claim_expires_at, now)
     if status.failure is not None:
-        yield "failing", format_failure(status.failure, status.consumer_impact, now)
+        yield "failing", format_failure(status, status.failure, now)
     for finding in status.displayed_findings:
         yield "note", finding.sentence
 
@@ -190,14 +190,16 @@ def _format_claim(claim: Claim, expires_at: datetime, now: datetime) -> str:
     return f"{summary}. If that process has crashed, another one takes over {format_time_until(expires_at, now)}."
 
 
-def format_failure(failure: FailureRecord, consumer_impact: str, now: datetime) -> str:
+def format_failure(status: TargetStatus, failure: FailureRecord, now: datetime) -> str:
     """Return a failure's description: how often and why, the impact, and the next retry."""
     times = "once" if failure.count == 1 else f"{failure.count} times in a row"
     retry = f"Next retry {format_time_until(failure.next_try, now)}."
-    if failure.next_try <= now:
+    if status.is_retry_held:
+        retry = f"The hold stops the retries; `rotator deliver {status.target.name}` retries now."
+    elif failure.next_try <= now:
         retry = "A retry is due; `rotator run --once` retries now."
     cause = failure.reason.describe(failure.detail).rstrip(". ")
-    return f"{times} since {format_timestamp(failure.since)}: {cause}. {consumer_impact} {retry}"
+    return f"{times} since {format_timestamp(failure.since)}: {cause}. {status.consumer_impact} {retry}"
 
 
 def _format_time(status: TargetStatus, at: datetime, now: datetime) -> str:

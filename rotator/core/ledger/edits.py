@@ -546,6 +546,8 @@ class RecordSecretDrift:
         previous = ledger.served
         if self.served is not None:
             ledger = _note_replaced_delivery(ledger, self.served.hash)
+            if previous is None or previous.hash != self.served.hash:
+                ledger = _clear_hook_failure(ledger)  # it must not delay the new key's delivery
         if previous is not None and (self.served is None or self.served.hash != previous.hash):
             ledger = _retire_served_key(ledger, since=self.at, why=self.why)
         if self.served is not None:

@@ -209,6 +209,8 @@ class DeliverKey:
         replacements: the files to change.
         up_to_date: the paths of the remaining files that have the served key.
         problems: a sentence for each remaining file that cannot get the key.
+        repairs: the paths in `replacements` that got the key before, and have an invalid key now.
+        postponed: the ids of the hooks and the paths of the files that must not be repeated yet.
     """
 
     code: ClassVar[str] = "Announce"
@@ -220,6 +222,8 @@ class DeliverKey:
     replacements: tuple[KeyReplacement, ...] = ()
     up_to_date: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
+    repairs: tuple[str, ...] = ()
+    postponed: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

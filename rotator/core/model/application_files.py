@@ -33,12 +33,39 @@ class DeliveryProgress:
     Attributes:
         publication: identifies the publication of the key that is being delivered.
         files: the paths of the files that got the key.
-        hooks: the ids of the hooks that succeeded since a file last changed.
+        hooks: the ids of the hooks that succeeded since a file that they may read last changed.
     """
 
     publication: str = ""
     files: frozenset[str] = frozenset()
     hooks: frozenset[str] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class DeliveryAttempts:
+    """The failures and repairs of one key's delivery (`rotator.core.rules.delivery_retries`).
+
+    Attributes:
+        publication: identifies the publication of the key.
+        count: the number of attempts in which a hook failed or a file was repaired.
+        last_at: when the latest of them began, by the store's clock, or None.
+        hooks: the ids of the hooks whose last run failed.
+        files: the paths of the files that were repaired.
+    """
+
+    publication: str = ""
+    count: int = 0
+    last_at: datetime | None = None
+    hooks: frozenset[str] = frozenset()
+    files: frozenset[str] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class HookResult:
+    """A hook that succeeded, and a warning about its run or ""."""
+
+    hook: str
+    warning: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,8 +79,7 @@ class DeliveryRecord:
         files, imported_from: the target's settings, for processes whose configuration lacks the
             target. Such a process retires the target's old keys too.
         progress: the progress of the pending delivery.
-        repair_count: how often in a row a file had an invalid key again soon after its repair.
-        repaired_at: when the latest repair was due, or None.
+        attempts: the failures and repairs of the latest key that had any.
         overwritten: the SHA-256 of the foreign key that an operator last had overwritten in the
             secret, or "". The ledger cannot track that key, but `files` may still have it.
     """
@@ -61,6 +87,5 @@ class DeliveryRecord:
     files: tuple[str, ...] = ()
     imported_from: tuple[str, ...] = ()
     progress: DeliveryProgress = DeliveryProgress()
-    repair_count: int = 0
-    repaired_at: datetime | None = None
+    attempts: DeliveryAttempts = DeliveryAttempts()
     overwritten: str = ""

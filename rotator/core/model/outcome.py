@@ -39,14 +39,15 @@ class DeliveryReport:
 
     Attributes:
         files: the paths in the target's `files` that have the served key.
-        was_pushed: whether a push hook has received the key.
-        was_restarted: whether the target has `files`, and its hooks have succeeded for the key.
+        was_pushed: whether this command ran all push hooks, and each read the key.
+        was_restarted: whether the target has `files`, and this command ran all its hooks.
         has_hooks: whether the target has `published` hooks. Without them, a restart is left to the
             operator.
         is_in_file: whether applications read the key from a file, which most do only at startup.
         has_failed: whether the target has `files` or a push hook, and the key was not delivered.
             The outcome's detail has the cause.
-        warnings: sentences about known files that have an old key, or that git could commit.
+        warnings: sentences about hooks, and about known files that have an old key or that git
+            could commit.
     """
 
     files: tuple[str, ...] = ()

@@ -6,30 +6,43 @@ once for a newly served key, and may run again after a crash.
 rotator does not fight other writers. After a delivery, it writes a file again only if the file's
 key no longer works. An old key that is written back and still works stays in the file, where it
 keeps that key enabled (`rotator.core.rules.not_switched`).
+
+`rotator.core.rules.hook_order` decides which hooks a failure stops, and
+`rotator.core.rules.delivery_retries` how often a step is repeated.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import replace
-from datetime import datetime, timedelta
+from collections.abc import Collection, Iterator
+from datetime import datetime
 
 from rotator.core.formatting import format_names
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import RemovalMode, RetiringKey, ServedKey
 from rotator.core.model.actions import (
     DeliverKey,
+    Finding,
     KeyReplacement,
     NeedKeyLookup,
     Plan,
     UpdateLedger,
 )
-from rotator.core.model.application_files import DeliveryProgress, DeliveryRecord, ObservedFile
+from rotator.core.model.application_files import DeliveryProgress, HookResult, ObservedFile
 from rotator.core.model.outcome import DeliveryReport
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.retirement import plan_retirement
 from rotator.core.reasons import Reason
+from rotator.core.rules.conditions import compute_blocker_expiry
+from rotator.core.rules.delivery_retries import (
+    compute_wait_end,
+    find_attempts,
+    identify_publication,
+    is_outage,
+    is_retry_held,
+    list_postponed_steps,
+)
 from rotator.core.rules.desired_state import is_compromised
+from rotator.core.rules.hook_order import find_stopping_hook, is_waiting_for_files
 from rotator.core.rules.known_files import (
     describe_unusable_file,
     format_copy_advice,
@@ -39,11 +52,7 @@ from rotator.core.rules.known_files import (
     list_keys_in_file,
     select_delivery_files,
 )
-from rotator.core.scheduling.schedule import compute_backoff
-from rotator.core.target import HookEvent
-
-_REPAIR_HOLDS_FOR = timedelta(minutes=10)
-"""A file that needs another repair within this time is being overwritten after each restart."""
+from rotator.core.target import HookEvent, HookInfo
 
 
 def plan_delivery(snapshot: Snapshot) -> Plan | None:
@@ -52,9 +61,9 @@ def plan_delivery(snapshot: Snapshot) -> Plan | None:
     A key from before the target had hooks is not delivered. Such a key is normally recorded
     already; in a ledger from before hooks existed (`announced` is None), the plan only records it.
 
-    Returns None if there is nothing to deliver, or if the delivery must wait (`_must_wait`). It
-    also returns None for a key that is known to be leaked or invalid, so that a later step replaces
-    the key first. The plan may first request a lookup of the key.
+    Returns None if there is nothing to deliver, or if the delivery must wait (`_must_wait`,
+    `_is_postponed`). It also returns None for a key that is known to be leaked or invalid, so that
+    a later step replaces the key first. The plan may first request a lookup of the key.
     """
     ledger = snapshot.ledger
     served = ledger.served
@@ -64,11 +73,14 @@ def plan_delivery(snapshot: Snapshot) -> Plan | None:
         return Plan(Reason.NOT_ANNOUNCED, UpdateLedger(edits.RecordDelivery(served.hash)))
     if not _is_delivery_needed(snapshot) or _must_wait(snapshot, served):
         return None
+    action = _build_action(snapshot, served)
+    if _is_postponed(snapshot, action):
+        return None
     if _needs_lookup(snapshot, served):
         return Plan(Reason.NOT_ANNOUNCED, needs=(NeedKeyLookup(served.hash),))
     if not is_deliverable(snapshot, served):
         return None
-    return Plan(Reason.NOT_ANNOUNCED, _build_action(snapshot, served))
+    return Plan(Reason.NOT_ANNOUNCED, action)
 
 
 def is_deliverable(snapshot: Snapshot, served: ServedKey) -> bool:
@@ -77,23 +89,16 @@ def is_deliverable(snapshot: Snapshot, served: ServedKey) -> bool:
 
 
 def compute_delivery_retry_time(snapshot: Snapshot) -> datetime | None:
-    """Return when the backoff ends that delays a delivery, or None if no delivery is backing off."""
-    failure = snapshot.ledger.failure
-    if failure is None or failure.next_try <= snapshot.now or not snapshot.has_delivery_steps:
+    """Return when a delivery that is waiting may continue, or None if there is no such time."""
+    served = snapshot.served
+    if served is None or not snapshot.has_delivery_steps or not _is_delivery_needed(snapshot):
         return None
-    return failure.next_try if _is_delivery_needed(snapshot) else None
-
-
-def schedule_repair(record: DeliveryRecord, target: str, now: datetime) -> DeliveryRecord:
-    """Return the record with the time of a file's next repair, which is later than `now` in a loop.
-
-    An application can write its old key back after its restart hook has ended. Each delivery then
-    succeeds, so the backoff of failures would never stop the restarts.
-    """
-    if record.repaired_at is None or abs(now - record.repaired_at) > _REPAIR_HOLDS_FOR:
-        return replace(record, repair_count=0, repaired_at=now)
-    count = record.repair_count + 1
-    return replace(record, repair_count=count, repaired_at=now + compute_backoff(count, target))
+    failure = snapshot.ledger.failure
+    times = [failure.next_try if failure is not None else None]
+    if _is_postponed(snapshot, _build_action(snapshot, served)):
+        hold_ends = compute_blocker_expiry(snapshot, Finding(Reason.HELD))
+        times += [compute_wait_end(snapshot), hold_ends]
+    return max((time for time in times if time is not None and time > snapshot.now), default=None)
 
 
 def _is_delivery_needed(snapshot: Snapshot) -> bool:
@@ -124,6 +129,23 @@ def _must_wait(snapshot: Snapshot, served: ServedKey) -> bool:
     return not (request.deliver or request.adopt or request.is_rotation_done(ledger))
 
 
+def _is_postponed(snapshot: Snapshot, action: DeliverKey) -> bool:
+    """Return whether a hold or the count of attempts leaves a delivery nothing to do for now."""
+    if is_retry_held(snapshot):
+        return not action.repairs  # the first repair of a file is not a retry
+    if not action.postponed or action.replacements or action.up_to_date:
+        return False
+    failed: list[HookInfo] = []
+    for hook in snapshot.select_hooks(HookEvent.PUBLISHED):
+        if hook.id in action.progress.hooks or find_stopping_hook(hook, failed):
+            continue
+        if hook.id in action.postponed:
+            failed.append(hook)
+        elif not is_waiting_for_files(snapshot, hook, action.progress.files):
+            return False
+    return True
+
+
 def _has_immediate_disable_due(snapshot: Snapshot) -> bool:
     """Return whether an old key is to be disabled immediately, and retirement is not blocked."""
     if not any(
@@ -138,30 +160,39 @@ def _has_immediate_disable_due(snapshot: Snapshot) -> bool:
 def _needs_lookup(snapshot: Snapshot, served: ServedKey) -> bool:
     """Return whether the served key is unobserved, and there is cause to doubt that it works.
 
-    A rotation has just verified its key, so the usual delivery needs no request to OpenRouter.
+    A rotation has just verified its key, so the usual delivery needs no request to OpenRouter. A
+    retry in an outage needs the lookup too, because the key's first use ends the outage.
     """
     if snapshot.find_lookup(served.hash) is not None:
         return False
+    if find_attempts(snapshot) is not None and is_outage(snapshot):
+        return True
     is_repeated = snapshot.ledger.failure is not None or not snapshot.ledger.is_delivery_pending
     is_unverified = served.claimed_at is None or is_repeated or snapshot.listing is not None
     return served.has_removal_claim or (snapshot.delivers_key and is_unverified)
 
 
+def _find_progress(snapshot: Snapshot, served: ServedKey) -> DeliveryProgress:
+    """Return the steps of the served key's delivery that have succeeded before."""
+    publication = identify_publication(served)
+    if not snapshot.ledger.is_delivery_pending:
+        hooks = frozenset(hook.id for hook in snapshot.select_hooks(HookEvent.PUBLISHED))
+        return DeliveryProgress(publication, frozenset(snapshot.target.files), hooks)
+    progress = snapshot.delivery_record.progress
+    return progress if progress.publication == publication else DeliveryProgress(publication)
+
+
 def _build_action(snapshot: Snapshot, served: ServedKey) -> DeliverKey:
     """Return the action that delivers the served key, without the steps that are done."""
     files = select_delivery_files(snapshot.files)
-    # A rollback publishes a key again, so the hash alone does not identify a delivery.
-    publication = f"{served.hash} {served.published_at.isoformat()}"
-    progress = snapshot.delivery_record.progress
-    if not snapshot.ledger.is_delivery_pending:  # only the files with an invalid key are repaired
-        progress = DeliveryProgress(publication, frozenset(file.path for file in files))
-    elif progress.publication != publication:
-        progress = DeliveryProgress(publication)
-    done = frozenset(
+    progress = _find_progress(snapshot, served)
+    postponed = list_postponed_steps(snapshot)
+    repairs = tuple(
         file.path
         for file in files
-        if file.path in progress.files and not has_invalid_old_key(snapshot, file)
+        if file.path in progress.files - postponed and has_invalid_old_key(snapshot, file)
     )
+    done = progress.files.intersection(snapshot.target.files).difference(repairs)
     replacements: list[KeyReplacement] = []
     up_to_date: list[str] = []
     problems: list[str] = []
@@ -179,27 +210,35 @@ def _build_action(snapshot: Snapshot, served: ServedKey) -> DeliverKey:
             replacements.append(KeyReplacement(file.path, key.hash, key.value_sha256))
     return DeliverKey(
         served.hash,
-        DeliveryProgress(publication, done, progress.hooks),
+        DeliveryProgress(progress.publication, done, progress.hooks),
         tuple(replacements),
         tuple(up_to_date),
         tuple(problems),
+        repairs,
+        postponed,
     )
 
 
-def build_delivery_report(snapshot: Snapshot) -> DeliveryReport:
-    """Return the report for a target that has a served key, from freshly read files."""
-    ledger = snapshot.ledger
+def build_delivery_report(snapshot: Snapshot, results: Collection[HookResult]) -> DeliveryReport:
+    """Return the report for a target that has a served key, from freshly read files.
+
+    `results` are those of the hooks that this command ran. The ledger cannot tell when a hook ran.
+    """
+    is_pending = snapshot.ledger.is_delivery_pending
     outdated = _list_outdated_files(snapshot)
-    has_hooks = bool(snapshot.select_hooks(HookEvent.PUBLISHED))
+    hooks = snapshot.select_hooks(HookEvent.PUBLISHED)
+    pushes = {HookResult(hook.id) for hook in hooks if hook.is_push}
+    have_all_run = {hook.id for hook in hooks} <= {result.hook for result in results}
+    warnings = [result.warning for result in results if result.warning]
+    for file in snapshot.files:
+        warnings += _describe_old_keys(snapshot, file)
     return DeliveryReport(
         files=tuple(path for path in snapshot.target.files if path not in outdated),
-        was_pushed=not ledger.is_delivery_pending and any(hook.is_push for hook in snapshot.hooks),
-        was_restarted=has_hooks and bool(snapshot.target.files) and not ledger.is_delivery_pending,
-        has_hooks=has_hooks,
-        has_failed=bool(outdated) or (snapshot.delivers_key and ledger.is_delivery_pending),
-        warnings=tuple(
-            warning for file in snapshot.files for warning in _describe_old_keys(snapshot, file)
-        ),
+        was_pushed=bool(pushes) and pushes.issubset(results) and not is_pending,
+        was_restarted=bool(hooks and snapshot.target.files) and have_all_run and not is_pending,
+        has_hooks=bool(hooks),
+        has_failed=bool(outdated) or (snapshot.delivers_key and is_pending),
+        warnings=tuple(warnings),
     )
 
 

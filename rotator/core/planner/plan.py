@@ -111,6 +111,7 @@ from rotator.core.rules.conditions import (
     check_target_held,
     compute_blocker_expiry,
 )
+from rotator.core.rules.delivery_retries import has_failed_delivery
 from rotator.core.rules.desired_state import is_compromised
 from rotator.core.rules.restrictions import (
     check_blocking_restrictions,
@@ -414,6 +415,7 @@ def _plan_clear_failure(snapshot: Snapshot, plan: Plan) -> Plan:
         or plan.action is not None
         or plan.needs
         or check_missing_attachments(snapshot)
+        or has_failed_delivery(snapshot)
     ):
         return plan
     is_idle = plan.reason is Reason.NOT_DUE or snapshot.ledger.paused is not None

@@ -16,11 +16,18 @@ from rotator.core.keys.model import KeyLimit, find_invalid_reason
 from rotator.core.ledger.model import Claim, FailureRecord, Hold, Ledger, RetiringKey, ServedKey
 from rotator.core.model.actions import Finding, Plan
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.delivery import compute_delivery_retry_time
 from rotator.core.planner.retirement import check_retiring_key
 from rotator.core.planner.rotation import check_overdue, compute_rotation_due
 from rotator.core.reasons import REJECTING_STATES, SEVERITY_BY_STATE, Reason, Severity, TargetState
 from rotator.core.rules.conditions import check_foreign_value, check_key_served_twice
 from rotator.core.rules.deadline import add_deadline_findings
+from rotator.core.rules.delivery_retries import (
+    check_delivery_retries,
+    has_failed_delivery,
+    is_outage,
+    is_retry_held,
+)
 from rotator.core.rules.desired_state import compute_desired_state, compute_effective_access
 from rotator.core.rules.drain import (
     RetirementProgress,
@@ -91,6 +98,7 @@ class TargetStatus:
         limit: the configured spending limit, or else the served key's own limit.
         consumer_impact: one sentence on whether applications have a working key, as far as known.
         failure: the current failure, or None.
+        is_retry_held: whether the hold stops the retries of that failure.
         findings: the conditions to report to operators.
         observed_at: when the target was observed, or None if it was not.
         sibling_ledgers: a customer's ledgers in other groups that use the same field.
@@ -113,6 +121,7 @@ class TargetStatus:
     observed_at: datetime | None = None
     served_use: ServedKeyUse | None = None
     sibling_ledgers: tuple[Ledger, ...] = ()
+    is_retry_held: bool = False
 
     @property
     def access(self) -> AccessState:
@@ -281,7 +290,23 @@ def build_target_status(
         if served_key is not None
         else None,
     )
-    return status.with_current_time(snapshot.now)
+    return _add_delivery_wait(snapshot, status).with_current_time(snapshot.now)
+
+
+def _add_delivery_wait(snapshot: Snapshot, status: TargetStatus) -> TargetStatus:
+    """Return the status with the real time of a failed delivery's retry, which the ledger lacks."""
+    failure = status.failure
+    if failure is None or failure.reason is not Reason.HOOK_FAILED or status.ledger is None:
+        return status
+    if not has_failed_delivery(snapshot):
+        return status
+    next_try = compute_delivery_retry_time(snapshot) or failure.next_try
+    return replace(
+        status,
+        state=TargetState.ATTENTION if check_delivery_retries(snapshot) else status.state,
+        failure=replace(failure, next_try=next_try),
+        is_retry_held=is_retry_held(snapshot),
+    )
 
 
 def _collect_observed_findings(
@@ -308,6 +333,7 @@ def _collect_observed_findings(
         if not_switched := check_not_switched(snapshot, key_status.key, is_blocked=is_blocked):
             yield not_switched
     yield from check_files(snapshot)
+    yield from filter(None, [check_delivery_retries(snapshot)])
 
 
 def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
@@ -419,6 +445,8 @@ def _describe_consumer_impact(snapshot: Snapshot) -> str:
         return f"The served key {problem}, so applications' requests are rejected."
     if ledger.failure is not None and ledger.failure.reason is Reason.OUTAGE:
         return "The served key is unchanged, but OpenRouter did not accept it either."
+    if has_failed_delivery(snapshot) and is_outage(snapshot):
+        return "An application may still have a revoked key, so its requests may be rejected."
     until = (
         f" until {format_timestamp(expires_at)}, when it expires" if expires_at is not None else ""
     )

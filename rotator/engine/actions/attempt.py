@@ -41,6 +41,7 @@ from rotator.core.ledger.model import (
     SpendingReading,
 )
 from rotator.core.ledger.unknown_fields import merge_preserving_unknown_fields
+from rotator.core.model.application_files import HookResult
 from rotator.core.model.backoff import FailureCause
 from rotator.core.model.snapshot import (
     VAULT_CLOCK_RESOLUTION,
@@ -147,6 +148,7 @@ class ActionAttempt:
         missing_restrictions: the restrictions of the old key that the candidate may lack for good.
         may_be_served: whether the response to a publish was lost, so that applications may have
             read the candidate.
+        hook_results: the `published` hooks that this attempt ran successfully.
         error: why the action stopped, or None.
         recorded_failure: the failure record for `error`, or None if the error was expected. Writing
             it to the ledger may have failed.
@@ -166,6 +168,7 @@ class ActionAttempt:
     attachments: tuple[Attachment, ...] = ()
     missing_restrictions: frozenset[Restriction] = frozenset()
     may_be_served: bool = False
+    hook_results: tuple[HookResult, ...] = ()
     error: ActionFailedError | None = None
     recorded_failure: FailureRecord | None = None
 

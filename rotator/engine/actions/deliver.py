@@ -15,9 +15,14 @@ from rotator.core.formatting import format_names
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Ledger, ServedKey
 from rotator.core.model.actions import DeliverKey, Finding, KeyReplacement
-from rotator.core.model.application_files import DeliveryProgress
-from rotator.core.planner.delivery import schedule_repair
+from rotator.core.model.application_files import (
+    DeliveryAttempts,
+    DeliveryProgress,
+    DeliveryRecord,
+    HookResult,
+)
 from rotator.core.reasons import Reason
+from rotator.core.rules.hook_order import find_stopping_hook, is_waiting_for_files, list_readers
 from rotator.core.rules.known_files import has_invalid_old_key, select_delivery_files
 from rotator.core.target import HookEvent, HookInfo
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
@@ -30,7 +35,7 @@ from rotator.engine.observation.known_files import (
 )
 from rotator.engine.observation.observe import extract_key
 from rotator.engine.storage.audit import run_audited
-from rotator.engine.storage.delivery_records import update_delivery_record
+from rotator.engine.storage.delivery_records import update_delivery_record, update_optional_record
 from rotator.engine.storage.incidents import record_incident
 from rotator.errors import RotatorError, ServiceError, ShutdownRequestedError
 from rotator.events import FileUpdate
@@ -60,14 +65,7 @@ def deliver_served_key(attempt: ActionAttempt, action: DeliverKey) -> None:
     """
     served = attempt.snapshot.ledger.served
     assert served is not None  # the planner delivers only a served key
-    if attempt.snapshot.delivers_key:
-        _Delivery(attempt, action, served).run()
-        return
-    # Applications read the key from the secret, and the hooks only notify them. No progress is
-    # stored, because that would add a document for each of thousands of customers.
-    for hook in attempt.snapshot.select_hooks(HookEvent.PUBLISHED):
-        _run_published_hook(attempt, hook, served)
-    attempt.edit_ledger(edits.RecordDelivery(served.hash))
+    _Delivery(attempt, action, served).run()
 
 
 def record_overwritten_key(attempt: ActionAttempt) -> None:
@@ -94,15 +92,8 @@ def record_overwritten_key(attempt: ActionAttempt) -> None:
         attempt.observation.snapshot = replace(snapshot, delivery_record=record)
 
 
-def _run_published_hook(
-    attempt: ActionAttempt, hook: HookInfo, served: ServedKey, key: Secret | None = None
-) -> None:
-    secret = attempt.snapshot.target.secret
-    run_hook(attempt, hook, served.hash, secret, version=served.secret_version, key=key)
-
-
 class _Delivery:
-    """One attempt to deliver a key to a target that has `files` or a push hook."""
+    """One attempt to deliver a key."""
 
     def __init__(self, attempt: ActionAttempt, action: DeliverKey, served: ServedKey) -> None:
         self._attempt = attempt
@@ -112,16 +103,18 @@ class _Delivery:
         self._progress = action.progress
         self._problems = list(action.problems)
         self._has_pushed = False
+        attempts = attempt.snapshot.delivery_record.attempts
+        publication = action.progress.publication
+        is_same_key = attempts.publication == publication
+        self._attempts = attempts if is_same_key else DeliveryAttempts(publication)
+        self._is_counted = False
 
     def run(self) -> None:
         """Run the remaining steps, and record either the delivery or how far it got."""
         # The files were read before the key was published, and another delivery may have run since.
         if have_files_changed(self._context, self._attempt.snapshot):
             raise ActionFailedError(Reason.READ_STALE, is_expected=True)
-        if self._action.progress.files:
-            # Stored before a file is repaired, so that a crash cannot skip the hooks that follow.
-            self._save_progress(self._progress)
-        if not self._attempt.snapshot.ledger.is_delivery_pending:
+        if self._action.repairs:
             self._begin_repair()
         with ExitStack() as restart_lock:
             try:
@@ -135,29 +128,29 @@ class _Delivery:
             self._record_result()
 
     def _begin_repair(self) -> None:
-        """Make the delivery pending again, so that a crash cannot skip the hooks, and report why.
+        """Count a repair, make the delivery pending again, and report why.
 
-        Raises:
-            ActionFailedError: the last repair did not hold, so this one waits for a backoff.
+        This is stored before a file is changed, so that a crash cannot skip the hooks that follow.
         """
-        name = self._attempt.snapshot.target.name
-        now = self._context.clock.now()
+        repairs = self._action.repairs
+        self._count_attempt()
+        self._attempts = replace(self._attempts, files=self._attempts.files.union(repairs))
+        self._save_progress(self._progress)
+        if self._attempt.snapshot.ledger.is_delivery_pending:
+            return
         self._attempt.edit_ledger(edits.RepeatDelivery())
-        record = update_delivery_record(
-            self._context, name, lambda stored: schedule_repair(stored, name, now)
-        )
-        paths = format_names([change.path for change in self._action.replacements])
         detail = (
-            f"An old key that no longer works was in {paths}, so the application's requests may "
-            f"have been rejected. {_WRITER_ADVICE}"
+            f"An old key that no longer works was in {format_names(repairs)}, so the application's "
+            f"requests may have been rejected. {_WRITER_ADVICE}"
         )
         record_incident(self._context, self._attempt.snapshot, Finding(Reason.NOT_SWITCHED, detail))
-        if record.repaired_at is not None and record.repaired_at > now:
-            raise ActionFailedError(
-                Reason.HOOK_FAILED,
-                f"A key that no longer works keeps coming back in {paths}. {_WRITER_ADVICE}",
-                retry_after=(record.repaired_at - now).total_seconds(),
-            )
+
+    def _count_attempt(self) -> None:
+        """Count this attempt once, however many of its steps fail or are repairs."""
+        if not self._is_counted:
+            self._is_counted = True
+            now = self._attempt.snapshot.vault_now
+            self._attempts = replace(self._attempts, count=self._attempts.count + 1, last_at=now)
 
     def _wait_for_other_restarts(self, held_locks: ExitStack) -> None:
         """Lock the application, so that a command and a scheduled run do not both restart it.
@@ -165,7 +158,7 @@ class _Delivery:
         The lock is added to `held_locks`. After a long wait, the hooks run without the lock.
 
         Raises:
-            ActionFailedError: another process has finished this delivery, or its key is no longer
+            ActionFailedError: another process has attempted this delivery, or its key is no longer
                 served or has leaked.
         """
         context = self._context
@@ -183,15 +176,20 @@ class _Delivery:
             held_locks.enter_context(lock)
         ledger = self._require_deliverable_key()
         # A file that this attempt changed may have been changed after the other process's restart.
-        if not ledger.is_delivery_pending and not self._action.replacements:
-            raise ActionFailedError(Reason.CONFLICT, "already delivered", is_expected=True)
+        if self._action.replacements:
+            return
+        if not ledger.is_delivery_pending or ledger.failure not in (None, snapshot.ledger.failure):
+            raise ActionFailedError(Reason.CONFLICT, "already attempted", is_expected=True)
 
     def _record_result(self) -> None:
         """Record the delivery, or else store its progress and raise `ActionFailedError`."""
-        self._require_not_overwritten()
-        self._check_files()
-        if not self._context.is_config_complete:
-            self._problems.append(_INCOMPLETE_CONFIG)
+        delivers_key = self._attempt.snapshot.delivers_key
+        if delivers_key:
+            target = self._attempt.snapshot.target
+            self._require_not_overwritten(read_optional_record(self._context, target))
+            self._check_files()
+            if not self._context.is_config_complete:
+                self._problems.append(_INCOMPLETE_CONFIG)
         if self._problems:
             self._save_progress(self._progress)
             ledger = self._attempt.observed_ledger.ledger
@@ -201,7 +199,8 @@ class _Delivery:
                 self._attempt.edit_ledger(edits.RepeatDelivery())
             raise ActionFailedError(Reason.HOOK_FAILED, " ".join(self._problems))
         self._save_progress(DeliveryProgress())
-        delivered_at = self._attempt.latest_now()
+        # Without files and push hooks, applications could read the key once it was published.
+        delivered_at = self._attempt.latest_now() if delivers_key else None
         self._attempt.edit_ledger(edits.RecordDelivery(self._served.hash, delivered_at))
 
     def _update_files(self) -> None:
@@ -214,10 +213,10 @@ class _Delivery:
                 for replacement in self._action.replacements
                 if self._update_file(replacement, key)
             ]
-        if updated:
-            # All hooks run again, because those that succeeded earlier did not see these files.
-            files = self._progress.files.union(updated)
-            self._progress = replace(self._progress, files=files, hooks=frozenset())
+        # The hooks that succeeded earlier did not see these files.
+        hooks = self._progress.hooks - list_readers(self._attempt.snapshot, updated)
+        files = self._progress.files.union(updated)
+        self._progress = replace(self._progress, files=files, hooks=hooks)
 
     def _update_file(self, replacement: KeyReplacement, key: Secret) -> bool:
         """Replace a key in one file, and return whether that succeeded."""
@@ -240,20 +239,43 @@ class _Delivery:
         return True
 
     def _run_hooks(self) -> None:
-        """Run the hooks that have not succeeded yet, until one fails."""
-        # A restart is useless while no file has the key, but must not wait for one broken file.
-        may_restart = bool(self._progress.files) or not self._problems
-        for hook in self._attempt.snapshot.select_hooks(HookEvent.PUBLISHED):
-            if hook.id in self._progress.hooks or not (may_restart or hook.is_push):
+        """Run the hooks that have not succeeded yet, and note each that fails or is skipped."""
+        snapshot = self._attempt.snapshot
+        failed: list[HookInfo] = []
+        for hook in snapshot.select_hooks(HookEvent.PUBLISHED):
+            if hook.id in self._progress.hooks:
                 continue
-            key = self._read_served_key() if hook.is_push else None
-            self._has_pushed |= hook.is_push
-            try:
-                _run_published_hook(self._attempt, hook, self._served, key)
-            except ActionFailedError as error:
-                self._problems.append(error.cause.detail)
-                return
-            self._progress = replace(self._progress, hooks=self._progress.hooks | {hook.id})
+            skipped = f"The {hook.name} was skipped, because"
+            if (earlier := find_stopping_hook(hook, failed)) is not None:
+                self._problems.append(f"{skipped} the {earlier.name} failed.")
+            elif hook.id in self._action.postponed:
+                self._problems.append(f"{skipped} it has failed before, and its retry is not due.")
+                failed.append(hook)
+            elif is_waiting_for_files(snapshot, hook, self._progress.files):
+                self._problems.append(f"{skipped} none of its files has the served key.")
+            elif not self._run_hook(hook):
+                failed.append(hook)
+
+    def _run_hook(self, hook: HookInfo) -> bool:
+        """Run one hook, note its result, and return whether it succeeded."""
+        attempt = self._attempt
+        served = self._served
+        secret = attempt.snapshot.target.secret
+        key = self._read_served_key() if hook.is_push else None
+        self._has_pushed |= hook.is_push
+        try:
+            warning = run_hook(
+                attempt, hook, served.hash, secret, version=served.secret_version, key=key
+            )
+        except ActionFailedError as error:
+            self._problems.append(error.cause.detail)
+            self._count_attempt()
+            self._attempts = replace(self._attempts, hooks=self._attempts.hooks | {hook.id})
+            return False
+        attempt.hook_results += (HookResult(hook.id, warning),)
+        self._attempts = replace(self._attempts, hooks=self._attempts.hooks - {hook.id})
+        self._progress = replace(self._progress, hooks=self._progress.hooks | {hook.id})
+        return True
 
     def _check_files(self) -> None:
         """Read the files again, and note a problem for each that has an invalid key once more.
@@ -321,7 +343,7 @@ class _Delivery:
                 return
             if not (self._has_pushed or self._is_key_left_in_file()):
                 break
-            self._save_progress(DeliveryProgress(_OVERWRITTEN + self._context.new_id()))
+            self._mark_overwritten()
             try:
                 attempt.edit_ledger(edits.RepeatDelivery())
             except ActionFailedError:
@@ -329,7 +351,15 @@ class _Delivery:
             break
         raise ActionFailedError(Reason.CONFLICT, "another key is served", is_expected=True)
 
-    def _require_not_overwritten(self) -> None:
+    def _mark_overwritten(self) -> None:
+        """Make the newer key's delivery start again, also if it is in progress."""
+        progress = DeliveryProgress(_OVERWRITTEN + self._context.new_id())
+        target = self._attempt.snapshot.target
+        update_optional_record(
+            self._context, target, lambda stored: replace(stored, progress=progress)
+        )
+
+    def _require_not_overwritten(self, stored: DeliveryRecord) -> None:
         """Check that no overtaken delivery has put its key over this one in the meantime.
 
         The ledger cannot show that, because this delivery is pending anyway. The record is read
@@ -338,10 +368,8 @@ class _Delivery:
         Raises:
             ActionFailedError: the delivery must start again.
         """
-        snapshot = self._attempt.snapshot
-        progress = read_optional_record(self._context, snapshot.target).progress
-        is_new = progress != snapshot.delivery_record.progress
-        if is_new and progress.publication.startswith(_OVERWRITTEN):
+        is_new = stored.progress != self._attempt.snapshot.delivery_record.progress
+        if is_new and stored.progress.publication.startswith(_OVERWRITTEN):
             raise ActionFailedError(Reason.CONFLICT, "an earlier key arrived", is_expected=True)
 
     def _is_key_left_in_file(self) -> bool:
@@ -350,12 +378,21 @@ class _Delivery:
         return any(file.problem or self._served.value_sha256 in file.digests for file in files)
 
     def _save_progress(self, progress: DeliveryProgress) -> None:
-        """Store the progress, unless the snapshot shows that it is stored."""
+        """Store the progress and the attempts, unless the snapshot shows that they are stored.
+
+        Raises:
+            ActionFailedError: the delivery must start again.
+        """
         observation = self._attempt.observation
-        if progress != observation.snapshot.delivery_record.progress:
-            record = update_delivery_record(
-                self._context,
-                observation.snapshot.target.name,
-                lambda stored: replace(stored, progress=progress),
-            )
+        record = observation.snapshot.delivery_record
+        # A delivery that succeeds at once stores nothing.
+        has_news = progress != DeliveryProgress() or self._attempts.count > 0
+        attempts = self._attempts if has_news else DeliveryAttempts()
+
+        def change(stored: DeliveryRecord) -> DeliveryRecord:
+            self._require_not_overwritten(stored)
+            return replace(stored, progress=progress, attempts=attempts)
+
+        if (progress, attempts) != (record.progress, record.attempts):
+            record = update_optional_record(self._context, observation.snapshot.target, change)
             observation.snapshot = replace(observation.snapshot, delivery_record=record)

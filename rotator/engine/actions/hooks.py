@@ -5,8 +5,9 @@ from __future__ import annotations
 from rotator.core.reasons import Reason
 from rotator.core.target import HookEvent, HookInfo, SecretRef
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.context import log
 from rotator.engine.storage.audit import run_audited
-from rotator.errors import ServiceError
+from rotator.errors import CommandFailedError, Problem, ServiceError, TransientError
 from rotator.events import HookRun
 from rotator.secret import Secret
 
@@ -29,8 +30,8 @@ def run_hook(
     *,
     version: int | None = None,
     key: Secret | None = None,
-) -> None:
-    """Run one of the target's hooks, and audit the run.
+) -> str:
+    """Run one of the target's hooks, audit the run, and return a warning about it or "".
 
     Args:
         version: the secret version that contains the key, or None to pass no version to the hook.
@@ -49,7 +50,25 @@ def run_hook(
         "version": str(version or ""),
     }
     intent = attempt.build_intent(HookRun, str(hook.on), key_hash=key_hash, on=str(hook.on))
+    command_error: CommandFailedError | None = None
+
+    def run() -> str:
+        nonlocal command_error
+        try:
+            return context.hooks.run(hook, variables, key)
+        except CommandFailedError as error:
+            # The audit trail cannot be edited, so a secret in the output would stay there forever.
+            command_error = error
+            raise TransientError(error.service, error.operation, error.cause) from None
+
     try:
-        run_audited(context, intent, lambda: context.hooks.run(hook, variables, key))
+        remark = run_audited(context, intent, run)
     except ServiceError as error:
-        raise ActionFailedError(Reason.HOOK_FAILED, str(error)) from None
+        problem = command_error or error
+        cause = Problem(problem.detail, problem.advice)
+        detail = f"The {hook.name} failed: {str(cause).rstrip('.')}."
+        raise ActionFailedError(Reason.HOOK_FAILED, detail) from None
+    warning = f"The {hook.name} {remark}" if remark else ""
+    if warning:
+        log.warning("target %s: %s", attempt.snapshot.target.name, warning)
+    return warning

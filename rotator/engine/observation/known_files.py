@@ -20,8 +20,9 @@ from rotator.errors import AuditUnavailableError, RejectedError, ServiceError
 def observe_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
     """Return the snapshot with the target's delivery record, and with its files freshly read.
 
-    A target without known files and without a push hook costs nothing until one of its old keys may
-    be disabled. Its record may then name files that another configuration knows.
+    A target without known files and without a push hook costs nothing until a delivery is pending,
+    or one of its old keys may be disabled. Its record may then name files that another
+    configuration knows.
 
     Raises:
         ServiceError: a record could not be read.
@@ -29,7 +30,9 @@ def observe_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
     target = snapshot.target
     ledger = snapshot.observed_ledger.ledger
     has_known_files = snapshot.delivers_key or bool(target.imported_from)
-    if ledger is not None and (has_known_files or _may_disable_routinely(snapshot)):
+    if ledger is not None and (
+        has_known_files or ledger.is_delivery_pending or _may_disable_routinely(snapshot)
+    ):
         snapshot = replace(snapshot, delivery_record=read_optional_record(context, target))
     return inspect_known_files(context, snapshot)
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
+from rotator.core.formatting import format_names
 from rotator.core.ledger import edits
 from rotator.core.model.actions import DeliverKey, Finding
-from rotator.core.model.application_files import DeliveryProgress
+from rotator.core.model.application_files import DeliveryAttempts, DeliveryProgress
 from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
@@ -28,7 +29,7 @@ from rotator.engine.operations.outcome import (
     is_key_in_file,
 )
 from rotator.engine.reconcile import ReconcileReport
-from rotator.engine.storage.delivery_records import update_delivery_record
+from rotator.engine.storage.delivery_records import reset_attempts, update_optional_record
 from rotator.errors import AuditUnavailableError, ServiceError
 
 _REQUEST = OperatorRequest(deliver=True)
@@ -53,10 +54,11 @@ def deliver_key(operation: Operation) -> Outcome:
         )
         return Outcome(target.name, ResultCode.ATTENTION, detail=detail)
     operation.audit("deliver")
-    if not target.is_customer:
-        update_delivery_record(
-            context, target.name, lambda stored: replace(stored, progress=DeliveryProgress())
-        )
+    update_optional_record(
+        context,
+        target,
+        lambda stored: replace(stored, progress=DeliveryProgress(), attempts=DeliveryAttempts()),
+    )
     try:
         edit_ledger(context, target, edits.RepeatDelivery(ends_backoff=True))
     except ActionFailedError as error:
@@ -87,7 +89,9 @@ def finish_emergency(operation: Operation, outcome: Outcome) -> Outcome:
     context.wait_budget.refill()
     operation = replace(operation, context=replace(context, allow_newer_ledgers=True))
     try:
-        result = run_until(operation, _REQUEST, partial(_check_delivered, operation))
+        # Earlier attempts must not delay the repair of a file that has a key which was just revoked.
+        reset_attempts(context, target)
+        result = run_until(operation, _REQUEST, partial(_check_emergency_delivered, operation))
     except (ServiceError, AuditUnavailableError) as error:
         result = Outcome(target.name, ResultCode.FAILED, detail=str(error))
     delivery = result.delivery
@@ -101,6 +105,25 @@ def finish_emergency(operation: Operation, outcome: Outcome) -> Outcome:
         )
     details = dict.fromkeys(filter(None, (outcome.detail, detail)))
     return replace(outcome, delivery=delivery, detail=" ".join(details))
+
+
+def _check_emergency_delivered(operation: Operation, report: ReconcileReport) -> Outcome | None:
+    """Like `_check_delivered`, but warn if a hook had no cause to run, as after an old key's leak."""
+    outcome = _check_delivered(operation, report)
+    if outcome is None or outcome.delivery is None or report.snapshot is None:
+        return outcome
+    ran = {result.hook for result in report.hook_results}
+    hooks = report.snapshot.select_hooks(HookEvent.PUBLISHED)
+    names = [f"the {hook.name}" for hook in hooks if hook.id not in ran]
+    if not names or report.snapshot.ledger.is_delivery_pending or operation.target.is_customer:
+        return outcome
+    warning = (
+        f"This command did not run {format_names(names)}, because the served key was already "
+        "delivered. An application that still uses the leaked key needs a restart: run "
+        f"`rotator deliver {operation.name}`."
+    )
+    warnings = (*outcome.delivery.warnings, warning)
+    return replace(outcome, delivery=replace(outcome.delivery, warnings=warnings))
 
 
 def _check_delivered(operation: Operation, report: ReconcileReport) -> Outcome | None:

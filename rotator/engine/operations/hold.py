@@ -16,6 +16,7 @@ from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.loop import CLAIM_POLL_SECONDS
 from rotator.engine.operations.operation import Operation
 from rotator.engine.reconcile import reconcile
+from rotator.engine.storage.delivery_records import reset_attempts
 
 
 class _ReleaseAndAcknowledge:
@@ -78,6 +79,7 @@ def release_hold(
     """
     context, target = operation.context, operation.target
     operation.audit("release")
+    reset_attempts(context, target)
     edit_ledger(context, target, _ReleaseAndAcknowledge() if acknowledge else edits.RELEASE_HOLD)
     if apply_settings or target.access is not AccessState.ACTIVE:
         return apply_customer_settings(operation)

@@ -11,6 +11,7 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.planner.delivery import build_delivery_report, describe_delivery_failure
 from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
 from rotator.core.rules.restrictions import check_missing_restrictions
+from rotator.core.spending.thresholds import check_limit_exhausted
 from rotator.engine.observation.known_files import inspect_known_files
 from rotator.engine.observation.observe import extract_key
 from rotator.engine.operations.operation import Operation
@@ -37,8 +38,8 @@ def confirm_published(
 
     The secret is read again only if the report does not contain its value.
 
-    On success, the outcome's detail has the warnings about the delivery, attachments and inherited
-    settings. The last of these are removed from the fleet, so that they are reported once.
+    On success, the outcome's detail has the warnings about the delivery, attachments, the limit and
+    inherited settings. The last of these are removed from the fleet, so that they are reported once.
 
     Its `until` is the end of the old key's grace period, if it has one. A failed read is returned
     as a failed outcome, not raised.
@@ -74,6 +75,9 @@ def confirm_published(
     delivery, detail = report_delivery(operation, report)
     if served.unguarded:
         detail = f"{detail} {Reason.UNGUARDED.meaning}".strip()
+    snapshot = report.snapshot if report is not None else None
+    if snapshot is not None and (exhausted := check_limit_exhausted(snapshot)):
+        detail = f"{detail} {exhausted.sentence}".strip()
     if missing := check_missing_restrictions(ledger, target.name):
         detail = f"{detail} {missing.sentence}".strip()
     detail = " ".join((detail, *context.fleet.inheritance.pop_warnings(target.name))).strip()
@@ -102,7 +106,7 @@ def report_delivery(
     if report is None or report.snapshot is None or (report.request and report.request.compromised):
         return None, ""
     snapshot = inspect_known_files(operation.context, report.snapshot)
-    delivery = build_delivery_report(snapshot)
+    delivery = build_delivery_report(snapshot, report.hook_results)
     exposures = filter(None, map(operation.context.files.describe_exposure, delivery.files))
     delivery = replace(
         delivery, warnings=(*delivery.warnings, *exposures), is_in_file=is_key_in_file(operation)

@@ -8,11 +8,12 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
-from rotator.core.model.application_files import DeliveryProgress, DeliveryRecord
+from rotator.core.model.application_files import DeliveryAttempts, DeliveryProgress, DeliveryRecord
+from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.storage.documents import write_document
 from rotator.engine.storage.usage_reports import spend_document_name
-from rotator.errors import STORE, TransientError
+from rotator.errors import STORE, RejectedError, TransientError
 from rotator.ports import LedgerStore
 
 _MAX_WRITE_ATTEMPTS = 5
@@ -52,15 +53,39 @@ def update_delivery_record(
     raise TransientError(STORE, f"write {name}", "other processes keep writing it")
 
 
+def update_optional_record(
+    context: Context, target: Target, change: Callable[[DeliveryRecord], DeliveryRecord]
+) -> DeliveryRecord:
+    """Like `update_delivery_record`, but return an empty record for a target that can have none.
+
+    A customer has none, because that would add a document for each of thousands of customers.
+    """
+    if not target.is_customer:
+        with suppress(RejectedError):  # 0.1.0's policy does not cover the document
+            return update_delivery_record(context, target.name, change)
+    return DeliveryRecord()
+
+
+def reset_attempts(context: Context, target: Target) -> None:
+    """Forget the failures and repairs of a target's delivery, so that nothing delays the next."""
+    update_optional_record(
+        context, target, lambda stored: replace(stored, attempts=DeliveryAttempts())
+    )
+
+
 def _encode(record: DeliveryRecord) -> dict[str, Any]:
+    attempts = record.attempts
     return {
         "files": list(record.files),
         "imported_from": list(record.imported_from),
         "publication": record.progress.publication,
         "files_done": sorted(record.progress.files),
         "hooks_done": sorted(record.progress.hooks),
-        "repair_count": record.repair_count,
-        "repaired_at": record.repaired_at.isoformat() if record.repaired_at else None,
+        "attempted_publication": attempts.publication,
+        "attempt_count": attempts.count,
+        "attempted_at": attempts.last_at.isoformat() if attempts.last_at else None,
+        "hooks_failed": sorted(attempts.hooks),
+        "files_repaired": sorted(attempts.files),
         "overwritten": record.overwritten,
     }
 
@@ -80,11 +105,17 @@ def _decode(document: Mapping[str, Any] | None) -> DeliveryRecord:
         frozenset(strings("files_done")),
         frozenset(strings("hooks_done")),
     )
+    attempts = DeliveryAttempts()
+    with suppress(KeyError, OverflowError, TypeError, ValueError):
+        last_at = fields["attempted_at"]
+        attempts = DeliveryAttempts(
+            str(fields["attempted_publication"]),
+            int(fields["attempt_count"]),
+            None if last_at is None else datetime.fromisoformat(last_at).astimezone(UTC),
+            frozenset(strings("hooks_failed")),
+            frozenset(strings("files_repaired")),
+        )
     overwritten = str(fields.get("overwritten", ""))
-    record = DeliveryRecord(
-        strings("files"), strings("imported_from"), progress, overwritten=overwritten
+    return DeliveryRecord(
+        strings("files"), strings("imported_from"), progress, attempts, overwritten
     )
-    with suppress(KeyError, TypeError, ValueError):
-        repaired_at = datetime.fromisoformat(fields["repaired_at"]).astimezone(UTC)
-        return replace(record, repair_count=int(fields["repair_count"]), repaired_at=repaired_at)
-    return record

@@ -79,6 +79,7 @@ def test_an_old_key_stays_until_the_hook_succeeds(event: HookEvent) -> None:
     assert ledger.failure is not None
     assert ledger.failure.reason is Reason.HOOK_FAILED
     hooks.fail = frozenset()
+    harness.clock.advance(timedelta(days=1))  # a command that keeps failing is retried daily
     harness.converge()
     assert hooks.calls
 

@@ -1,0 +1,183 @@
+"""Limits how often a delivery is repeated, because each attempt may restart an application.
+
+Each served key has one count, of the attempts in which a hook failed or a file was repaired. After
+`MAX_PROMPT_ATTEMPTS`, those hooks and repairs are repeated once a day, and the target needs
+attention. Other steps do not wait for them, because they may belong to another application.
+
+A hold stops the retries. In an outage, neither a hold nor the count delays a failed hook, so only
+the backoff of the ledger's failure applies, which is at most an hour.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+from rotator.core.formatting import format_names
+from rotator.core.ledger.model import ServedKey
+from rotator.core.model.actions import Finding
+from rotator.core.model.application_files import DeliveryAttempts
+from rotator.core.model.snapshot import MAX_CLOCK_SKEW, VAULT_CLOCK_RESOLUTION, Snapshot
+from rotator.core.reasons import Reason
+from rotator.core.rules.known_files import (
+    has_invalid_old_key,
+    is_known_invalid,
+    select_delivery_files,
+)
+from rotator.core.rules.switching import find_served_key
+from rotator.core.scheduling.schedule import compute_backoff
+from rotator.core.target import HookEvent, HookInfo
+
+MAX_PROMPT_ATTEMPTS = 5
+"""The number of failures and repairs after which the next attempt waits for a day."""
+
+_LONG_WAIT = timedelta(days=1)
+
+
+def identify_publication(served: ServedKey) -> str:
+    """Return the id of a key's publication. A rollback publishes a key again, with a new id."""
+    return f"{served.hash} {served.published_at.isoformat()}"
+
+
+def find_attempts(snapshot: Snapshot) -> DeliveryAttempts | None:
+    """Return the failures and repairs of the served key's delivery, or None if it has had none."""
+    served = snapshot.served
+    if served is None or not _is_delivering(snapshot):
+        return None
+    record = snapshot.delivery_record
+    publication = identify_publication(served)
+    if record.attempts.publication == publication:
+        return record.attempts
+    # A customer has no record, and neither has a target whose Vault policy forbids it.
+    failure = snapshot.ledger.failure
+    if record.files or failure is None or not has_failed_delivery(snapshot):
+        return None
+    last_at = failure.next_try - compute_backoff(failure.count, snapshot.target.name)
+    hooks = frozenset(hook.id for hook in snapshot.select_hooks(HookEvent.PUBLISHED))
+    return DeliveryAttempts(publication, failure.count, last_at, hooks)
+
+
+def has_failed_delivery(snapshot: Snapshot) -> bool:
+    """Return whether the ledger's failure is that of a delivery which has yet to be retried."""
+    ledger = snapshot.ledger
+    is_hook_failure = ledger.failure is not None and ledger.failure.reason is Reason.HOOK_FAILED
+    return is_hook_failure and ledger.is_delivery_pending and _is_delivering(snapshot)
+
+
+def _is_delivering(snapshot: Snapshot) -> bool:
+    """Return whether this configuration delivers the keys of a target that is not deactivated."""
+    is_active = snapshot.target.is_configured and snapshot.ledger.paused is None
+    return is_active and snapshot.has_delivery_steps
+
+
+def is_retry_held(snapshot: Snapshot) -> bool:
+    """Return whether a hold stops the retries of a delivery. It never stops the first attempt."""
+    if snapshot.hold is None or find_attempts(snapshot) is None:
+        return False
+    return not is_outage(snapshot)
+
+
+def list_postponed_steps(snapshot: Snapshot) -> frozenset[str]:
+    """Return the ids of the hooks and the paths of the files that must not be repeated yet."""
+    attempts = find_attempts(snapshot)
+    if attempts is None or (snapshot.hold is None and compute_wait_end(snapshot) is None):
+        return frozenset()
+    hooks = () if is_outage(snapshot) else _list_failed_hooks(snapshot, attempts)
+    return frozenset((*(hook.id for hook in hooks), *_list_undone_repairs(snapshot, attempts)))
+
+
+def compute_wait_end(snapshot: Snapshot) -> datetime | None:
+    """Return the local time until which the count delays a repetition, or None if it does not."""
+    attempts = find_attempts(snapshot)
+    if attempts is None or attempts.last_at is None:
+        return None
+    elapsed = snapshot.vault_now - attempts.last_at
+    wait = compute_backoff(attempts.count, snapshot.target.name)
+    if _is_exhausted(snapshot, attempts):
+        wait = _LONG_WAIT
+    elif not _list_undone_repairs(snapshot, attempts):
+        return None  # a failure has its backoff in the ledger
+    # An attempt in the future means that the clock was set back.
+    is_waiting = -MAX_CLOCK_SKEW < elapsed < wait
+    return snapshot.now + wait - elapsed + VAULT_CLOCK_RESOLUTION if is_waiting else None
+
+
+def is_outage(snapshot: Snapshot) -> bool:
+    """Return whether an application may have a revoked key, and nothing has used the served key.
+
+    A served key that was not observed counts as unused.
+    """
+    served = snapshot.served
+    if served is None or not snapshot.ledger.is_delivery_pending:
+        return False
+    return _may_have_revoked_key(snapshot, served) and not _was_used(snapshot, served)
+
+
+def _may_have_revoked_key(snapshot: Snapshot, served: ServedKey) -> bool:
+    """Return whether the last delivered key, or one of an unfinished delivery since, is invalid."""
+    ledger = snapshot.ledger
+    if not ledger.announced:  # the served key is delivered again, by a repair or by `deliver`
+        attempts = snapshot.delivery_record.attempts
+        was_repaired = attempts.publication == identify_publication(served) and attempts.files
+        previous = ledger.find_last_retired_key()
+        return bool(was_repaired) or (previous is not None and previous.compromised)
+    delivered = ledger.find_retiring_key(ledger.announced)
+    return delivered is None or any(
+        is_known_invalid(snapshot, key)
+        for key in (*ledger.retiring, *ledger.deleted)
+        if not key.never_served and key.get_serving_order() >= delivered.get_serving_order()
+    )
+
+
+def _was_used(snapshot: Snapshot, served: ServedKey) -> bool:
+    """Return whether the key has spent since it was served. rotator's tests spend nothing."""
+    key = find_served_key(snapshot)
+    if key is None or not key.usage:
+        return False
+    is_new = served.claimed_at is not None
+    return is_new or (key.last_used_at is not None and key.last_used_at > served.published_at)
+
+
+def check_delivery_retries(snapshot: Snapshot) -> Finding | None:
+    """Return a finding if a delivery keeps failing or being undone."""
+    attempts = find_attempts(snapshot)
+    if attempts is None or snapshot.served is None or not _is_exhausted(snapshot, attempts):
+        return None
+    causes = []
+    if hooks := _list_failed_hooks(snapshot, attempts):
+        names = format_names([f"the {hook.name}" for hook in hooks])
+        causes.append(f"The delivery keeps failing at {names}.")
+    if paths := _list_undone_repairs(snapshot, attempts):
+        causes.append(f"A key that no longer works keeps coming back in {format_names(paths)}.")
+    detail = (
+        f"{' '.join(causes)} Each attempt may restart the application, so rotator now tries only "
+        "once a day, or hourly if a hook fails during an outage. Fix the cause, and then run "
+        f"`rotator deliver {snapshot.target.name}`."
+    )
+    return Finding(Reason.NOT_SWITCHED, detail, snapshot.served.hash)
+
+
+def _is_exhausted(snapshot: Snapshot, attempts: DeliveryAttempts) -> bool:
+    """Return whether a command or a repair is to be repeated after too many attempts.
+
+    Webhooks and notifications alone are never slowed down, because their receiver may just be down.
+    """
+    return attempts.count >= MAX_PROMPT_ATTEMPTS and (
+        any(hook.is_command for hook in _list_failed_hooks(snapshot, attempts))
+        or bool(_list_undone_repairs(snapshot, attempts))
+    )
+
+
+def _list_failed_hooks(snapshot: Snapshot, attempts: DeliveryAttempts) -> tuple[HookInfo, ...]:
+    """Return the hooks of a pending delivery that have failed, and were not edited since."""
+    hooks = snapshot.select_hooks(HookEvent.PUBLISHED)
+    is_pending = snapshot.ledger.is_delivery_pending
+    return tuple(hook for hook in hooks if is_pending and hook.id in attempts.hooks)
+
+
+def _list_undone_repairs(snapshot: Snapshot, attempts: DeliveryAttempts) -> tuple[str, ...]:
+    """Return the paths of the files that were repaired, and have an invalid key again."""
+    return tuple(
+        file.path
+        for file in select_delivery_files(snapshot.files)
+        if file.path in attempts.files and has_invalid_old_key(snapshot, file)
+    )
