@@ -39,6 +39,16 @@ class Application:
             f'directory = "{self.folder}"\ntargets = ["{target}"]\npush = {json.dumps(push)}\n'
         )
 
+    def added_hook(self, name: str, directory: str, script: str = ":", *, push=False) -> str:
+        """Return a `hook` in the form that `rotator add` writes, in a subdirectory."""
+        (self.folder / directory).mkdir(exist_ok=True)
+        script = f"echo {name} >> ../log; [ ! -e ../{name}.fails ] || exit 7; {script}"
+        return (
+            f'[[hook]]\non = "published"\ncall = {json.dumps(["sh", "-c", script])}\n'
+            f'directory = "{self.folder / directory}"\npath = "/usr/bin:/bin"\n'
+            f'targets = ["{NAME}"]\npush = {json.dumps(push)}\n'
+        )
+
     def set_failing(self, hook: str, *, fails: bool = True) -> None:
         marker = self.folder / f"{hook}.fails"
         marker.touch() if fails else marker.unlink()

@@ -307,7 +307,7 @@ def test_an_invalid_key_that_keeps_coming_back_after_the_restart_is_backed_off(a
     for _ in range(12):
         app.deploy(app.first)
         output = app.wait(code=None, seconds=20)
-    assert "keeps coming back" in output
+    assert f"{NAME}: attention" in output
     assert 2 <= len(app.take_log()) <= 5
 
 

@@ -76,6 +76,18 @@ def test_a_replaced_lifetime_limit_is_not_refilled(user):
     assert [key["limit"] for key in created_keys(user)] == [6]
 
 
+@pytest.mark.parametrize("spent", [4.0, 10.0])
+def test_rotate_says_if_the_lifetime_limit_leaves_the_new_key_nothing(user, spent):
+    user.add(*PUSH, "--replaces", user.hash(user.create_key(limit=10)))
+    user.account.spend(user.hash(user.served("ci")), spent)
+    assert ("limit" in user.run("rotate", "ci")) is (spent == 10)
+
+
+def test_add_warns_if_the_push_does_not_read_the_key(user):
+    assert "did not read the key" in user.add("--name", "ci", "--push", "echo > pushed")
+    assert "did not read the key" not in user.add(*PUSH)
+
+
 def test_a_failed_push_is_repeated_without_a_second_key(user):
     replaces = ("--replaces", user.hash(user.key))
     failing = ("--name", "ci", "--push", "cat; echo not logged in; false")

@@ -1,0 +1,84 @@
+"""Each attempt of a delivery may restart an application, so the attempts are limited."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from rotator.core.rules.delivery_retries import MAX_PROMPT_ATTEMPTS
+from tests.support.application import NAME
+
+
+def fail_restart(app, *options, files=None):
+    """Rotate the key of a target whose restart hook fails."""
+    app.configure(app.hook("restart"), files=files)
+    app.set_failing("restart")
+    app.run("rotate", NAME, *options, code=None)
+    assert app.take_log() == ["restart"]
+
+
+def count_restarts(app, runs, **interval):
+    """Return the number of restarts in scheduled runs, none of which may report success."""
+    for _ in range(runs):
+        app.stand.times.shift += timedelta(**interval)
+        result = app.stand.call("run", "--once")
+        assert result.exit_code in (1, 3), result.output
+    return len(app.take_log())
+
+
+@pytest.mark.parametrize("files", [None, []], ids=["files", "no files"])
+def test_a_command_that_keeps_failing_is_retried_daily_and_needs_attention(app, files):
+    fail_restart(app, files=files)
+    assert count_restarts(app, MAX_PROMPT_ATTEMPTS + 1, hours=1) == MAX_PROMPT_ATTEMPTS - 1
+    status = app.run("status", NAME, code=3)
+    assert "once a day" in status
+    assert "A retry is due" not in status
+    assert count_restarts(app, 1, hours=21) == 0
+    assert count_restarts(app, 3, hours=2) == 1
+
+
+@pytest.mark.parametrize("command", ["deliver", "release", "rotate"])
+def test_an_operator_or_a_new_key_resets_the_count(app, command):
+    fail_restart(app)
+    count_restarts(app, MAX_PROMPT_ATTEMPTS, hours=1)
+    app.run(command, NAME, code=None)
+    assert app.take_log() == ["restart"]
+    assert count_restarts(app, 2, hours=1) == 2
+
+
+def test_a_hold_stops_the_retries_but_not_deliver(app):
+    fail_restart(app)
+    app.run("hold", NAME, "--why", "maintenance")
+    app.wait(code=None, hours=2)
+    app.wait(code=None, days=2)
+    assert app.take_log() == []
+    assert "The hold stops the retries" in app.run("status", NAME, code=None)
+    app.run("deliver", NAME, code=3)
+    app.wait(code=None, hours=2)
+    assert app.take_log() == ["restart"]
+
+
+def test_an_outage_is_retried_hourly_during_a_hold_until_the_new_key_is_used(app):
+    fail_restart(app, "--compromised")
+    app.run("hold", NAME, "--why", "maintenance")
+    runs = MAX_PROMPT_ATTEMPTS + 3
+    assert count_restarts(app, runs, hours=1) == runs
+    app.use(app.key())
+    app.wait(code=None, hours=1)
+    assert app.take_log() == []
+
+
+def test_repairs_are_counted_across_runs_that_are_far_apart(app):
+    app.configure(app.hook("restart"))
+    app.run("rotate", NAME, "--compromised")
+    app.take_log()
+    for _ in range(MAX_PROMPT_ATTEMPTS):
+        app.deploy(app.first)
+        app.wait(code=None, minutes=15)
+    assert len(app.take_log()) == MAX_PROMPT_ATTEMPTS
+    app.deploy(app.first)
+    assert count_restarts(app, 2, hours=1) == 0
+    assert "keeps coming back" in app.run("status", NAME, code=3)
+    app.wait(code=None, days=1)
+    assert (app.key(), app.take_log()) == (app.stand.value(), ["restart"])
