@@ -135,7 +135,7 @@ class PoliciesApi:
                 raise
             # 400 is the response for a deleted key, but also for one that was just created.
             if error.status == 404 or self._get_key(key_hash, time_left()) is None:
-                return PolicyAssignment()
+                return PolicyAssignment(is_assumed=True)
             raise TransientError(
                 SERVICE, error.operation, error.detail, status=error.status
             ) from None

@@ -6,7 +6,7 @@ OpenRouter mirrors every guardrail as up to three policies, but never a policy a
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from rotator.core.keys.attachments import Attachment, AttachmentKind, filter_guardrails
 
@@ -37,10 +37,12 @@ class PolicyAssignment:
     Attributes:
         policies: the policies that are assigned directly to the key.
         opted_out: whether the key is exempt from a default policy that would otherwise apply.
+        is_assumed: whether OpenRouter returned no assignment, so that this one is assumed empty.
     """
 
     policies: frozenset[Attachment] = frozenset()
     opted_out: bool = False
+    is_assumed: bool = field(default=False, compare=False)
 
 
 def find_policy_types_in_use(summaries: Iterable[PolicySummary]) -> frozenset[AttachmentKind]:

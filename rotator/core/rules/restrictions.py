@@ -19,6 +19,9 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import SCHEDULED_REASONS, Reason
 from rotator.core.rules.desired_state import is_compromised
 
+_MIN_EXPIRY_MARGIN = timedelta(days=1)
+"""The least time before its expiry at which a key is replaced even without a rejected field."""
+
 _RECOVERY_PERIOD = timedelta(days=1)
 """For how long after `rotator adopt --all` a new ledger may stand for one that was lost."""
 
@@ -43,6 +46,23 @@ def is_routine_rotation(snapshot: Snapshot, reason: Reason) -> bool:
     # A request has this reason even if the served key is rejected. A key that was not looked up yet
     # holds nothing, because the planner looks it up and asks again before it rotates.
     return snapshot.is_key_valid(served.hash) and not is_compromised(snapshot, served.hash)
+
+
+def can_wait_for_optional_fields(snapshot: Snapshot, reason: Reason) -> bool:
+    """Return whether a rotation should fail rather than create a key without a rejected field.
+
+    It should while the application has a key that works, has not leaked, and will outlast a grace
+    period. That is the served key, or the key that `rotator add --replaces` named.
+    """
+    if is_routine_rotation(snapshot, reason):
+        return True
+    ledger = snapshot.ledger
+    named = (key for key in ledger.retiring if key.why is Reason.REQUESTED)
+    key = ledger.served or next(named, None)
+    if key is None or not snapshot.is_key_valid(key.hash) or is_compromised(snapshot, key.hash):
+        return False
+    margin = max(snapshot.target.policy.grace, _MIN_EXPIRY_MARGIN)
+    return key.expires_at is None or key.expires_at - snapshot.now > margin
 
 
 def check_blocking_restrictions(ledger: Ledger, name: str) -> Finding | None:

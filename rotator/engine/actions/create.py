@@ -89,7 +89,7 @@ def create_key(
 
 
 def _iter_fallbacks(spec: NewKeySpec) -> Iterator[NewKeySpec]:
-    """Yield the specification without each of its optional fields, and then without all of them.
+    """Yield the specification without one optional field, then two, then all three.
 
     OpenRouter's messages are undocumented, so only a further request shows which field it rejected.
     The limit, the expiry and the workspace are never omitted: a key without them could spend or
@@ -99,6 +99,9 @@ def _iter_fallbacks(spec: NewKeySpec) -> Iterator[NewKeySpec]:
         replace(spec, tags=()),
         replace(spec, external_user=None),
         replace(spec, creator_user_id=None),
+        replace(spec, tags=(), external_user=None),
+        replace(spec, tags=(), creator_user_id=None),
+        replace(spec, external_user=None, creator_user_id=None),
         replace(spec, tags=(), external_user=None, creator_user_id=None),
     )
     return (candidate for candidate in dict.fromkeys(candidates) if candidate != spec)

@@ -32,7 +32,7 @@ from rotator.core.planner.key_records import (
 from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
 from rotator.core.rules.attachment_inheritance import resolve_configured_guardrail
 from rotator.core.rules.desired_state import is_compromised
-from rotator.core.rules.restrictions import is_routine_rotation
+from rotator.core.rules.restrictions import can_wait_for_optional_fields
 from rotator.core.target import SecretRef
 from rotator.engine.actions.attach import (
     attach_best_effort,
@@ -110,7 +110,7 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
     # response, the nonce identifies the key in a listing.
     attempt.acquire_claim(action.claim, mark_compromised=action.mark_compromised)
     _require_writable_secret(attempt)
-    can_wait = not emergency and is_routine_rotation(attempt.snapshot, attempt.reason)
+    can_wait = not emergency and can_wait_for_optional_fields(attempt.snapshot, attempt.reason)
     _create_new_key(attempt, spec, can_wait=can_wait)
     if emergency:
         unguarded = attach_best_effort(attempt)

@@ -6,7 +6,7 @@ forbidden read stops the rotation.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -187,7 +187,7 @@ def _has_guardrail_budget(context: Context, snapshot: Snapshot) -> bool:
 
 
 def find_failed_reads(
-    context: Context, workspaces: Iterable[str | None], snapshots: Iterable[Snapshot]
+    context: Context, workspaces: Iterable[str | None], snapshots: Collection[Snapshot]
 ) -> list[ServiceError]:
     """Make the reads that precede a routine rotation, and return the errors that would stop one.
 
@@ -212,6 +212,10 @@ def find_failed_reads(
             attempt(read_workspace_policies, workspace, _CHECK_TIMEOUT_SECONDS)
         if errors:
             return list(errors.values())  # Each further workspace would only add timeouts.
+    # A listing shows the same key, but a rotation looks it up. One lookup tests the route.
+    predecessors = filter(None, map(find_existing_predecessor, snapshots))
+    if (old_key := next(predecessors, None)) is not None:
+        attempt(lambda context: context.issuer.get(old_key.hash))
     for snapshot in snapshots:
         attempt(_read_if_forbidden, snapshot)
         if errors:

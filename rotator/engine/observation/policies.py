@@ -127,7 +127,7 @@ def read_key_policies(
             return context.issuer.policy_assignment(key.hash, kind, key.workspace, remaining)
         except (RejectedError, UnauthorizedError):
             if kind in assumed_kinds - recorded_kinds:
-                return PolicyAssignment()  # the account has no access to this type
+                return PolicyAssignment(is_assumed=True)  # the account has no access to this type
             raise
 
     try:
@@ -142,7 +142,13 @@ def read_key_policies(
             kind for kind, assignment in assignments.items() if assignment.opted_out
         )
         own_policies = exclude_mirrored_policies(assigned, listing.summaries, attached)
-        removed = frozenset(mirror for mirror in mirrors if not assignments[mirror.kind].policies)
+        # Only a response shows a removal. A guess would take a budget from the next key.
+        emptied = {
+            kind
+            for kind, assignment in assignments.items()
+            if not assignment.policies and not assignment.is_assumed
+        }
+        removed = frozenset(mirror for mirror in mirrors if mirror.kind in emptied)
         lookup = KeyPolicies(
             listing.read_at, kinds, own_policies, opted_out, listing.permission_error, removed
         )

@@ -114,6 +114,7 @@ def test_a_leak_on_a_personal_account_of_unknown_type_loses_nothing(user):
         (["tags"], "has no tags"),
         (["external"], "without the old key's external user"),
         (["creator_user_id"], "without the old key's creator,"),
+        (["tags", "external"], "without the old key's external user"),
         ([*OPTIONAL_FIELDS], "without the old key's creator, the old key's external user"),
     ],
 )
@@ -139,8 +140,32 @@ def test_a_key_that_is_about_to_expire_is_replaced_without_its_rejected_creator(
     expires_at = user.stand.times() + timedelta(days=20)
     add_key_with(user, creator_user_id="user_ann", expires_at=f"{expires_at:%Y-%m-%dT%H:%M:%SZ}")
     user.account.deviations.creator_refused = True
-    assert "the old key's creator" in user.wait(days=19, hours=12, code=3)
+    assert "`key.inherit_creator = false`" in user.wait(days=12, code=1)
+    assert user.keys_in(user.env) == [user.key], "the rotation can still wait"
+    assert "the old key's creator" in user.wait(days=5, code=3)
     assert application_key(user)["hash"] != user.hash(user.key)
+
+
+@pytest.mark.organization
+def test_a_working_key_that_replaces_names_keeps_its_creator(user, monkeypatch):
+    replaced = user.hash(user.create_key("ci", creator_user_id="user_ann"))[:12]
+    bodies = reject(monkeypatch, "creator_user_id")
+    output = user.add("--name", "ci", "--push", "cat >/dev/null", "--replaces", replaced, code=None)
+    assert "`key.inherit_creator = false`" in output
+    assert [body["creator_user_id"] for body in bodies] == ["user_ann"]
+
+
+@pytest.mark.organization
+def test_a_failed_lookup_does_not_count_as_the_removal_of_a_mirrored_budget(user):
+    guardrail = user.account.add_guardrail(user.hash(user.key))
+    user.account.add_policy("budget", synced_from=guardrail)
+    user.add(user.env)
+    lookup = Fault(kind=FaultKind.ERROR, status=404, method="GET", path="*/assignments/api-keys/*")
+    user.stand.sandbox.faults.add(lookup)
+    user.run("rotate", "billing")
+    policies = user.account.policies_of(application_key(user)["hash"])
+    assert policies
+    assert policies == user.account.policies_of(user.hash(user.key))
 
 
 @pytest.mark.organization
@@ -206,6 +231,13 @@ def test_check_fails_if_a_forbidden_listing_has_an_attachment_of_the_key(user):
     fail(user, "/byok", 403)
     assert "(GET /byok): HTTP 403" in user.run("check", code=1)
     rotate_or_explain(user, "/byok")
+
+
+def test_check_names_a_failing_lookup_of_the_served_key(user):
+    user.add(user.env)
+    lookup = Fault(kind=FaultKind.ERROR, status=401, method="GET", path="*/v1/keys/*", count=None)
+    user.stand.sandbox.faults.add(lookup)
+    assert "(GET /keys/{hash}): HTTP 401" in user.run("check", code=1)
 
 
 def test_a_rate_limit_does_not_fail_check(user):
