@@ -377,6 +377,16 @@ class ConfiguredHooks:
         """Return a target's hooks, in the order of the configuration."""
         return tuple(info for info, hook in self._hooks.items() if hook.applies_to(target))
 
+    def list_other_patterns(self, target: str) -> tuple[str, ...]:
+        """Return the `targets` patterns of the `published` commands that skip a target."""
+        return tuple(
+            pattern
+            for hook in self._hooks.values()
+            if hook.on is HookEvent.PUBLISHED and not isinstance(hook.call, str)
+            if not hook.applies_to(target)
+            for pattern in hook.targets
+        )
+
     def run(self, hook: HookInfo, facts: Mapping[str, str], key: Secret | None = None) -> str:
         """Run one hook, and return a warning or "". A failure raises `TransientError`.
 

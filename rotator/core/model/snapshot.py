@@ -246,6 +246,19 @@ class UnmanagedRef:
 
 
 @dataclass(frozen=True, slots=True)
+class DetachedHooks:
+    """The push and restart hooks that no longer run for a secret, because its target was renamed.
+
+    Attributes:
+        patterns: the entries of their `targets` that match a former name.
+        current_name: the name of the configured target that has the secret.
+    """
+
+    patterns: tuple[str, ...]
+    current_name: str
+
+
+@dataclass(frozen=True, slots=True)
 class Snapshot:
     """Everything that was observed about one target. The parts are not read atomically.
 
@@ -291,6 +304,7 @@ class Snapshot:
             were last read.
         request: the operator's request, or None for a routine reconcile.
         hooks: the target's hooks, in the order in which they run.
+        detached_hooks: the hooks that the target lost through a rename, or None.
         may_read_values: False for read-only commands such as `status` and `plan`, which read only
             the metadata of secrets.
     """
@@ -327,6 +341,7 @@ class Snapshot:
     request: OperatorRequest | None = None
     hooks: tuple[HookInfo, ...] = ()
     may_read_values: bool = True
+    detached_hooks: DetachedHooks | None = None
 
     @property
     def ledger(self) -> Ledger:

@@ -37,6 +37,7 @@ from rotator.core.rules.drain import (
 )
 from rotator.core.rules.known_files import check_files
 from rotator.core.rules.not_switched import check_not_switched
+from rotator.core.rules.renames import check_detached_hooks
 from rotator.core.rules.spending_readings import apply_reading
 from rotator.core.rules.switching import find_served_key, has_new_key_spent
 from rotator.core.spending.byok import check_byok_over_limit
@@ -333,6 +334,7 @@ def _collect_observed_findings(
         if not_switched := check_not_switched(snapshot, key_status.key, is_blocked=is_blocked):
             yield not_switched
     yield from check_files(snapshot)
+    yield from filter(None, [check_detached_hooks(snapshot)])
     yield from filter(None, [check_delivery_retries(snapshot)])
 
 

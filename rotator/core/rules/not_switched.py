@@ -13,6 +13,7 @@ from rotator.core.rules.known_files import (
     is_known_invalid,
 )
 from rotator.core.rules.removal import is_retired_by_removal
+from rotator.core.rules.renames import check_detached_hooks
 from rotator.core.rules.shared_keys import check_key_used_elsewhere
 from rotator.core.rules.switching import LATE_USE_REPORTED_FOR, LIKELY_CAUSES, was_used_late
 
@@ -20,8 +21,9 @@ from rotator.core.rules.switching import LATE_USE_REPORTED_FOR, LIKELY_CAUSES, w
 def find_routine_disable_blocker(snapshot: Snapshot, entry: RetiringKey) -> Finding | None:
     """Return a finding if an application would start with this old key, although it is idle now.
 
-    That is so while a delivery is pending, and while a known file has the key. Neither blocks the
-    disabling of a key that has leaked, that an operator retired, or that no longer works anyway.
+    That is so while a delivery is pending, while a known file has the key, and while a rename keeps
+    a hook from running. None of these blocks the disabling of a key that has leaked, that an
+    operator retired, or that no longer works anyway.
     """
     if not _is_awaiting_drain(snapshot, entry):
         return None
@@ -35,7 +37,7 @@ def find_routine_disable_blocker(snapshot: Snapshot, entry: RetiringKey) -> Find
         if not snapshot.target.is_configured:
             detail += " Only a configuration that has this target can deliver the key."
         return Finding(Reason.NOT_ANNOUNCED, detail, entry.hash)
-    return check_known_copy(snapshot, entry)
+    return check_known_copy(snapshot, entry) or check_detached_hooks(snapshot)
 
 
 def check_not_switched(

@@ -8,7 +8,7 @@ from itertools import chain
 from math import inf
 
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import Ledger, RetiringKey, TrackedKey
+from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey, TrackedKey
 from rotator.core.model.snapshot import PeerEntry
 from rotator.core.target import AccessState, RotationPolicy, SecretRef, Target
 
@@ -83,6 +83,11 @@ class KeyIndex:
         """Return the configured target with this name, or None."""
         with self._lock:
             return self._targets.get(name)
+
+    def find_target_by_secret(self, secret: SecretRef) -> Target | None:
+        """Return the configured target that uses this field, or None."""
+        with self._lock:
+            return self._targets.get(self._target_by_secret.get(secret, ""))
 
     def has_secret_path(self, path: str) -> bool:
         """Return whether a configured target that has not ended uses the secret at this path."""
@@ -248,6 +253,17 @@ class KeyIndex:
         with self._lock:
             unmanaged = self.unmanaged_references(key_hash)
             return frozenset((*self._entries_by_key.get(key_hash, ()), *unmanaged.values()))
+
+    def list_former_keys(self, target: Target) -> tuple[RetiringKey, ...]:
+        """Return the old keys that the ledgers of a renamed target's former names track."""
+        with self._lock:
+            return tuple(
+                entry.key
+                for entries in self._entries_by_key.values()
+                for name, entry in entries.items()
+                if name not in self._targets and entry.target.secret == target.secret
+                if isinstance(entry.key, RetiringKey) and entry.key.removal is not RemovalMode.NEVER
+            )
 
     def list_unconfigured_keys(self) -> Mapping[str, str]:
         """Return, by key hash, a target that is not configured and whose ledger has the key."""

@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from fnmatch import fnmatchcase
 
 from rotator.core.keys.model import EMPTY_MAPPING, intern_value
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger
@@ -29,6 +30,7 @@ from rotator.core.model.actions import (
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import (
     ClaimIds,
+    DetachedHooks,
     KeyLookupResult,
     ObservedLedger,
     ObservedSecret,
@@ -133,8 +135,9 @@ def observe(
             observed_ledger.ledger, metadata.version, metadata.created_time
         )
     outgoing_keys: tuple[TrackedKey, ...] = ()
-    # An emergency does not wait for reads of unconfigured fields.
-    if observed_ledger.ledger is not None and not (request is not None and request.compromised):
+    is_emergency = request is not None and request.compromised
+    # An emergency does not wait for reads of unconfigured fields and targets.
+    if observed_ledger.ledger is not None and not is_emergency:
         outgoing_keys = _select_outgoing_keys(target, observed_ledger.ledger)
     unmanaged_refs = {key.hash: find_unmanaged_refs(context, target, key) for key in outgoing_keys}
     vault_now = max(record.vault_time, metadata.vault_time)
@@ -152,6 +155,7 @@ def observe(
         or EMPTY_MAPPING,
         secret_file=None if secret_file is None else str(secret_file),
         sibling_ledgers=_read_sibling_ledgers(context, target),
+        detached_hooks=None if is_emergency else _find_detached_hooks(context, target),
     )
     if (noticed_at := read_age_noticed_at(context, snapshot)) is not None:
         snapshot = replace(snapshot, age_noticed_at=noticed_at)
@@ -181,6 +185,42 @@ def _read_sibling_ledgers(context: Context, target: Target) -> tuple[Ledger, ...
         for name in target.sibling_targets
     )
     return tuple(observed.ledger for observed in observed_ledgers if observed.ledger is not None)
+
+
+def _find_detached_hooks(context: Context, target: Target) -> DetachedHooks | None:
+    """Return the hooks that a rename has detached from a target's secret, or None.
+
+    The ledger of a former name gets the same result, because it retires keys of that secret too.
+    This makes no request unless a hook has a pattern that matches no configured target.
+    """
+    current = context.fleet.index.find_target_by_secret(target.secret)
+    if current is None or current.is_customer:
+        return None
+    patterns = tuple(
+        pattern
+        for pattern in dict.fromkeys(context.hooks.list_other_patterns(current.name))
+        if _matches_former_name(context, pattern, current.secret)
+    )
+    return DetachedHooks(patterns, current.name) if patterns else None
+
+
+def _matches_former_name(context: Context, pattern: str, secret: SecretRef) -> bool:
+    """Return whether a pattern matches no configured target, but a ledger that has this secret."""
+    index = context.fleet.index
+    if "/" in pattern or index.find_target(pattern) is not None:
+        return False
+    if any(fnmatchcase(target.name, pattern) for target in index.all_targets()):
+        return False
+    with suppress(RejectedError):  # the pattern may be meant for another configuration's target
+        is_glob = any(character in pattern for character in "*?[")
+        names = context.ledgers.names(ledger_document_name("")) if is_glob else (pattern,)
+        ledgers = (
+            parse_ledger_record(context.ledgers.read(ledger_document_name(name))).ledger
+            for name in names
+            if "/" not in name and fnmatchcase(name, pattern)
+        )
+        return any(ledger is not None and ledger.secret == secret for ledger in ledgers)
+    return False
 
 
 def find_unmanaged_refs(

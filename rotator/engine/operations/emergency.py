@@ -7,7 +7,7 @@ The steps, in order:
    wait budget is spent.
 2. Create, verify and publish a new key.
 3. Publish a new key in every other target that serves a leaked key.
-4. Disable the leaked keys.
+4. Disable the leaked keys, and then those that only the ledger of a former name tracks.
 5. Confirm that the secret contains the new key.
 """
 
@@ -35,6 +35,7 @@ from rotator.core.planner.emergency import (
     has_unrecorded_replacement,
 )
 from rotator.core.reasons import Reason
+from rotator.core.rules.renames import AddLeakedFormerKeys
 from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.observation.known_files import inspect_as_sources
@@ -53,7 +54,7 @@ from rotator.engine.operations.rotation_checks import (
     may_serve_leaked_key,
 )
 from rotator.engine.reconcile import ReconcileReport, reconcile
-from rotator.errors import RotatorError, ServiceError
+from rotator.errors import RotatorError, ServiceError, TransientError
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
 
 _REASONS_WITHOUT_ADVICE = frozenset(
@@ -68,6 +69,11 @@ A deactivated target's keys are disabled without a replacement. For a ledger fro
 _STILL_ENABLED_WARNING = (
     "the leaked key is not disabled yet and may still work. To revoke it without waiting for a "
     "replacement, run `rotator leaked`"
+)
+
+_FORMER_KEYS_WARNING = (
+    "could not read the ledgers of removed targets: if the target was renamed, run `rotator keys` "
+    "to check for old keys that still work"
 )
 
 _INCOMPLETE_CONFIG_WARNING = (
@@ -145,6 +151,7 @@ class _EmergencyRotation:
         )
         self._related_outcomes: list[Outcome] = []
         self._rotated_ledger: Ledger | None = None
+        self._added_former_keys: set[str] = set()
 
     def run(self, request: OperatorRequest) -> Outcome:
         """Return the outcome once the leaked keys are disabled, or that is blocked or times out.
@@ -216,6 +223,8 @@ class _EmergencyRotation:
             return replace(blocked, old=old, new=served.hash, version=served.secret_version)
         if not all_disabled:
             return check_blocked(operation, report, fail_fast=self._fail_fast)
+        if not request.single_key and self._add_former_keys(ledger):
+            return self._check_stopped(reconcile(context, operation.target, request=request))
         self._flag_in_peer_ledgers(hashes)
         outcome = confirm_published(operation, report, ledger, old, ResultCode.ROTATED)
         entry = ledger.find_retiring_key(baseline or "")
@@ -287,6 +296,24 @@ class _EmergencyRotation:
             detail=f"{key_hash[:12]} still works, because {cause}",
         )
 
+    def _add_former_keys(self, ledger: Ledger) -> bool:
+        """Add the old keys from before a rename to the ledger, and return whether there were any.
+
+        This comes last, because the scan for other ledgers must not delay the known leaked keys.
+        """
+        context = self._operation.context
+        target = self._operation.target
+        scan_peer_ledgers(self._follow_up_context, EMERGENCY_WAIT_SECONDS)
+        keys = tuple(
+            key
+            for key in context.fleet.index.list_former_keys(target)
+            if not ledger.tracks_key(key.hash) and key.hash not in self._added_former_keys
+        )
+        if keys:
+            edit_ledger(context, target, AddLeakedFormerKeys(keys))
+            self._added_former_keys.update(key.hash for key in keys)
+        return bool(keys)
+
     def _flag_in_peer_ledgers(self, hashes: Iterable[str]) -> None:
         """Mark keys as compromised in every other ledger that knows them, as far as possible."""
         operation = self._operation
@@ -324,9 +351,10 @@ class _EmergencyRotation:
         """
         target = self._operation.target
         index = self._operation.context.fleet.index
-        has_unread_peers = (
-            scan_peer_ledgers(self._follow_up_context, EMERGENCY_WAIT_SECONDS) is not None
-        )
+        scan_error = scan_peer_ledgers(self._follow_up_context, EMERGENCY_WAIT_SECONDS)
+        has_unread_peers = scan_error is not None
+        if isinstance(scan_error, TransientError):
+            yield _FORMER_KEYS_WARNING
         external_fields = {
             secret: index.unmanaged_references(key.hash).get(secret, "NAME")
             for key in disabled

@@ -129,6 +129,9 @@ class FakeHooks:
     def find(self, target: str) -> tuple[HookInfo, ...]:
         return self.applications.hooks.get(target, ()) if self._is_configured(target) else ()
 
+    def list_other_patterns(self, target: str) -> tuple[str, ...]:
+        return ()
+
     def run(self, hook: HookInfo, facts: Mapping[str, str], key: Secret | None = None) -> None:
         assert (key is not None) is hook.is_push, "only a push hook gets the key"
         try:

@@ -36,6 +36,9 @@ class RecordingHooks:
     def find(self, target: str) -> tuple[HookInfo, ...]:
         return tuple(HookInfo(str(event), event) for event in sorted(self.on))
 
+    def list_other_patterns(self, target: str) -> tuple[str, ...]:
+        return ()
+
     def run(self, hook: HookInfo, facts: Mapping[str, str], key=None) -> None:
         assert (facts["target"], key) == ("app", None)
         if hook.on in self.fail:
