@@ -1,7 +1,8 @@
 """Sends notifications through apprise, to email, Slack, Teams and other services.
 
 Each destination is an apprise URL (https://github.com/caronc/apprise/wiki). Such a URL often
-contains a password, so it is treated as a secret.
+contains a password, so it is treated as a secret. So is the URL of a dead man's switch, which this
+module requests with the same proxy and TLS settings.
 """
 
 from __future__ import annotations
@@ -12,14 +13,16 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from concurrent.futures import Future, wait
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import cache
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from rotator.errors import ConfigurationError, RejectedError, TransientError
+from rotator import __version__
+from rotator.errors import ConfigurationError, RejectedError, RotatorError, TransientError
 from rotator.network.connector import connect
 from rotator.network.failures import describe_network_error
 from rotator.network.sanitize import sanitize_message
@@ -40,6 +43,8 @@ _FALLBACK_MESSAGE = (
     "This destination rejected the full notification. Run `rotator status` for details."
 )
 """Replaces a notification that is rejected for its content, so that later ones are not blocked."""
+
+_PING_TIMEOUT_SECONDS = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,6 +176,10 @@ class _FailureLogHandler(logging.Handler):
             delivery.causes.append(sanitize_message(message))
 
 
+def _is_outside_delivery(_: logging.LogRecord) -> bool:
+    return _current_delivery.get() is None
+
+
 _LIBRARY_OVERRIDES = _LibraryOverrides()
 _FAILURE_LOG_HANDLER = _FailureLogHandler(logging.WARNING)
 
@@ -189,6 +198,8 @@ def _delivery_scope(
     log.handlers = [_FAILURE_LOG_HANDLER]
     log.propagate = False
     log.setLevel(logging.WARNING)
+    # urllib3's warning about a malformed response has the URL too.
+    logging.getLogger("urllib3.connection").addFilter(_is_outside_delivery)
     delivery = _Delivery(url, probe, advice)
     token = _current_delivery.set(delivery)
     try:
@@ -244,6 +255,54 @@ def send_to_url(url: Secret, title: str, text: str) -> str:
         if destination is not None and destination.notify(text, title, body_format="text"):
             return ""
     return next(iter(problems + causes), "the destination did not accept it; check the URL")
+
+
+def find_ping_url_problem(url: Secret) -> str:
+    """Return why a URL cannot be pinged, or "" if it can."""
+    with suppress(ValueError):
+        parts = urlsplit(url.reveal())
+        if parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0:
+            return ""
+    return "the ping URL must have the form https://HOST/PATH or http://HOST/PATH"
+
+
+def send_ping(read_url: Callable[[], Secret]) -> str:
+    """Request the URL of a dead man's switch. Return a warning if that fails, or "".
+
+    This never raises. It waits in another thread, because the timeout of requests applies to each
+    read, and so does not limit a response that trickles in.
+    """
+    outcome: Future[str] = Future()
+
+    def ping() -> None:
+        try:
+            url = read_url()
+            outcome.set_result(find_ping_url_problem(url) or _request(url))
+        except RotatorError as error:
+            outcome.set_result(str(error))
+        except Exception as error:  # noqa: BLE001 - a library's message may contain the URL
+            outcome.set_result(f"{type(error).__name__}; check the URL in `notify.ping`")
+
+    threading.Thread(target=ping, name="ping request", daemon=True).start()
+    has_ended = wait([outcome], _PING_TIMEOUT_SECONDS).done
+    cause = outcome.result() if has_ended else f"no response within {_PING_TIMEOUT_SECONDS:.0f} s"
+    return cause and f"the ping failed, which does not affect rotations: {cause}"
+
+
+def _request(url: Secret) -> str:
+    """Send a GET request, without reading the response's body. Return why it failed, or ""."""
+    import requests
+
+    headers = {"User-Agent": f"rotator/{__version__}"}
+    with _delivery_scope(url, advice="check the URL in `notify.ping`") as causes:
+        try:
+            requests.get(
+                url.reveal(), headers=headers, timeout=_PING_TIMEOUT_SECONDS, stream=True
+            ).close()
+        except requests.RequestException:
+            if not causes:
+                raise
+    return next(iter(causes), "")
 
 
 class Notifier:

@@ -403,7 +403,7 @@ class _ConfigBuilder:
         if not self._targets and not self._groups and not only_monitors:
             message = "there is no [[target]] and no [[group]], so there is nothing to rotate"
             yield ConfigProblem(("target",), message)
-        if self._notify is not None and not self._notify.to:
+        if self._notify is not None and not self._notify.to and self._notify.ping is None:
             yield ConfigProblem(("notify", "to"), "is empty, so no notifications are sent")
         for name, table in self._policies.items():
             if table is not None:
@@ -571,6 +571,8 @@ class _ConfigBuilder:
                 yield ("hook", index, "secret"), hook.secret
         if self._notify is not None:
             yield from ((("notify", "to"), destination) for destination in self._notify.to)
+            if self._notify.ping is not None:
+                yield ("notify", "ping"), self._notify.ping
 
 
 def _iter_strings(value: object, path: KeyPath) -> Iterator[tuple[KeyPath, str]]:

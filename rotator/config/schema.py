@@ -506,6 +506,10 @@ class NotifyConfig(ConfigTable):
     """
     every: PositiveDuration = timedelta(minutes=1)
     """The minimum interval between two notifications."""
+    ping: SecretSource | None = None
+    """A reference to the URL of a [dead man's switch](monitoring.md#detect-that-rotator-has-stopped).
+    rotator requests the URL after each completed run, and the daemon does so every five minutes.
+    """
 
 
 class LogConfig(ConfigTable):

@@ -12,7 +12,8 @@ Threads:
 * The timer thread (APScheduler's only executor, see `controller.timers`) runs the heartbeat and the
   other timers. It only starts jobs and queues targets, and never calls a service.
 * Each `BackgroundJob` has a thread while it runs: startup, key listing, resync, secret polling,
-  customer sync, token renewal, liveness, the Vault recovery check and the final save of usage.
+  customer sync, token renewal, liveness, the ping, the Vault recovery check and the final save of
+  usage.
   Different jobs run concurrently, but a job never overlaps with itself.
 * The workers (`controller.workers`) reconcile targets. A target has one worker at a time.
 * The notification thread (`notifications`) and the HTTP server's threads read `DaemonState`, but

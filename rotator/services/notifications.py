@@ -53,7 +53,10 @@ def send_test_notification(config: Config, caller: Caller) -> NotificationTestRe
             "`rotator docs monitoring`"
         )
     with open_runtime(config, Mode.READ_STORE, caller) as runtime:
-        assert runtime.notifier is not None  # because [notify] is configured
+        if runtime.notifier is None:
+            raise InvalidRequestError(
+                f"{config.source} has no destination in `notify.to`: run `rotator notify add`"
+            )
         failures = runtime.notifier.send(f"rotator {config.instance}", _TEST_MESSAGE)
     return NotificationTestResult(len(config.notify.to), failures)
 

@@ -30,6 +30,7 @@ from rotator.services.connection import Caller, current_operator, open_runtime
 from rotator.services.run_failures import report_audit_failure, report_store_failure
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
+from rotator.wiring.ping import ping_if_configured
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +90,8 @@ def reconcile_all_once(
     """Reconcile every target once. A failure of one target is part of the result.
 
     A temporary error while opening the installation is returned as `RunNotStarted`. The run also
-    sends the notifications that are due, and writes the liveness record.
+    sends the notifications that are due, and writes the liveness record. A completed run ends with
+    the ping, even if a target has failed, because notifications report that.
 
     With `force`, every target is rotated, as after SIGUSR1 in the daemon.
 
@@ -104,7 +106,7 @@ def reconcile_all_once(
         runtime = None
         try:
             runtime = stack.enter_context(open_runtime(config, Mode.RUN_ONCE, caller))
-            return _start_and_reconcile(runtime, caller, current_operator() if force else None)
+            result = _start_and_reconcile(runtime, caller, current_operator() if force else None)
         except AuditUnavailableError as error:
             report_audit_failure(config, caller, error, runtime)
             raise
@@ -112,6 +114,10 @@ def reconcile_all_once(
             if runtime is not None:
                 report_store_failure(runtime, caller, error)
             raise
+        is_completed = isinstance(result, SingleRunResult) and not result.interrupted
+        if is_completed and (failure := ping_if_configured(config, runtime.secret_resolver)):
+            caller.warn(failure)
+        return result
 
 
 def _start_and_reconcile(

@@ -505,9 +505,9 @@ def _build_hooks(
 
 
 def _build_notifier(config: Config, resolver: SecretResolver) -> Notifier | None:
-    """Build the notifier, or return None if the configuration has no ``[notify]`` table."""
+    """Build the notifier, or return None if ``[notify]`` is missing or is only there for a ping."""
     table = config.notify
-    if table is None:
+    if table is None or (table.ping is not None and not table.to):
         return None
     return Notifier(lambda: [resolver.read(destination, "notify.to") for destination in table.to])
 

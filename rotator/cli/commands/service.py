@@ -10,6 +10,7 @@ from rotator.cli import exit_codes
 from rotator.cli.app import CliSession
 from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
 from rotator.cli.output import echo, warn
+from rotator.secret import Secret
 from rotator.services.errors import CancelledError
 from rotator.services.schedule.install import InstallPlan, VerificationError, install_schedule
 from rotator.services.schedule.remove import remove_schedule
@@ -31,9 +32,14 @@ def service() -> None:
 
 
 @service.command()
+@click.option(
+    "--ping",
+    metavar="URL",
+    help="Request this URL of a dead man's switch after each completed run.",
+)
 @_yes_option
 @pass_session
-def install(session: CliSession, *, yes: bool) -> int:
+def install(session: CliSession, ping: str | None, *, yes: bool) -> int:
     """Schedule `rotator run --once` for this user and this configuration.
 
     The schedule is a systemd timer, a launchd agent on macOS, or else a line in your crontab. The
@@ -43,10 +49,14 @@ def install(session: CliSession, *, yes: bool) -> int:
     A scheduled run does not have your shell's variables. If the management key is in a variable, the
     command saves the key in a private file, and changes the configuration to refer to that file.
 
+    With --ping, a service such as Healthchecks or Uptime Kuma alerts you if the runs stop. The command
+    saves the URL in a private file, sets `notify.ping`, and sends a first ping.
+
     \b
     Examples:
       rotator service install
       rotator service install --yes
+      rotator service install --ping https://hc-ping.com/UUID
 
     \b
     Exit codes:
@@ -60,8 +70,9 @@ def install(session: CliSession, *, yes: bool) -> int:
         _print_plan(plan)
         return is_confirmed(f"{'Update' if plan.is_update else 'Install'} the schedule?", yes=yes)
 
+    ping_url = None if ping is None else Secret(ping.strip())
     try:
-        result = install_schedule(session.load_config, terminal_caller(), confirm)
+        result = install_schedule(session.load_config, terminal_caller(), confirm, ping_url)
     except CancelledError:
         warn(_NOT_CONFIRMED)
         return exit_codes.FAILURE
@@ -78,6 +89,8 @@ def install(session: CliSession, *, yes: bool) -> int:
         echo("rotator starts in the scheduler's environment, but has the problems below.")
     echo(f"{'Updated' if result.is_update else 'Installed'} the schedule: a run every 15 minutes.")
     echo(result.log)
+    if result.has_pinged:
+        echo("Sent a first ping. Set the switch to expect a ping every 15 minutes.")
     if not result.has_destinations:
         echo("No notifications are set up. To hear about problems, run `rotator notify add`.")
     for warning in result.warnings:

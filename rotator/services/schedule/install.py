@@ -15,11 +15,13 @@ from pathlib import Path
 from typing import Any
 
 import rotator
+from rotator.adapters.notify import send_ping
 from rotator.adapters.scheduler.model import Host, Job, Scheduler, SchedulerError
 from rotator.config import Config
 from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import ConfigurationError, OperatorActionRequiredError
 from rotator.network.sanitize import sanitize_message
+from rotator.secret import Secret
 from rotator.services.connection import Caller, open_runtime
 from rotator.services.errors import CancelledError
 from rotator.services.hook_commands import describe_root_risk
@@ -38,6 +40,7 @@ from rotator.services.schedule.secrets import (
     KeyMove,
     describe_missing_secrets,
     plan_key_move,
+    plan_ping,
 )
 from rotator.services.secret_files import save_tentatively
 from rotator.wiring.mode import Mode
@@ -90,6 +93,7 @@ class InstallResult:
         passed_every_check: whether the verification found no problem at all.
         log: a sentence that says where the runs' warnings and errors go.
         warnings: the problems that remain.
+        has_pinged: whether a new ping URL has accepted its first request.
         has_destinations: whether a problem would cause a notification.
     """
 
@@ -98,11 +102,15 @@ class InstallResult:
     passed_every_check: bool
     log: str
     warnings: tuple[str, ...]
+    has_pinged: bool
     has_destinations: bool
 
 
 def install_schedule(
-    load_config: Callable[[], Config], caller: Caller, confirm: Callable[[InstallPlan], bool]
+    load_config: Callable[[], Config],
+    caller: Caller,
+    confirm: Callable[[InstallPlan], bool],
+    ping_url: Secret | None = None,
 ) -> InstallResult:
     """Show the plan, verify the command in the scheduler's environment, and install the entry.
 
@@ -111,6 +119,7 @@ def install_schedule(
 
     Args:
         load_config: is not called through the hardened service's wrapper.
+        ping_url: becomes `notify.ping`, and is requested once. None keeps that setting as it is.
 
     Raises:
         ConfigurationError: this program or configuration must not be scheduled.
@@ -132,6 +141,7 @@ def install_schedule(
     key_move = plan_key_move(config)
     if problems := tuple(_find_obstacles(config, job, program, key_move, host)):
         raise ConfigurationError(problems)
+    ping = None if ping_url is None else plan_ping(config, ping_url)
 
     scheduler = lookup.list_schedulers(host)[0]
     installed = list(list_installed(host))
@@ -139,7 +149,7 @@ def install_schedule(
     misplaced = [(owner, entry) for owner, entry in earlier if type(owner) is not type(scheduler)]
     warnings = [
         *_check_other_runners(config, job, host, caller, is_update=bool(earlier)),
-        *describe_missing_secrets(config),
+        *describe_missing_secrets(config, is_ping_replaced=ping is not None),
         *(_list_root_risks(config) if host.is_root else ()),
         *(
             f"{entry.description} runs {entry.config}, which no longer exists: "
@@ -155,22 +165,29 @@ def install_schedule(
         )
     notes = [
         *([key_move.describe()] if key_move else []),
+        *([ping.describe("The ping URL")] if ping else []),
         *(f"This replaces {entry.description}." for _, entry in misplaced),
         *scheduler.describe_side_effects(),
     ]
     if not confirm(InstallPlan(scheduler.render(job), bool(earlier), (*notes,), (*warnings,))):
         raise CancelledError
 
-    with save_tentatively(key_move.edit) if key_move else nullcontext() as key_file:
+    with (
+        save_tentatively(key_move.edit) if key_move else nullcontext() as key_file,
+        save_tentatively(ping) if ping else nullcontext(),
+    ):
         problems = _verify_and_install(scheduler, job)
     for owner, entry in misplaced:
         owner.remove(entry.name)
+    # A switch usually starts to watch at its first ping, so it would miss a schedule that never runs.
+    ping_failure = "" if ping_url is None else send_ping(lambda: ping_url)
     return InstallResult(
         bool(earlier),
         key_file,
         not problems,
         scheduler.describe_log(job),
-        (*problems, *scheduler.find_warnings()),
+        (*problems, *scheduler.find_warnings(), *filter(None, [ping_failure])),
+        has_pinged=ping is not None and not ping_failure,
         has_destinations=bool(config.notify and config.notify.to),
     )
 

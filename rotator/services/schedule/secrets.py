@@ -7,15 +7,18 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from rotator.adapters.notify import find_ping_url_problem
 from rotator.config import Config, SecretResolver
 from rotator.errors import ConfigurationError
+from rotator.secret import Secret
 from rotator.services.add.config_file import ensure_replaceable
 from rotator.services.add.model import AddRefusedError
 from rotator.services.generate.references import find_secret_references, format_setting
 from rotator.services.init.files import MANAGEMENT_KEY_FILE, locate_key_directory
-from rotator.services.secret_files import SecretEdit
+from rotator.services.secret_files import SecretEdit, ensure_applicable, ensure_storable_url
 
 _MANAGEMENT_KEY = ("openrouter", "management_key")
+_PING = ("notify", "ping")
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,10 +60,21 @@ def plan_key_move(config: Config) -> KeyMove | None:
     return KeyMove(edit, source.env, locate_key_directory())
 
 
-def describe_missing_secrets(config: Config) -> Iterator[str]:
+def plan_ping(config: Config, url: Secret) -> SecretEdit:
+    """Return the change that sets `notify.ping`, or raise `ConfigurationError`."""
+    ensure_storable_url(url)
+    if problem := find_ping_url_problem(url):
+        raise AddRefusedError(problem)
+    edit = SecretEdit(config.source, _PING, "ping-url", url)
+    ensure_applicable(edit, config)
+    return edit
+
+
+def describe_missing_secrets(config: Config, *, is_ping_replaced: bool) -> Iterator[str]:
     """Yield a warning for each other secret that a run needs, and that only this process has."""
     for path, source in find_secret_references(config).items():
         is_moved = path == _MANAGEMENT_KEY and source.env is not None
+        is_moved |= path == _PING and is_ping_replaced
         is_used = path[0] != "http"  # only the daemon serves HTTP
         if is_used and not is_moved and (source.env or source.credential):
             missing = f"variable {source.env}" if source.env else f"credential {source.credential}"
