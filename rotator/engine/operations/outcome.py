@@ -75,9 +75,8 @@ def confirm_published(
     delivery, detail = report_delivery(operation, report)
     if served.unguarded:
         detail = f"{detail} {Reason.UNGUARDED.meaning}".strip()
-    snapshot = report.snapshot if report is not None else None
-    if snapshot is not None and (exhausted := check_limit_exhausted(snapshot)):
-        detail = f"{detail} {exhausted.sentence}".strip()
+    if report is not None:
+        detail = f"{detail} {_describe_exhausted_limit(report, served.hash)}".strip()
     if missing := check_missing_restrictions(ledger, target.name):
         detail = f"{detail} {missing.sentence}".strip()
     detail = " ".join((detail, *context.fleet.inheritance.pop_warnings(target.name))).strip()
@@ -93,6 +92,19 @@ def confirm_published(
         detail=detail,
         until=until,
         delivery=delivery,
+    )
+
+
+def _describe_exhausted_limit(report: ReconcileReport, served_hash: str) -> str:
+    """Return a warning if the served key has no budget left, or else ""."""
+    if report.snapshot is not None and (exhausted := check_limit_exhausted(report.snapshot)):
+        return exhausted.sentence
+    key = report.published_key
+    if key is None or key.hash != served_hash or key.limit != 0:
+        return ""
+    return (
+        "The served key cannot spend, because nothing is left of the spending limit. For details, "
+        f"run `rotator status {report.target.name}`."
     )
 
 
