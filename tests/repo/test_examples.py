@@ -248,6 +248,7 @@ def test_a_hook_copies_each_new_key_to_a_hosting_platform(
         Platform.status = 401
         expected = "hosting platform: The requested URL returned error: 401"
         assert expected in stand.call("rotate", "billing-api").output
-        for command in ("status", "history"):
-            assert expected in " ".join(stand.call(command, "billing-api").output.split())
+        assert expected in " ".join(stand.call("status", "billing-api").output.split())
+        # The history comes from the audit trail, which has no output of hooks.
+        assert "copy_key.sh: exit code 1" in stand.call("history", "billing-api").output
         platform.shutdown()
