@@ -7,6 +7,7 @@ avoid quoting the input, because the operator may have pasted a secret there.
 from __future__ import annotations
 
 import ipaddress
+import os
 import re
 import unicodedata
 import uuid
@@ -72,6 +73,11 @@ def parse_credential_name(text: str) -> str:
     if not _CREDENTIAL_NAME_PATTERN.fullmatch(text):
         raise ValueError("must be a credential's name as in systemd's LoadCredential=, not a path")
     return text
+
+
+def parse_secret_path(text: str) -> Path:
+    """Return a path as `parse_absolute_path` does. A leading ``~/`` is this user's home directory."""
+    return parse_absolute_path(os.path.expanduser(text) if text.startswith("~/") else text)  # noqa: PTH111 - never raises
 
 
 def parse_absolute_path(text: str) -> Path:

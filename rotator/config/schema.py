@@ -194,7 +194,9 @@ class ConfigTable(BaseModel):
 class SecretSource(ConfigTable):
     """A reference to a secret, never the secret itself. Exactly one of the fields is set."""
 
-    file: AbsolutePath | None = None
+    file: (
+        Annotated[Path, string_validator(parsers.parse_secret_path, "/run/secrets/key")] | None
+    ) = None
     env: (
         Annotated[str, string_validator(parsers.parse_environment_name, "MANAGEMENT_KEY")] | None
     ) = None

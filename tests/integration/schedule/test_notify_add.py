@@ -57,6 +57,13 @@ def test_each_destination_is_added_once(embedded, machine, receiver) -> None:
     assert urls == [url, f"{url}/other"]
 
 
+def test_the_path_of_a_url_may_start_in_the_home_directory(embedded, machine, receiver) -> None:
+    (machine.home / "url").write_text(receiver.url("json"))
+    embedded.write(more='[notify]\nto = [{ file = "~/url" }]\n')
+    call(embedded, "notify", "test")
+    assert len(receiver.messages) == 1
+
+
 def test_nothing_is_changed_on_failure(embedded, machine, receiver) -> None:
     config, url = embedded.path.read_text(), receiver.url("json")
     for text, cause in {
