@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from rotator.adapters.application_files import find_write_problem
 from rotator.adapters.audit.writer import find_audit_file_problem, is_disk_full
+from rotator.adapters.notify import find_ping_url_problem
 from rotator.core.formatting import pluralize
 from rotator.core.target import Target
 from rotator.errors import RejectedError, UnreadableSecretError
@@ -49,10 +50,13 @@ def _check_secret_references(runtime: Runtime) -> Iterator[CheckResult]:
         if source.vault is not None:
             continue  # the management key's check reads a reference to Vault
         try:
-            runtime.secret_resolver.read(source, setting)
+            secret = runtime.secret_resolver.read(source, setting)
         except UnreadableSecretError as error:
             hint = error.advice or "put the secret there, or correct the setting"
             yield CheckResult(setting, False, error.detail, hint)
+            continue
+        if setting == "notify.ping" and (problem := find_ping_url_problem(secret)):
+            yield CheckResult(setting, False, problem, f"correct the URL in {source}")
         else:
             yield CheckResult(setting, True, f"read from {source}")
 

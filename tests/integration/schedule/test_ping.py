@@ -73,6 +73,13 @@ def test_a_failed_ping_is_only_a_warning(embedded, switch) -> None:
     assert "notify.ping: env PING: is not set" in call(embedded, "run", "--once")
 
 
+def test_check_finds_an_invalid_url(embedded) -> None:
+    embedded.write(more=PING)
+    result = embedded.call("check", PING="localhost/private-token")
+    assert result.exit_code != 0
+    assert "the ping URL must have the form" in result.output
+
+
 def test_a_run_that_cannot_start_does_not_ping(embedded, switch) -> None:
     embedded.write(more=PING, audit=str(embedded.path / "not-writable"))
     assert embedded.call("run", "--once", PING=switch.url()).exit_code != 0

@@ -1,0 +1,38 @@
+"""0.6.0 runs what `notify add` and `service install --ping` wrote, once `notify.ping` is removed."""
+
+from __future__ import annotations
+
+import shlex
+
+import pytest
+
+from rotator.config.toml_edit import remove_value
+from tests.compatibility.stages import Program
+from tests.support.application import NAME
+from tests.support.loopback import Receiver
+from tests.support.schedulers import FakeMachine
+
+
+@pytest.mark.slow
+def test_the_release_before_pings_rotates_and_notifies(embedded, released, tmp_path) -> None:
+    embedded.write(more='[[hook]]\non = "published"\ncall = ["/bin/sh", "-c", ":"]\n')
+    with Receiver() as receiver:
+        with pytest.MonkeyPatch.context() as patch:
+            machine = FakeMachine(tmp_path, patch)
+            for result in (
+                embedded.call("notify", "add", "--yes", stdin=receiver.url("json")),
+                embedded.call("service", "install", "--yes", "--ping", receiver.url()),
+                embedded.call("run", "--once"),
+            ):
+                assert result.exit_code == 0, result.output
+        first = embedded.value()
+        receiver.messages.clear()
+
+        embedded.path.write_text(remove_value(embedded.path.read_text(), ("notify", "ping")))
+        words = shlex.split(machine.crontab.decode(), comments=True)
+        scheduled = " ".join(words[words.index("--config") + 2 : words.index(">/dev/null")])
+        Program(embedded, released(6)).do(f"rotate {NAME}", "notify test")
+        Program(embedded, released(6)).do(scheduled)
+    assert [message.method for message in receiver.messages] == ["POST"]
+    assert embedded.value() != first
+    assert all(map(embedded.works, (first, embedded.value())))
