@@ -90,11 +90,17 @@ class FakeMachine:
         elif command[0] == "crontab":
             code, stdout, stderr = self._crontab(command[1], input)
         elif command[0] == "/bin/sh":
-            code, stdout, stderr = 0, self._run_job(shlex.split(command[2]), env), ""
+            code, stdout, stderr = 0, self.run_shell(command[2], env), ""
         else:
             words = [word for word in command[1:] if not word.startswith("--")]
             code, stdout, stderr = getattr(self, f"_{command[0]}")(*words)
         return subprocess.CompletedProcess(command, code, os.fsencode(stdout), stderr.encode())
+
+    def run_shell(self, line: str, environment: dict[str, str]) -> str:
+        """Run a crontab's command, which starts with one assignment."""
+        assignment, *words = shlex.split(line)
+        name, _, value = assignment.partition("=")
+        return self._run_job(words, {**environment, name: value})
 
     def _run_job(self, words: Sequence[str], environment: dict[str, str] | None = None) -> str:
         """Run rotator with none of the test's variables, and return both of its streams."""

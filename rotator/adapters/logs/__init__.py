@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import sys
 from contextlib import suppress
 from typing import Literal, TextIO
@@ -41,7 +42,7 @@ def configure_logging(
 
     The format is ``json`` (one object per line), ``console`` (human-readable), or ``auto``
     (``console`` on a terminal, otherwise ``json``). Colors are used only on a terminal, and not if
-    ``NO_COLOR`` is set.
+    ``NO_COLOR`` is set. With ``ROTATOR_PLAIN_LOG=1``, ``auto`` means plain sentences.
     """
     handler = _BestEffortHandler(sys.stderr if stream is None else stream, format)
     handler.addFilter(is_not_already_logged)
@@ -71,6 +72,7 @@ class _BestEffortHandler(logging.Handler):
         self._stream = stream
         self._is_terminal = not stream.closed and stream.isatty()
         self._as_json = format == "json" or (format == "auto" and not self._is_terminal)
+        self._is_plain = format == "auto" and os.environ.get("ROTATOR_PLAIN_LOG") == "1"
         self._lazy_formatter: logging.Formatter | None = None
         buffer = getattr(stream, "buffer", None)
         self._raw_stream = getattr(buffer, "raw", buffer)
@@ -96,7 +98,7 @@ class _BestEffortHandler(logging.Handler):
             from rotator.adapters.logs.format import create_formatter
 
             self._lazy_formatter = create_formatter(
-                as_json=self._as_json, colours=self._is_terminal
+                as_json=self._as_json, colours=self._is_terminal, plain=self._is_plain
             )
         return self._lazy_formatter.format(record)
 

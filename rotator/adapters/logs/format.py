@@ -24,14 +24,19 @@ _MAX_VALUE_CHARS = 16_384
 _MAX_VALUE_DEPTH = 6
 
 
-def create_formatter(*, as_json: bool, colours: bool) -> logging.Formatter:
-    """Return a formatter that renders a record as a JSON object or as human-readable text."""
-    if as_json:
-        render: list[Any] = [_render_json]
+def create_formatter(*, as_json: bool, colours: bool, plain: bool = False) -> logging.Formatter:
+    """Return a formatter that renders a record as a JSON object or as human-readable text.
+
+    `plain` takes precedence, and gives sentences like the warnings of commands.
+    """
+    if plain:
+        render: list[Any] = [_escape_for_console, _render_sentence]
+    elif as_json:
+        render = [_render_json]
     else:
-        plain = os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb"
+        is_monochrome = os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb"
         renderer = structlog.dev.ConsoleRenderer(
-            colors=colours and not plain,
+            colors=colours and not is_monochrome,
             sort_keys=False,
             repr_native_str=True,
             exception_formatter=structlog.dev.plain_traceback,
@@ -84,6 +89,18 @@ def _render_json(_: WrappedLogger, __: str, event: EventDict) -> str:
     # Without this field, Google Cloud Logging treats every line on standard error as an error.
     event["severity"] = str(event["level"]).upper()
     return json.dumps(event, separators=(",", ":"))
+
+
+def _render_sentence(_: WrappedLogger, __: str, event: EventDict) -> str:
+    """Return the message, followed by the fields that add to it and by any traceback."""
+    message = event.pop("event")
+    tracebacks = [event.pop(name) for name in ("exception", "stack") if name in event]
+    details = ", ".join(
+        escape_control_characters(f"{name}: {value}")
+        for name, value in event.items()
+        if name not in {"timestamp", "level", "logger", "job"} and str(value) not in message
+    )
+    return "\n".join((f"rotator: {message}" + f" ({details})" * bool(details), *tracebacks))
 
 
 def _escape_for_console(_: WrappedLogger, __: str, event: EventDict) -> EventDict:

@@ -83,7 +83,7 @@ class CronScheduler:
             **crontab.parse_variables(self._read(), job.name),
         }
         result = run_command(
-            (environment["SHELL"], "-c", crontab.render_command(job.verification_command)),
+            (environment["SHELL"], "-c", crontab.render_run(job.verification_command)),
             environment=environment,
             directory=self._host.home,
             timeout=VERIFICATION_TIMEOUT_SECONDS,

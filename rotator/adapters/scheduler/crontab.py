@@ -42,7 +42,15 @@ class CrontabRun:
 
 def render_line(job: Job) -> str:
     """Return the job's line. The name is a shell comment, by which the line is found again."""
-    return f"*/{INTERVAL_MINUTES} * * * * {render_command(job.command)} >/dev/null # {job.name}"
+    return f"*/{INTERVAL_MINUTES} * * * * {render_run(job.command)} >/dev/null # {job.name}"
+
+
+def render_run(command: Sequence[str]) -> str:
+    """Return a command line of rotator whose log suits cron's mail.
+
+    This takes a variable, because 0.6.0 would reject an option after a downgrade.
+    """
+    return f"ROTATOR_PLAIN_LOG=1 {render_command(command)}"
 
 
 def render_command(command: Sequence[str]) -> str:

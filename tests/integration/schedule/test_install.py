@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import stat
 from datetime import timedelta
 
@@ -132,6 +133,21 @@ def test_problems_that_do_not_stop_a_run_are_warnings(embedded, machine) -> None
     assert "no cron daemon is running" in output
     assert "is in a cache" in output
     assert b"run --once" in machine.crontab
+
+
+@pytest.mark.parametrize(
+    ("log_format", "line"),
+    [
+        ("auto", r"^rotator: target billing-api: hook_failed: .*exit code 7\.$"),
+        ("json", r'^\{.*"reason":"hook_failed"'),
+    ],
+)
+def test_cron_mails_sentences_unless_json_is_set(embedded, machine, log_format, line) -> None:
+    hook = '[[hook]]\non = "published"\ncall = ["/bin/sh", "-c", "exit 7"]\n'
+    embedded.write(more=f'{hook}[log]\nformat = "{log_format}"\n')
+    call(embedded, *INSTALL)
+    command = machine.crontab.decode().split(" ", 5)[5].partition(" >/dev/null")[0]
+    assert re.search(line, machine.run_shell(command, {}), re.MULTILINE)
 
 
 def test_lingering_is_enabled_or_its_command_is_given(embedded, machine) -> None:

@@ -37,7 +37,7 @@ CRON_UNESCAPES = {"Debian": r"\\([%\\])|(\\.)", "cronie": r"\\(%)|(\\.)", "BusyB
 
 @hostile_jobs
 def test_every_cron_passes_the_exact_words_to_the_program(job: Job) -> None:
-    command = crontab.render_line(job).split(" ", 5)[5].replace(" >/dev/null", "")
+    command = crontab.render_line(job).split(" ", 6)[6].replace(" >/dev/null", "")
     assert "%" not in re.sub(r"\\.", "", command), "cron would end the command there"
     for unescape in CRON_UNESCAPES.values():
         script = re.sub(unescape, lambda match: match[1] or match[2], command)
