@@ -213,7 +213,8 @@ def find_failed_reads(
         if errors:
             return list(errors.values())  # Each further workspace would only add timeouts.
     # A listing shows the same key, but a rotation looks it up. One lookup tests the route.
-    predecessors = filter(None, map(find_existing_predecessor, snapshots))
+    tracked = (snapshot for snapshot in snapshots if snapshot.observed_ledger.ledger is not None)
+    predecessors = filter(None, map(find_existing_predecessor, tracked))
     if (old_key := next(predecessors, None)) is not None:
         attempt(lambda context: context.issuer.get(old_key.hash))
     for snapshot in snapshots:
