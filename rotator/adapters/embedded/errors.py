@@ -9,8 +9,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from rotator.adapters.embedded.files import UnreplaceableFileError
-from rotator.errors import STORE, OutcomeUnknownError, RejectedError, ServiceError, TransientError
+from rotator.adapters.embedded.files import FileTooLargeError, UnreplaceableFileError
+from rotator.core.secret_size import MAX_SECRET_BYTES, MAX_SECRET_ENTRIES
+from rotator.errors import (
+    STORE,
+    OutcomeUnknownError,
+    RejectedError,
+    ServiceError,
+    TooLargeError,
+    TransientError,
+)
 
 _NO_SPACE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
@@ -90,6 +98,13 @@ def damaged_error(operation: str, database: Path, cause: str) -> TransientError:
     )
 
 
+def too_large_error(operation: str, file: Path) -> TooLargeError:
+    """Return the error for a secret's file whose variables do not fit into one secret."""
+    limits = f"{MAX_SECRET_BYTES // 1024:,} KiB or {MAX_SECRET_ENTRIES:,} variables"
+    advice = "shorten the file, by moving large values to another file"
+    return TooLargeError(STORE, operation, f"{file} exceeds the limit of {limits}", advice)
+
+
 def translate_os_error(operation: str, path: Path, error: OSError) -> ServiceError:
     """Return the error for a failed file operation.
 
@@ -101,6 +116,8 @@ def translate_os_error(operation: str, path: Path, error: OSError) -> ServiceErr
         return _disk_full_error(operation, path)
     if error.errno in (errno.EIO, errno.EROFS, errno.EMFILE, errno.ENFILE):
         return TransientError(STORE, operation, f"cannot use {path}: {error.strerror}")
+    if isinstance(error, FileTooLargeError):
+        return too_large_error(operation, path)
     if isinstance(error, UnreplaceableFileError):
         return RejectedError(STORE, operation, f"cannot use {path}: {error.cause}", error.advice)
     detail = f"cannot use {path}: {error.strerror or type(error).__name__}"

@@ -38,6 +38,13 @@ class UnreplaceableFileError(OSError):
         self.advice = advice
 
 
+class FileTooLargeError(OSError):
+    """A file is not read, because it is above `MAX_FILE_BYTES`."""
+
+    def __init__(self) -> None:
+        super().__init__(errno.EINVAL, "the file is too large")
+
+
 class FileContent(NamedTuple):
     """The bytes of a file, and the time of its last change as a Unix timestamp."""
 
@@ -71,10 +78,10 @@ class StoreDirectory:
             return None
         try:
             status = os.fstat(descriptor)
-            if not stat.S_ISREG(status.st_mode) or status.st_size > MAX_FILE_BYTES:
-                raise OSError(
-                    errno.EINVAL, f"not a regular file of at most {MAX_FILE_BYTES:,} bytes"
-                )
+            if not stat.S_ISREG(status.st_mode):
+                raise OSError(errno.EINVAL, "not a regular file")
+            if status.st_size > MAX_FILE_BYTES:
+                raise FileTooLargeError
             with open(descriptor, "rb", closefd=False) as file:
                 return FileContent(file.read(MAX_FILE_BYTES), status.st_mtime)
         finally:

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from rotator.adapters.embedded.database import Database
-from rotator.adapters.embedded.errors import translate_os_error
+from rotator.adapters.embedded.errors import too_large_error, translate_os_error
 from rotator.adapters.embedded.files import FileContent
 from rotator.adapters.embedded.versions import Versions
 from rotator.core.ledger.codec import extract_key_hashes
@@ -48,6 +48,7 @@ from rotator.errors import (
     OutcomeUnknownError,
     RejectedError,
     ServiceError,
+    TooLargeError,
     TransientError,
 )
 from rotator.ports import Clock, LedgerRecord, SecretMetadata, SecretVersion, WrittenVersion
@@ -372,9 +373,13 @@ class EmbeddedSecretStore:
 
     @contextmanager
     def _translating_os_errors(self, operation: str, path: str) -> Iterator[None]:
-        """Raise an `OSError` in the block as a `ServiceError` that names the secret's file."""
+        """Raise an `OSError` or a size error as a `ServiceError` that names the secret's file."""
         try:
             yield
+        except TooLargeError:
+            if not self._has_file(path):
+                raise
+            raise too_large_error(operation, self.locate_file(path)) from None
         except OSError as error:
             raise translate_os_error(operation, self.locate_file(path), error) from None
 
