@@ -30,6 +30,10 @@ _NAME_BEFORE_KEY = re.compile(rf'"{_NAME}"\s*:[\s\[]*"(?:Bearer )?\Z')
 _ONLY_OPENING_SYNTAX = re.compile(r"""[\s"'\[{#-]*(?:Bearer )?""")
 _ONLY_CLOSING_SYNTAX = re.compile(r"""[\s"'\]},;]*""")
 _LINE_BREAK = re.compile(r"\r\n?|\n")
+_ENCRYPTED_VALUE = re.compile(
+    r"""DOTENV_PUBLIC_KEY|DOTENV_VAULT|=\s*["']?encrypted:|ENC\[|\$ANSIBLE_VAULT;"""
+    r"|BEGIN (?:AGE ENCRYPTED FILE|PGP MESSAGE)|kind: SealedSecret"
+)
 _BYTE_ORDER_MARK = "\xef\xbb\xbf"  # as `read_text` returns it, with one character for each byte
 
 
@@ -94,6 +98,13 @@ def _read_key_file(path: Path, store: Path) -> KeyFile:
             "application's own file"
         )
     keys = text.extract_keys()
+    if not keys and _ENCRYPTED_VALUE.search(text.reveal()):
+        # Such a file is meant to be committed, so a plaintext key must not be suggested.
+        raise ValueError(
+            "its values are encrypted, so rotator cannot find or replace a key in it: keep it "
+            "encrypted, and use --name and --push with a command that reads the key from standard "
+            "input, encrypts it into the file, and restarts the application"
+        )
     if not keys:
         raise ValueError(
             "it contains no OpenRouter key (sk-or-...): name the file that has the application's "

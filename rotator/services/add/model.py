@@ -201,3 +201,15 @@ class AddPlan:
     def has_work(self) -> bool:
         """Whether anything changes at all."""
         return self.changes_config or any(target.has_work for target in self.targets)
+
+    @property
+    def untested_restart(self) -> TargetPlan | None:
+        """A target whose restart command is new, unless a delivery runs that command anyway.
+
+        All targets of one request have the same command, so one restart tests it.
+        """
+        if any(target.delivers for target in self.targets):
+            return None
+        # A new push command is always run, so only a restart command can be left.
+        changed = (target for target in self.targets if target.changes_hook and not target.problem)
+        return next(changed, None)

@@ -84,6 +84,10 @@ class AddConsole(Protocol):
         """Show a plan. If it has work, ask the operator, and raise an error to cancel."""
         ...
 
+    def confirm_trial(self, target: TargetPlan) -> bool:
+        """Return whether the operator wants to test a new restart command by delivering the key."""
+        ...
+
     def report(self, message: str) -> None: ...
 
     def report_new_key(self, outcome: Outcome) -> None: ...
@@ -156,7 +160,11 @@ def add_application(
                 console.confirm(proposal.plan)
             config = _configure(proposal, request.network, resolve_access, console, caller)
         console.report_configured(proposal.plan)
-    deliveries = _deliver(proposal.plan, config, caller)
+    names = [target.name for target in proposal.plan.targets if target.delivers]
+    # The test is an ordinary delivery, so that the command runs exactly as after a rotation.
+    if (untested := proposal.plan.untested_restart) and console.confirm_trial(untested):
+        names.append(untested.name)
+    deliveries = _deliver(names, config, caller)
     return AddResult(proposal.plan, config, deliveries, proposal.setup.store.last_run)
 
 
@@ -337,9 +345,8 @@ def _require_success(outcome: Outcome, action: str) -> None:
         raise AddFailedError(f"cannot {action} of {outcome.name}: {outcome.detail}")
 
 
-def _deliver(plan: AddPlan, config: Config, caller: Caller) -> OperationResults:
-    """Deliver the keys that the plan says, and return the outcomes."""
-    names = [target.name for target in plan.targets if target.delivers]
+def _deliver(names: list[str], config: Config, caller: Caller) -> OperationResults:
+    """Deliver the keys of the named targets, and return the outcomes."""
     if not names:
         return OperationResults(())
     return run_operations(

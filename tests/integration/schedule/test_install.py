@@ -254,6 +254,20 @@ def test_root_schedules_nothing_that_others_can_write(
         assert not [line for line in machine.calls if "--user" in line or "loginctl" in line]
 
 
+def test_root_is_warned_about_a_hook_that_others_can_write(embedded, machine, monkeypatch) -> None:
+    script = embedded.folder / "restart.sh"
+    script.touch()
+    script.chmod(0o757)
+    with embedded.path.open("a") as config:
+        config.write(f'\n[[hook]]\non = "published"\ncall = ["{script}"]\n')
+    machine.program = Program((str(embedded.folder / "rotator"),))
+    machine.use("systemd")
+    machine.become_root()
+    monkeypatch.setattr(root_files, "_TRUSTED_USERS", {0, os.geteuid()})
+    monkeypatch.setattr(root_files, "_TRUSTED_GROUPS", {0, os.getegid()})
+    assert "a hook runs as root, but another user can modify" in call(embedded, *INSTALL)
+
+
 def test_what_no_scheduler_can_run_is_refused(embedded, machine) -> None:
     machine.program = Program(("/a\n* * * * * b/rotator",))
     assert "contains a control character" in call(embedded, *INSTALL, code=2)

@@ -30,6 +30,7 @@ from rotator.cli.common.outcome_output import results_exit_code
 from rotator.cli.common.preview import require_confirmation
 from rotator.cli.common.session import (
     InterruptFlag,
+    is_confirmed,
     pass_session,
     terminal_caller,
 )
@@ -40,11 +41,12 @@ from rotator.cli.common.standalone import (
     exit_on_service_error,
 )
 from rotator.cli.config_lookup import UserConfigError, choose_user_config, find_default_config
-from rotator.cli.output import echo, warn
+from rotator.cli.output import echo, escape_controls, warn
 from rotator.config.parsers import parse_name
+from rotator.core.formatting import format_names
 from rotator.core.model.outcome import Outcome
 from rotator.redaction import mask_keys, redact_bytes
-from rotator.services.add.model import AddPlan, AddRefusedError, AddRequest
+from rotator.services.add.model import AddPlan, AddRefusedError, AddRequest, TargetPlan
 from rotator.services.add.vault import ManualStepsRequiredError
 from rotator.services.add.vault_secrets import add_vault_secrets
 from rotator.services.add.workflow import AddFailedError, add_application
@@ -148,6 +150,9 @@ def add(
     Repeating the command changes nothing, and repeating it with another COMMAND replaces the hook.
     After an application has moved, name its new FILE, which replaces the file that is gone.
 
+    On a terminal, the command then offers to test a new --restart command by running it. With
+    --yes, it does not run that test.
+
     \b
     Examples:
       rotator add ~/billing/.env --restart 'docker compose up -d'
@@ -159,7 +164,7 @@ def add(
       0  the application is added
       1  an operation failed; run the command again
       2  a file or an option cannot be used, and nothing was changed
-      3  the application is added, but did not get a working key
+      3  the application is added, but did not get a working key, or its command failed
     """
     _validate_options(files, restart, push, replaces, name)
     source = ctx.find_root().get_parameter_source("path")
@@ -281,6 +286,19 @@ class _TerminalConsole:
     def confirm_secrets(self, plan: AddPlan) -> None:
         print_vault_preview(plan)
         require_confirmation(self.interrupt, yes=self._yes)
+
+    def confirm_trial(self, target: TargetPlan) -> bool:
+        if self._yes:
+            return False  # --yes confirms the configuration, and no interruption of a service
+        others = f", and also {format_names(target.other_hooks)}" if target.other_hooks else ""
+        try:
+            return is_confirmed(
+                escape_controls(f"To test it, run the restart command now{others}?")
+            )
+        except click.Abort:
+            # The configuration is written, so the summary must still be printed.
+            click.echo(err=True)
+            return False
 
     def report(self, message: str) -> None:
         echo(message)

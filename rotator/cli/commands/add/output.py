@@ -198,16 +198,22 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
     print_deliveries(outcomes)
     if not result.plan.has_work:
         echo("Nothing was changed, because this is already configured.")
+    if result.plan.untested_restart and not all(outcome.is_success for outcome in outcomes):
+        echo("To correct the command, repeat `rotator add` with another --restart.")
     for note in _list_notes(result):
         echo(note)
-    echo()
-    echo("Next steps:")
+    tested = {outcome.name for outcome in outcomes if outcome.is_success}
     steps = [
         (("deliver", target.name), "test the delivery and its hooks")
         for target in result.plan.targets
+        if not (result.plan.untested_restart and target.name in tested)
     ]
     if not _is_daemon_running(result) and not find_schedules(result.config.source):
         steps.append((("service", "install"), "rotate keys on schedule"))
+    if not steps:
+        return
+    echo()
+    echo("Next steps:")
     commands = [shlex.join((*rotator, *arguments)) for arguments, _ in steps]
     width = max(map(len, commands))
     for command, (_, purpose) in zip(commands, steps, strict=True):
