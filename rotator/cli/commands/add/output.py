@@ -198,8 +198,12 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
     print_deliveries(outcomes)
     if not result.plan.has_work:
         echo("Nothing was changed, because this is already configured.")
-    if result.plan.untested_restart and not all(outcome.is_success for outcome in outcomes):
-        echo("To correct the command, repeat `rotator add` with another --restart.")
+    for outcome in outcomes:
+        if not outcome.is_success:
+            if result.plan.untested_restart:
+                echo("To correct the command, repeat `rotator add` with another --restart.")
+        elif outcome.delivery is not None and outcome.delivery.was_restarted:
+            echo(f"{outcome.name}: its hooks succeeded")
     for note in _list_notes(result):
         echo(note)
     tested = {outcome.name for outcome in outcomes if outcome.is_success}
