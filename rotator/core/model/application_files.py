@@ -69,6 +69,23 @@ class HookResult:
 
 
 @dataclass(frozen=True, slots=True)
+class UseHistory:
+    """When the application has used its keys (`rotator.core.rules.unused_key`).
+
+    Attributes:
+        key: the hash of the last served key that was seen to spend.
+        spent: that key's total spending at the last recorded use, in US dollars.
+        times: the latest uses of any served key, the oldest first.
+        is_reported: whether rotator has warned that the key's successor is unused.
+    """
+
+    key: str = ""
+    spent: float = 0.0
+    times: tuple[datetime, ...] = ()
+    is_reported: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class DeliveryRecord:
     """The stored document about one target's delivery.
 
@@ -82,6 +99,7 @@ class DeliveryRecord:
         attempts: the failures and repairs of the latest key that had any.
         overwritten: the SHA-256 of the foreign key that an operator last had overwritten in the
             secret, or "". The ledger cannot track that key, but `files` may still have it.
+        uses: when the application has used its keys.
     """
 
     files: tuple[str, ...] = ()
@@ -89,3 +107,4 @@ class DeliveryRecord:
     progress: DeliveryProgress = DeliveryProgress()
     attempts: DeliveryAttempts = DeliveryAttempts()
     overwritten: str = ""
+    uses: UseHistory = UseHistory()

@@ -380,6 +380,11 @@ class Snapshot:
         return bool(self.target.files) or any(hook.is_push for hook in self.hooks)
 
     @property
+    def has_delivery_record(self) -> bool:
+        """Whether the target has known files or a push hook, and therefore a delivery record."""
+        return self.delivers_key or bool(self.target.imported_from)
+
+    @property
     def has_delivery_steps(self) -> bool:
         """Whether a newly served key is followed by file updates or by hooks."""
         return bool(self.target.files or self.select_hooks(HookEvent.PUBLISHED))

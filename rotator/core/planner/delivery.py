@@ -52,6 +52,7 @@ from rotator.core.rules.known_files import (
     list_keys_in_file,
     select_delivery_files,
 )
+from rotator.core.rules.renames import check_detached_hooks
 from rotator.core.target import HookEvent, HookInfo
 
 
@@ -86,6 +87,23 @@ def plan_delivery(snapshot: Snapshot) -> Plan | None:
 def is_deliverable(snapshot: Snapshot, served: ServedKey) -> bool:
     """Return whether the served key is not known to be leaked, disabled, deleted or expired."""
     return not (is_compromised(snapshot, served.hash) or is_known_invalid(snapshot, served))
+
+
+def check_key_undelivered(snapshot: Snapshot) -> Finding | None:
+    """Return a finding if a pending delivery has reached none of the `files` and push hooks.
+
+    A scheduled rotation waits for that, because it would only add another key that nothing uses.
+    """
+    served = snapshot.served
+    if served is None or not snapshot.delivers_key or not snapshot.ledger.is_delivery_pending:
+        return None
+    progress = _find_progress(snapshot, served)
+    was_pushed = any(hook.is_push and hook.id in progress.hooks for hook in snapshot.hooks)
+    is_in_file = len(_list_outdated_files(snapshot)) < len(snapshot.target.files)
+    if was_pushed or is_in_file or progress.files:
+        return None
+    detail = "Scheduled rotations wait until the key has reached a file or a push hook."
+    return Finding(Reason.NOT_ANNOUNCED, detail, served.hash)
 
 
 def compute_delivery_retry_time(snapshot: Snapshot) -> datetime | None:
@@ -230,6 +248,8 @@ def build_delivery_report(snapshot: Snapshot, results: Collection[HookResult]) -
     pushes = {HookResult(hook.id) for hook in hooks if hook.is_push}
     have_all_run = {hook.id for hook in hooks} <= {result.hook for result in results}
     warnings = [result.warning for result in results if result.warning]
+    if detached := check_detached_hooks(snapshot):
+        warnings.append(detached.sentence)
     for file in snapshot.files:
         warnings += _describe_old_keys(snapshot, file)
     return DeliveryReport(

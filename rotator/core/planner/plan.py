@@ -76,7 +76,11 @@ from rotator.core.model.untracked_keys import (
 )
 from rotator.core.planner.claims import build_claim
 from rotator.core.planner.deactivation import plan_deactivation
-from rotator.core.planner.delivery import compute_delivery_retry_time, plan_delivery
+from rotator.core.planner.delivery import (
+    check_key_undelivered,
+    compute_delivery_retry_time,
+    plan_delivery,
+)
 from rotator.core.planner.drift import (
     diagnose_served_key,
     plan_first_ledger,
@@ -557,7 +561,7 @@ def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None
       target's new key would get the whole limit. It does not block the replacement of a key that is
       invalid or about to expire.
     * So does a restriction that the new key would lack, which also blocks `rotate NAME`.
-    * A contested field blocks only scheduled rotations.
+    * A contested field, and a delivery that has reached nothing, block only scheduled rotations.
     * A hold blocks everything else, except a request that names the target, and the replacement of
       a compromised key that still works or that rotator has not yet tried to disable.
     * A foreign value and backoff block only rotations that no operator requested.
@@ -591,5 +595,8 @@ def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None
     if reason in SCHEDULED_REASONS and (contested := check_field_contested(snapshot)):
         return contested
     if reason not in _REQUESTED_REASONS:
-        return check_foreign_value(snapshot) or held or check_rotation_backoff(snapshot)
+        undelivered = check_key_undelivered(snapshot) if reason in SCHEDULED_REASONS else None
+        return (
+            check_foreign_value(snapshot) or held or undelivered or check_rotation_backoff(snapshot)
+        )
     return held if held and snapshot.request and not snapshot.request.names_target else None

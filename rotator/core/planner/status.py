@@ -40,6 +40,7 @@ from rotator.core.rules.not_switched import check_not_switched
 from rotator.core.rules.renames import check_detached_hooks
 from rotator.core.rules.spending_readings import apply_reading
 from rotator.core.rules.switching import find_served_key, has_new_key_spent
+from rotator.core.rules.unused_key import check_unused_key
 from rotator.core.spending.byok import check_byok_over_limit
 from rotator.core.spending.limits import build_configured_budget, build_served_key_budget
 from rotator.core.spending.thresholds import check_limit_exhausted
@@ -334,7 +335,7 @@ def _collect_observed_findings(
         if not_switched := check_not_switched(snapshot, key_status.key, is_blocked=is_blocked):
             yield not_switched
     yield from check_files(snapshot)
-    yield from filter(None, [check_detached_hooks(snapshot)])
+    yield from filter(None, (check_detached_hooks(snapshot), check_unused_key(snapshot)))
     yield from filter(None, [check_delivery_retries(snapshot)])
 
 

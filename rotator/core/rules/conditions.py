@@ -236,7 +236,9 @@ def check_missing_attachments(snapshot: Snapshot) -> Finding | None:
     return Finding(Reason.UNGUARDED, detail, served.hash, is_expected)
 
 
-_ROUTINE_BLOCKERS = frozenset({Reason.SERVED_TWICE, Reason.CONTESTED, Reason.NOT_COPYABLE})
+_ROUTINE_BLOCKERS = frozenset(
+    {Reason.SERVED_TWICE, Reason.CONTESTED, Reason.NOT_COPYABLE, Reason.NOT_ANNOUNCED}
+)
 
 
 def compute_blocker_expiry(snapshot: Snapshot, blocker: Finding) -> datetime | None:

@@ -29,9 +29,10 @@ def observe_known_files(context: Context, snapshot: Snapshot) -> Snapshot:
     """
     target = snapshot.target
     ledger = snapshot.observed_ledger.ledger
-    has_known_files = snapshot.delivers_key or bool(target.imported_from)
     if ledger is not None and (
-        has_known_files or ledger.is_delivery_pending or _may_disable_routinely(snapshot)
+        snapshot.has_delivery_record
+        or ledger.is_delivery_pending
+        or _may_disable_routinely(snapshot)
     ):
         snapshot = replace(snapshot, delivery_record=read_optional_record(context, target))
     return inspect_known_files(context, snapshot)

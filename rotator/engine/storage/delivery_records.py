@@ -8,12 +8,19 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
-from rotator.core.model.application_files import DeliveryAttempts, DeliveryProgress, DeliveryRecord
+from rotator.core.model.application_files import (
+    DeliveryAttempts,
+    DeliveryProgress,
+    DeliveryRecord,
+    UseHistory,
+)
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.rules.unused_key import check_unused_key, compute_use_history
 from rotator.core.target import Target
-from rotator.engine.context import Context
+from rotator.engine.context import Context, log
 from rotator.engine.storage.documents import write_document
 from rotator.engine.storage.usage_reports import spend_document_name
-from rotator.errors import STORE, RejectedError, TransientError
+from rotator.errors import STORE, AuditUnavailableError, RejectedError, ServiceError, TransientError
 from rotator.ports import LedgerStore
 
 _MAX_WRITE_ATTEMPTS = 5
@@ -73,6 +80,22 @@ def reset_attempts(context: Context, target: Target) -> None:
     )
 
 
+def record_key_use(context: Context, snapshot: Snapshot) -> None:
+    """Store a new use of a target's served key, or warn once that it is unused. Errors are logged."""
+    target = snapshot.target
+    history = compute_use_history(snapshot)
+    if history == snapshot.delivery_record.uses:
+        return
+    if history.is_reported and (finding := check_unused_key(snapshot)):
+        log.warning(
+            "target %s: %s", target.name, finding.sentence, extra={"reason": finding.reason}
+        )
+    try:
+        update_optional_record(context, target, lambda stored: replace(stored, uses=history))
+    except (ServiceError, AuditUnavailableError) as error:
+        log.warning("target %s: failed to record its key's use, will retry: %s", target.name, error)
+
+
 def _encode(record: DeliveryRecord) -> dict[str, Any]:
     attempts = record.attempts
     return {
@@ -87,6 +110,10 @@ def _encode(record: DeliveryRecord) -> dict[str, Any]:
         "hooks_failed": sorted(attempts.hooks),
         "files_repaired": sorted(attempts.files),
         "overwritten": record.overwritten,
+        "used_key": record.uses.key,
+        "used_key_spent": record.uses.spent,
+        "used_at": [time.isoformat() for time in record.uses.times],
+        "unused_reported": record.uses.is_reported,
     }
 
 
@@ -115,7 +142,15 @@ def _decode(document: Mapping[str, Any] | None) -> DeliveryRecord:
             frozenset(strings("hooks_failed")),
             frozenset(strings("files_repaired")),
         )
+    uses = UseHistory()
+    with suppress(KeyError, OverflowError, TypeError, ValueError):
+        uses = UseHistory(
+            str(fields["used_key"]),
+            float(fields["used_key_spent"]),
+            tuple(datetime.fromisoformat(time).astimezone(UTC) for time in strings("used_at")),
+            fields["unused_reported"] is True,
+        )
     overwritten = str(fields.get("overwritten", ""))
     return DeliveryRecord(
-        strings("files"), strings("imported_from"), progress, attempts, overwritten
+        strings("files"), strings("imported_from"), progress, attempts, overwritten, uses
     )

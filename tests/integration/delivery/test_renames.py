@@ -40,7 +40,7 @@ def test_a_hook_that_has_the_former_name_keeps_the_old_key_until_it_is_fixed(app
     app.wait()
     rename(app)
     assert f"replace {pattern} with web" in app.wait(code=3)
-    app.run("rotate", "web")
+    assert "former name" in app.run("rotate", "web")
     app.drain(code=3)
     assert app.take_log() == []
     assert app.stand.works(app.first)
@@ -58,4 +58,12 @@ def test_a_hook_for_a_target_with_another_secret_needs_no_attention(app):
     app.configure(app.hook("restart", target="other"))
     app.run("rotate", NAME)
     app.drain()
+    assert not app.stand.works(app.first)
+
+
+def test_an_emergency_names_a_push_hook_that_has_the_former_name(app):
+    app.configure(app.hook("deploy", "cat", push=True), files=[])
+    app.wait()
+    rename(app)
+    assert "former name" in app.run("rotate", "web", "--compromised", "--yes")
     assert not app.stand.works(app.first)

@@ -113,3 +113,27 @@ def test_an_enabled_key_of_a_removed_target_is_listed_and_reported(app):
     assert old[:12] in app.run("status", "--json", code=3)
     roles = {key["hash"]: key["role"] for key in app.stand.document("keys")["keys"]}
     assert roles[old] == "left_behind"
+
+
+@pytest.mark.parametrize(
+    ("idle_days", "is_new_key_used", "is_reported"),
+    [(1, False, True), (1, True, False), (15, False, False)],
+)
+def test_a_weekly_application_that_stops_spending_at_a_rotation_is_reported_once(
+    app, idle_days, is_new_key_used, is_reported
+):
+    app.configure(app.hook("restart"), policy=POLICY.replace("30d", "300d"))
+    app.wait()
+    for _ in range(2):
+        use_old_key(app, app.first, days=7)
+        app.wait()
+    app.stand.times.shift += timedelta(days=idle_days)
+    app.run("rotate", NAME)
+    app.drain()
+    if is_new_key_used:
+        app.use(app.key())
+    warning = "the new key has spent nothing"
+    assert warning not in app.wait(days=11)
+    assert (warning in app.wait(days=2)) is is_reported
+    assert warning not in app.wait(days=1)
+    assert (warning in app.run("status", NAME)) is is_reported
