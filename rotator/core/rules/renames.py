@@ -13,14 +13,18 @@ from rotator.core.formatting import format_names
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.model.actions import Finding
-from rotator.core.model.snapshot import Snapshot
+from rotator.core.model.snapshot import DetachedHooks, Snapshot
 from rotator.core.reasons import Reason
 
 
 def check_detached_hooks(snapshot: Snapshot) -> Finding | None:
     """Return a finding if a push or restart hook matches only a former name of the target."""
-    if (detached := snapshot.detached_hooks) is None:
-        return None
+    detached = snapshot.detached_hooks
+    return None if detached is None else build_detached_hooks_finding(detached)
+
+
+def build_detached_hooks_finding(detached: DetachedHooks) -> Finding:
+    """Return the finding that says how to attach the hooks to the renamed target."""
     name = detached.current_name
     detail = (
         f"In the hook's `targets`, replace {format_names(detached.patterns)} with {name}, and then "

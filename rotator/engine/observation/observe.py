@@ -155,7 +155,7 @@ def observe(
         or EMPTY_MAPPING,
         secret_file=None if secret_file is None else str(secret_file),
         sibling_ledgers=_read_sibling_ledgers(context, target),
-        detached_hooks=None if is_emergency else _find_detached_hooks(context, target),
+        detached_hooks=None if is_emergency else find_detached_hooks(context, target),
     )
     if (noticed_at := read_age_noticed_at(context, snapshot)) is not None:
         snapshot = replace(snapshot, age_noticed_at=noticed_at)
@@ -187,7 +187,7 @@ def _read_sibling_ledgers(context: Context, target: Target) -> tuple[Ledger, ...
     return tuple(observed.ledger for observed in observed_ledgers if observed.ledger is not None)
 
 
-def _find_detached_hooks(context: Context, target: Target) -> DetachedHooks | None:
+def find_detached_hooks(context: Context, target: Target) -> DetachedHooks | None:
     """Return the hooks that a rename has detached from a target's secret, or None.
 
     The ledger of a former name gets the same result, because it retires keys of that secret too.

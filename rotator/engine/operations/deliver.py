@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -15,9 +16,10 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.delivery import is_deliverable
 from rotator.core.reasons import Reason
 from rotator.core.rules.conditions import check_foreign_value
+from rotator.core.rules.renames import build_detached_hooks_finding
 from rotator.core.target import HookEvent
 from rotator.engine.actions.attempt import ActionFailedError
-from rotator.engine.observation.observe import look_up_key
+from rotator.engine.observation.observe import find_detached_hooks, look_up_key
 from rotator.engine.operations.ledger_edits import edit_ledger, observe_with_ledger
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation
@@ -48,7 +50,7 @@ def deliver_key(operation: Operation) -> Outcome:
     target = operation.target
     hooks = context.hooks.find(target.name)
     if not target.files and not any(hook.on is HookEvent.PUBLISHED for hook in hooks):
-        detail = (
+        detail = _describe_detached_hooks(operation) or (
             "There is nothing to deliver to, because the target has no `files` and no `published` "
             "hook. To set them up, run `rotator add FILE --restart COMMAND`."
         )
@@ -85,7 +87,9 @@ def finish_emergency(operation: Operation, outcome: Outcome) -> Outcome:
     target = operation.target
     hooks = [hook for hook in context.hooks.find(target.name) if hook.on is HookEvent.PUBLISHED]
     if not (hooks or target.files or target.imported_from):
-        return replace(outcome, delivery=DeliveryReport(is_in_file=is_key_in_file(operation)))
+        warnings = tuple(filter(None, [_describe_detached_hooks(operation)]))
+        report = DeliveryReport(is_in_file=is_key_in_file(operation), warnings=warnings)
+        return replace(outcome, delivery=report)
     context.wait_budget.refill()
     operation = replace(operation, context=replace(context, allow_newer_ledgers=True))
     try:
@@ -105,6 +109,14 @@ def finish_emergency(operation: Operation, outcome: Outcome) -> Outcome:
         )
     details = dict.fromkeys(filter(None, (outcome.detail, detail)))
     return replace(outcome, delivery=delivery, detail=" ".join(details))
+
+
+def _describe_detached_hooks(operation: Operation) -> str:
+    """Return the advice for hooks that a rename has detached, or "" if none are known."""
+    with suppress(ServiceError):  # this is only advice, which must not fail an emergency
+        if detached := find_detached_hooks(operation.context, operation.target):
+            return build_detached_hooks_finding(detached).sentence
+    return ""
 
 
 def _check_emergency_delivered(operation: Operation, report: ReconcileReport) -> Outcome | None:
