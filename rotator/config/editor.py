@@ -7,10 +7,11 @@ import shlex
 import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import timedelta
 
 from rotator.config.generator import IMPORTED_FROM_COMMENT, render_string, render_strings
 from rotator.config.parsers import parse_absolute_path
-from rotator.config.targets import HookTable
+from rotator.config.targets import DEFAULT_POLICY_NAME, HookTable
 from rotator.config.toml_edit import (
     find_line_end,
     find_line_start,
@@ -21,6 +22,7 @@ from rotator.config.toml_edit import (
     set_value,
 )
 from rotator.config.toml_positions import index_key_lines, index_value_spans
+from rotator.core.scheduling.durations import format_duration
 
 SHELL = ("sh", "-c")
 """How the hooks that `rotator add` writes run their command."""
@@ -126,6 +128,42 @@ def replace_file(text: str, index: int, old: str, new: str) -> str:
     for position, file in enumerate(files):
         if str(parse_absolute_path(file)) == old:
             text = set_value(text, ("target", index, "files", position), new)
+    return text
+
+
+def read_policy_names(text: str) -> set[str]:
+    """Return the names of the policies. The default policy exists even without a table."""
+    return {DEFAULT_POLICY_NAME, *tomllib.loads(text).get("policy", {})}
+
+
+def read_target_policies(text: str) -> dict[str, str]:
+    """Return the name of each target's policy by the target's name, in the order of the file."""
+    tables = tomllib.loads(text).get("target", ())
+    return {table["name"]: table.get("policy", DEFAULT_POLICY_NAME) for table in tables}
+
+
+def copy_policy(text: str, index: int, source: str, name: str) -> str:
+    """Return the text with a copy of a policy, which the target at an index uses from now on."""
+    for key, value in tomllib.loads(text).get("policy", {}).get(source, {}).items():
+        text = set_value(text, ("policy", name, key), value)
+    return set_value(text, ("target", index, "policy"), name)
+
+
+def set_period(text: str, policy: str, every: timedelta) -> str:
+    """Return the text with a policy's `every`, which takes the place of a `cron` expression."""
+    text = set_value(text, ("policy", policy, "every"), format_duration(every))
+    has_cron = "cron" in tomllib.loads(text)["policy"][policy]
+    return remove_value(text, ("policy", policy, "cron")) if has_cron else text
+
+
+def set_limit(text: str, index: int, amount: float, reset: str) -> str:
+    """Return the text with a target's limit. Its other key settings stay."""
+    path = ("target", index, "key")
+    values = {"limit": amount, "limit_reset": reset}
+    if "key" not in tomllib.loads(text)["target"][index]:
+        return set_value(_remove_limit_comment(text, index), path, values)
+    for key, value in values.items():
+        text = set_value(text, (*path, key), value)
     return text
 
 

@@ -11,6 +11,7 @@ from itertools import takewhile
 
 import pytest
 
+from rotator.config import load
 from rotator.secret import Secret
 from tests.deployment.guides import blocks
 from tests.support.paths import EXECUTABLE, ROOT
@@ -131,6 +132,19 @@ def test_the_application_guide_sets_up_a_restart_and_a_ci_secret(reader):
     assert reader.key_in("shop/loaded") == reader.keys["shop"]
     assert reader.stand.works((reader.home / "pushed").read_text())
     assert re.search(r"^  used ", output, re.MULTILINE)
+
+
+@pytest.mark.slow
+def test_the_application_guide_changes_moves_and_removes_an_application(reader):
+    add, *_, change, move, remove = blocks("applications.md")
+    config = reader.home / ".config/rotator/config.toml"
+    reader.paste(add.splitlines(keepends=True)[0] + change + move)
+    (shop,) = load(config).targets
+    assert (shop.policy.every.days, shop.key.limit) == (7, 50)
+    assert shop.files == (str(reader.home / "store/.env"),)
+    reader.paste(f"{remove.strip()} --yes")
+    assert (load(config).targets, load(config).hooks) == ((), ())
+    assert reader.stand.works(reader.key_in("store/.env"))
 
 
 @pytest.mark.slow

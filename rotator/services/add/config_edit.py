@@ -52,6 +52,7 @@ def _edit_targets_and_hooks(plan: AddPlan, config: Config, text: str) -> str:
             text = _edit_target(text, config, indexes[target.name], target)
         else:
             text = toml_edit.append_table(text, _render_new_target(target))
+        text = _edit_settings(text, target)
         if (change := target.hook) is not None and not change.is_unchanged:
             text = (
                 toml_edit.append_table(text, editor.render_hook(change.hook))
@@ -75,6 +76,18 @@ def _edit_target(text: str, config: Config, index: int, plan: TargetPlan) -> str
     for position in reversed(range(len(imported))):
         if imported[position] in plan.moved_files:
             text = editor.remove_imported_file(text, index, position)
+    return text
+
+
+def _edit_settings(text: str, plan: TargetPlan) -> str:
+    """Return the text with the period and the limit of a target, which the text already has."""
+    index = list(editor.read_target_policies(text)).index(plan.name)
+    if plan.limit is not None:
+        text = editor.set_limit(text, index, plan.limit.amount, plan.limit.reset)
+    if (period := plan.period) is not None:
+        if period.copied_from is not None:
+            text = editor.copy_policy(text, index, period.copied_from, period.policy)
+        text = editor.set_period(text, period.policy, period.every)
     return text
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from enum import Enum, auto
 from pathlib import Path
 
@@ -23,7 +23,9 @@ class AddRefusedError(ConfigurationError):
 
 @dataclass(frozen=True, slots=True)
 class AddRequest:
-    """The arguments of `add`. It has either files or a push command. All paths are absolute.
+    """The arguments of `add`. It has files, a push command, or only a target's new settings.
+
+    All paths are absolute.
 
     Attributes:
         config_file: the configuration, which is created if it does not exist.
@@ -43,6 +45,14 @@ class AddRequest:
     replaces: str | None = None
     base_url: str | None = None
     network: NetworkOptions = NO_NETWORK_OPTIONS
+    every: timedelta | None = None
+    limit: float | None = None
+    limit_reset: str | None = None
+
+    @property
+    def is_settings_only(self) -> bool:
+        """Whether the request only changes the settings of the existing target `name`."""
+        return not self.files and self.push is None
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +126,28 @@ class HookMove:
 
 
 @dataclass(frozen=True, slots=True)
+class PeriodChange:
+    """A target's new rotation period, and the policy that gets it.
+
+    Attributes:
+        copied_from: the shared policy whose other settings a new `policy` takes over, or None if
+            `policy` exists and only this target uses it.
+    """
+
+    every: timedelta
+    policy: str
+    copied_from: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class LimitChange:
+    """A target's new spending limit, in US dollars, and its `limit_reset`."""
+
+    amount: float
+    reset: str
+
+
+@dataclass(frozen=True, slots=True)
 class TargetPlan:
     """What `add` does for one target.
 
@@ -147,6 +179,8 @@ class TargetPlan:
     hook_moves: tuple[HookMove, ...] = ()
     hook: HookChange | None = None
     other_hooks: tuple[str, ...] = ()
+    period: PeriodChange | None = None
+    limit: LimitChange | None = None
     imported_key: str | None = None
     displaced_key: str | None = None
     replaced_key: str | None = None
@@ -166,7 +200,8 @@ class TargetPlan:
     def changes_config(self) -> bool:
         """Whether the configuration file changes."""
         is_configured = self.origin is TargetOrigin.CONFIGURATION
-        return not is_configured or self.changes_hook or bool(self.new_files or self.moved_files)
+        changes = (self.new_files, self.moved_files, self.period, self.limit)
+        return not is_configured or self.changes_hook or any(changes)
 
     @property
     def has_work(self) -> bool:

@@ -84,6 +84,10 @@ def plan_add(given: PlanInput) -> AddPlan:
         AddRefusedError: the request cannot be carried out.
     """
     request = given.request
+    if request.is_settings_only:
+        stored = given.inventory.store.targets[request.name or ""]
+        # New settings are no reason to restart the application, even if a delivery is pending.
+        return AddPlan((replace(_plan_existing_target(given, stored, (), None), delivers=False),))
     warnings = [file.git_warning for file in given.files if file.git_warning]
     targets = (
         [_plan_push_target(given)]

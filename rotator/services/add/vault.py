@@ -11,6 +11,7 @@ from rotator.config import Config
 from rotator.config.editor import ShellHook, render_hook
 from rotator.config.generator import DEFAULT_FIELD, render_strings, render_target
 from rotator.core.keys.discovery import ProposedTarget
+from rotator.core.scheduling.durations import format_duration
 from rotator.services.add.model import AddRefusedError, AddRequest
 from rotator.services.add.plan import find_free_name, suggest_name
 
@@ -69,6 +70,13 @@ def explain_manual_steps(
         instruction = f"Add to {config.source}{limits if request.replaces else ''}:"
         steps.append((instruction, "\n\n".join(tables)))
     steps.append(("Update rotator's policy in Vault with the output of:", "rotator vault-policy"))
+    options = {
+        "--every": request.every and format_duration(request.every),
+        "--limit": request.limit,
+        "--limit-reset": request.limit_reset,
+    }
+    if given := [f"{option} {value}" for option, value in options.items() if value is not None]:
+        steps.append(("Apply the settings:", f"rotator add --name {name} {' '.join(given)}"))
     if files or name in names:
         steps.append(("Restart the daemon, and test the delivery:", f"rotator deliver {name}"))
     else:

@@ -12,7 +12,7 @@ from rotator.core.keys.discovery import KeyLocation, propose_targets, slugify
 from rotator.core.keys.installation import Installation
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
-from rotator.core.target import SecretRef
+from rotator.core.target import SecretRef, Target
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
 from rotator.errors import RejectedError, UnauthorizedError, UnreadableSecretError
@@ -32,6 +32,11 @@ from rotator.services.add.model import (
     TargetPlan,
 )
 from rotator.services.add.plan import find_free_name
+from rotator.services.add.settings import (
+    list_settings_warnings,
+    plan_settings,
+    require_named_target,
+)
 from rotator.services.add.workflow import AddFailedError, require_same_base_url
 from rotator.services.clock import current_time
 from rotator.services.connection import Caller, open_runtime
@@ -64,10 +69,15 @@ def add_vault_secrets(
         return None
     config, text = existing
     require_same_base_url(request, config)
-    paths = _validate_request(request, paths)
+    named = require_named_target(request, config) if request.is_settings_only else None
+    paths = [named.secret.path] if named else _validate_request(request, paths)
     findings = _read_with_any_login(request.network.override(config), paths, environ, caller)
-    plan = _plan_targets(request, config, paths, findings)
-    _, edited = apply_plan(plan, config, text)
+    plan = (
+        _plan_named(named, findings) if named else _plan_targets(request, config, paths, findings)
+    )
+    plan = plan_settings(plan, request, config, text)
+    result, edited = apply_plan(plan, config, text)
+    plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, result)))
     if edited == text:
         return plan
     ensure_replaceable(request.config_file)
@@ -132,6 +142,14 @@ def _read(config: Config, paths: Sequence[str], caller: Caller) -> _Findings:
             for location in find_keys_in_secret(path, secret, keys)
         ]
         return locations, keys, read_installation(runtime.ledgers)
+
+
+def _plan_named(target: Target, findings: _Findings) -> AddPlan:
+    """Return a plan that has only an existing target, with the key that it serves."""
+    locations, keys, _ = findings
+    served = (keys.get(entry.key_hash) for entry in locations if entry.field == target.secret.field)
+    key = next(served, None)
+    return AddPlan((TargetPlan(target.name, target.secret, TargetOrigin.CONFIGURATION, key=key),))
 
 
 def _plan_targets(

@@ -26,6 +26,7 @@ from rotator.core.model.liveness import LastRun
 from rotator.core.model.outcome import Outcome
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain_evidence import MISSING_LAST_USE, advise_on_missing_last_use
+from rotator.core.scheduling.durations import format_duration
 from rotator.core.scheduling.schedule import compute_scheduled_rotation, compute_too_old_time
 from rotator.core.target import Target
 from rotator.engine.context import Context
@@ -52,6 +53,11 @@ from rotator.services.add.model import (
 )
 from rotator.services.add.ownership import Inventory
 from rotator.services.add.plan import PlanInput, plan_add
+from rotator.services.add.settings import (
+    list_settings_warnings,
+    plan_settings,
+    require_named_target,
+)
 from rotator.services.add.setup import (
     Account,
     Setup,
@@ -177,7 +183,10 @@ def _propose(
 ) -> _Proposal:
     """Read the configuration, the files and the store, and return a plan that can be written."""
     opened: AbstractContextManager[tuple[Setup, KeyIssuer]]
-    if (existing := read_config(request.config_file)) is None:
+    existing = read_config(request.config_file)
+    if request.is_settings_only:
+        require_named_target(request, existing[0] if existing else None)
+    if existing is None:
         # Unusable files are reported before the operator enters the management key.
         files = read_key_files(request.files, require_usable_store(request.store))
         opened = open_new_setup(request, resolve_access(), account)
@@ -197,6 +206,7 @@ def _propose(
             current_time(),
         )
         plan = plan_add(PlanInput(request, environ, setup.config, setup.text, files, inventory))
+    plan = plan_settings(plan, request, setup.config, setup.text)
     if existing is None:
         plan = _describe_new_store(plan, setup)
     else:
@@ -205,6 +215,7 @@ def _propose(
         if plan.changes_config:
             ensure_replaceable(request.config_file)
     config, _ = apply_plan(plan, setup.config, apply_network_changes(plan, setup.text))
+    plan = replace(plan, warnings=(*plan.warnings, *list_settings_warnings(plan, config)))
     settings = {target.name: target for target in config.targets}
     targets = tuple(
         replace(
@@ -324,6 +335,8 @@ def _format_audit_detail(plan: TargetPlan) -> str:
     """Return the files and flags for the audit trail. A command is left out, as it may be private."""
     flags = [] if plan.hook is None else ["--push" if plan.hook.hook.is_push else "--restart"]
     flags += ["--replaces"] if plan.replaced_key else []
+    flags += [f"--every {format_duration(plan.period.every)}"] if plan.period else []
+    flags += [f"--limit {plan.limit.amount} --limit-reset {plan.limit.reset}"] if plan.limit else []
     return " ".join((*dict.fromkeys(match.file for match in plan.matches), *flags))
 
 

@@ -7,6 +7,7 @@ import re
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from datetime import timedelta
 from pathlib import Path
 
 import click
@@ -26,6 +27,7 @@ from rotator.cli.commands.add.output import (
 from rotator.cli.commands.init.command import set_default
 from rotator.cli.commands.init.console import TerminalPrompts
 from rotator.cli.common.network_options import network_options
+from rotator.cli.common.options import parse_duration_option
 from rotator.cli.common.outcome_output import results_exit_code
 from rotator.cli.common.preview import require_confirmation
 from rotator.cli.common.session import (
@@ -43,6 +45,7 @@ from rotator.cli.common.standalone import (
 from rotator.cli.config_lookup import UserConfigError, choose_user_config, find_default_config
 from rotator.cli.output import echo, escape_controls, warn
 from rotator.config.parsers import parse_name
+from rotator.config.schema import parse_dollars
 from rotator.core.formatting import format_names
 from rotator.core.model.outcome import Outcome
 from rotator.redaction import mask_keys, redact_bytes
@@ -87,6 +90,21 @@ def _parse_hash_prefix(value: str) -> str:
     return value.lower()
 
 
+def _parse_period(value: str) -> timedelta:
+    if not (period := parse_duration_option(value)):
+        raise click.BadParameter("must be longer than zero, as in 7d")
+    return period
+
+
+def _parse_amount(value: str) -> float:
+    try:
+        return parse_dollars(float(value))
+    except ValueError:
+        raise click.BadParameter(
+            "must be a number of US dollars, as in `--limit 50 --limit-reset monthly`"
+        ) from None
+
+
 @click.command()
 @click.argument("files", nargs=-1, metavar="[FILE...]", type=click.Path(readable=False))
 @click.option(
@@ -113,6 +131,24 @@ def _parse_hash_prefix(value: str) -> str:
     metavar="NAME",
     help="The target's name. The default comes from the first FILE's path.",
 )
+@click.option(
+    "--every",
+    type=_parse_period,
+    metavar="DURATION",
+    help="Rotate the target's key at this age, such as 7d. The grace period stays.",
+)
+@click.option(
+    "--limit",
+    type=_parse_amount,
+    metavar="AMOUNT",
+    help="The target's spending limit, in US dollars.",
+)
+@click.option(
+    "--limit-reset",
+    type=click.Choice(["daily", "weekly", "monthly", "never"]),
+    metavar="PERIOD",
+    help="When the limit resets: daily, weekly, monthly or never. The default is the period of the current limit, or else monthly.",
+)
 @base_url_option(default=None, help="The URL of the OpenRouter API, for a new configuration.")
 @network_options
 @click.option("--yes", is_flag=True, help="Do not prompt.")
@@ -127,6 +163,9 @@ def add(
     push: str | None,
     replaces: str | None,
     name: str | None,
+    every: timedelta | None,
+    limit: float | None,
+    limit_reset: str | None,
     base_url: str | None,
     network: NetworkOptions,
     yes: bool,
@@ -145,6 +184,9 @@ def add(
     The first key is then created and pushed now. With --replaces, that key inherits the limit and
     the protections of the old key, which stays enabled until the new key has been used.
 
+    --every, --limit and --limit-reset change no other target. To change only those settings of an
+    existing target, use --name without a FILE.
+
     The command shows what it will do, and asks once. If you have no configuration, it creates one
     with an embedded store, and takes the management key from OPENROUTER_MANAGEMENT_KEY or a prompt.
     Repeating the command changes nothing, and repeating it with another COMMAND replaces the hook.
@@ -157,6 +199,7 @@ def add(
     Examples:
       rotator add ~/billing/.env --restart 'docker compose up -d'
       rotator add ~/bot/config.yaml
+      rotator add --name billing --every 7d --limit 50
       rotator add --name ci --push 'gh secret set OPENROUTER_API_KEY'
 
     \b
@@ -166,7 +209,8 @@ def add(
       2  a file or an option cannot be used, and nothing was changed
       3  the application is added, but did not get a working key, or its command failed
     """
-    _validate_options(files, restart, push, replaces, name)
+    has_settings = (every, limit, limit_reset) != (None, None, None)
+    _validate_options(files, restart, push, replaces, name, has_settings=has_settings)
     source = ctx.find_root().get_parameter_source("path")
     store = locate_store(os.environ)
     is_named = source is not ParameterSource.DEFAULT
@@ -181,6 +225,9 @@ def add(
         replaces=replaces,
         base_url=base_url,
         network=network,
+        every=every,
+        limit=limit,
+        limit_reset=limit_reset,
     )
     session.set_up_standalone_logs()
     console = _TerminalConsole(
@@ -190,7 +237,7 @@ def add(
     secrets = [file for file in files if _may_be_secret(file)]
     try:
         with exit_on_service_error():
-            if secrets and (
+            if (secrets or request.is_settings_only) and (
                 plan := add_vault_secrets(
                     request, secrets, os.environ, console.confirm_secrets, caller
                 )
@@ -224,8 +271,10 @@ def _validate_options(
     push: str | None,
     replaces: str | None,
     name: str | None,
+    *,
+    has_settings: bool,
 ) -> None:
-    """Raise a usage error unless the options are those for files, or those for ``--push``."""
+    """Raise a usage error unless the options are for files, for ``--push``, or for new settings."""
     # A target's name is derived from the file's name, in a form that the output cannot mask.
     if any(mask_keys(file) != file for file in files):
         raise click.UsageError(
@@ -234,7 +283,10 @@ def _validate_options(
         )
     if push is None and replaces is not None:
         raise click.UsageError("--replaces needs --push, because a FILE already shows its key")
-    if push is None and not files:
+    if push is None and not files and has_settings and restart is None:
+        if name is None:
+            raise click.UsageError("name the target to change, as in `--name shop`, or its FILE")
+    elif push is None and not files:
         raise click.UsageError(
             "name the file that has the application's key, as in `rotator add .env`, or use --name "
             "and --push for a key that is not in a file"

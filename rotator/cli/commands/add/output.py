@@ -10,12 +10,14 @@ from rotator.cli.common.outcome_output import print_deliveries
 from rotator.cli.common.preview import Row, describe_key, print_rows
 from rotator.cli.output import echo, short_hash, terminal_width, warn
 from rotator.core.formatting import (
+    format_limit,
     format_time_ago,
     format_time_until,
     pluralize,
 )
 from rotator.core.keys.model import IssuedKey
 from rotator.core.model.outcome import Outcome
+from rotator.core.scheduling.durations import format_duration
 from rotator.services.add.model import AddPlan, HookChange, TargetOrigin, TargetPlan
 from rotator.services.add.workflow import AddResult
 from rotator.services.clock import current_time
@@ -53,7 +55,7 @@ def print_vault_preview(plan: AddPlan) -> None:
     for target in plan.targets:
         echo(_HEADINGS[target.origin].format(target.name))
         secret = f"{target.secret.path}, field {target.secret.field}"
-        print_rows((("Secret", secret), *_list_key_rows(target)))
+        print_rows((("Secret", secret), *_list_key_rows(target), *_list_setting_rows(target)))
         print_rows((("Now", "changes only the configuration"),))
         echo()
     for warning in plan.warnings:
@@ -67,19 +69,19 @@ def print_vault_summary(plan: AddPlan, config_file: Path, rotator: Sequence[str]
     else:
         echo("Nothing was changed, because this is already configured.")
     command = shlex.join(rotator)
-    echo()
-    print_manual_steps(
-        (
-            (
-                "Update rotator's policy in Vault. If it has another name, replace the last `rotator`:",
-                f"{command} vault-policy | vault policy write rotator -",
-            ),
-            (
-                "If a daemon is running, send it SIGHUP. Preview what its next run will do:",
-                f"{command} plan",
-            ),
-        )
+    policy = (
+        "Update rotator's policy in Vault. If it has another name, replace the last `rotator`:",
+        f"{command} vault-policy | vault policy write rotator -",
     )
+    reload = (
+        "If a daemon is running, send it SIGHUP. Preview what its next run will do:",
+        f"{command} plan",
+    )
+    is_settings_only = plan.changes_config and all(
+        target.origin is TargetOrigin.CONFIGURATION for target in plan.targets
+    )
+    echo()
+    print_manual_steps([reload] if is_settings_only else [policy, reload])
 
 
 def print_manual_steps(steps: Iterable[tuple[str, str]]) -> None:
@@ -112,16 +114,30 @@ def _list_rows(target: TargetPlan) -> Iterator[Row]:
         yield "Moves", f"{file} from `imported_from` to `files`"
     if target.hook is not None:
         yield from _list_hook_rows(target.hook)
-    elif not target.other_hooks:
+    elif target.matches and not target.other_hooks:
         yield "Restart", "none: restart the application after each rotation, unless it"
         yield "", "reads the file again by itself, or use --restart COMMAND"
     for command in target.other_hooks:
         yield "Also runs" if target.hook is not None else "Runs", command
+    yield from _list_setting_rows(target)
     if (due := target.next_rotation) is not None:
         is_first = target.origin is TargetOrigin.NEW
         when = f"{due:%Y-%m-%d} ({format_time_until(due, current_time())})"
         yield "Rotation", f"the {'first' if is_first else 'next'} is due on {when}"
     yield "Now", _describe_immediate_effect(target)
+
+
+def _list_setting_rows(target: TargetPlan) -> Iterator[Row]:
+    if (period := target.period) is not None:
+        yield "Period", f"every {format_duration(period.every)}; the grace period stays"
+        if period.copied_from is None:
+            yield "", f"in its policy {period.policy}, which no other target uses"
+        else:
+            yield "", f"in the new policy {period.policy}, a copy of {period.copied_from}"
+    if (limit := target.limit) is not None:
+        yield "Limit", f"{format_limit(limit.amount, limit.reset)}, for all its keys together"
+        if not target.creates_key:
+            yield "", "applies from the next run at the latest"
 
 
 def _list_key_rows(target: TargetPlan) -> Iterator[Row]:
@@ -132,10 +148,12 @@ def _list_key_rows(target: TargetPlan) -> Iterator[Row]:
         if target.displaced_key is not None:
             yield "", f"replaces {short_hash(target.displaced_key)}, which becomes an old key"
     elif key is None:
-        yield "Key", "a new key without a spending limit, unless the target sets one"
+        unlimited = " without a spending limit, unless the target sets one"
+        yield "Key", f"a new key{'' if target.limit else unlimited}"
         yield "", "If a key is in use there now, name it with --replaces HASH."
     else:
-        yield "Key", "a new key, with the old key's limit and protections"
+        inherited = "protections" if target.limit else "limit and protections"
+        yield "Key", f"a new key, with the old key's {inherited}"
         yield "Old key", describe_key(key)
         yield "", f"{_describe_last_use(key)}; {_describe_retirement(key)}"
         yield "", "No rollback to it is possible, because rotator cannot read it."
@@ -211,7 +229,11 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
         (("deliver", target.name), "test the delivery and its hooks")
         for target in result.plan.targets
         if not (result.plan.untested_restart and target.name in tested)
+        if target.matches or target.hook
     ]
+    has_new_limit = any(target.limit and not target.creates_key for target in result.plan.targets)
+    if has_new_limit and not _is_daemon_running(result):
+        steps.append((("run", "--once"), "apply the limit now"))
     if not _is_daemon_running(result) and not find_schedules(result.config.source):
         steps.append((("service", "install"), "rotate keys on schedule"))
     if not steps:

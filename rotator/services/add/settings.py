@@ -1,0 +1,112 @@
+"""Plans what ``--every``, ``--limit`` and ``--limit-reset`` change in a target. Changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from rotator.config import Config
+from rotator.config.editor import read_policy_names, read_target_policies
+from rotator.config.errors import format_key_path
+from rotator.config.targets import DEFAULT_POLICY_NAME
+from rotator.core.formatting import format_configured_limit
+from rotator.core.spending.limits import has_spent_limit
+from rotator.core.target import NEVER_RESETS, KeySettings, Target
+from rotator.services.add.model import (
+    AddPlan,
+    AddRefusedError,
+    AddRequest,
+    LimitChange,
+    PeriodChange,
+    TargetPlan,
+)
+from rotator.services.add.plan import find_free_name
+
+_DEFAULT_LIMIT_RESET = "monthly"
+"""For a target without any limit. A lifetime limit would one day stop the application for good."""
+
+
+def require_named_target(request: AddRequest, config: Config | None) -> Target:
+    """Return the existing target of a request that only changes settings."""
+    for target in config.targets if config else ():
+        if target.name == request.name:
+            return target
+    raise AddRefusedError(
+        f"cannot change {request.name}, because {request.config_file} has no such target: "
+        "`rotator status` lists the targets. To add one, also name its FILE or use --push"
+    )
+
+
+def plan_settings(plan: AddPlan, request: AddRequest, config: Config, text: str) -> AddPlan:
+    """Return the plan with the requested settings in each of its targets, or in the named one.
+
+    Raises:
+        AddRefusedError: a target has no limit that could reset.
+    """
+    configured = {target.name: target for target in config.targets}
+    is_named = any(target.name == request.name for target in plan.targets)
+    targets: list[TargetPlan] = []
+    for target in plan.targets:
+        if is_named and target.name != request.name:
+            targets.append(target)
+            continue
+        current = configured.get(target.name)
+        period = _plan_period(request, config, text, target.name, targets)
+        limit = _plan_limit(request, target, current.key if current else KeySettings())
+        targets.append(replace(target, period=period, limit=limit))
+    return replace(plan, targets=tuple(targets))
+
+
+def _plan_period(
+    request: AddRequest, config: Config, text: str, name: str, others: Sequence[TargetPlan]
+) -> PeriodChange | None:
+    """Return the policy that gives a target the requested period, or None if nothing changes."""
+    if request.every is None:
+        return None
+    target = next((target for target in config.targets if target.name == name), None)
+    if target is not None and target.policy.every == request.every:
+        return None
+    users = read_target_policies(text)
+    current = users.get(name, DEFAULT_POLICY_NAME)
+    # A later target gets the default policy, and a customer's settings can name any policy.
+    is_shared = (
+        current == DEFAULT_POLICY_NAME
+        or bool(config.groups)
+        or list(users.values()).count(current) > 1
+    )
+    if not is_shared:
+        return PeriodChange(request.every, current)
+    taken = {*read_policy_names(text), *(other.period.policy for other in others if other.period)}
+    policy = find_free_name(name, taken.__contains__)
+    return PeriodChange(request.every, policy, copied_from=current)
+
+
+def _plan_limit(request: AddRequest, plan: TargetPlan, current: KeySettings) -> LimitChange | None:
+    """Return a target's new limit, or None. What the request omits stays as it is now."""
+    if request.limit is None and request.limit_reset is None:
+        return None
+    key = plan.key
+    amounts = (request.limit, current.limit, key.limit if key else None)
+    amount = next((amount for amount in amounts if amount is not None), None)
+    if amount is None:
+        raise AddRefusedError(f"{plan.name} has no limit that could reset: add --limit AMOUNT")
+    reset: str | None = request.limit_reset or current.limit_reset
+    if reset is None and (current.limit is not None or (key and key.limit is not None)):
+        reset = (key.limit_reset if key else None) or NEVER_RESETS
+    change = LimitChange(amount, reset or _DEFAULT_LIMIT_RESET)
+    return None if (amount, change.reset) == (current.limit, current.limit_reset) else change
+
+
+def list_settings_warnings(plan: AddPlan, edited: Config) -> Iterator[str]:
+    """Yield a warning for each new setting that is valid, but is probably not intended."""
+    settings = {target.name: target.key for target in edited.targets}
+    for target in plan.targets:
+        if target.period is not None:
+            path = format_key_path(("policy", target.period.policy, "every"))
+            yield from (warning for warning in edited.warnings if path in warning)
+        if target.limit and target.key and has_spent_limit(settings[target.name], target.key):
+            yield (
+                f"{target.name} has already reached {format_configured_limit(settings[target.name])}"
+                ", so OpenRouter will reject its paid requests: to prevent that, choose a higher "
+                "--limit"
+            )

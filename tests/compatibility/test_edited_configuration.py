@@ -1,0 +1,32 @@
+"""0.6.0 rotates every target of a configuration that `add` and `remove` have edited."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.compatibility.stages import Program
+
+
+@pytest.mark.slow
+def test_the_previous_release_rotates_after_a_move_new_settings_and_a_removal(embedded, released):
+    def run(*arguments):
+        result = embedded.call(*map(str, arguments), "--yes")
+        assert result.exit_code == 0, result.output
+
+    embedded.write()
+    keys = {name: embedded.make_key(name) for name in ("blog", "shop")}
+    for name, key in keys.items():
+        (embedded.folder / name).mkdir(0o755)
+        (embedded.folder / name / ".env").write_text(key)
+        run("add", embedded.folder / name / ".env", "--restart", "cp .env loaded")
+    moved = (embedded.folder / "shop").rename(embedded.folder / "moved")
+    run("add", moved / ".env", "--every", "7d", "--limit", "5")
+    run("remove", "blog")
+    other = embedded.value()
+
+    Program(embedded, released(6)).do("rotate --all --yes")
+
+    assert embedded.value() != other
+    assert (moved / "loaded").read_text() != keys["shop"]
+    assert embedded.works((moved / "loaded").read_text())
+    assert embedded.works(keys["blog"])
