@@ -13,7 +13,8 @@ def test_the_previous_release_rotates_after_a_move_new_settings_and_a_removal(em
         result = embedded.call(*map(str, arguments), "--yes")
         assert result.exit_code == 0, result.output
 
-    embedded.write()
+    embedded.write(["app"])
+    embedded.put(embedded.make_key("app"), "app")
     keys = {name: embedded.make_key(name) for name in ("blog", "shop")}
     for name, key in keys.items():
         (embedded.folder / name).mkdir(0o755)
@@ -22,11 +23,11 @@ def test_the_previous_release_rotates_after_a_move_new_settings_and_a_removal(em
     moved = (embedded.folder / "shop").rename(embedded.folder / "moved")
     run("add", moved / ".env", "--every", "7d", "--limit", "5")
     run("remove", "blog")
-    other = embedded.value()
+    other = embedded.value("app")
 
     Program(embedded, released(6)).do("rotate --all --yes")
 
-    assert embedded.value() != other
+    assert embedded.value("app") != other
     assert (moved / "loaded").read_text() != keys["shop"]
     assert embedded.works((moved / "loaded").read_text())
     assert embedded.works(keys["blog"])

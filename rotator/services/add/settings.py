@@ -104,9 +104,18 @@ def list_settings_warnings(plan: AddPlan, edited: Config) -> Iterator[str]:
         if target.period is not None:
             path = format_key_path(("policy", target.period.policy, "every"))
             yield from (warning for warning in edited.warnings if path in warning)
-        if target.limit and target.key and has_spent_limit(settings[target.name], target.key):
+        limit = target.limit
+        key = target.key
+        if limit is None or key is None:
+            continue
+        if limit.reset == NEVER_RESETS and key.limit is not None and key.limit < limit.amount:
+            yield (
+                "rotator raises a lifetime limit only if it knows all past spending: if the key of "
+                f"{target.name} keeps its lower limit, also raise that limit at OpenRouter"
+            )
+        if has_spent_limit(settings[target.name], key):
             yield (
                 f"{target.name} has already reached {format_configured_limit(settings[target.name])}"
-                ", so OpenRouter will reject its paid requests: to prevent that, choose a higher "
+                ", so OpenRouter may reject its paid requests: to prevent that, choose a higher "
                 "--limit"
             )

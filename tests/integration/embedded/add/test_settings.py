@@ -56,7 +56,7 @@ def test_a_first_pushed_key_has_the_limit(user):
     ("current", "options", "expected"),
     [
         ({}, "--limit 20", (20, "monthly")),
-        ({"limit": 9}, "--limit 20", (20, None)),
+        ({"limit": 9}, "--limit 5", (5, None)),
         ({"limit": 9, "limit_reset": "daily"}, "--limit 20", (20, "daily")),
         ({"limit": 9, "limit_reset": "daily"}, "--limit-reset weekly", (9, "weekly")),
     ],
@@ -66,6 +66,11 @@ def test_what_the_options_omit_stays_as_it_is(user, current, options, expected):
     assert "rotator run --once" in user.add("--name", "shop", *options.split())
     user.wait()
     assert limit_of(user, "shop") == expected
+
+
+def test_a_higher_lifetime_limit_may_need_a_change_at_openrouter(user):
+    file = user.write("shop/.env", user.create_key(limit=9))
+    assert "also raise that limit at OpenRouter" in user.add(file, "--limit", "20")
 
 
 def test_only_the_named_target_of_a_file_changes(user):
