@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from rotator.adapters.logs.format import log_context
+from rotator.core.model.alerts import AlertSet
 from rotator.core.model.snapshot import ProcessIdentity, Snapshot
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
@@ -156,7 +157,7 @@ class AccountWatcher:
             listing.started_at,
         )
         if state.resynced_at is not None:  # until then, adopted keys would seem to be unmanaged
-            self._update_key_alerts(context, listing)
+            state.key_alerts = {**state.key_alerts, **self._collect_key_alerts(context, listing)}
         request_count = 1 + len(listing.workspaces) + len(listing.keys) // 100
         if context.rate_limiter.throttled_until() is not None:
             self._rate_limited_at = started_at
@@ -174,14 +175,11 @@ class AccountWatcher:
         for name in changed_targets:
             self._reconciler.enqueue(name, listing)
 
-    def _update_key_alerts(self, context: Context, listing: AccountListing) -> None:
-        """Publish the alerts about the unmanaged and exempt keys of a listing."""
+    def _collect_key_alerts(self, context: Context, listing: AccountListing) -> dict[str, AlertSet]:
+        """Return the alerts about the unmanaged and exempt keys of a listing."""
         state = self._state
         unmanaged = state.config.openrouter.warn_unmanaged_keys
-        alerts = collect_key_alerts(
-            context, state.registry.snapshots(), listing, unmanaged=unmanaged
-        )
-        state.key_alerts = {**state.key_alerts, **alerts}
+        return collect_key_alerts(context, state.registry.snapshots(), listing, unmanaged=unmanaged)
 
     def _run_resync(self) -> None:
         """Resync all targets, and publish the result in the daemon's state (resync job).
@@ -259,5 +257,6 @@ class AccountWatcher:
             for target, report in removed:
                 self._reconciler.record_report(target, report)
         if resync_report.account is not None:
-            self._update_key_alerts(context, resync_report.account)
+            # A resync covers all workspaces, so it also drops the subjects of keys that are gone.
+            self._state.key_alerts = self._collect_key_alerts(context, resync_report.account)
         return resync_report

@@ -20,7 +20,7 @@ from rotator.core.spending.key_alerts import (
     build_exempt_key_alerts,
     build_unmanaged_key_alerts,
 )
-from rotator.core.spending.usage import format_period_name, is_near_daily_reset
+from rotator.core.spending.usage import format_period_name
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.observation.key_listing import AccountListing
@@ -139,11 +139,8 @@ def collect_key_alerts(
     """Return the alerts about exempt keys, and optionally unmanaged keys, without any request.
 
     A subject that the listing does not cover is left out, so that its alerts stay as they are.
-    Around midnight UTC that is every subject, because the figures may belong to either day.
     """
     now = account.started_at
-    if is_near_daily_reset(now):
-        return {}
     alerts: dict[str, dict[str, str]] = {}
     for snapshot in snapshots:
         target, ledger = snapshot.target, snapshot.observed_ledger.ledger
@@ -153,9 +150,9 @@ def collect_key_alerts(
                 target, account.keys[served.hash], now
             )
     for key in account.keys.values() if unmanaged else ():
-        of_workspace = alerts.setdefault(f"{UNMANAGED_SUBJECT_PREFIX}{key.workspace_id}", {})
+        texts = alerts.setdefault(f"{UNMANAGED_SUBJECT_PREFIX}{key.workspace_id} {key.hash[0]}", {})
         if (found := build_unmanaged_key_alerts(key, now)) and _is_unmanaged(context, key):
-            of_workspace.update(found)
+            texts.update(found)
     return {subject: AlertSet(now, texts) for subject, texts in alerts.items()}
 
 

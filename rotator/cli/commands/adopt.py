@@ -46,7 +46,8 @@ def adopt(
 
     rotator automatically adopts any key of your OpenRouter account that it finds in a target's
     secret. Use this command to adopt the key immediately. If the key is already overdue for
-    rotation, this command also restarts its schedule, so that its age counts from the adoption.
+    rotation, this command also restarts its schedule. A key that is older than `max_age` is then
+    kept too, but its target is `overdue`.
 
     Use --all after you restore Vault or the embedded store's directory from a backup, because the
     backup does not know about keys that were created later. rotator then tracks those later keys as

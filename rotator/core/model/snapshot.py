@@ -282,6 +282,7 @@ class Snapshot:
             that have been deleted since.
         known_refs: by hash, all other fields that are known to hold or to have held the key.
         age_noticed_at: when rotator first saw that the served key predates its schedule, or None.
+        is_max_age_postponed: whether such a key is left to its schedule, as after `rotator adopt`.
         unmanaged_refs: by hash, the fields that hold the key now and are not in the configuration.
         files: the target's `files`, followed by those in its `imported_from`.
         peer_files: the known files of the peers that retire one of the same keys, and any other
@@ -326,6 +327,7 @@ class Snapshot:
     known_refs: Mapping[str, frozenset[SecretRef]] = field(default_factory=dict)
     unmanaged_refs: Mapping[str, tuple[UnmanagedRef, ...]] = field(default_factory=dict)
     age_noticed_at: datetime | None = None
+    is_max_age_postponed: bool = False
     files: tuple[ObservedFile, ...] = ()
     peer_files: tuple[ObservedFile, ...] = ()
     delivery_record: DeliveryRecord = DeliveryRecord()  # noqa: RUF009 - it is immutable

@@ -100,14 +100,17 @@ def _compute_scheduled_due(snapshot: Snapshot, served: ServedKey, now: datetime)
 def _compute_too_old_time(snapshot: Snapshot, served: ServedKey) -> datetime | None:
     """Return when `max_age` replaces an adopted or rolled-back key ahead of its schedule, or None."""
     max_age = snapshot.target.policy.max_age
-    if max_age is None or served.age_from == served.due_from:
+    if max_age is None or served.age_from == served.due_from or snapshot.is_max_age_postponed:
         return None
     max_age_at = served.age_from + max_age
     if served.minted_by_us and max_age_at <= served.due_from:
         return None  # The operator has rolled back to a key that was already too old.
-    noticed_at = snapshot.age_noticed_at or snapshot.earliest_now
     return compute_too_old_time(
-        snapshot.target.name, max_age_at, served.due_from, noticed_at, snapshot.settings.adopt_over
+        snapshot.target,
+        max_age_at,
+        due_from=served.due_from,
+        noticed_at=snapshot.age_noticed_at or snapshot.earliest_now,
+        adopt_over=snapshot.settings.adopt_over,
     )
 
 

@@ -28,7 +28,7 @@ from rotator.core.scheduling.windows import (
     skip_blackouts,
     wall_time_to_utc,
 )
-from rotator.core.target import RotationPolicy
+from rotator.core.target import RotationPolicy, Target
 
 BACKOFF_BASE = timedelta(seconds=30)
 """The delay after a first failure, before jitter is subtracted."""
@@ -37,7 +37,7 @@ BACKOFF_CAP = timedelta(hours=1)
 """The longest delay after a failure."""
 
 _MIN_POSTPONEMENT = timedelta(days=1)
-"""How long `max_age` spares a key after an operator has adopted it or rolled back to it."""
+"""How long `max_age` spares a key after its schedule was restarted, for example by `add`."""
 
 _MICROSECOND = timedelta(microseconds=1)
 
@@ -116,14 +116,22 @@ def compute_scheduled_rotation(
 
 
 def compute_too_old_time(
-    name: str, max_age_at: datetime, due_from: datetime, noticed_at: datetime, adopt_over: timedelta
+    target: Target,
+    max_age_at: datetime,
+    *,
+    due_from: datetime,
+    noticed_at: datetime,
+    adopt_over: timedelta,
 ) -> datetime:
     """Return when `max_age` replaces a key whose schedule was restarted at `due_from`.
 
     Such rotations are spread from `noticed_at`, so that an upgrade does not start them together.
+    Like any adopted key, the key also waits for the first window after its turn.
     """
-    turn = noticed_at + compute_stable_jitter(name, adopt_over)
-    return max(max_age_at, turn, due_from + _MIN_POSTPONEMENT)
+    turn = noticed_at + compute_stable_jitter(target.name, adopt_over)
+    return max(
+        max_age_at, find_next_opening(target.policy, max(turn, due_from + _MIN_POSTPONEMENT))
+    )
 
 
 def get_min_rotation_age(policy: RotationPolicy) -> timedelta:

@@ -6,14 +6,24 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from rotator.core.formatting import format_limit, format_money, quote_untrusted
-from rotator.core.keys.model import IssuedKey, KeyLimit, find_invalid_reason, get_limit_period_start
+from rotator.core.keys.model import (
+    RESET_LAG,
+    IssuedKey,
+    KeyLimit,
+    find_invalid_reason,
+    get_limit_period_start,
+)
 from rotator.core.spending.anomalies import describe_key_anomaly
 from rotator.core.spending.limits import count_against_limit, resolve_limit
 from rotator.core.spending.thresholds import WARNING_THRESHOLDS_PERCENT
-from rotator.core.target import Target
+from rotator.core.target import LimitReset, Target
 
 UNMANAGED_SUBJECT_PREFIX = "*unmanaged "
-"""Followed by a workspace's id, because not every listing covers all workspaces."""
+"""Followed by a workspace's id and the first digit of the key's hash.
+
+Not every listing covers all workspaces. The digit keeps a subject small enough for one part of the
+record of sent alerts, even if thousands of keys have an alert.
+"""
 
 EXEMPT_SUBJECT_PREFIX = "*exempt "
 """Followed by a target's name."""
@@ -32,7 +42,7 @@ def build_unmanaged_key_alerts(key: IssuedKey, now: datetime) -> dict[str, str]:
 
 def _check_unmanaged_key(key: IssuedKey, now: datetime) -> Iterator[tuple[str, str]]:
     """Yield the name and description of each condition. A limit of 0 is deliberate, and has none."""
-    if key.limit:
+    if key.limit and not _is_near_reset(key.limit_reset, now):
         limit = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
         spent = count_against_limit(limit, key) or 0.0
         share = 100 if key.limit_remaining == 0 else spent * 100 / key.limit
@@ -43,6 +53,8 @@ def _check_unmanaged_key(key: IssuedKey, now: datetime) -> Iterator[tuple[str, s
                 f"limit {max(crossed)} of {_name_limit_period(limit, now)}",
                 f"has spent {max(crossed)}% of its limit: {amounts}{effect}",
             )
+    if _is_near_reset("daily", now):
+        return
     if key.limit is None:
         if anomaly := describe_key_anomaly(key, now):
             command = f"rotator keys limit {key.hash[:12]} AMOUNT --reset monthly"
@@ -56,6 +68,8 @@ def _check_unmanaged_key(key: IssuedKey, now: datetime) -> Iterator[tuple[str, s
 def build_exempt_key_alerts(target: Target, key: IssuedKey, now: datetime) -> dict[str, str]:
     """Return an alert, named after the period, if an exempt key exceeds the configured limit."""
     limit = resolve_limit(target.key, key)
+    if _is_near_reset(limit.reset, now):
+        return {}
     spent = count_against_limit(limit, key) or 0.0
     if limit.amount is None or spent <= limit.amount or find_invalid_reason(key, now) is not None:
         return {}
@@ -67,6 +81,11 @@ def build_exempt_key_alerts(target: Target, key: IssuedKey, now: datetime) -> di
             f"`rotator rotate {target.name}`"
         )
     }
+
+
+def _is_near_reset(reset: LimitReset | None, now: datetime) -> bool:
+    """Return whether a period's counter may belong to either of two periods."""
+    return get_limit_period_start(reset, now + RESET_LAG) > now - RESET_LAG
 
 
 def _name_limit_period(limit: KeyLimit, now: datetime) -> str:

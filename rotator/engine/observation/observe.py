@@ -50,7 +50,7 @@ from rotator.engine.observation.key_listing import (
     list_account_keys,
 )
 from rotator.engine.observation.known_files import observe_known_files
-from rotator.engine.storage.max_age_records import read_age_noticed_at
+from rotator.engine.storage.max_age_records import observe_max_age_record
 from rotator.engine.storage.usage_reports import load_usage
 from rotator.errors import STORE, RejectedError, ServiceError, TransientError
 from rotator.ports import LedgerRecord, SecretVersion
@@ -157,8 +157,7 @@ def observe(
         sibling_ledgers=_read_sibling_ledgers(context, target),
         detached_hooks=None if is_emergency else find_detached_hooks(context, target),
     )
-    if (noticed_at := read_age_noticed_at(context, snapshot)) is not None:
-        snapshot = replace(snapshot, age_noticed_at=noticed_at)
+    snapshot = observe_max_age_record(context, snapshot)
     snapshot = observe_known_files(context, sync_with_fleet(context, snapshot))
     return Observation(snapshot, started_at)
 

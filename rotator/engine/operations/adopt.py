@@ -16,18 +16,25 @@ from rotator.engine.operations.outcome import (
     finding_outcome,
 )
 from rotator.engine.reconcile import ReconcileReport
+from rotator.engine.storage.max_age_records import postpone_max_age
 
 
-def adopt_key(operation: Operation) -> Outcome:
+def adopt_key(operation: Operation, *, postpones_max_age: bool = True) -> Outcome:
     """Audit the request, start managing the served key as it is, and return the outcome.
 
     The result is `UNCHANGED` if rotator created that key itself.
+
+    Args:
+        postpones_max_age: whether a key that is older than `max_age` is left to its schedule.
     """
     operation.audit("adopt")
-    return run_until(operation, OperatorRequest(adopt=True), partial(_check_adopted, operation))
+    check = partial(_check_adopted, operation, postpones_max_age=postpones_max_age)
+    return run_until(operation, OperatorRequest(adopt=True), check)
 
 
-def _check_adopted(operation: Operation, report: ReconcileReport) -> Outcome | None:
+def _check_adopted(
+    operation: Operation, report: ReconcileReport, *, postpones_max_age: bool
+) -> Outcome | None:
     """Return the outcome once the key is adopted or cannot be, or None to keep trying.
 
     Any finding ends the operation, even if the key is adopted. A failure ends it only if it is not
@@ -44,5 +51,7 @@ def _check_adopted(operation: Operation, report: ReconcileReport) -> Outcome | N
     if plan.findings:
         return finding_outcome(operation, plan.findings[0])
     assert ledger.served is not None  # otherwise the plan has a finding
+    if postpones_max_age and not ledger.served.minted_by_us:
+        postpone_max_age(operation.context, operation.target, ledger.served)
     result_code = ResultCode.UNCHANGED if ledger.served.minted_by_us else ResultCode.ADOPTED
     return confirm_published(operation, report, ledger, ledger.served.hash, result_code)

@@ -26,6 +26,7 @@ from rotator.engine.operations.outcome import (
     finding_outcome,
 )
 from rotator.engine.reconcile import ReconcileReport, reconcile
+from rotator.engine.storage.max_age_records import postpone_max_age
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 
 _NON_RETRYABLE_ROLLBACK = NON_RETRYABLE | {
@@ -143,6 +144,7 @@ def _check_rolled_back(
     plan = report.plan
     if ledger is not None and ledger.served is not None and ledger.served.hash == key_hash:
         if not ledger.served.compromised:
+            postpone_max_age(operation.context, operation.target, ledger.served)
             return confirm_published(operation, report, ledger, old_hash, ResultCode.ROLLED_BACK)
         reconcile(operation.context, operation.target)  # replaces the key, as a daemon would
         hint = f"run `rotator status {operation.name}` to see which key is served now"

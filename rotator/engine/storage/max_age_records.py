@@ -1,60 +1,104 @@
-"""Records when rotator first noticed that a served key is older than its schedule.
+"""Records how `max_age` applies to a served key that is older than its schedule.
 
-The rotations that `max_age` requires of such keys are spread from that time. The record is a
-document beside the ledger, because 0.6.0 rejects new ledger fields.
+The rotations that `max_age` requires of such keys are spread from when rotator first noticed them,
+unless an operator has postponed them. The record is a document beside the ledger, because 0.6.0
+rejects new ledger fields.
 """
 
 from __future__ import annotations
 
 import hashlib
 from contextlib import suppress
-from datetime import datetime
+from dataclasses import replace
+from datetime import UTC, datetime
 
+from rotator.core.ledger.model import ServedKey
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.target import Target
 from rotator.engine.context import Context, log
-from rotator.engine.storage.chunking import read_chunked_document, write_chunked_document
+from rotator.engine.storage.documents import refresh_expiring_documents, write_document
 from rotator.engine.storage.usage_reports import spend_document_name
-from rotator.errors import AuditUnavailableError, ServiceError
+from rotator.errors import STORE, AuditUnavailableError, ServiceError, TransientError
+
+_MAX_WRITE_ATTEMPTS = 3
 
 
-def read_age_noticed_at(context: Context, snapshot: Snapshot) -> datetime | None:
-    """Return the recorded time, or None if there is none or it cannot be read."""
-    if (subject := _identify_schedule(snapshot)) is not None:
-        with suppress(ServiceError):
-            record = read_chunked_document(context.ledgers, _document_name(snapshot))
-            with suppress(KeyError, TypeError, ValueError):
-                return datetime.fromisoformat((record.document or {})[subject])
-    return None
+def observe_max_age_record(context: Context, snapshot: Snapshot) -> Snapshot:
+    """Return the snapshot with the served key's record, if the key needs one and has one."""
+    schedule = _identify_schedule(snapshot.target, _get_served_key(snapshot))
+    if schedule is None:
+        return snapshot
+    try:
+        document = context.ledgers.read(_document_name(snapshot.target)).document or {}
+    except ServiceError:
+        # The record may hold a postponement. `record_age_noticed` logs an error that persists.
+        return replace(snapshot, is_max_age_postponed=True)
+    with suppress(KeyError, TypeError, ValueError):
+        if document["schedule"] == schedule:
+            return replace(
+                snapshot,
+                age_noticed_at=datetime.fromisoformat(document["noticed_at"]).astimezone(UTC),
+                is_max_age_postponed=document["postponed"] is True,
+            )
+    return snapshot
 
 
 def record_age_noticed(context: Context, snapshot: Snapshot) -> None:
-    """Record the current time if the served key needs a record and has none. Errors are logged."""
-    subject = _identify_schedule(snapshot)
-    if subject is None or snapshot.age_noticed_at is not None:
+    """Create the served key's record if it needs one, or keep it from expiring. Errors are logged."""
+    target = snapshot.target
+    schedule = _identify_schedule(target, _get_served_key(snapshot))
+    if schedule is None:
         return
-    name = _document_name(snapshot)
+    if snapshot.age_noticed_at is None:
+        _write_record(context, target, schedule, postponed=False)
+    elif snapshot.observed_ledger.deletion_time is not None:
+        refresh_expiring_documents(context, [_document_name(target)])
+
+
+def postpone_max_age(context: Context, target: Target, served: ServedKey) -> None:
+    """Leave a key that is already older than `max_age` to its schedule. Errors are logged.
+
+    The ledger alone does not show whether an operator has asked for that.
+    """
+    max_age = target.policy.max_age
+    schedule = _identify_schedule(target, served)
+    if schedule and max_age is not None and served.age_from + max_age <= context.clock.now():
+        _write_record(context, target, schedule, postponed=True)
+
+
+def _write_record(context: Context, target: Target, schedule: str, *, postponed: bool) -> None:
+    """Write a schedule's record. Only a postponement replaces the record of the same schedule."""
+    name = _document_name(target)
     try:
-        record = read_chunked_document(context.ledgers, name)
-        if subject not in (record.document or {}):
-            document = {subject: record.vault_time.isoformat()}
-            write_chunked_document(context, name, document, record.version, "spending")
+        for _ in range(_MAX_WRITE_ATTEMPTS):
+            stored = context.ledgers.read(name)
+            if not postponed and (stored.document or {}).get("schedule") == schedule:
+                return
+            noticed_at = stored.vault_time.isoformat()
+            document = {"schedule": schedule, "noticed_at": noticed_at, "postponed": postponed}
+            if write_document(context, name, document, stored.version, "max-age"):
+                return
+        raise TransientError(STORE, f"write {name}", "other processes keep writing it")
     except (ServiceError, AuditUnavailableError) as error:
-        log.warning("target %s: failed to schedule `max_age`: %s", snapshot.target.name, error)
+        operation = "postpone" if postponed else "schedule"
+        log.warning(
+            "target %s: failed to %s the rotation for `max_age`: %s", target.name, operation, error
+        )
 
 
-def _identify_schedule(snapshot: Snapshot) -> str | None:
+def _get_served_key(snapshot: Snapshot) -> ServedKey | None:
+    return snapshot.served if snapshot.observed_ledger.ledger is not None else None
+
+
+def _identify_schedule(target: Target, served: ServedKey | None) -> str | None:
     """Return a text that changes with each adoption or rollback, or None if no record is needed."""
-    served = snapshot.served if snapshot.observed_ledger.ledger is not None else None
-    if (
-        served is None
-        or snapshot.target.policy.max_age is None
-        or served.age_from == served.due_from
-    ):
+    if served is None or target.policy.max_age is None or served.age_from == served.due_from:
         return None
-    return f"{served.hash[:12]} {served.due_from.timestamp():.0f}"
+    # Whole seconds, because the ledger may store the time with less precision.
+    return f"{served.hash[:12]} {int(served.due_from.timestamp())}"
 
 
-def _document_name(snapshot: Snapshot) -> str:
+def _document_name(target: Target) -> str:
     """Return a name among the spending reports, because existing Vault policies allow that path."""
-    digest = hashlib.sha256(snapshot.target.name.encode()).hexdigest()
+    digest = hashlib.sha256(target.name.encode()).hexdigest()
     return spend_document_name(f"max-age-{digest[:16]}")

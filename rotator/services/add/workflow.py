@@ -324,7 +324,7 @@ def _prepare_targets(
                 assert plan.key is not None
                 record_replaced_key(operation, plan.key)
             if plan.adopts and not plan.delivers:
-                _require_success(adopt_key(operation), "adopt the key")
+                _require_success(adopt_key(operation, postpones_max_age=False), "adopt the key")
             if plan.creates_key:
                 outcome = create_first_key(operation)
                 _require_success(outcome, "create the first key")
@@ -402,7 +402,11 @@ def predict_rotation(
             due_at, _ = schedule(now, None)
     if (max_age := target.policy.max_age) is not None and ledger is None:
         too_old_at = compute_too_old_time(
-            target.name, served.age_from + max_age, now, now, config.daemon.adopt_over
+            target,
+            served.age_from + max_age,
+            due_from=now,
+            noticed_at=now,
+            adopt_over=config.daemon.adopt_over,
         )
         due_at = min(due_at, too_old_at)
     return max(now, min(due_at, compute_renewal_time(target, served) or due_at))

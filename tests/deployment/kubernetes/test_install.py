@@ -24,7 +24,23 @@ def test_the_chart_installs_into_the_guide_s_namespace_without_a_warning(
 ) -> None:
     output = installed.output_of("helm install")
     assert "STATUS: deployed" in output
-    assert "Warning" not in output  # Pod Security warns about a template that it would reject
+    assert "Warning" not in output
+
+    def warnings(deployment: dict[str, Any]) -> str:
+        words = ("create", "--dry-run=server", "-f", "-")
+        return installed.cluster.kubectl(*words, stdin=json.dumps(deployment)).stderr
+
+    # The namespace has enforced Pod Security only since then. It warns about a template that it
+    # would reject.
+    template = installed.node.template()
+    deployment = {
+        "apiVersion": "apps/v1", "kind": "Deployment",
+        "metadata": {"name": "copy", "namespace": NAMESPACE},
+        "spec": {"selector": {"matchLabels": template["metadata"]["labels"]}, "template": template},
+    }  # fmt: skip
+    assert warnings(deployment) == ""
+    template["spec"]["hostPID"] = True
+    assert "would violate PodSecurity" in warnings(deployment)
 
 
 def pod(installed: ClusterInstallation, name: str) -> dict[str, Any]:

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.notify import Notifier
+from rotator.daemon.account_watch import AccountWatcher
+from rotator.daemon.notifications import NotificationLoop
+from rotator.sandbox.faults import Fault, FaultKind
+from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.support.stand import Stand
 
 
@@ -31,6 +36,11 @@ def spend(stand: Stand, value: str, amount: float) -> None:
     stand.sandbox.account.spend(hashlib.sha256(value.encode()).hexdigest(), amount)
 
 
+def turn_on_warnings(stand: Stand) -> None:
+    setting = "[openrouter]\nwarn_unmanaged_keys = true\n"
+    stand.path.write_text(stand.path.read_text().replace("[openrouter]\n", setting))
+
+
 def run(stand: Stand, days: float = 0) -> int:
     stand.times.shift += timedelta(days=days)
     return stand.call("run", "--once").exit_code
@@ -42,8 +52,7 @@ def test_unmanaged_keys_are_reported_once_and_their_names_stay_text(stand: Stand
     for _ in range(7):
         spend(stand, stand.make_key(name), 60)
     assert (run(stand), sent) == (0, [])
-    setting = "[openrouter]\nwarn_unmanaged_keys = true\n"
-    stand.path.write_text(stand.path.read_text().replace("[openrouter]\n", setting))
+    turn_on_warnings(stand)
     assert (run(stand), run(stand), len(sent)) == (0, 0, 1)
     *lines, summary = sent[0].splitlines()
     assert ["has spent $60" in line for line in lines] == [True] * 5
@@ -84,3 +93,78 @@ def test_max_age_counts_from_creation_and_is_spread_from_when_it_is_noticed(stan
     assert "overdue" in stand.call("status").stdout
     run(stand, days=7)
     assert stand.value() != value
+
+
+def serve_old_key(stand: Stand) -> str:
+    """Put a key of 400 days into the secret of a target with `max_age`, and return the key."""
+    stand.write(policy='every = "30d"\nmax_age = "90d"')
+    stand.put(value := stand.make_key())
+    stand.times.shift += timedelta(days=400)
+    return value
+
+
+@pytest.mark.usefixtures("sent")
+@pytest.mark.parametrize("commands", [["adopt"], ["rotate", "rollback"]], ids=" ".join)
+def test_an_operator_postpones_the_rotation_of_a_key_beyond_max_age(stand: Stand, commands) -> None:
+    value = serve_old_key(stand)
+    for command in commands:
+        assert stand.call(command, "billing-api").exit_code == 0
+    assert (run(stand, days=29), stand.value()) == (3, value)
+    assert "overdue" in stand.call("status").stdout
+    run(stand, days=2)
+    assert stand.value() != value
+
+
+@pytest.mark.usefixtures("sent")
+def test_a_postponement_outlasts_a_failed_read_of_its_record(stand: Stand) -> None:
+    value = serve_old_key(stand)
+    stand.call("adopt", "billing-api")
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="vault", path="*/max-age-*", status=400, count=None)
+    )
+    assert (run(stand, days=2), stand.value()) == (3, value)
+
+
+def test_a_daily_run_at_midnight_reports_a_limit_that_does_not_reset_then(
+    stand: Stand, sent
+) -> None:
+    stand.write((), more=NOTIFY)
+    turn_on_warnings(stand)
+    spend(stand, stand.make_key("capped"), 8)
+    (capped,) = (key for key, data in stand.issued().items() if data["name"] == "capped")
+    stand.call("keys", "limit", capped, "10", "--reset", "monthly")
+    run(stand, days=0.5)
+    run(stand, days=1)
+    assert ["75% of its limit" in text for text in sent] == [True]
+
+
+def test_the_daemon_reports_unmanaged_keys_from_resyncs_and_listings(stand: Stand, sent) -> None:
+    stand.write(policy='every = "365d"')
+    turn_on_warnings(stand)
+    stand.put(adopted := stand.make_key("adopted"))
+    spend(stand, adopted, 60)
+    spend(stand, stand.make_key("first"), 60)
+    with running(stand) as daemon:
+        state = daemon.state
+        loop = NotificationLoop(state, Notifier(list), timedelta(hours=1), lambda: state.context)
+        wait_until_resynced(daemon)
+        loop.send()
+        spend(stand, stand.make_key("second"), 60)
+        watcher = AccountWatcher(state, daemon._reconciler, lambda: state.context.identity)
+        watcher._poll_key_listing()
+        loop.send()
+        loop.send()
+    names = [re.findall(r'Unmanaged key \w+ "(\w+)"', text) for text in sent]
+    assert names == [["first"], ["second"]]
+
+
+@pytest.mark.usefixtures("sent")
+def test_a_postponement_outlasts_delete_version_after(stand: Stand) -> None:
+    value = serve_old_key(stand)
+    digest = hashlib.sha256(b"billing-api").hexdigest()[:16]
+    for name in ("targets/billing-api", f"spend/max-age-{digest}"):
+        stand.sandbox.vault.delete_version_after[f"rotator/{name}"] = timedelta(days=10)
+    stand.call("adopt", "billing-api")
+    run(stand, days=8)
+    run(stand, days=8)
+    assert stand.value() == value

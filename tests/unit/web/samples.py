@@ -91,6 +91,7 @@ class Sample:
             daemon=daemon,
             backend=backend,
             store=None,
+            openrouter=SimpleNamespace(warn_unmanaged_keys=False),
         )
         registry, watchdog, rate_limiter = (
             TargetRegistry(targets),

@@ -19,7 +19,7 @@ from rotator.core.model.actions import DisableOldKey, Finding, NeedKeyLookup, Ro
 from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.core.model.snapshot import ObservedLedger, Snapshot
 from rotator.core.planner.claims import EMERGENCY_CLAIM_TIMEOUT
-from rotator.core.planner.rotation import build_new_key_spec
+from rotator.core.planner.rotation import build_new_key_spec, compute_rotation_due
 from rotator.core.reasons import Reason
 from rotator.core.target import Blackout, KeySettings, RotationWindow
 from tests.unit.core.builders import (
@@ -175,6 +175,20 @@ def test_windows_and_blackouts_gate_the_start_of_a_rotation(gate: str) -> None:
     assert (result.action, result.needs) == (None, ())
     assert result.wake_at is not None
     assert result.wake_at > NOW
+
+
+def test_a_key_that_was_too_old_when_it_was_noticed_waits_for_a_window() -> None:
+    start = (NOW + 2 * HOUR).hour * 60
+    aged = policy(
+        windows=(RotationWindow(frozenset(range(7)), start, start + 60),), max_age=90 * DAY
+    )
+    added = served(
+        minted_at=NOW - 400 * DAY, due_from=NOW - 9 * DAY, claimed_at=None, minted_by_us=False
+    )
+    observed = snapshot(ledger(served=added, first_seen=NOW - 10 * DAY), target=target(policy=aged))
+    due = compute_rotation_due(replace(observed, age_noticed_at=NOW))
+    assert due is not None
+    assert (due.reason, due.at.hour * 60) == (Reason.MAX_AGE, start)
 
 
 def test_max_age_overrides_windows_and_not_blackouts() -> None:

@@ -1,0 +1,28 @@
+"""0.6.0 works beside the records of `max_age`, and reads the audit events of `keys limit`."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from tests.compatibility.stages import Program
+
+
+@pytest.mark.slow
+def test_the_release_before_the_records_works_on_the_same_store(embedded, released):
+    embedded.write(policy='every = "30d"\nmax_age = "90d"')
+    embedded.times.shift -= timedelta(days=400)
+    old_key = embedded.make_key()
+    embedded.times.shift += timedelta(days=400)
+    embedded.make_key("notebook")
+    (notebook,) = (key for key, data in embedded.issued().items() if data["name"] == "notebook")
+    embedded.put(old_key)
+    assert embedded.call("adopt", "billing-api").exit_code == 0
+    assert embedded.call("keys", "limit", notebook, "5").exit_code == 0
+    assert "spend/max-age-" in embedded.audit.read_text()
+
+    earlier = Program(embedded, released(6))
+    earlier.do("run --once")
+    earlier.do("history", "audit verify")
+    assert embedded.value() == old_key
