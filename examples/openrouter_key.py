@@ -20,7 +20,11 @@ import requests
 
 
 class BeingPrepared(Exception):
-    """rotator has not created the first key yet. Ask the user to try again in a minute."""
+    """The secret has no key. Normally, rotator creates the first key within a minute.
+
+    A customer who has ended, or whose sign-up was refused, has no key either. rotator's route
+    /allowances tells these cases apart: see sign_up.py.
+    """
 
 
 class OpenRouterKey(httpx.Auth):
@@ -61,5 +65,6 @@ class OpenRouterKey(httpx.Auth):
                 return  # Vault is unavailable, so keep using the cached key
             if isinstance(error, hvac.exceptions.InvalidPath | KeyError):
                 where = f"{self._mount}/{self._path}"
-                raise BeingPrepared(f"no key in {where} yet: it is being prepared") from None
+                cause = "it is being prepared, unless the customer has ended or was refused"
+                raise BeingPrepared(f"no key in {where} yet: {cause}") from None
             raise

@@ -8,6 +8,8 @@ See `rotator docs customers` for the group and its plans, `rotator docs customer
 Vault policies that VAULT_TOKEN needs, and for ALLOWANCES_TOKEN.
 """
 
+import asyncio
+import hashlib
 import logging
 import os
 import secrets
@@ -44,8 +46,11 @@ PAGE = Environment(autoescape=True).from_string("""<!doctype html>
 {% if problem %}
   <h1>That did not work</h1><p>{{ problem }} <a href="/">Back</a></p>
 {% elif not customer %}
-  <h1>Sign up</h1><form method="post" action="/sign-up">
+  <h1>Sign up</h1>{% if notice %}<p id="notice">{{ notice }}</p>{% endif %}
+  <form method="post" action="/sign-up">
     <label>Your company <input name="company" required></label> <button>Sign up</button></form>
+{% elif notice and not customer.key %}
+  <h1>{{ customer.company }}</h1><p id="notice">{{ notice }}</p>
 {% elif not customer.key %}
   <meta http-equiv="refresh" content="2; url=/">
   <h1>Welcome, {{ customer.company }}</h1><p>Your key is being prepared. This takes about a minute.</p>
@@ -53,8 +58,9 @@ PAGE = Environment(autoescape=True).from_string("""<!doctype html>
   <h1>{{ customer.company }}</h1><form method="post" action="/ask">
     <label>Your question <input name="question" required></label> <button>Ask</button></form>
   {% if answer %}<blockquote>{{ question }}</blockquote><p id="answer">{{ answer }}</p>{% endif %}
+  {% if notice %}<p id="notice">{{ notice }}</p>{% endif %}
   <p>Your plan: {{ customer.plan }}.
-    {% if left and left.limit is not none %}Left: ${{ "%.2f" % ([left.limit - left.spent, 0] | max) }}
+    {% if left and left.limit is number %}Left: ${{ "%.2f" % ([left.limit - left.spent, 0] | max) }}
       {%- if left.until %} until {{ left.until[:10] }}{% endif %}.{% endif %}</p>
   {% if customer.plan == "pro" %}
     <form method="post" action="/cancel"><button>Cancel at the end of the month</button></form>
@@ -62,14 +68,31 @@ PAGE = Environment(autoescape=True).from_string("""<!doctype html>
     <button>{{ "Upgrade to" if customer.plan == "free" else "Keep" }} pro</button></form>{% endif %}
 {% endif %}""")
 
+# What a customer reads for each of rotator's reason codes. rotator's own message is for your log.
+NOTICES = {
+    "entry_refused": "We could not apply your last request. Please contact us.",
+    "stop_deferred": "Your cancellation or downgrade is waiting for our confirmation.",
+    "suspended": "Your account is suspended. Please contact us.",
+    "ended": "Your account is closed. To return, sign up again.",
+    "limit_spent": "Your plan is used up.",
+    "over_limit": "Your plan is used up.",
+}
+
 
 @dataclass
 class Customer:
     company: str
     plan: str = "free"
     key: str = field(default="", repr=False)
-    # The id is generated, because a visitor could otherwise enter another customer's id.
-    id: str = field(default_factory=lambda: f"c{secrets.token_hex(8)}")
+    # In production, take this from your identity provider. Never take it from a form, because a
+    # visitor could enter another customer's login.
+    login: str = field(default_factory=lambda: f"auth0|{secrets.token_hex(8)}")
+    list_version: int = 0  # the version of the customer list that our last write created
+
+    @property
+    def id(self) -> str:
+        """The id at rotator, which allows no "|". Replacing it could merge two logins, so hash."""
+        return hashlib.sha256(self.login.encode()).hexdigest()[:32]
 
 
 customers: dict[str, Customer] = {}  # by session id; use your database in production
@@ -103,10 +126,12 @@ async def away(request: Request, error: httpx.HTTPError) -> Response:
     return page(503, problem="Please try again in a minute.")
 
 
-async def save(customer: Customer, plan: str) -> None:
-    """Write a customer's plan to the customer list in Vault. The write is safe to repeat."""
-    # Omit `state`, so that a suspended customer stays suspended.
-    change: dict[str, object] = {"data": {customer.id: {"plan": plan}}}
+async def save(customer: Customer, plan: str, **settings: str) -> None:
+    """Write a customer's plan to the customer list in Vault. The write is safe to repeat.
+
+    Vault accepts any entry. Only `read_status` shows whether rotator has accepted it too.
+    """
+    change: dict[str, object] = {"data": {customer.id: {"plan": plan, **settings}}}
     merge = {"Content-Type": "application/merge-patch+json"}
     while (answer := await vault.patch("/data/customers", json=change, headers=merge)).is_error:
         if answer.status_code != 400 or "check-and-set" not in answer.text:
@@ -115,6 +140,7 @@ async def save(customer: Customer, plan: str) -> None:
         current = (await vault.get("/metadata/customers")).raise_for_status().json()["data"]
         change["options"] = {"cas": current["current_version"]}
     customer.plan = plan
+    customer.list_version = answer.json()["data"]["version"]
 
 
 async def read_key(customer: Customer) -> str:
@@ -129,19 +155,46 @@ async def read_key(customer: Customer) -> str:
     return customer.key
 
 
-async def left(customer: Customer) -> Any:
-    """Return the customer's spending and limit, or None if rotator does not respond in time."""
+async def read_status(customer: Customer) -> dict[str, Any]:
+    """Return the customer's state, plan, problem and spending, as rotator knows them.
+
+    The result is empty if rotator does not respond in time. Until rotator has read our last write,
+    the result has only `pending`.
+    """
     with suppress(httpx.HTTPError):
         answer = await rotator.get(f"/allowances/customers/{customer.id}")
-        return answer.raise_for_status().json()
-    return None
+        if answer.headers.get("Content-Type") != "application/json":  # 200 and 404 have JSON
+            log.error("rotator responded with %d: %s", answer.status_code, answer.text)
+            return {}
+        status: dict[str, Any] = answer.json()
+        if (status["list_version"] or 0) < customer.list_version:
+            return {"pending": True}
+        if status["problem"]:
+            log.warning("customer %s: %s", customer.id, status["problem"]["message"])
+        return status
+    return {}
+
+
+async def let_return(customer: Customer) -> None:
+    """Reactivate a customer who has ended, unless the list has a more recent suspension."""
+    customer.key = ""
+    await save(customer, "free")  # The status that reflects this write is up to date.
+    for _ in range(60):
+        if "pending" not in (status := await read_status(customer)):
+            break
+        await asyncio.sleep(1)
+    if (status.get("problem") or {}).get("reason") == "ended":
+        await save(customer, "free", state="active")
 
 
 @app.post("/sign-up")
 async def sign_up(request: Request, form: Form, session: Session = "") -> Response:
     # In production, verify an email address first, so that a bot cannot create thousands of keys.
     customer = customers.get(session) or Customer(form.get("company", ""))
-    await save(customer, customer.plan)
+    if (await read_status(customer)).get("state") == "ended":
+        await let_return(customer)
+    else:  # Omit `state`, so that a suspended customer stays suspended.
+        await save(customer, customer.plan)
     customers[session := secrets.token_urlsafe()] = customer
     answer = page(202, customer=customer)
     https = request.url.scheme == "https"
@@ -151,13 +204,20 @@ async def sign_up(request: Request, form: Form, session: Session = "") -> Respon
 
 @app.get("/")
 async def account(session: Session = "") -> Response:
-    """Show the account page, with status 202 until the customer's key exists."""
+    """Show the account page, with status 202 while the customer's key is being prepared."""
     customer = customers.get(session)
     if customer is None:
         return page()
-    if not (customer.key or await read_key(customer)):
-        return page(202, customer=customer)
-    return page(customer=customer, left=await left(customer))
+    status = await read_status(customer)
+    reason = (status.get("problem") or {}).get("reason", "")
+    notice = NOTICES.get(reason)
+    if reason == "ended":
+        return page(notice=notice)
+    # Wait for rotator, because the secret may still have a returning customer's disabled key.
+    if not (customer.key or "pending" in status or reason == "being_created"):
+        await read_key(customer)
+    code = 200 if customer.key or notice else 202
+    return page(code, customer=customer, left=status, notice=notice)
 
 
 @app.post("/ask")
@@ -173,8 +233,8 @@ async def ask(customer: SignedIn, form: Form) -> Response:
     if answer.status_code in (401, 402, 403):
         return page(402, problem="Your plan is used up or suspended.")
     said = answer.raise_for_status().json()["choices"][0]["message"]["content"]
-    shown = {"question": question["content"], "answer": said, "left": await left(customer)}
-    return page(customer=customer, **shown)
+    status = await read_status(customer)
+    return page(customer=customer, question=question["content"], answer=said, left=status)
 
 
 @app.post("/upgrade")

@@ -485,7 +485,7 @@ class HttpConfig(ConfigTable):
     """
     allowances: SecretSource | None = None
     """A reference to the token with which your web application can query
-    [what a customer has spent](customer-signup.md#show-your-customers-what-they-spent).
+    [a customer's state and spending](customer-signup.md#4-find-out-what-became-of-a-request).
     """
 
 

@@ -17,6 +17,7 @@ from rotator.daemon.controller.state import DaemonState
 from rotator.errors import ConfigurationError, ServiceError
 from rotator.secret import Secret
 from rotator.web.audit_recorder import AuditRecorder
+from rotator.web.customer_status import get_customer_status
 from rotator.web.overview import OverviewCache
 
 if TYPE_CHECKING:
@@ -161,7 +162,7 @@ class WebApp:
     def _serve_allowance(
         self, request: WebRequest, read_token: Callable[[], Secret], name: str
     ) -> WebResponse:
-        """Check the bearer token, and return a target's last known spending and its limit."""
+        """Check the bearer token, and return a target's status, last known spending and limit."""
         try:
             token = read_token()
         except (ConfigurationError, ServiceError) as error:
@@ -177,12 +178,15 @@ class WebApp:
             return WebResponse(
                 503, b"not known yet: try again in a minute\n", {"Retry-After": "60"}
             )
-        if usage is None:
-            return WebResponse(404, b"no such target, or its key is being prepared\n")
-        without_limit = {"spent": round(usage.spent_this_month, 6), "limit": None, "until": None}
-        allowance = usage.allowance.to_json() if usage.allowance is not None else without_limit
-        body = json.dumps({"at": format_timestamp(observed_at), **allowance}).encode()
-        return WebResponse(200, body, {"Content-Type": "application/json"})
+        document = get_customer_status(self._state, name).to_json()
+        if usage is not None:
+            unlimited = {"spent": round(usage.spent_this_month, 6), "limit": None, "until": None}
+            allowance = usage.allowance.to_json() if usage.allowance is not None else unlimited
+            document = {"at": format_timestamp(observed_at), **allowance, **document}
+        status = 200 if usage is not None else 404
+        return WebResponse(
+            status, json.dumps(document).encode(), {"Content-Type": "application/json"}
+        )
 
     def _serve_page_or_asset(self, request: WebRequest) -> WebResponse:
         """Return the response with the status page, its stylesheet or an icon, or else a 404.

@@ -27,6 +27,8 @@ import uvicorn
 from rotator.daemon.loop import Daemon
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import running
+from tests.integration.daemon.test_http import running as serving
+from tests.integration.daemon.test_http import table
 from tests.repo.test_examples import EXAMPLES, example
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, FIELD, Stand, eventually
@@ -89,9 +91,15 @@ def sign_up_with_shop(shop: ModuleType, visitor: httpx.Client, name: str) -> str
     return customer
 
 
+def run_script(*arguments: str) -> subprocess.CompletedProcess[str]:
+    command = [EXAMPLES / "sign_up.sh", *arguments]
+    result = subprocess.run(command, check=False, capture_output=True, text=True)
+    assert bool(result.returncode) == bool(result.stderr) != bool(result.stdout), result
+    return result
+
+
 def sign_up_with_script(name: str) -> str:
-    result = subprocess.run([EXAMPLES / "sign_up.sh", name], check=True, capture_output=True)
-    assert result.stdout.decode() == f"the key of {name} is in secret/customer-keys/{name}\n"
+    assert run_script(name).stdout == f"the key of {name} is in secret/customer-keys/{name}\n"
     return name
 
 
@@ -151,7 +159,10 @@ def test_a_customer_signs_up_and_has_a_key(
             assert stand.issued()[key]["limit"] == 7
             patch_customers(real_vault, "customers", {name: {"state": "suspended"}})
             eventually(partial(is_disabled, stand, key), f"{name} is suspended")
-            sign_up(f"customer-{number}")
+            if sign_up is sign_up_with_script:
+                assert "may be suspended or ended" in run_script(name).stderr
+            else:
+                sign_up(f"customer-{number}")
             patch_customers(real_vault, "customers", {f"after-{name}": {}})
             eventually(partial(exists, admin, f"customer-keys/after-{name}"), "it was read")
             assert is_disabled(stand, key), f"{name} is still suspended"
@@ -164,6 +175,54 @@ def test_a_customer_signs_up_and_has_a_key(
     exported = dict(row.split(",") for row in (stand.folder / "keys.csv").read_text().split())
     assert hashlib.sha256(exported["later"].encode()).hexdigest() == served(admin, "later")
     admin.adapter.close()
+
+
+@pytest.mark.slow
+def test_the_examples_report_problems_and_let_only_an_ended_customer_return(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    http = table(more='allowances = { env = "ALLOWANCES_TOKEN" }')
+    stand.write([], daemon='watch = "1s"', more=http + GROUP + PLANS)
+    stand.environment["ALLOWANCES_TOKEN"] = "made-up"
+    stand.call("run", "--once")
+    _, port = serving(stand)
+    environment = {
+        "VAULT_ADDR": stand.sandbox.vault_url,
+        "VAULT_TOKEN": stand.sandbox.vault_token,
+        "ALLOWANCES_TOKEN": "made-up",
+        "ROTATOR_URL": f"http://127.0.0.1:{port}",
+    }
+    for name, value in environment.items():
+        monkeypatch.setenv(name, value)
+
+    def working_keys() -> int:
+        return sum(not key["disabled"] for key in stand.issued().values())
+
+    with shop(**environment) as (module, address), httpx.Client(base_url=address) as visitor:
+        module.rotator.timeout = visitor.timeout = 60
+        customer = sign_up_with_shop(module, visitor, "Acme")
+        login = module.customers[visitor.cookies["session"]].login
+        (mapping,) = re.findall(r'"\$\((printf.*cut.*)\)"', (EXAMPLES / "sign_up.sh").read_text())
+        hashed = subprocess.check_output(["sh", "-c", mapping.replace("auth0|123", login)])
+        assert hashed.decode().strip() == customer
+
+        for returns in (partial(sign_up_with_shop, module, visitor), sign_up_with_script):
+            assert stand.call("customer", "end", customer, "--yes").exit_code == 0
+            eventually(lambda: "account is closed" in visitor.get("/").text, "the shop knows", 30)
+            assert working_keys() == 0
+            returns(customer)
+            assert working_keys() == 1
+
+        assert stand.call("customer", "suspend", customer, "--yes").exit_code == 0
+        assert ": suspended: " in run_script(customer).stderr
+        visitor.post("/sign-up", data={"company": "Acme"})
+        eventually(lambda: "account is suspended" in visitor.get("/").text, "the shop knows")
+        assert working_keys() == 0
+
+    assert "plan must be one of free, pro" in run_script("beta", "Pro").stderr
+    assert run_script("beta", "pro").returncode == 0
+    monkeypatch.setenv("ALLOWANCES_TOKEN", "wrong")
+    assert "rejects ALLOWANCES_TOKEN" in run_script("beta").stderr
 
 
 @pytest.mark.slow

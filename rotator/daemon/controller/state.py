@@ -15,6 +15,7 @@ from rotator.core.spending.thresholds import BudgetUsage
 from rotator.daemon.controller.target_registry import TargetRegistry
 from rotator.daemon.controller.watchdog import ActivityTracker, ThreadActivity
 from rotator.engine.context import Context
+from rotator.engine.customers.store import CustomerList
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.errors import (
     OperatorActionRequiredError,
@@ -73,6 +74,7 @@ class DaemonState:
         spend_anomalies: a description of unusually high spending, by target name (liveness job).
         key_alerts: the alerts about unmanaged and exempt keys, by subject (listing and resync jobs;
             a lost update is repeated by the next listing).
+        customer_lists: the customer lists behind the targets (`Daemon._apply_target_set`).
     """
 
     config: Config
@@ -98,6 +100,7 @@ class DaemonState:
     credit: CreditBalance | None = None
     spend_anomalies: Mapping[str, str] = field(default_factory=dict)
     key_alerts: Mapping[str, AlertSet] = field(default_factory=dict)
+    customer_lists: tuple[CustomerList, ...] = ()
 
     @property
     def store_title(self) -> str:

@@ -205,7 +205,7 @@ class CustomerRegistry:
         breaks ties. A customer can therefore be moved between groups with two writes, in any order.
         """
         candidates = (
-            _find_customer_list(self._lists_for_group(sibling.name), customer_id)
+            find_customer_list(self._lists_for_group(sibling.name), customer_id)
             for sibling in groups_sharing_field(self._groups, group)
         )
         lists = [customer_list for customer_list in candidates if customer_list is not None]
@@ -465,7 +465,7 @@ class CustomerRegistry:
         with self._lock:
             self._sync_groups(context, groups_sharing_field(self._groups, group))
         is_known = (
-            _find_customer_list(self._lists_for_group(group.name), customer.customer_id) is not None
+            find_customer_list(self._lists_for_group(group.name), customer.customer_id) is not None
         )
         return self._build_target(group, customer.customer_id) if is_known else target
 
@@ -513,7 +513,7 @@ class CustomerRegistry:
         lists = self._lists_for_group(group.name)
         by_path: dict[str, dict[str, Mapping[str, Any]]] = {path: {} for path in group.members}
         for customer_id, customer_settings in settings.items():
-            customer_list = _find_customer_list(lists, customer_id)
+            customer_list = find_customer_list(lists, customer_id)
             path = customer_list.path if customer_list is not None else group.members[-1]
             by_path[path][customer_id] = customer_settings
         yield from ((path, selected) for path, selected in by_path.items() if selected)
@@ -534,7 +534,7 @@ class CustomerRegistry:
             duplicates = customers.keys() & listed.keys()
             customers |= listed
             for customer_id in duplicates:
-                applicable = _find_customer_list(lists, customer_id) or customer_list
+                applicable = find_customer_list(lists, customer_id) or customer_list
                 customers[customer_id] = applicable.sync_result.roster.customers[customer_id]
         return Roster(customers)
 
@@ -545,7 +545,7 @@ def _log_ignored_stops(before: CustomerList | None, after: CustomerList) -> None
         log.warning("%s: %s", after.group.name, warning)
 
 
-def _find_customer_list(lists: tuple[CustomerList, ...], customer_id: str) -> CustomerList | None:
+def find_customer_list(lists: tuple[CustomerList, ...], customer_id: str) -> CustomerList | None:
     """Return the first list that contains a customer, or else the first that used to, or None."""
     candidates = [
         customer_list

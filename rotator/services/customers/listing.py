@@ -9,6 +9,7 @@ from datetime import datetime
 
 from rotator.config import Config
 from rotator.core.customers.group import Group
+from rotator.core.customers.problems import find_entry_problems
 from rotator.core.customers.settings import Customer
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.status import TargetStatus
@@ -132,7 +133,7 @@ def list_customers(
             group, roster, _read_statuses(runtime, context, serving, caller), served_by
         )
 
-    deferred = {customer for sync_result in sync_results for customer in sync_result.deferred_stops}
+    problems = find_entry_problems(sync_results)
     invalid = {customer for sync_result in sync_results for customer in sync_result.errors}
     customers = []
     for customer in sorted(roster.customers):
@@ -152,7 +153,7 @@ def list_customers(
                 target=targets[customer],
                 usage=usage,
                 served_by=served_by.get(targets[customer].name),
-                may_differ_from_list=is_overridden or customer in deferred or customer in invalid,
+                may_differ_from_list=is_overridden or customer in problems,
             )
         )
     outdated = (

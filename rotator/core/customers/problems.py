@@ -1,0 +1,51 @@
+"""Explains why a customer's list entry is not in effect, or why the customer has no working key."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from rotator.core.customers.roster import SyncResult
+from rotator.core.model.actions import Finding
+from rotator.core.planner.status import TargetStatus
+from rotator.core.reasons import Reason
+from rotator.core.rules.desired_state import find_manual_suspension
+from rotator.core.target import AccessState
+
+
+def find_entry_problems(sync_results: Collection[SyncResult]) -> dict[str, Finding]:
+    """Return the problem of each list entry that was refused or deferred, by customer id.
+
+    A deferred stop takes precedence, because the customer can still spend.
+    """
+    refused = {
+        customer_id: Finding(Reason.ENTRY_REFUSED, f"The error is: {error}.")
+        for result in sync_results
+        for customer_id, error in result.errors.items()
+    }
+    deferred = {
+        customer_id: Finding(Reason.STOP_DEFERRED)
+        for result in sync_results
+        for customer_id in result.deferred_stops
+    }
+    return refused | deferred
+
+
+def find_key_problem(status: TargetStatus) -> Finding | None:
+    """Return why a target has no working key, or None if it has one.
+
+    The details of findings and failures are left out, because they are advice for operators.
+    """
+    if status.target.access is AccessState.ENDED:
+        return Finding(Reason.ENDED)
+    if status.target.access is AccessState.SUSPENDED or find_manual_suspension(
+        status.ledger, status.sibling_ledgers
+    ):
+        return Finding(Reason.SUSPENDED)
+    # Otherwise, the ledger has yet to follow the list of a customer who returned or was resumed.
+    if status.access is AccessState.ACTIVE:
+        if status.rejections:
+            return Finding(status.rejections[0].reason)
+        if status.served is not None:
+            return None
+    obstacle = status.failure or next(iter(status.attention_findings), None)
+    return Finding(Reason.BEING_CREATED, obstacle.reason.meaning if obstacle else "")

@@ -1,0 +1,86 @@
+"""The part of an ``/allowances`` response that tells a backend what became of its request."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Any
+
+from rotator.core.customers.problems import find_entry_problems, find_key_problem
+from rotator.core.model.actions import Finding
+from rotator.core.planner.status import TargetStatus
+from rotator.core.reasons import Reason
+from rotator.core.target import AccessState, CustomerRef, parse_customer_ref
+from rotator.daemon.controller.state import DaemonState
+from rotator.engine.customers.registry import find_customer_list
+from rotator.engine.customers.store import CustomerList
+
+
+@dataclass(frozen=True, slots=True)
+class CustomerStatus:
+    """What is in effect for a customer, or for another target.
+
+    Attributes:
+        problem: why the list entry is not in effect or the key does not work, or None.
+        access: the effective access, or None if rotator has not accepted such a customer.
+        list_version: the version of the customer list that rotator has read. Vault returns the
+            version of a write, so a backend can tell whether this status reflects its write.
+    """
+
+    problem: Finding | None
+    access: AccessState | None = None
+    plan: str | None = None
+    list_version: int | None = None
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fields of the response."""
+        problem = self.problem
+        return {
+            "state": self.access,
+            "plan": self.plan,
+            "problem": problem and {"reason": problem.reason, "message": problem.sentence},
+            "list_version": self.list_version,
+        }
+
+
+def get_customer_status(state: DaemonState, name: str) -> CustomerStatus:
+    """Return the status of the customer or target with this name, from the daemon's memory."""
+    if (customer := parse_customer_ref(name)) is not None:
+        lists = tuple(
+            customer_list
+            for customer_list in state.customer_lists
+            if customer_list.group.name == customer.group
+        )
+        if lists:
+            return _get_listed_status(state, customer, lists)
+    if (entry := state.registry.get(name)) is None:
+        return CustomerStatus(Finding(Reason.UNKNOWN_CUSTOMER))
+    report = state.registry.report(name)
+    status = report.status if report is not None else TargetStatus(entry[0])
+    return CustomerStatus(find_key_problem(status), status.access)
+
+
+def _get_listed_status(
+    state: DaemonState, customer: CustomerRef, lists: tuple[CustomerList, ...]
+) -> CustomerStatus:
+    """Return a customer's status from the group's lists and the customer's last reconcile."""
+    customer_id = customer.customer_id
+    sync_results = [customer_list.sync_result for customer_list in lists]
+    problem = find_entry_problems(sync_results).get(customer_id)
+    customer_list = find_customer_list(lists, customer_id)
+    if customer_list is None:
+        refusing = (other for other in lists if customer_id in other.sync_result.errors)
+        version = next(refusing, lists[-1]).version  # New customers belong in the last list.
+        return CustomerStatus(problem or Finding(Reason.UNKNOWN_CUSTOMER), list_version=version)
+    group = customer_list.group
+    settings = customer_list.sync_result.roster.customers[customer_id]
+    target = group.build_target(customer_id, settings)
+    # A sibling group may serve the key. The roster may be newer than the last reconcile.
+    names = (f"{name}/{customer_id}" for name in (group.name, *group.sibling_names))
+    reports = filter(None, map(state.registry.report, names))
+    report = next((report for report in reports if report.target.is_configured), None)
+    status = replace(report.status, target=target) if report is not None else TargetStatus(target)
+    problem = problem or find_key_problem(status)
+    is_overridden = customer_id in customer_list.sync_result.overridden_by_plan
+    if problem is None and (is_overridden or group.is_reduced_by_cap(settings)):
+        problem = Finding(Reason.ENTRY_OVERRIDDEN)
+    return CustomerStatus(problem, status.access, settings.plan, customer_list.version)
