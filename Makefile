@@ -19,7 +19,7 @@ VERSION ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv tools demo test test-slow test-deployment test-full drift examples simulate pairs chaos day prices midnight coverage bench lint docs pictures format lock dist release clean
+.PHONY: help venv tools demo test test-slow test-deployment test-full drift examples simulate year pairs chaos day prices midnight coverage bench lint docs pictures format lock dist release clean
 
 help:  ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -92,6 +92,9 @@ examples: tools  ## run each property test with a thousand new Hypothesis exampl
 
 simulate: venv  ## run the simulator for SEEDS seeds, starting at FIRST
 	$(BIN)/python -m tests.simulation $(SEEDS) $(FIRST)
+
+year: venv  ## simulate a year of applications that change or break, for SEEDS seeds, starting at FIRST
+	$(BIN)/python -m tests.applications.year $(SEEDS) $(FIRST)
 
 pairs: venv  ## run a rotation with every pair of faults (an hour and a half)
 	$(BIN)/python -m tests.unit.engine.pairs $(ARGS)

@@ -1,0 +1,185 @@
+"""Applications that `rotator add` has set up, and the machine on which they run.
+
+Everything goes through the command line, the files and the simulated OpenRouter, so the same code
+can run against an earlier release.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+from collections.abc import Iterator
+from contextlib import ExitStack, chdir, contextmanager, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from enum import StrEnum
+from pathlib import Path
+from unittest.mock import patch
+
+from click.testing import CliRunner, Result
+
+from rotator.adapters.clock import SystemClock
+from rotator.cli.app import cli
+from rotator.sandbox.openrouter import ApiError, key_hash
+from rotator.sandbox.server import Sandbox
+
+START = datetime(2027, 1, 4, 10, tzinfo=UTC)
+
+RESTART = "echo >> restarts; test ! -e broken && cp .env loaded && test ! -e flaky"
+"""Loads the key unless the file `broken` exists. With the file `flaky`, it fails afterwards."""
+
+_ACTIVE_KEY = re.compile(r"^OPENROUTER_API_KEY=(sk-or-\S+)", re.MULTILINE)
+
+
+class Traffic(StrEnum):
+    BUSY = "busy"
+    WEEKLY = "weekly"
+    FREE = "free"
+    IDLE = "idle"
+
+
+def read_active_key(file: Path) -> str | None:
+    """Return the key that an application would load from a file, or None."""
+    match = _ACTIVE_KEY.search(file.read_text()) if file.exists() else None
+    return match[1] if match else None
+
+
+@dataclass
+class Application:
+    """An application, and what its owner has done to it.
+
+    Attributes:
+        target: the name of its target in the configuration.
+        former_target: the target's name before a rename, which its hook may still have.
+        change: the owner's change that rotator has not been told about yet, or "".
+        change_ends: when the owner completes or undoes that change.
+    """
+
+    target: str
+    directory: Path
+    traffic: Traffic
+    former_target: str = ""
+    change: str = ""
+    change_ends: datetime = START
+    last_request: datetime = START
+
+    @property
+    def env_file(self) -> Path:
+        return self.directory / ".env"
+
+    @property
+    def loaded_key(self) -> str | None:
+        return read_active_key(self.directory / "loaded")
+
+    @property
+    def restarts(self) -> int:
+        file = self.directory / "restarts"
+        return len(file.read_text()) if file.exists() else 0
+
+
+class Machine:
+    """A home directory with rotator's default configuration, and a clock that can be advanced."""
+
+    def __init__(self, home: Path, sandbox: Sandbox, clock: Clock) -> None:
+        self.home = home
+        self.sandbox = sandbox
+        self.account = sandbox.account
+        self.clock = clock
+        self.config = home / ".config/rotator/config.toml"
+        self.store = home / ".local/share/rotator"
+        self.history: list[str] = []
+
+    def note(self, text: str) -> None:
+        self.history.append(f"day {(self.clock() - START) / timedelta(days=1):.2f}: {text}")
+
+    def rotator(self, *arguments: object, given: str = "") -> Result:
+        """Run a command in this process. `given` is the input of `leaked`."""
+        environment = dict.fromkeys(("ROTATOR_CONFIG", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "PWD"))
+        environment["HOME"] = str(self.home)
+        environment["OPENROUTER_MANAGEMENT_KEY"] = self.sandbox.management_key
+        words = list(map(str, arguments))
+        if words[0] == "add":
+            words += ["--yes", "--base-url", self.sandbox.openrouter_url]
+        else:
+            # Without a configuration, `leaked` would use the real provider's address.
+            words = ["--config", str(self.config), *words]
+        with patch("rotator.cli.commands.leaked.command.read_input", given.encode):
+            result = CliRunner().invoke(cli, words, env=environment, catch_exceptions=False)
+        if result.exit_code or arguments[0] not in ("run", "status"):
+            output = " ".join(result.output.split())[:600]
+            self.note(f"rotator {arguments[0]} -> {result.exit_code}: {output}")
+        return result
+
+    def has_command(self, name: str) -> bool:
+        return CliRunner().invoke(cli, [name, "--help"]).exit_code == 0
+
+    def status(self) -> tuple[int, dict]:
+        """Return the exit code and the document of `status --json`."""
+        result = self.rotator("status", "--json")
+        return result.exit_code, json.loads(result.stdout.splitlines()[-1])
+
+    def create_key(self) -> str:
+        """Create a key in the console, and return its plaintext."""
+        owner = f"Bearer {self.sandbox.management_key}"
+        return self.account.create_key(owner, {"name": "console"})["key"]
+
+    def works(self, key: str | None) -> bool:
+        return key is not None and self.account.works(key_hash(key))
+
+    def list_served_keys(self) -> dict[str, str]:
+        """Return the key in each of the store's files, by the name that `add` gave the file."""
+        files = (self.store / "secret").glob("*.env")
+        return {file.stem: key for file in files if (key := read_active_key(file))}
+
+    def send_requests(self, application: Application) -> None:
+        """Send the request that is due by an application's traffic. A rejection is ignored."""
+        key = application.loaded_key
+        is_due = self.clock() - application.last_request >= timedelta(days=7)
+        if key is None or application.traffic is Traffic.IDLE:
+            return
+        if application.traffic is Traffic.WEEKLY and not is_due:
+            return
+        application.last_request = self.clock()
+        model = "sandbox/echo:free" if application.traffic is Traffic.FREE else "sandbox/echo"
+        with suppress(ApiError):
+            self.account.complete(f"Bearer {key}", {"model": model})
+
+
+class Clock:
+    """The time of rotator and of the sandbox. It runs, and rotator's sleeps advance it."""
+
+    def __init__(self) -> None:
+        self._shift = START - datetime.now(UTC)
+        self.slept = 0.0
+
+    def __call__(self) -> datetime:
+        return datetime.now(UTC) + self._shift
+
+    def advance(self, duration: timedelta) -> None:
+        self._shift += duration
+
+    def sleep(self, seconds: float) -> None:
+        self.slept += max(seconds, 0.0)
+        self.advance(timedelta(seconds=max(seconds, 0.0)))
+
+
+@contextmanager
+def open_machine(home: Path, seed: int) -> Iterator[Machine]:
+    """Start a sandbox, and put rotator on its clock."""
+    clock = Clock()
+    monotonic = SystemClock.monotonic
+    root = logging.getLogger()
+    with ExitStack() as stack:
+        sandbox = stack.enter_context(Sandbox(with_vault=False, now=clock, seed=seed))
+        stack.enter_context(chdir(home))
+        stack.enter_context(patch.object(root, "handlers", root.handlers[:]))
+        stack.enter_context(
+            patch.multiple(
+                SystemClock,
+                now=lambda _: clock(),
+                sleep=lambda _, seconds: clock.sleep(seconds),
+                monotonic=lambda self: monotonic(self) + clock.slept,
+            )
+        )
+        yield Machine(home, sandbox, clock)

@@ -1,0 +1,68 @@
+"""A seeded year of changing applications: ``python -m tests.applications.year SEEDS FIRST``."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from datetime import timedelta
+from pathlib import Path
+from random import Random
+from tempfile import TemporaryDirectory
+
+from tests.applications.invariants import Checker
+from tests.applications.model import START, Traffic, open_machine
+from tests.applications.owner import Owner
+
+YEAR = timedelta(days=365)
+_HOURLY_RUNS = 9
+"""Enough runs to exceed the quick attempts of a failing command."""
+
+
+def live_through_year(seed: int, home: Path) -> dict[str, str]:
+    """Return each violated invariant, with the events that led to its first violation.
+
+    To save time, the schedule runs only every few days. It sometimes runs hourly while a hook fails.
+    """
+    random = Random(seed)
+    with open_machine(home, seed) as machine:
+        checker = Checker(machine)
+        owner = Owner(machine, checker, random)
+        for traffic in Traffic:
+            owner.install(traffic)
+        checker.follow_keys()
+        hourly_runs = 0
+        while machine.clock() < START + YEAR:
+            if not hourly_runs and owner.act():
+                is_failing = any(app.change in ("broken", "flaky") for app in owner.applications)
+                hourly_runs = _HOURLY_RUNS if is_failing and random.random() < 0.3 else 0
+            checker.follow_keys()
+            hours = 1.1 if hourly_runs else random.uniform(48, 260)
+            hourly_runs = max(0, hourly_runs - 1)
+            for _ in range(2):
+                machine.clock.advance(timedelta(hours=hours / 2))
+                for application in owner.applications:
+                    machine.send_requests(application)
+            machine.rotator("run", "--once")
+            checker.check(owner.applications)
+        return checker.violations
+
+
+def main(seeds: int = 10, first: int = 1) -> int:
+    """Run the seeds, and print each violation and how many seeds violate each invariant."""
+    totals = Counter[str]()
+    for seed in range(first, first + seeds):
+        with TemporaryDirectory() as home:
+            violations = live_through_year(seed, Path(home).resolve())
+        totals.update(violations.keys())
+        print(
+            f"seed {seed}: {'failed' if violations else 'passed'}",
+            *violations.values(),
+            sep="\n",
+            flush=True,
+        )
+    print(f"{seeds} seeds, violations: {dict(totals) or 'none'}")
+    return 1 if totals else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(*map(int, sys.argv[1:])))
