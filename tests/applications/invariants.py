@@ -37,6 +37,8 @@ class Checker:
         self._machine = machine
         self._served: dict[str, str] = {}
         self._replaced_at: dict[str, datetime] = {}
+        self._awaiting_delivery: dict[str, list[str]] = {}
+        self._followed_restarts: dict[str, int] = {}
         self._allowances: dict[str, RestartAllowance] = {}
         self._last_restarts: dict[str, int] = {}
         self.violations: dict[str, str] = {}
@@ -64,19 +66,31 @@ class Checker:
             key: at for key, at in self._replaced_at.items() if key_hash(key)[:12] not in output
         }
 
-    def follow_keys(self) -> None:
+    def follow_keys(self, applications: Collection[Application]) -> None:
         """Record when each key stopped being served. Call this after every command."""
         served = self._machine.list_served_keys()
         for name, key in self._served.items():
             if served.get(name, key) != key:
                 self._replaced_at[key] = self._machine.clock()
+                self._awaiting_delivery.setdefault(name, []).append(key)
         self._served |= served
         for key in served.values():
             self._replaced_at.pop(key, None)
+        for application in applications:
+            self._follow_delivery(application)
+
+    def _follow_delivery(self, application: Application) -> None:
+        """Start an old key's grace period again, once, when its successor is delivered late."""
+        name = application.directory.name
+        has_restarted = application.restarts > self._followed_restarts.get(name, 0)
+        self._followed_restarts[name] = application.restarts
+        if has_restarted and application.change not in ("broken", "flaky"):
+            for key in self._replaced_at.keys() & self._awaiting_delivery.pop(name, ()):
+                self._replaced_at[key] = self._machine.clock()
 
     def check(self, applications: Collection[Application]) -> None:
         """Check all invariants. `status` runs only if a problem must be reported."""
-        self.follow_keys()
+        self.follow_keys(applications)
         status = cache(self._machine.status)
         for application in applications:
             if not application.change and not self._machine.works(application.loaded_key):
@@ -103,7 +117,8 @@ class Checker:
             code, document = status()
             problems = [row for row in document["targets"] if row["state"] != "ok"]
             reported = json.dumps(document | {"targets": problems})
-            if code != 3 or key_hash(key)[:12] not in reported:
+            # A failing target makes `status` exit 1, which takes precedence over 3.
+            if code not in (1, 3) or key_hash(key)[:12] not in reported:
                 detail = f"{key_hash(key)[:12]}, replaced {now - replaced_at} ago"
                 self._report("no old key works past its deadline unreported", detail)
 

@@ -29,13 +29,13 @@ def live_through_year(seed: int, home: Path) -> dict[str, str]:
         owner = Owner(machine, checker, random)
         for traffic in Traffic:
             owner.install(traffic)
-        checker.follow_keys()
+        checker.follow_keys(owner.applications)
         hourly_runs = 0
         while machine.clock() < START + YEAR:
             if not hourly_runs and owner.act():
                 is_failing = any(app.change in ("broken", "flaky") for app in owner.applications)
                 hourly_runs = _HOURLY_RUNS if is_failing and random.random() < 0.3 else 0
-            checker.follow_keys()
+            checker.follow_keys(owner.applications)
             hours = 1.1 if hourly_runs else random.uniform(48, 260)
             hourly_runs = max(0, hourly_runs - 1)
             for _ in range(2):
