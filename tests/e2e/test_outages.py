@@ -197,7 +197,7 @@ def test_a_manual_rotation_whose_key_cannot_be_verified_creates_one_key_and_dele
     make_installation: Callable[..., Installation],
 ) -> None:
     def fail_key_verification(request: Request, forward: Forward) -> Response | None:
-        if request.route == "/api/v1/key":
+        if request.route == "/api/v1/key" and request.bearer != installation.sandbox.management_key:
             return Response(500, JSON, b'{"error": {"code": 500, "message": "Out of order"}}')
         return forward()
 

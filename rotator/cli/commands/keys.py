@@ -121,7 +121,7 @@ def keys(
     Exit codes with --older-than:
       0  no working key is older
       1  the keys could not be listed
-      3  a working key is older or of unknown age, or OpenRouter rejected the listing
+      3  a working key is older or of unknown age, or the listing was rejected
     """
     if ctx.invoked_subcommand is not None:
         return exit_codes.DONE

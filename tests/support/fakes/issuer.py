@@ -75,7 +75,8 @@ class FakeAccount:
     def make(self, new: NewKeySpec) -> MintedKey:
         """Create a key."""
         if not self.has_workspace(new.workspace_id):
-            raise RejectedError("openrouter", "create key", "no such workspace", status=403)
+            status = 400 if new.workspace_id is None else 403
+            raise RejectedError("openrouter", "create key", "no such workspace", status=status)
         if not 1 <= len(new.name) <= 256:
             raise RejectedError("openrouter", "create key", "name: 1 to 256 characters", status=400)
         _check_limit("create key", new.limit)

@@ -207,7 +207,7 @@ def add(
       0  the application is added
       1  an operation failed; run the command again
       2  a file or an option cannot be used, and nothing was changed
-      3  the application is added, but did not get a working key, or its command failed
+      3  the application is added, but has no working key, or its command failed
     """
     has_settings = (every, limit, limit_reset) != (None, None, None)
     _validate_options(files, restart, push, replaces, name, has_settings=has_settings)

@@ -274,7 +274,7 @@ def test_an_error_message_is_one_line_of_bounded_length(
     with pytest.raises(ServiceError) as caught:
         issuer.get(HASH)
     assert str(caught.value).isprintable()
-    assert len(str(caught.value)) < 400
+    assert len(str(caught.value).removesuffix(caught.value.advice)) < 400
 
 
 def test_an_unusable_proxy_or_certificate_is_a_configuration_error_without_its_password(

@@ -117,11 +117,13 @@ def test_a_key_that_keeps_spending_is_recorded_less_and_less_often():
     assert 2 <= len(recorded_at) <= 3
 
 
-def test_a_monthly_cron_job_reports_no_blocked_key_while_it_waits_for_the_second_reading():
+def test_a_monthly_cron_job_needs_no_attention_while_it_waits_for_the_second_reading():
     drain = DrainScenario()
     drain.requests = [HOUR]
     drain.run_until(30 * DAY, cron=30 * DAY)
-    assert (drain.is_disabled, drain.findings()) == (False, [])
+    # The key is past its deadline, which is reported, but no schedule could have been faster.
+    assert (drain.is_disabled, drain.findings()) == (False, [Reason.BLOCKED])
+    assert not drain.harness.reports["app"].status.attention_findings
     drain.run_until(60 * DAY, cron=30 * DAY)
     assert drain.is_disabled
 
