@@ -21,7 +21,7 @@ from enum import Enum, auto
 from pathlib import Path
 
 from rotator.core.encodings import decode_text, detect_wide_encoding
-from rotator.core.model.application_files import ObservedFile
+from rotator.core.model.application_files import FILE_MISSING, ObservedFile
 from rotator.errors import RejectedError
 from rotator.regular_files import UnsuitableFileError, open_regular_file, read_regular_file
 from rotator.secret import Secret
@@ -259,7 +259,7 @@ def _describe_error(error: OSError) -> str:
     """Return a cause as the rest of a sentence whose subject is the file, such as "is empty"."""
     cause = error.strerror or type(error).__name__
     if isinstance(error, FileNotFoundError | NotADirectoryError):
-        return "does not exist"
+        return FILE_MISSING
     if isinstance(error, PermissionError):
         return f"is not accessible for user {os.geteuid()} ({cause})"
     return cause if isinstance(error, UnsuitableFileError) else f"cannot be used ({cause})"

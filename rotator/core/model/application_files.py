@@ -5,6 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 
+FILE_MISSING = "does not exist"
+"""The `problem` of a file that is gone, for example because its application has moved."""
+
 
 @dataclass(frozen=True, slots=True)
 class ObservedFile:

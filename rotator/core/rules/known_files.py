@@ -14,7 +14,7 @@ from rotator.core.formatting import format_names
 from rotator.core.keys.model import find_invalid_reason
 from rotator.core.ledger.model import Ledger, RetiringKey, ServedKey
 from rotator.core.model.actions import Finding
-from rotator.core.model.application_files import ObservedFile
+from rotator.core.model.application_files import FILE_MISSING, ObservedFile
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.rules.removal import is_retired_by_removal
@@ -66,10 +66,20 @@ def has_overwritten_key(snapshot: Snapshot, file: ObservedFile) -> bool:
     )
 
 
+def format_file_problem(path: str, problem: str) -> str:
+    """Return why a file of `files` cannot be read or written, with the next step."""
+    if problem == FILE_MISSING:
+        return (
+            f"{path} {problem}. If it has moved, run `rotator add` with its new path. Otherwise, "
+            "restore the file, or remove it from `files`."
+        )
+    return f"{path} {problem}. Fix the file, or remove it from `files`."
+
+
 def describe_unusable_file(snapshot: Snapshot, file: ObservedFile) -> str:
     """Return why a file of `files` cannot get the served key, with the next step; "" if it can."""
     if file.problem:
-        return f"{file.path} {file.problem}. Fix the file, or remove it from `files`."
+        return format_file_problem(file.path, file.problem)
     if list_keys_in_file(snapshot.ledger, file) or has_overwritten_key(snapshot, file):
         return ""
     is_commented_out = list_keys_in_file(snapshot.ledger, replace(file, digests=file.commented))

@@ -23,7 +23,11 @@ from rotator.core.model.application_files import (
 )
 from rotator.core.reasons import Reason
 from rotator.core.rules.hook_order import find_stopping_hook, is_waiting_for_files, list_readers
-from rotator.core.rules.known_files import has_invalid_old_key, select_delivery_files
+from rotator.core.rules.known_files import (
+    format_file_problem,
+    has_invalid_old_key,
+    select_delivery_files,
+)
 from rotator.core.target import HookEvent, HookInfo
 from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
 from rotator.engine.actions.hooks import run_hook
@@ -230,9 +234,7 @@ class _Delivery:
                 self._context, intent, lambda: files.replace_key(path, replacement.digest, key)
             )
         except ServiceError as error:
-            self._problems.append(
-                f"{path} {error.detail}. Fix the file, or remove it from `files`."
-            )
+            self._problems.append(format_file_problem(path, error.detail))
             return False
         if warning := files.describe_exposure(path):
             log.warning("target %s: %s", self._attempt.snapshot.target.name, warning)

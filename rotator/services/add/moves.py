@@ -46,16 +46,18 @@ def _rate_similarity(old: str, new: str) -> tuple[bool, float]:
 def plan_hook_moves(
     plan: TargetPlan, hooks: Mapping[int, HookTable], labels: Sequence[str]
 ) -> Iterator[HookMove]:
-    """Yield the changes with which a target's own hooks follow its moved files.
+    """Yield the changes with which a target's hooks follow its moved files.
 
     Args:
         hooks: the hooks that run for the target, by their position in the configuration.
         labels: the label of each hook in the configuration.
     """
     for index, table in hooks.items():
-        if table.directory is None or table.targets != (plan.name,):
+        if table.directory is None:
             continue
-        own = [move for move in plan.file_moves if labels[index] == render_hook_label(move.old)]
+        # A hook that other targets share follows only if it can no longer run in its directory.
+        label = labels[index] if table.targets == (plan.name,) else None
+        own = [move for move in plan.file_moves if label == render_hook_label(move.old)]
         for move in own or plan.file_moves:
             directory = _follow(table.directory, move)
             # A directory that still has the file below it is still the application's directory.
@@ -66,8 +68,8 @@ def plan_hook_moves(
                 path = table.path and os.pathsep.join(
                     _follow_entry(entry, move) for entry in table.path.split(os.pathsep)
                 )
-                label = move.new if own else None
-                yield HookMove(index, describe_hook(table), str(directory), path, label)
+                file = move.new if own else None
+                yield HookMove(index, describe_hook(table), str(directory), path, file)
                 break
 
 

@@ -21,7 +21,7 @@ from rotator.wiring import Runtime, credential_sources, on_demand_secret_sources
 
 _FILE_HINT = (
     "without it, the application does not get new keys: fix the file or its permissions, or "
-    "remove it from `files`"
+    "remove it from `files`. If it has moved, run `rotator add` with its new path"
 )
 _SERVICE_FILE_HINT = (
     "without it, the application does not get new keys: the service needs a drop-in to write the "

@@ -57,6 +57,13 @@ def test_the_readmes_configuration_rotates_its_applications_key(user, monkeypatc
     assert (user.home / "srv/billing/restarted").read_text() == "compose up -d\n"
 
 
+def test_the_readmes_hook_belongs_only_to_its_application(user):
+    write_readme_configuration(user)
+    assert "docker" not in user.add(user.write("shop/.env", user.create_key()))
+    user.run("remove", "billing", "--yes")
+    assert not load(user.config).hooks
+
+
 @pytest.mark.parametrize("newline", ["\n", "\r\n"])
 def test_add_extends_the_readmes_configuration_and_keeps_each_line(user, certificates, newline):
     write_readme_configuration(user)

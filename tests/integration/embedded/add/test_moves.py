@@ -60,6 +60,23 @@ def test_other_hooks_and_the_path_follow_the_directory(user):
     assert f"names {user.env.parent}/pushed, which is gone" in output
 
 
+def test_a_hook_for_all_targets_follows_only_if_its_directory_is_gone(user):
+    user.add(".env")
+    hook = '[[hook]]\non = "published"\ncall = ["true"]\ndirectory = "{}"\n'
+    hooks = hook.format(user.env.parent) + hook.format(user.home)
+    user.config.write_text(user.config.read_text() + hooks)
+    user.add(move(user) / ".env")
+    assert directories(user) == ["invoices", "."]
+    user.run("deliver", "billing")
+
+
+def test_each_report_of_a_missing_file_says_how_to_follow_a_move(user):
+    user.add(".env")
+    move(user)
+    for command, code in {"status billing": 3, "check": 1, "rotate billing": 3}.items():
+        assert "run `rotator add` with its new path" in user.run(*command.split(), code=code)
+
+
 def test_a_file_that_moves_within_its_application_keeps_the_hooks_directory(user):
     user.add(".env", "--restart", "true")
     (user.home / "billing/config").mkdir()
