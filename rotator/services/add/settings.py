@@ -106,6 +106,11 @@ def list_settings_warnings(plan: AddPlan, edited: Config) -> Iterator[str]:
             yield from (warning for warning in edited.warnings if path in warning)
         limit = target.limit
         key = target.key
+        if limit is not None and limit.amount == 0:
+            yield (
+                "the limit is $0. If that is not intended, write the amount without a dollar sign, "
+                "because a shell turns $50 into 0"
+            )
         if limit is None or key is None:
             continue
         if limit.reset == NEVER_RESETS and key.limit is not None and key.limit < limit.amount:

@@ -8,6 +8,7 @@ from dataclasses import replace
 from rotator.config import Config, parsers
 from rotator.config.generator import DEFAULT_FIELD, is_configurable
 from rotator.config.schema import TokenAuth
+from rotator.core.formatting import format_names
 from rotator.core.keys.discovery import KeyLocation, propose_targets, slugify
 from rotator.core.keys.installation import Installation
 from rotator.core.keys.marker import parse_marker
@@ -180,6 +181,12 @@ def _plan_targets(
             "installation can manage"
             for entry in found
             if entry.field not in fields
+        )
+    owners = [plan.name for plan in plans]
+    if request.name is not None and request.name not in owners:
+        raise AddRefusedError(
+            f"cannot add the target {request.name}: the key already belongs to "
+            f"{format_names(owners)}, and one key makes one target. Omit --name, or name that target"
         )
     return AddPlan(tuple(plans), warnings=tuple(dict.fromkeys(warnings)))
 

@@ -88,6 +88,10 @@ def test_a_limit_that_is_already_spent_and_a_very_short_period_are_pointed_out(u
     assert "policy.billing.every" in output
 
 
+def test_a_limit_of_zero_may_come_from_a_dollar_sign_that_the_shell_expanded(user):
+    assert "without a dollar sign" in user.add(".env", "--limit", "0")
+
+
 def test_unusable_settings_change_nothing(user):
     assert "has no such target" in user.refuse("--name", "shop", "--every", "7d")
     user.add(user.write("shop/.env", user.create_key()))
@@ -117,3 +121,20 @@ def test_the_settings_of_a_target_in_vault_change_too(user):
     assert unchanged == other
     steps = stand.call("add", ".env", "--every", "7d").stdout
     assert "rotator add --name billing --every 7d" in steps
+
+
+def test_the_options_for_a_vault_secret_are_applied_or_refused(user):
+    stand = Stand(user.home, user.stand.sandbox, user.stand.times)
+    stand.write(["app"])
+    stand.put(stand.make_key("shop"), "shop")
+    path = load(stand.path).targets[0].secret.path.removesuffix("app") + "shop"
+    options = ("--every", "7d", "--limit", "5", "--limit-reset", "weekly", "--yes")
+    result = stand.call("add", path, *options)
+    assert result.exit_code == 0, result.output
+    _, shop = load(stand.path).targets
+    assert (shop.policy.every, shop.key.limit, shop.key.limit_reset) == (WEEK, 5, "weekly")
+
+    before = stand.path.read_text()
+    result = stand.call("add", path, "--name", "other", "--limit", "9", "--yes")
+    assert (result.exit_code, stand.path.read_text()) == (2, before)
+    assert "already belongs to shop" in " ".join(result.output.split())
