@@ -6,10 +6,13 @@ where the failed one stopped.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from rotator.config import Config
+from rotator.config.parsers import parse_name
 from rotator.core.formatting import format_names
 from rotator.core.model.liveness import LastRun
 from rotator.core.model.snapshot import Snapshot
@@ -37,6 +40,7 @@ from rotator.services.add.config_file import (
     read_config,
     write_config,
 )
+from rotator.services.add.key_files import find_same_file
 from rotator.services.add.model import AddRefusedError
 from rotator.services.connection import Caller, current_operator, open_runtime
 from rotator.services.errors import InvalidRequestError
@@ -88,8 +92,7 @@ def remove_target(
         AddRefusedError, InvalidRequestError, ConfigurationError: nothing was changed.
         RotatorError: the configuration is unchanged, and the request can be repeated.
     """
-    if "/" in name:
-        raise InvalidRequestError(f"{name} is a customer: run `rotator customer remove {name}`")
+    _require_target_name(config, name)
     confirmed = _make_plan(config, name, caller, revoke=revoke)
     confirm(confirmed)
     with lock_config(config.source, caller.warn):
@@ -103,6 +106,25 @@ def remove_target(
         if plan.edit.changes_config:
             _write_config(plan)
     return plan
+
+
+def _require_target_name(config: Config, name: str) -> None:
+    """Raise `InvalidRequestError` for a customer, or for a path such as `add` takes."""
+    with suppress(ValueError):
+        parse_name(name)
+        return  # a valid name means a target, even if a directory has the same name
+    owners = [target.name for target in config.targets if find_same_file(name, target.files)]
+    if owners or os.path.lexists(name):
+        advice = (
+            f"run `rotator remove {owners[0]}`"
+            if len(owners) == 1
+            else "`rotator status` lists the targets"
+        )
+        raise InvalidRequestError(
+            f"cannot remove {name}, because it is a path and not a target's name: {advice}"
+        )
+    if "/" in name:
+        raise InvalidRequestError(f"{name} is a customer: run `rotator customer remove {name}`")
 
 
 def _make_plan(loaded: Config, name: str, caller: Caller, *, revoke: bool) -> RemovePlan:

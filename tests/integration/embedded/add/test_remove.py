@@ -146,6 +146,9 @@ def test_a_hook_that_names_other_targets_too_only_loses_the_name(user):
     [
         (["biling", "--yes"], "billing"),
         (["team/ann", "--yes"], "rotator customer remove"),
+        (["../billing/.env", "--yes"], "run `rotator remove billing`"),
+        ([".env", "--yes"], "run `rotator remove billing`"),
+        (["../billing/", "--yes"], "is a path"),
         (["billing", "--revoke"], "add --yes"),
     ],
 )
@@ -186,3 +189,10 @@ def test_uninstall_finishes_after_a_failed_delivery_and_names_the_enabled_keys(u
 
     assert f"shop {first} enabled" in output
     assert f"shop {served}" in output
+
+
+def test_a_target_is_removed_although_a_directory_has_its_name(user):
+    user.add(user.env, "--name", "example.com")
+    (user.env.parent / "example.com").mkdir()
+    user.run("remove", "example.com", "--yes")
+    assert user.targets() == {}
