@@ -49,6 +49,7 @@ def reload_config(
         if the reload was interrupted.
     """
     old = state.config
+    state.needs_restart = False
     try:
         new = load()
     except ConfigurationError as error:
@@ -70,6 +71,7 @@ def reload_config(
         return False
     if non_reloadable := find_non_reloadable_changes(old, new):
         problems = tuple(f"a change of {name} needs a restart" for name in non_reloadable)
+        state.needs_restart = True
         _reject_reload(state, problems, new)
         return False
     state.config, state.config_at, state.reload_error = new, state.clock.now(), None

@@ -67,6 +67,8 @@ class LastRun:
         rules_digest: the digest of the process's configuration (`Config.rules`), or "" if unknown.
         history: the latest unattended runs of `run --once`. Versions up to 0.6.0 ignore this field,
             and drop it when they write the record.
+        needs_restart: whether the daemon rejected its last reload, because only a restart can apply
+            the changes. Versions up to 0.6.0 ignore this field too.
     """
 
     at: datetime
@@ -75,6 +77,7 @@ class LastRun:
     next_at: datetime | None = None
     rules_digest: str = ""
     history: RunHistory = field(default_factory=RunHistory)
+    needs_restart: bool = False
 
     def is_stale(self, now: datetime) -> bool:
         """Return whether a daemon or cron job should have written a newer record by now."""
@@ -129,7 +132,10 @@ class LastRun:
         if self.rules_digest not in ("", rules):
             state += " with targets, groups or policies that differ from this file"
             advice = (
-                "reload it there (`systemctl reload rotator`, or send SIGHUP), or correct this file"
+                "restart it there (`systemctl restart rotator`), because its last reload was "
+                "rejected: a changed setting needs a restart"
+                if self.needs_restart
+                else "reload it there (`systemctl reload rotator`, or send SIGHUP), or correct this file"
             )
         return RunDescription("rotator ", state, advice)
 
@@ -146,7 +152,8 @@ class LastRun:
     def to_document(self) -> dict[str, Any]:
         """Return the document to store."""
         history = {"history": self.history.to_json()} if self.history.times else {}
-        return {**self.to_json(), **history}
+        restart = {"needs_restart": True} if self.needs_restart else {}
+        return {**self.to_json(), **history, **restart}
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> LastRun:
@@ -164,4 +171,5 @@ class LastRun:
             datetime.fromisoformat(next_at) if next_at is not None else None,
             str(document.get("rules", "")),
             RunHistory.from_json(document["history"]) if "history" in document else RunHistory(),
+            document.get("needs_restart") is True,
         )

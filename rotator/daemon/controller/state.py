@@ -68,6 +68,7 @@ class DaemonState:
         roster_warnings: maps the text of each warning about a customer list to its stable id
             (`Daemon._apply_target_set`).
         reload_error: why the last reload was rejected, or None (main thread).
+        needs_restart: whether that reload changed a setting that needs a restart (main thread).
         key_expires_at: when the management key expires, or None for never or unknown (resync job).
         credit: the account's remaining credits, or None if they are unknown or none were bought
             (liveness job).
@@ -96,6 +97,7 @@ class DaemonState:
     resync_error: str | None = None
     roster_warnings: Mapping[str, str] = field(default_factory=dict)
     reload_error: str | None = None
+    needs_restart: bool = field(default=False, kw_only=True)
     key_expires_at: datetime | None = None
     credit: CreditBalance | None = None
     spend_anomalies: Mapping[str, str] = field(default_factory=dict)

@@ -29,7 +29,12 @@ LIVENESS_DOCUMENT = spend_document_name("last-run")
 
 
 def write_liveness(
-    context: Context, *, rules_digest: str, is_daemon: bool, is_unattended: bool = False
+    context: Context,
+    *,
+    rules_digest: str,
+    is_daemon: bool,
+    is_unattended: bool = False,
+    needs_restart: bool = False,
 ) -> float:
     """Record that this process is running, and return the seconds until the next call is due.
 
@@ -42,6 +47,7 @@ def write_liveness(
         rules_digest: the digest of the configuration in use.
         is_daemon: whether this process is a daemon, and so promises another record.
         is_unattended: whether this is a `run --once` that a schedule may have started.
+        needs_restart: whether this daemon rejected its last reload, because it needs a restart.
     """
     try:
         context.audit.check()
@@ -53,12 +59,11 @@ def write_liveness(
         record = context.ledgers.read(LIVENESS_DOCUMENT)
         now = record.vault_time
         previous = _decode_last_run(record)
-        is_unchanged = previous is not None and (
-            previous.can_write_audit,
-            previous.rules_digest,
-        ) == (
-            can_write_audit,
-            rules_digest,
+        is_unchanged = (
+            previous is not None
+            and previous.can_write_audit == can_write_audit
+            and previous.rules_digest == rules_digest
+            and (previous.needs_restart == needs_restart or not is_daemon)
         )
         if previous is not None and is_unchanged and previous.is_healthy(now):
             remaining = previous.at + LIVENESS_INTERVAL - now
@@ -69,7 +74,13 @@ def write_liveness(
         if is_unattended:
             history = history.with_run(now)
         last_run = LastRun(
-            now, context.identity.host, can_write_audit, next_at, rules_digest, history
+            now,
+            context.identity.host,
+            can_write_audit,
+            next_at,
+            rules_digest,
+            history,
+            needs_restart,
         )
         context.ledgers.write(LIVENESS_DOCUMENT, last_run.to_document(), record.version)
     except CheckAndSetConflictError:

@@ -105,6 +105,26 @@ def test_commands_warn_if_the_daemon_has_not_reloaded_a_changed_configuration(st
         eventually(lambda: "differ from this file" not in stand.call("plan").stdout, "it has told")
 
 
+def test_status_advises_a_restart_after_a_reload_that_needs_one(stand: Stand) -> None:
+    def record() -> dict[str, Any]:
+        return stand.sandbox.vault.read(LIVENESS_PATH)["data"]
+
+    with running(stand) as daemon:
+        eventually(lambda: LIVENESS_PATH in stand.sandbox.vault.secrets, "the record is written")
+        original = stand.path.read_text()
+        renamed = original.replace('name = "billing-api"', 'name = "billing"')
+        setting = "[openrouter]\nwarn_unmanaged_keys = true\n"
+        stand.path.write_text(renamed.replace("[openrouter]\n", setting))
+        daemon.reload()
+        eventually(lambda: "needs_restart" in record(), "the rejected reload is recorded")
+        output = stand.call("status").stdout
+        assert "restart it there (`systemctl restart rotator`)" in output
+        assert "systemctl reload" not in output
+        stand.path.write_text(original)
+        daemon.reload()
+        eventually(lambda: "needs_restart" not in record(), "no restart is needed any more")
+
+
 def test_several_processes_write_no_more_often_than_one() -> None:
     harness = harness_without_intents()
 
