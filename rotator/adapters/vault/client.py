@@ -81,6 +81,7 @@ class VaultTokenInfo:
         role: the AppRole that issued it, or None.
         secret_id_ends: when the AppRole secret ID expires; None if never, or if unknown.
         has_parent: whether it is a child token, which is revoked together with its parent.
+        expiry_error: why the lookup of `secret_id_ends` failed, or None.
     """
 
     policies: frozenset[str]
@@ -89,6 +90,7 @@ class VaultTokenInfo:
     role: str | None = None
     secret_id_ends: datetime | None = None
     has_parent: bool = False
+    expiry_error: str | None = None
 
 
 class VaultClient:
@@ -394,31 +396,42 @@ class VaultClient:
             *_as_string_list(data.get("policies")),
             *_as_string_list(data.get("identity_policies")),
         ]
+        secret_id_ends = None
+        expiry_error = None
+        try:
+            secret_id_ends = self._fetch_secret_id_expiry(role) if role is not None else None
+        except ServiceError as error:
+            expiry_error = error.detail
+        except ValueError:
+            expiry_error = "Vault returned no expiry, for example because its uses are exhausted"
         return VaultTokenInfo(
             policies=frozenset(policies),
             ttl=timedelta(seconds=ttl) if ttl is not None else None,
             uses=uses if isinstance(uses, int) and uses > 0 else None,
             role=role,
-            secret_id_ends=self._fetch_secret_id_expiry(role) if role is not None else None,
+            secret_id_ends=secret_id_ends,
             has_parent=data.get("orphan") is False,
+            expiry_error=expiry_error,
         )
 
     def _fetch_secret_id_expiry(self, role: str) -> datetime | None:
-        """Return when the AppRole secret ID expires; None if never, or if the lookup fails."""
+        """Return when the AppRole secret ID expires; None if never, or if it is wrapped.
+
+        Raises:
+            ServiceError: the lookup failed.
+            ValueError: the response has no expiry.
+        """
         login = self._login
         if not isinstance(login, AppRoleLogin) or login.unwrapper is not None:
             return None
-        try:
-            data = self.call(
-                "look up own secret id",
-                lambda adapter: auth_methods.AppRole(adapter).read_secret_id(
-                    role, login.secret_id().reveal(), mount_point=login.mount
-                ),
-                needs=f"update on auth/{login.mount}/role/{role}/secret-id/lookup",
-            ).data
-            expires_at = datetime.fromisoformat(str(data.get("expiration_time")))
-        except (ServiceError, ValueError):
-            return None
+        data = self.call(
+            "look up own secret id",
+            lambda adapter: auth_methods.AppRole(adapter).read_secret_id(
+                role, login.secret_id().reveal(), mount_point=login.mount
+            ),
+            needs=f"update on auth/{login.mount}/role/{role}/secret-id/lookup",
+        ).data
+        expires_at = datetime.fromisoformat(str(data.get("expiration_time")))
         return expires_at if expires_at.year > 1 else None  # Vault writes "never" as year 1
 
     def capabilities(self, paths: Iterable[str]) -> dict[str, frozenset[str]] | None:

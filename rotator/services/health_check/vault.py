@@ -113,8 +113,8 @@ class VaultChecks:
     def _check_token(self) -> CheckResult:
         """Return a failing result if rotator cannot log in to Vault, or else describe the token.
 
-        The result is a warning if the login will stop working. If the login uses a wrapped secret id,
-        this check uses it up.
+        The result is a warning if the login will stop working, or if its expiry is unknown. If the
+        login uses a wrapped secret id, this check uses it up.
         """
         try:
             token = self._vault.token()
@@ -142,14 +142,20 @@ class VaultChecks:
         if token.uses is not None:
             detail += f"; the token has only {token.uses} uses left, and each request takes one"
             hints.append("issue tokens with unlimited uses: set `token_num_uses=0` on the role")
-        secret_id_expiry = token.secret_id_ends
-        if (
-            secret_id_expiry is not None
-            and (remaining := secret_id_expiry - self._runtime.clock.now()) < EXPIRY_WARNING_PERIOD
-        ):
+        secret_id_path = f"auth/{getattr(auth, 'mount', 'approle')}/role/{token.role}/secret-id"
+        if token.expiry_error is not None:
+            detail += f"; the secret id's expiry was not checked: {token.expiry_error}"
+            hints.append(
+                f'the lookup needs "update" on {secret_id_path}/lookup, which the policy from '
+                "`rotator vault-policy` allows"
+            )
+        if token.secret_id_ends is not None:
+            remaining = token.secret_id_ends - self._runtime.clock.now()
             detail += f"; the secret id expires in {format_age(remaining.total_seconds())}"
-            command = f"`vault write -f auth/{getattr(auth, 'mount', 'approle')}/role/{token.role}/secret-id`"
-            hints.append(f"create a new secret id before it expires: {command}")
+            if remaining < EXPIRY_WARNING_PERIOD:
+                hints.append(
+                    f"create a new secret id before it expires: `vault write -f {secret_id_path}`"
+                )
         return CheckResult("Vault token", True, detail, "; ".join(hints), warning=bool(hints))
 
     def _check_capabilities(self) -> list[CheckResult]:

@@ -18,7 +18,7 @@ from rotator.cli.app import cli
 from rotator.services.generate import systemd
 from rotator.services.root_files import find_modifiable_part
 from tests.support.paths import ROOT
-from tests.support.stand import preserve_logging
+from tests.support.stand import Stand, preserve_logging
 
 VAULT = """\
 [vault]
@@ -325,3 +325,10 @@ def test_the_wrapper_knows_each_flag_of_the_commands_that_take_a_file() -> None:
     }
     assert "--dry-run" in flags
     assert flags - set(re.findall(r" (-[\w-]+)(?= \||\) ;;)", wrapper)) == set()
+
+
+def test_the_policy_for_a_generated_container_configuration_allows_the_expiry_lookup(
+    stand: Stand,
+) -> None:
+    stand.path.write_text(stand.call("generate", "service-config", "--for", "container").stdout)
+    assert "auth/approle/role/+/secret-id/lookup" in stand.call("vault-policy").stdout

@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import hvac
 import pytest
@@ -224,6 +225,30 @@ def test_check_warns_of_a_token_and_a_secret_id_that_will_not_last(
     assert re.search(r"warn Vault token: by approle: .*; the token has only 19\d uses left", output)
     assert re.search(r"the secret id expires in (10|9)m", output)
     assert f"`vault write -f auth/{role.mount}/role/rotator/secret-id`" in output
+
+
+def test_check_shows_the_expiry_of_the_secret_id_or_warns_that_it_is_unknown(
+    role: Role, real_vault: VaultServer, prefix: str
+) -> None:
+    def check_token() -> dict[str, Any]:
+        checks = role.stand.document("check")["checks"]
+        return next(check for check in checks if check["name"] == "Vault token")
+
+    role.configure(real_vault, prefix)
+    role.admin.auth.approle.create_or_update_approle(
+        "rotator", secret_id_ttl="20d", mount_point=role.mount
+    )
+    role.file.write_text(role.secret_id())
+    known = check_token()
+    assert re.search(r"the secret id expires in (20|19)d", known["detail"])
+    assert not known["warning"]
+
+    policy = role.stand.call("vault-policy").stdout
+    role.admin.sys.create_or_update_policy(prefix, re.sub(r".*secret-id/lookup.*", "", policy))
+    unknown = check_token()
+    assert (unknown["ok"], unknown["warning"]) == (True, True)
+    assert "the secret id's expiry was not checked" in unknown["detail"]
+    assert f"auth/{role.mount}/role/rotator/secret-id/lookup" in unknown["hint"]
 
 
 def test_commands_complete_with_tokens_that_are_limited_to_ten_uses(
