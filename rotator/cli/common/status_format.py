@@ -18,7 +18,7 @@ from rotator.core.formatting import format_names, format_time_until, pluralize
 from rotator.core.reasons import SEVERITY_BY_STATE, Severity, TargetState
 from rotator.core.target import AccessState, CustomerRef
 from rotator.errors import UnauthorizedError
-from rotator.services.customers.group_summary import GroupSummary
+from rotator.services.customers.group_summary import SUMMARY_OMISSIONS, GroupSummary
 from rotator.services.status_query import StatusReport, StatusRow
 
 _MAX_OK_ROWS = 20
@@ -178,7 +178,9 @@ def print_groups(groups: Iterable[GroupSummary], command: str) -> None:
         for summary in summaries:
             _print_customer_list_notes(summary)
         if counts and not all(summary.is_observed for summary in summaries):
-            echo(f"{name}: summary only; `rotator {command} --all` looks at each customer")
+            echo(
+                f"{name}: summary only, {SUMMARY_OMISSIONS}; `rotator {command} --all` looks at each customer"
+            )
 
 
 def _print_customer_list_notes(group: GroupSummary) -> None:

@@ -28,6 +28,9 @@ MAX_CUSTOMER_LOOKUPS = 200
 _FIRST_KEY_WAIT = timedelta(minutes=10)
 """How long a new customer may wait for a first key before that counts as a problem."""
 
+SUMMARY_OMISSIONS = "not checked for pasted or shared keys, or for limits that are not yet applied"
+"""What a summary misses if it relies on the key listing (see `GroupSummary.is_observed`)."""
+
 
 @dataclass(frozen=True, slots=True)
 class GroupSummary:

@@ -30,6 +30,7 @@ from rotator.engine.context import Context
 from rotator.engine.observation.key_watch import observe_targets_with_listing
 from rotator.engine.observation.observe import extract_key
 from rotator.errors import RejectedError, ServiceError, TransientError
+from rotator.services.customers.group_summary import SUMMARY_OMISSIONS
 from rotator.services.health_check.result import CheckResult, suggest_fix
 from rotator.services.status_query import StatusReport, StatusRow
 
@@ -112,7 +113,21 @@ def check_served_keys(
         yield CheckResult(
             _CHECK_NAME, True, f"{format_target_count(working)} with a working key{intentional}"
         )
+    yield from _describe_summarized_groups(report)
     yield from _check_upgrade_effects(report)
+
+
+def _describe_summarized_groups(report: StatusReport) -> Iterator[CheckResult]:
+    """Yield a note about the groups whose customers were not observed individually.
+
+    It is not a warning, because `check --strict` must be able to pass with any number of customers.
+    """
+    names = {group.name for group in report.groups if group.counts and not group.is_observed}
+    if names:
+        detail = f"summary only for {format_names(sorted(names))}, {SUMMARY_OMISSIONS}"
+        yield CheckResult(
+            _CHECK_NAME, True, detail, "`rotator status --all` looks at each customer"
+        )
 
 
 def _is_wrong_account(context: Context, report: StatusReport) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import httpx
@@ -179,3 +180,21 @@ def test_a_locked_suspension_overrides_the_customer_list(
     assert "1 active, 1 suspended" in customers.call("status").stdout, "also of many"
     assert customers.call("member", "resume", "acme").exit_code == 0
     assert keys_disabled(customers, "acme") == [False]
+
+
+def test_status_and_check_say_what_they_skip_in_a_large_group(
+    customers: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def skipped() -> list[dict[str, Any]]:
+        checks = customers.document("check")["checks"]
+        return [check for check in checks if "pasted" in check["detail"]]
+
+    assert not skipped()
+    monkeypatch.setattr("rotator.services.status_query.MAX_CUSTOMER_LOOKUPS", 1)
+    (check,) = skipped()
+    assert (check["ok"], check["warning"]) == (True, False)  # `--strict` must still pass
+    assert "`rotator status --all`" in check["hint"]
+    status = customers.call("status")
+    assert status.exit_code == 0
+    assert re.search("not checked for pasted .*`rotator status --all`", status.stdout)
+    assert "pasted" not in customers.call("status", "--all").stdout
