@@ -9,6 +9,11 @@ from rotator.engine.observation.key_listing import is_hidden
 from rotator.errors import RejectedError, ServiceError
 from rotator.ports import KeyIssuer
 
+_INCOMPLETE_LISTING = (
+    "no result, because not all workspaces could be checked; "
+    "`rotator keys` shows the keys that can be listed, with their age"
+)
+
 
 def list_account_keys(
     issuer: KeyIssuer, warn: Callable[[str], None], *, may_skip: bool = True
@@ -16,8 +21,8 @@ def list_account_keys(
     """Return each key with the name of its workspace, and warn about workspaces that are skipped.
 
     If the management key may not list workspaces, only its default workspace is listed. That
-    workspace is then named "default". A workspace whose listing is rejected is skipped, or is an
-    error if `may_skip` is False.
+    workspace is then named "default". A workspace whose listing is rejected is skipped. Both cases
+    are errors if `may_skip` is False.
 
     Raises:
         ServiceError: the keys could not be listed.
@@ -28,16 +33,22 @@ def list_account_keys(
         if not is_hidden(error):
             raise
         keys = issuer.list_keys(None)  # also rejected if this is not a management key
+        if not may_skip:
+            warn(_INCOMPLETE_LISTING)
+            raise
         warn(
             f"only one workspace is listed, because the management key may not list workspaces: {error}"
         )
         return [(key, "default") for key in keys]
+    if not workspaces:  # every account has a default workspace
+        return [(key, "default") for key in issuer.list_keys(None)]
     by_hash: dict[str, tuple[IssuedKey, str]] = {}
     for workspace_id, workspace in workspaces.items():
         try:
             by_hash |= {key.hash: (key, workspace.name) for key in issuer.list_keys(workspace_id)}
         except RejectedError as error:
             if not may_skip:
+                warn(_INCOMPLETE_LISTING)
                 raise
             warn(f"workspace {workspace.name} is skipped: {error}")
     return list(by_hash.values())

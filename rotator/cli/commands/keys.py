@@ -120,7 +120,7 @@ def keys(
     \b
     Exit codes with --older-than:
       0  no working key is older
-      1  the keys could not be listed
+      1  the workspaces or their keys could not be listed
       3  a working key is older or of unknown age, or the listing was rejected
     """
     if ctx.invoked_subcommand is not None:

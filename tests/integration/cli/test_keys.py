@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
+from rotator.adapters.openrouter.issuer import OpenRouterIssuer
 from rotator.cli.app import cli
 from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
 from rotator.core.keys.marker import KeyMarker
@@ -276,6 +277,34 @@ def test_older_than_fails_if_a_workspace_cannot_be_listed() -> None:
         assert call(sandbox).exit_code == 0
         result = call(sandbox, "--older-than", "90d")
     assert (result.exit_code, result.stdout) == (3, "")
+
+
+@pytest.mark.parametrize("status", [400, 403, 404])
+def test_older_than_fails_if_the_workspaces_cannot_be_listed(status: int) -> None:
+    with Sandbox() as sandbox:
+        sandbox.faults.add(
+            Fault(
+                kind=FaultKind.ERROR,
+                api="openrouter",
+                path="*/workspaces",
+                status=status,
+                count=None,
+            )
+        )
+        result = call(sandbox, "--older-than", "90d")
+    assert result.exit_code in (1, 3)
+    assert result.stdout == ""
+    assert "`rotator keys`" in result.stderr
+
+
+def test_older_than_checks_the_default_workspace_if_no_workspace_is_listed(monkeypatch) -> None:
+    monkeypatch.setattr(OpenRouterIssuer, "list_workspaces", lambda _: {})
+    times = ShiftedClock()
+    times.shift = -timedelta(days=96)
+    with Sandbox(now=times) as sandbox:
+        make(sandbox, "old")
+        times.shift = timedelta()
+        assert call(sandbox, "--older-than", "90d").exit_code == 3
 
 
 @pytest.mark.usefixtures("fixed_date")
