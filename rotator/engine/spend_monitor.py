@@ -139,6 +139,7 @@ def collect_key_alerts(
     """Return the alerts about exempt keys, and optionally unmanaged keys, without any request.
 
     A subject that the listing does not cover is left out, so that its alerts stay as they are.
+    The priority of an alert about an unmanaged key is the key's spending in this month.
     """
     now = account.started_at
     alerts: dict[str, dict[str, str]] = {}
@@ -149,11 +150,18 @@ def collect_key_alerts(
             alerts[EXEMPT_SUBJECT_PREFIX + target.name] = build_exempt_key_alerts(
                 target, account.keys[served.hash], now
             )
+    priorities: dict[str, dict[str, float]] = {}
     for key in account.keys.values() if unmanaged else ():
-        texts = alerts.setdefault(f"{UNMANAGED_SUBJECT_PREFIX}{key.workspace_id} {key.hash[0]}", {})
+        subject = f"{UNMANAGED_SUBJECT_PREFIX}{key.workspace_id} {key.hash[0]}"
+        texts = alerts.setdefault(subject, {})
         if (found := build_unmanaged_key_alerts(key, now)) and _is_unmanaged(context, key):
             texts.update(found)
-    return {subject: AlertSet(now, texts) for subject, texts in alerts.items()}
+            spent = (key.credits.monthly or 0.0) + (key.byok.monthly or 0.0)
+            priorities.setdefault(subject, {}).update(dict.fromkeys(found.values(), spent))
+    return {
+        subject: AlertSet(now, texts, priorities=priorities.get(subject, {}))
+        for subject, texts in alerts.items()
+    }
 
 
 def _is_unmanaged(context: Context, key: IssuedKey) -> bool:

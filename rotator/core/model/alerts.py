@@ -38,12 +38,14 @@ class AlertSet:
             must stay the same while the problem lasts, even if the text changes.
         legacy_names: by an alert's name, the different name that 0.3.0 stores for it.
         resolved_message: the notification to send when all sent alerts are resolved, or "".
+        priorities: by an alert's text, its priority in a summary, which shows only the highest.
     """
 
     observed_at: datetime
     alerts: Mapping[str, str] = field(default_factory=dict)
     legacy_names: Mapping[str, str] = field(default_factory=dict)
     resolved_message: str = ""
+    priorities: Mapping[str, float] = field(default_factory=dict)
 
 
 def is_store_failure(failure: FailureRecord) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime
 
-from rotator.core.formatting import format_limit, format_money, quote_untrusted
+from rotator.core.formatting import format_exact_money, format_limit, format_money, quote_untrusted
 from rotator.core.keys.model import (
     RESET_LAG,
     IssuedKey,
@@ -73,12 +73,16 @@ def build_exempt_key_alerts(target: Target, key: IssuedKey, now: datetime) -> di
     spent = count_against_limit(limit, key) or 0.0
     if limit.amount is None or spent <= limit.amount or find_invalid_reason(key, now) is not None:
         return {}
+    # An exempt key's spending never counts against the limit, so its successor starts from zero.
+    period = " in this period" if limit.reset else ""
     return {
         _name_limit_period(limit, now): (
             f"{target.name}: has spent {format_money(spent)} of "
             f"{format_limit(limit.amount, limit.reset)}. That limit is not enforced, because the "
-            "adopted key keeps its own limit until it is replaced. To apply the limit, run "
-            f"`rotator rotate {target.name}`"
+            "adopted key keeps its own limit until it is replaced. "
+            f"`rotator rotate {target.name}` creates a new key that can spend up to "
+            f"{format_exact_money(limit.amount)} more{period} and is then rejected, so raise `limit` "
+            "first if the application needs more. The old key can still spend until it is disabled"
         )
     }
 

@@ -66,6 +66,32 @@ def test_unmanaged_keys_are_reported_once_and_their_names_stay_text(stand: Stand
     assert '"capped" has spent 75% of its limit' in sent[1]
 
 
+def test_a_summary_shows_the_unmanaged_keys_that_spend_most(stand: Stand, sent) -> None:
+    stand.write((), more=NOTIFY)
+    turn_on_warnings(stand)
+    for amount in range(30, 42):
+        spend(stand, stand.make_key(), amount)
+    run(stand)
+    assert re.findall(r"has spent \$(\d+)", sent[0]) == ["41", "40", "39", "38", "37"]
+
+
+@pytest.mark.parametrize("reset", ["monthly", "never"])
+def test_the_alert_about_an_exempt_key_says_what_a_rotation_does(stand: Stand, sent, reset) -> None:
+    stand.write(policy='every = "365d"', more=NOTIFY)
+    limit = f'key = {{ limit = 50, limit_reset = "{reset}" }}\n'
+    stand.path.write_text(stand.path.read_text() + limit)
+    stand.put(value := stand.make_key())
+    spend(stand, value, 80)
+    run(stand)
+    old_hash = stand.served()
+    assert stand.call("rotate", "billing-api").exit_code == 0
+    run(stand)
+    keys = stand.issued()
+    assert (keys[old_hash]["limit"], keys[stand.served()]["limit"]) == (None, 50)
+    assert "new key that can spend up to $50 more" in sent[0]
+    assert "old key can still spend until it is disabled" in sent[0]
+
+
 def test_an_exempt_key_is_reported_once_in_each_period(stand: Stand, sent) -> None:
     stand.write(policy='every = "365d"', more=NOTIFY)
     limit = 'key = { limit = 50, limit_reset = "monthly" }\n'
