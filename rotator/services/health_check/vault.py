@@ -113,8 +113,8 @@ class VaultChecks:
     def _check_token(self) -> CheckResult:
         """Return a failing result if rotator cannot log in to Vault, or else describe the token.
 
-        The result is a warning if the login will stop working, or if its expiry is unknown. If the
-        login uses a wrapped secret id, this check uses it up.
+        The result is a warning if the login will stop working. If the login uses a wrapped secret id,
+        this check uses it up.
         """
         try:
             token = self._vault.token()
@@ -144,10 +144,10 @@ class VaultChecks:
             hints.append("issue tokens with unlimited uses: set `token_num_uses=0` on the role")
         secret_id_path = f"auth/{getattr(auth, 'mount', 'approle')}/role/{token.role}/secret-id"
         if token.expiry_error is not None:
-            detail += f"; the secret id's expiry was not checked: {token.expiry_error}"
-            hints.append(
-                f'the lookup needs "update" on {secret_id_path}/lookup, which the policy from '
-                "`rotator vault-policy` allows"
+            # Not a warning, because `check --strict` must keep passing with an earlier policy.
+            detail += (
+                f"; the secret id's expiry was not checked: {token.expiry_error}; the lookup needs "
+                f'"update" on {secret_id_path}/lookup, which the policy from `rotator vault-policy` allows'
             )
         if token.secret_id_ends is not None:
             remaining = token.secret_id_ends - self._runtime.clock.now()

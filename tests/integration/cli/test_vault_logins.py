@@ -246,9 +246,9 @@ def test_check_shows_the_expiry_of_the_secret_id_or_warns_that_it_is_unknown(
     policy = role.stand.call("vault-policy").stdout
     role.admin.sys.create_or_update_policy(prefix, re.sub(r".*secret-id/lookup.*", "", policy))
     unknown = check_token()
-    assert (unknown["ok"], unknown["warning"]) == (True, True)
+    assert (unknown["ok"], unknown["warning"]) == (True, False)
     assert "the secret id's expiry was not checked" in unknown["detail"]
-    assert f"auth/{role.mount}/role/rotator/secret-id/lookup" in unknown["hint"]
+    assert f"auth/{role.mount}/role/rotator/secret-id/lookup" in unknown["detail"]
 
 
 def test_commands_complete_with_tokens_that_are_limited_to_ten_uses(
