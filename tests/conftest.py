@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import logging
+import sys
 import uuid
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
@@ -32,10 +33,19 @@ settings.register_profile("new", deadline=None, derandomize=False, max_examples=
 settings.load_profile("same")
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
     # The collected tests live until the end, so the garbage collector need not scan them.
-    gc.freeze()
-    gc.set_threshold(20_000)
+    gc.disable()
+    # If this optional package is installed, importing jsonschema spends seconds on a grammar for
+    # the format `iri`, which none of our schemas uses.
+    sys.modules["rfc3987_syntax"] = None
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.set_threshold(20_000)
+        gc.enable()
 
 
 @pytest.hookimpl(wrapper=True)

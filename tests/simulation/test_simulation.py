@@ -118,7 +118,7 @@ FIRST_SEEDS = {
     "no adoption of orphans": 0,
     "no verification of a new key": 96,
     "resumed without re-reading the settings": 20,
-    "known copies ignored": 79,
+    "known copies ignored": 32,
 }
 """Mutants that the simulator catches without a tailored scenario, each with a seed to try first.
 
