@@ -1,4 +1,4 @@
-"""Bounded, non-blocking access to user-supplied paths, which may name any kind of file."""
+"""Bounded, non-blocking reads and atomic writes of paths that may name any kind of file."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import errno
 import os
 import stat
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -62,6 +63,38 @@ def read_regular_file(path: Path, max_bytes: int) -> bytes:
     if len(content) > max_bytes:
         raise UnsuitableFileError(errno.EFBIG, f"is larger than {max_bytes} bytes")
     return content
+
+
+@contextmanager
+def write_atomically(path: Path, mode: int = 0o600, *, prefix: str = "") -> Iterator[BinaryIO]:
+    """Yield a new file beside `path`, which replaces `path` only if the block succeeds.
+
+    A symbolic link is replaced, not followed. The old file's owner and mode are not kept.
+
+    Args:
+        mode: the new file's permissions, from which the umask is subtracted.
+        prefix: the beginning of the new file's temporary name, instead of a dot and `path`'s name.
+    """
+    staged = path.parent / ((prefix or f".{path.name}.") + os.urandom(4).hex())
+    try:
+        with open(staged, "xb", opener=partial(os.open, mode=mode)) as file:
+            yield file
+            file.flush()
+            os.fsync(file.fileno())
+        staged.replace(path)
+    finally:
+        staged.unlink(missing_ok=True)
+    _flush_directory(path.parent)
+
+
+def _flush_directory(directory: Path) -> None:
+    """Make a rename survive a power failure, if the directory can be opened and flushed."""
+    with suppress(OSError):
+        descriptor = os.open(directory, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
 
 
 def is_gone(path: str | Path) -> bool:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from rotator.adapters.scheduler.model import SchedulerError
 from rotator.network.sanitize import sanitize_message
+from rotator.regular_files import write_atomically
 
 _COMMAND_TIMEOUT_SECONDS = 60
 
@@ -79,15 +80,11 @@ def list_directory(directory: Path) -> list[Path]:
 
 def write_text(path: Path, text: str, mode: int = 0o644) -> None:
     """Replace a file atomically, so that a scheduler never reads half of it."""
-    staged = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-        staged.touch(mode, exist_ok=False)
-        staged.write_bytes(os.fsencode(text))
-        staged.replace(path)
+        with write_atomically(path, mode) as staged:
+            staged.write(os.fsencode(text))
     except OSError as error:
-        with suppress(OSError):
-            staged.unlink()
         raise SchedulerError(f"cannot write {path}: {error.strerror}") from None
 
 

@@ -5,15 +5,14 @@ from __future__ import annotations
 import fcntl
 import os
 import shutil
-import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from rotator.config import Config, parse
 from rotator.config.load import MAX_CONFIG_BYTES
 from rotator.config.secrets import describe_read_error
-from rotator.regular_files import read_regular_file
+from rotator.regular_files import read_regular_file, write_atomically
 from rotator.services.add.model import AddRefusedError
 
 _BYTE_ORDER_MARK = "\ufeff"
@@ -86,24 +85,16 @@ def write_config(file: Path, text: str, previous: str | None) -> None:
         OSError: the file cannot be written, or was edited in the meantime. It is unchanged.
     """
     real = _follow_link(file)
-    descriptor, staged = tempfile.mkstemp(prefix=f".{real.name}.", dir=real.parent)
-    try:
-        with open(descriptor, "wb") as stream:  # noqa: PTH123 - a descriptor has no path
-            current = real.read_bytes().decode(errors="replace") if real.exists() else None
-            if (current and current.removeprefix(_BYTE_ORDER_MARK)) != previous:
-                raise OSError(0, "another program has changed it")
-            if current is not None:
-                status = real.stat()
-                os.fchown(descriptor, status.st_uid, status.st_gid)
-                shutil.copystat(real, staged)  # also copies the ACL
-                text = _BYTE_ORDER_MARK * current.startswith(_BYTE_ORDER_MARK) + text
-            stream.write(text.encode())
-            stream.flush()
-            os.fsync(descriptor)
-        Path(staged).replace(real)
-    finally:
-        with suppress(FileNotFoundError):
-            Path(staged).unlink()
+    with write_atomically(real) as staged:
+        current = real.read_bytes().decode(errors="replace") if real.exists() else None
+        if (current and current.removeprefix(_BYTE_ORDER_MARK)) != previous:
+            raise OSError(0, "another program has changed it")
+        if current is not None:
+            status = real.stat()
+            os.fchown(staged.fileno(), status.st_uid, status.st_gid)
+            shutil.copystat(real, staged.name)  # also copies the ACL
+            text = _BYTE_ORDER_MARK * current.startswith(_BYTE_ORDER_MARK) + text
+        staged.write(text.encode())
 
 
 def _follow_link(file: Path) -> Path:

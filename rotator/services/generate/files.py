@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import tempfile
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from rotator.errors import RotatorError
+from rotator.regular_files import write_atomically
 from rotator.resources import find_shipped_file
 
 _PUBLIC_FILE = 0o644
@@ -92,11 +92,6 @@ def _replace_file(path: Path, file: GeneratedFile) -> None:
         if not directory.exists():
             directory.mkdir()
             directory.chmod(_PUBLIC_EXECUTABLE)
-    descriptor, staged = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-    try:
-        with os.fdopen(descriptor, "wb") as stream:
-            os.fchmod(descriptor, file.mode)
-            stream.write(file.text.encode())
-        Path(staged).replace(path)
-    finally:
-        Path(staged).unlink(missing_ok=True)
+    with write_atomically(path) as staged:
+        os.fchmod(staged.fileno(), file.mode)
+        staged.write(file.text.encode())

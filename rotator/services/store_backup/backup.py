@@ -9,7 +9,6 @@ import filecmp
 import os
 import shutil
 import stat
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
@@ -27,6 +26,7 @@ from rotator.config import Config
 from rotator.config.schema import StoreConfig
 from rotator.core.target import FILE_SUFFIX
 from rotator.errors import STORE, RejectedError
+from rotator.regular_files import write_atomically
 from rotator.services.errors import CancelledError, InvalidRequestError
 from rotator.wiring.stores import build_embedded_settings
 
@@ -80,24 +80,23 @@ def back_up_to_file(
     may_overwrite = os.path.lexists(file)
     if may_overwrite and not confirm():
         raise CancelledError
-    with _take_snapshot(config, store) as snapshot, _translating_write_errors(str(file)):
-        descriptor, name = tempfile.mkstemp(prefix=".rotator-backup-", dir=file.parent)
-        try:
-            with os.fdopen(descriptor, "wb") as copy, snapshot.file.open("rb") as source:
-                shutil.copyfileobj(source, copy)
-                copy.flush()
-                os.fsync(descriptor)
-                warnings += _make_private(descriptor)
-            if not filecmp.cmp(snapshot.file, name, shallow=False):
-                detail = f"{file} would differ from the store"
-                advice = "check that its disk is healthy"
-                raise RejectedError(STORE, _OPERATION, detail, advice)
-            if not may_overwrite and os.path.lexists(file):
-                raise InvalidRequestError(f"another process has just created {file}")
-            Path(name).replace(file)
-        finally:
-            Path(name).unlink(missing_ok=True)
-        _flush_directory(file.parent)
+    with (
+        _take_snapshot(config, store) as snapshot,
+        _translating_write_errors(str(file)),
+        write_atomically(file, prefix=".rotator-backup-") as copy,
+    ):
+        with snapshot.file.open("rb") as source:
+            shutil.copyfileobj(source, copy)
+        # Flush now, so that no slow step separates the checks below from the rename.
+        copy.flush()
+        os.fsync(copy.fileno())
+        warnings += _make_private(copy.fileno())
+        if not filecmp.cmp(snapshot.file, copy.name, shallow=False):
+            detail = f"{file} would differ from the store"
+            advice = "check that its disk is healthy"
+            raise RejectedError(STORE, _OPERATION, detail, advice)
+        if not may_overwrite and os.path.lexists(file):
+            raise InvalidRequestError(f"another process has just created {file}")
     if check_git(file) in (GitState.TRACKED, GitState.NOT_IGNORED):
         warnings.append(f"git does not ignore {file}: move it out of the repository")
     return snapshot.to_result(warnings)
@@ -182,16 +181,6 @@ def _make_private(descriptor: int) -> list[str]:
     if os.fstat(descriptor).st_mode & _OTHERS:
         return ["other users can read the backup: run `chmod 600` on it, or encrypt it"]
     return []
-
-
-def _flush_directory(directory: Path) -> None:
-    """Make a rename survive a power failure, if the directory can be opened and flushed."""
-    with suppress(OSError):
-        descriptor = os.open(directory, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
 
 
 @contextmanager
