@@ -13,6 +13,7 @@ from rotator.adapters.embedded import permissions
 from rotator.adapters.embedded.database import Database
 from rotator.adapters.embedded.file_system import find_network_file_system
 from rotator.core.formatting import format_names, pluralize
+from rotator.core.model import checks
 from rotator.core.target import Target
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.env_file import find_systemd_difference
@@ -50,7 +51,7 @@ class EmbeddedChecks:
     ) -> CheckResult:
         """Compare only OpenRouter's clock, which the store uses because it has none of its own."""
         if openrouter_time is None:
-            return CheckResult("clocks", True, "not checked: OpenRouter's time is unknown")
+            return CheckResult(checks.CLOCKS, True, "not checked: OpenRouter's time is unknown")
         return compare_clocks(now, {"OpenRouter": openrouter_time})
 
     def check_peer_ledgers(self, _listing: AccountListing, /) -> Iterable[CheckResult]:
@@ -66,18 +67,19 @@ def _check_database(database: Database) -> CheckResult:
     try:
         database.verify()
     except ServiceError as error:
-        return CheckResult("store", False, error.detail, suggest_fix(error, "`store.path`"))
+        return CheckResult(checks.STORE, False, error.detail, suggest_fix(error, "`store.path`"))
     if database.path.exists() and is_disk_full(database.path):
         hint = "free some space: no key is changed until then"
-        return CheckResult("store", False, f"the disk of {database.path} is full", hint)
+        return CheckResult(checks.STORE, False, f"the disk of {database.path} is full", hint)
     if database.path.exists():
-        return CheckResult("store", True, f"{database.path} is intact and writable")
+        return CheckResult(checks.STORE, True, f"{database.path} is intact and writable")
     existing = next(parent for parent in database.path.parents if parent.exists())
     if not os.access(existing, os.W_OK | os.X_OK):
         detail = f"{database.path} does not exist, and this account cannot write {existing}"
         hint = "create the store's directory for the account that runs rotator, or correct `store.path`"
-        return CheckResult("store", False, detail, hint)
-    return CheckResult("store", True, f"{database.path} does not exist yet; rotator will create it")
+        return CheckResult(checks.STORE, False, detail, hint)
+    detail = f"{database.path} does not exist yet; rotator will create it"
+    return CheckResult(checks.STORE, True, detail)
 
 
 def _check_file_system(database: Database) -> Iterator[CheckResult]:
@@ -86,7 +88,7 @@ def _check_file_system(database: Database) -> Iterator[CheckResult]:
     if kind := find_network_file_system(directory):
         detail = f"{directory} is on a network file system ({kind}), which can damage the database"
         hint = "move the store to a local disk with `rotator store move DIR`"
-        yield CheckResult("store", True, detail, hint, warning=True)
+        yield CheckResult(checks.STORE, True, detail, hint, warning=True)
 
 
 def _check_store_permissions(database: Database) -> Iterator[CheckResult]:

@@ -11,6 +11,7 @@ from rotator.adapters.application_files import find_write_problem
 from rotator.adapters.audit.writer import find_audit_file_problem, is_disk_full
 from rotator.adapters.notify import find_ping_url_problem
 from rotator.core.formatting import pluralize
+from rotator.core.model import checks
 from rotator.core.target import Target
 from rotator.errors import RejectedError, UnreadableSecretError
 from rotator.ports import ApplicationFiles
@@ -93,9 +94,9 @@ def _check_hooks(runtime: Runtime) -> Iterator[CheckResult]:
         hint = "otherwise no old key is disabled after a rotation"
         if hook.directory is not None and not os.path.isdir(hook.directory):  # noqa: PTH112 - never raises
             detail = f"its `directory` {hook.directory} does not exist"
-            yield CheckResult("hook", True, detail, hint, warning=True)
+            yield CheckResult(checks.HOOK, True, detail, hint, warning=True)
         elif missing := find_missing_program(hook.call, hook.directory, hook.path):
-            yield CheckResult("hook", True, ": ".join(missing), hint, warning=True)
+            yield CheckResult(checks.HOOK, True, ": ".join(missing), hint, warning=True)
     if runtime.config.hooks:
         yield CheckResult("hooks", True, "not run by this check; `rotator deliver NAME` runs them")
 
@@ -127,15 +128,16 @@ def _check_audit_file(runtime: Runtime) -> CheckResult:
     of root's in another user's directory and a full disk are warnings. A missing file passes if its
     directory is writable, and an audit trail on standard output always passes.
     """
+    name = checks.AUDIT_TRAIL
     path = runtime.config.audit.path
     if path is None:
-        return CheckResult("audit trail", True, "on standard output")
+        return CheckResult(name, True, "on standard output")
     existing_path = path if path.exists() else path.parent
     if not path.parent.is_dir():
         hint = (
             f"create it for the account that runs rotator: mkdir -p {shlex.quote(str(path.parent))}"
         )
-        return CheckResult("audit trail", False, f"{path.parent} is not a directory", hint)
+        return CheckResult(name, False, f"{path.parent} is not a directory", hint)
     folder_owner = path.parent.stat().st_uid
     chown_command = shlex.join(("chown", f"--reference={path.parent}", str(path)))
     if not os.access(existing_path, os.W_OK):
@@ -147,17 +149,15 @@ def _check_audit_file(runtime: Runtime) -> CheckResult:
         )
         if folder_owner == os.getuid() and existing_path == path:
             hint = f"make this account its owner: {chown_command}"
-        return CheckResult("audit trail", False, f"this account cannot write {existing_path}", hint)
+        return CheckResult(name, False, f"this account cannot write {existing_path}", hint)
     if existing_path == path and (problem := find_audit_file_problem(path)):
         hint = "no key is changed until `audit.path` names a file that only rotator writes"
-        return CheckResult("audit trail", False, f"{path}: {problem}", hint)
+        return CheckResult(name, False, f"{path}: {problem}", hint)
     # If root runs this check, the file may be writable now, but not for the service account.
     if existing_path.stat().st_uid == 0 != folder_owner:
         detail = f"{path} belongs to root, so the service may not be able to write it"
-        return CheckResult(
-            "audit trail", True, detail, f"restore its owner: {chown_command}", warning=True
-        )
+        return CheckResult(name, True, detail, f"restore its owner: {chown_command}", warning=True)
     if is_disk_full(existing_path):
         hint = "free some disk space: no key is changed until then"
-        return CheckResult("audit trail", True, f"the disk with {path} is full", hint, warning=True)
-    return CheckResult("audit trail", True, str(path))
+        return CheckResult(name, True, f"the disk with {path} is full", hint, warning=True)
+    return CheckResult(name, True, str(path))

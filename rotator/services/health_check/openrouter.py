@@ -8,6 +8,7 @@ from datetime import datetime
 from rotator.config import Config
 from rotator.core.formatting import format_age, format_money
 from rotator.core.keys.model import KeySelfInfo
+from rotator.core.model import checks
 from rotator.core.rules.drain_evidence import MISSING_LAST_USE, advise_on_missing_last_use
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
@@ -24,7 +25,7 @@ def check_management_key(runtime: Runtime) -> tuple[CheckResult, datetime | None
     The time is None if a request failed, or if the response had no time. A working key that expires
     soon gives a warning.
     """
-    name = "management key"
+    name = checks.MANAGEMENT_KEY
     try:
         key_info = runtime.issuer.whoami_management()
         if key_info.is_management_key and not runtime.issuer.may_change_keys():

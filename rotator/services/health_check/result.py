@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from rotator.core.formatting import format_age
+from rotator.core.model import checks
 from rotator.core.model.snapshot import MAX_CLOCK_SKEW
 from rotator.errors import VAULT, RejectedError, ServiceError, UnauthorizedError
 
@@ -63,9 +64,9 @@ def compare_clocks(now: datetime, remote_times: Mapping[str, datetime]) -> Check
     ]
     if not skews:
         *others, last = "this machine", *remote_times
-        return CheckResult("clocks", True, f"{', '.join(others)} and {last} agree on the time")
+        return CheckResult(checks.CLOCKS, True, f"{', '.join(others)} and {last} agree on the time")
     hint = (
         "synchronize the clocks: no old key is disabled while this machine and "
         f"{next(iter(remote_times))} disagree"
     )
-    return CheckResult("clocks", True, ", ".join(skews), hint, warning=True)
+    return CheckResult(checks.CLOCKS, True, ", ".join(skews), hint, warning=True)

@@ -8,6 +8,7 @@ from datetime import datetime
 from rotator.adapters.vault.client import CAPABILITY_LOOKUP_OPERATION
 from rotator.core.formatting import format_age, format_names
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
+from rotator.core.model import checks
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.errors import RejectedError, ServiceError
 from rotator.services.health_check.result import (
@@ -97,18 +98,18 @@ class VaultChecks:
         try:
             health = self._vault.check()
         except ServiceError as error:
-            return CheckResult("Vault", False, error.detail, suggest_fix(error))
+            return CheckResult(checks.VAULT, False, error.detail, suggest_fix(error))
         if health.sealed:
             return CheckResult(
-                "Vault", False, f"{address} is sealed", "unseal it: vault operator unseal"
+                checks.VAULT, False, f"{address} is sealed", "unseal it: vault operator unseal"
             )
         role = "standby" if health.standby else "active"
         detail = f"{address}: version {health.version}, {role}"
         if health.skipped_node:
             detail += "; another node at this address is sealed or not initialized"
             hint = "rotator uses the working nodes; run `vault status` on each node to find the faulty node"
-            return CheckResult("Vault", True, detail, hint, warning=True)
-        return CheckResult("Vault", True, detail)
+            return CheckResult(checks.VAULT, True, detail, hint, warning=True)
+        return CheckResult(checks.VAULT, True, detail)
 
     def _check_token(self) -> CheckResult:
         """Return a failing result if rotator cannot log in to Vault, or else describe the token.
@@ -119,7 +120,7 @@ class VaultChecks:
         try:
             token = self._vault.token()
         except ServiceError as error:
-            return CheckResult("Vault token", False, error.detail, suggest_fix(error))
+            return CheckResult(checks.VAULT_TOKEN, False, error.detail, suggest_fix(error))
         lifetime = (
             "does not expire"
             if token.ttl is None
@@ -156,7 +157,7 @@ class VaultChecks:
                 hints.append(
                     f"create a new secret id before it expires: `vault write -f {secret_id_path}`"
                 )
-        return CheckResult("Vault token", True, detail, "; ".join(hints), warning=bool(hints))
+        return CheckResult(checks.VAULT_TOKEN, True, detail, "; ".join(hints), warning=bool(hints))
 
     def _check_capabilities(self) -> list[CheckResult]:
         """Compare the token's capabilities with the least-privilege policy, path by path.

@@ -10,6 +10,7 @@ from typing import Protocol
 from rotator.config import Config
 from rotator.core.formatting import pluralize
 from rotator.core.keys.installation import INSTALLATION_DOCUMENT
+from rotator.core.model import checks
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.errors import ServiceError
 from rotator.services.connection import Caller, open_runtime
@@ -148,7 +149,7 @@ def _check_clocks(
         store_time = runtime.ledgers.read(INSTALLATION_DOCUMENT).vault_time
     except ServiceError as error:
         hint = suggest_fix(error, runtime.config.backend.kind.state_setting)
-        return CheckResult("clocks", False, error.summary, hint)
+        return CheckResult(checks.CLOCKS, False, error.summary, hint)
     return store.check_clocks(now, store_time, openrouter_time)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import sys
 import sysconfig
 import unicodedata
@@ -18,6 +17,7 @@ import rotator
 from rotator.adapters.notify import send_ping
 from rotator.adapters.scheduler.model import Host, Job, Scheduler, SchedulerError
 from rotator.config import Config
+from rotator.core.model import checks
 from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import ConfigurationError, OperatorActionRequiredError
 from rotator.network.sanitize import sanitize_message
@@ -43,18 +43,10 @@ from rotator.services.schedule.secrets import (
     plan_ping,
 )
 from rotator.services.secret_files import save_tentatively
+from rotator.wiring.credentials import credential_sources
 from rotator.wiring.mode import Mode
 
 _CACHE_DIRECTORIES = frozenset({".cache", "Caches"})
-
-_PREREQUISITES = re.compile(
-    r"audit trail|clocks|management key|store|Vault|Vault token|(openrouter|vault)\..+"
-)
-"""Matches the names of the checks without which no run can work.
-
-Other failures concern one target or one notification. They must not keep the remaining keys from
-being rotated, and a run may even be what fixes them.
-"""
 
 _MAX_QUOTED_LINES = 3
 
@@ -176,7 +168,7 @@ def install_schedule(
         save_tentatively(key_move.edit) if key_move else nullcontext() as key_file,
         save_tentatively(ping) if ping else nullcontext(),
     ):
-        problems = _verify_and_install(scheduler, job)
+        problems = _verify_and_install(scheduler, job, config)
     for owner, entry in misplaced:
         owner.remove(entry.name)
     # A switch usually starts to watch at its first ping, so it would miss a schedule that never runs.
@@ -192,9 +184,9 @@ def install_schedule(
     )
 
 
-def _verify_and_install(scheduler: Scheduler, job: Job) -> tuple[str, ...]:
+def _verify_and_install(scheduler: Scheduler, job: Job, config: Config) -> tuple[str, ...]:
     """Install the job if its command works, and return the warnings of the verification."""
-    verification = evaluate_verification(scheduler.run_verification(job))
+    verification = evaluate_verification(scheduler.run_verification(job), config)
     if verification.failures:
         raise VerificationError(verification.failures)
     scheduler.install(job)
@@ -346,24 +338,26 @@ class Verification:
     warnings: tuple[str, ...] = ()
 
 
-def evaluate_verification(output: str) -> Verification:
+def evaluate_verification(output: str, config: Config) -> Verification:
     """Return the problems in both streams of the command. Output without a result is a failure."""
     lines = output.strip().splitlines()
-    checks = next(_parse_checks(lines), None)
-    if not checks:
+    results = next(_parse_checks(lines), None)
+    if not results:
         quoted = (line.removeprefix("rotator: ") for line in lines[-_MAX_QUOTED_LINES:])
         return Verification(
             tuple(map(sanitize_message, quoted)) or ("the command printed nothing",)
         )
+    # The check of a reference has the name of its setting.
+    prerequisites = checks.PREREQUISITES | {setting for setting, _ in credential_sources(config)}
     failures = []
     warnings = []
-    for check in checks:
+    for check in results:
         message = f"{check['name']}: {check['detail']}"
         message += f"; {check['hint']}" if check["hint"] else ""
-        if not check["ok"] and _PREREQUISITES.fullmatch(check["name"]):
+        if not check["ok"] and check["name"] in prerequisites:
             failures.append(message)
         # `check` only warns about a hook's missing program, because a daemon has another PATH.
-        elif not check["ok"] or (check["name"] == "hook" and check["warning"]):
+        elif not check["ok"] or (check["name"] == checks.HOOK and check["warning"]):
             warnings.append(message)
     return Verification(tuple(failures), tuple(warnings))
 
