@@ -18,12 +18,10 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.rules.unused_key import check_unused_key, compute_use_history
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
-from rotator.engine.storage.documents import write_document
+from rotator.engine.storage.documents import StoredDocument
 from rotator.engine.storage.usage_reports import spend_document_name
-from rotator.errors import STORE, AuditUnavailableError, RejectedError, ServiceError, TransientError
+from rotator.errors import AuditUnavailableError, RejectedError, ServiceError
 from rotator.ports import LedgerStore
-
-_MAX_WRITE_ATTEMPTS = 5
 
 
 def delivery_document_name(target: str) -> str:
@@ -37,7 +35,7 @@ def read_delivery_record(ledgers: LedgerStore, target: str) -> DeliveryRecord:
     Raises:
         ServiceError: the read failed.
     """
-    return _decode(ledgers.read(delivery_document_name(target)).document)
+    return _locate(target).read(ledgers)
 
 
 def update_delivery_record(
@@ -48,16 +46,12 @@ def update_delivery_record(
     Raises:
         ServiceError, AuditUnavailableError: the record could not be read or written.
     """
-    name = delivery_document_name(target)
-    for _ in range(_MAX_WRITE_ATTEMPTS):
-        stored = context.ledgers.read(name)
-        current = _decode(stored.document)
-        changed = change(current)
-        if changed == current or write_document(
-            context, name, _encode(changed), stored.version, "delivery"
-        ):
-            return changed
-    raise TransientError(STORE, f"write {name}", "other processes keep writing it")
+
+    def change_if_different(stored: DeliveryRecord, _now: datetime) -> DeliveryRecord | None:
+        changed = change(stored)
+        return None if changed == stored else changed
+
+    return _locate(target).update(context, change_if_different)
 
 
 def update_optional_record(
@@ -94,6 +88,10 @@ def record_key_use(context: Context, snapshot: Snapshot) -> None:
         update_optional_record(context, target, lambda stored: replace(stored, uses=history))
     except (ServiceError, AuditUnavailableError) as error:
         log.warning("target %s: failed to record its key's use, will retry: %s", target.name, error)
+
+
+def _locate(target: str) -> StoredDocument[DeliveryRecord]:
+    return StoredDocument(delivery_document_name(target), "delivery", _decode, _encode)
 
 
 def _encode(record: DeliveryRecord) -> dict[str, Any]:

@@ -1,17 +1,68 @@
-"""Writes documents that belong to no single target, and keeps Vault from expiring them."""
+"""Reads and writes the documents beside the ledgers, and keeps Vault from expiring them."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import Any
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Generic, TypeVar
 
 from rotator.core.planner.kv_refresh import compute_refresh_time
 from rotator.engine.context import Context, log
 from rotator.engine.storage.audit import run_audited
-from rotator.errors import AuditUnavailableError, CheckAndSetConflictError, ServiceError
-from rotator.ports import WrittenVersion
+from rotator.errors import (
+    STORE,
+    AuditUnavailableError,
+    CheckAndSetConflictError,
+    ServiceError,
+    TransientError,
+)
+from rotator.ports import LedgerStore, WrittenVersion
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class StoredDocument(Generic[T]):
+    """A document beside the ledgers that holds one value, and that several processes update.
+
+    Attributes:
+        operation: the name of its writes in the audit trail.
+        decode: also decides what a damaged document means. It gets None for a missing document.
+    """
+
+    name: str
+    operation: str
+    decode: Callable[[Mapping[str, Any] | None], T]
+    encode: Callable[[T], Mapping[str, Any]]
+    max_attempts: int = 5
+
+    def read(self, ledgers: LedgerStore) -> T:
+        """Return the stored value. Raises `ServiceError` if the read fails."""
+        return self.decode(ledgers.read(self.name).document)
+
+    def update(self, context: Context, change: Callable[[T, datetime], T | None]) -> T:
+        """Change the value by check-and-set, and return the value that is stored afterwards.
+
+        Args:
+            change: gets the stored value and the store's time, and returns the new value, or None
+                to write nothing. It is called again after each conflict.
+
+        Raises:
+            ServiceError, AuditUnavailableError: the document could not be read or written.
+        """
+        for _ in range(self.max_attempts):
+            record = context.ledgers.read(self.name)
+            stored = self.decode(record.document)
+            changed = change(stored, record.vault_time)
+            if changed is None:
+                return stored
+            document = self.encode(changed)
+            if write_document(context, self.name, document, record.version, self.operation):
+                return changed
+        raise TransientError(STORE, f"write {self.name}", "other processes keep writing it")
 
 
 def write_document(

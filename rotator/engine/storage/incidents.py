@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -19,17 +19,13 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.storage.audit import audit_attention
-from rotator.engine.storage.documents import write_document
-from rotator.errors import (
-    STORE,
-    AuditUnavailableError,
-    ServiceError,
-    ShutdownRequestedError,
-    TransientError,
-)
+from rotator.engine.storage.documents import StoredDocument
+from rotator.errors import AuditUnavailableError, ServiceError, ShutdownRequestedError
 from rotator.ports import LedgerStore
 
-_MAX_WRITE_ATTEMPTS = 10
+_INCIDENTS = StoredDocument(
+    INCIDENTS_DOCUMENT, "incident", decode_incidents, encode_incidents, max_attempts=10
+)
 
 
 def read_incidents(ledgers: LedgerStore) -> tuple[Incident, ...] | None:
@@ -48,7 +44,7 @@ def record_incident(context: Context, snapshot: Snapshot, finding: Finding) -> N
     incident = Incident(target.name, target.secret.path, snapshot.vault_now, finding.detail)
     with _logging_failure(target):
         _audit(context, target, finding.detail, str(finding.reason), finding.key)
-        _update(context, lambda stored: add_incident(stored, incident))
+        _INCIDENTS.update(context, lambda stored, _now: add_incident(stored, incident))
 
 
 def audit_restored_file(context: Context, target: Target) -> None:
@@ -65,9 +61,9 @@ def audit_restored_file(context: Context, target: Target) -> None:
     with _logging_failure(target):
         for incident in pending:
             _audit(context, target, incident.detail)
-        _update(
+        _INCIDENTS.update(
             context,
-            lambda stored: tuple(
+            lambda stored, _now: tuple(
                 replace(incident, target=target.name) if incident in pending else incident
                 for incident in stored
             ),
@@ -79,18 +75,6 @@ def _audit(
 ) -> None:
     log.warning("target %s: %s", target.name, detail, extra={"reason": reason} if reason else None)
     audit_attention(context, target.name, detail, reason, key)
-
-
-def _update(
-    context: Context, change: Callable[[tuple[Incident, ...]], tuple[Incident, ...]]
-) -> None:
-    """Apply a change to the stored incidents, with check-and-set."""
-    for _ in range(_MAX_WRITE_ATTEMPTS):
-        record = context.ledgers.read(INCIDENTS_DOCUMENT)
-        document = encode_incidents(change(decode_incidents(record.document)))
-        if write_document(context, INCIDENTS_DOCUMENT, document, record.version, "incident"):
-            return
-    raise TransientError(STORE, f"write {INCIDENTS_DOCUMENT}", "other processes keep writing it")
 
 
 @contextmanager

@@ -9,19 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime
+from typing import Any
 
 from rotator.core.model.snapshot import Snapshot
 from rotator.engine.context import Context, ledger_document_name
-from rotator.engine.storage.documents import write_document
+from rotator.engine.storage.documents import StoredDocument
 from rotator.engine.storage.usage_reports import spend_document_name
-from rotator.errors import STORE, TransientError
-from rotator.ports import LedgerRecord
 
 CHANGE_INDEX_DOCUMENT = spend_document_name("changed")
 """Stored next to the spending reports, because existing Vault policies allow writes there."""
 
 MAX_ENTRIES = 1000
-_MAX_WRITE_ATTEMPTS = 5
 
 LedgerChanges = Mapping[str, datetime]
 """By target, when Vault stored the changed ledger."""
@@ -39,21 +37,15 @@ def record_ledger_changes(context: Context, names: Iterable[str]) -> None:
         name: context.ledgers.read(ledger_document_name(name)).created_time for name in names
     }
     added = {name: changed_at for name, changed_at in written.items() if changed_at is not None}
-    if not added:
-        return
-    for _ in range(_MAX_WRITE_ATTEMPTS):
-        record = context.ledgers.read(CHANGE_INDEX_DOCUMENT)
+
+    def merge(stored: LedgerChanges, _now: datetime) -> LedgerChanges:
         # The latest time wins, because another command may have changed the same ledger after this
         # one.
-        entries = sorted(
-            [*_decode_index(record).items(), *added.items()], key=lambda entry: entry[1]
-        )
-        targets = {name: changed_at.isoformat() for name, changed_at in entries[-MAX_ENTRIES:]}
-        if write_document(
-            context, CHANGE_INDEX_DOCUMENT, {"targets": targets}, record.version, "changed"
-        ):
-            return
-    raise TransientError(STORE, f"write {CHANGE_INDEX_DOCUMENT}", "other commands keep writing it")
+        entries = sorted([*stored.items(), *added.items()], key=lambda entry: entry[1])
+        return dict(entries[-MAX_ENTRIES:])
+
+    if added:
+        _INDEX.update(context, merge)
 
 
 def read_ledger_changes(context: Context) -> LedgerChanges:
@@ -62,7 +54,7 @@ def read_ledger_changes(context: Context) -> LedgerChanges:
     Raises:
         ServiceError: the read failed.
     """
-    return _decode_index(context.ledgers.read(CHANGE_INDEX_DOCUMENT))
+    return _INDEX.read(context.ledgers)
 
 
 def is_snapshot_outdated(snapshot: Snapshot, changes: LedgerChanges) -> bool:
@@ -77,16 +69,23 @@ def is_snapshot_outdated(snapshot: Snapshot, changes: LedgerChanges) -> bool:
     )
 
 
-def _decode_index(record: LedgerRecord) -> LedgerChanges:
+def _encode_index(changes: LedgerChanges) -> dict[str, Any]:
+    return {"targets": {name: changed_at.isoformat() for name, changed_at in changes.items()}}
+
+
+def _decode_index(document: Mapping[str, Any] | None) -> LedgerChanges:
     """Return the time of each target's ledger change in the index, by target name.
 
     A missing or damaged index gives an empty result, so that the next command replaces it.
     """
     try:
-        targets = (record.document or {})["targets"]
+        targets = (document or {})["targets"]
         entries = {name: datetime.fromisoformat(changed_at) for name, changed_at in targets.items()}
     except (KeyError, TypeError, ValueError, AttributeError):
         return {}
     return {
         name: changed_at for name, changed_at in entries.items() if changed_at.tzinfo is not None
     }
+
+
+_INDEX = StoredDocument(CHANGE_INDEX_DOCUMENT, "changed", _decode_index, _encode_index)

@@ -8,19 +8,22 @@ rejects new ledger fields.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
+from typing import Any
 
 from rotator.core.ledger.model import ServedKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
-from rotator.engine.storage.documents import refresh_expiring_documents, write_document
+from rotator.engine.storage.documents import (
+    StoredDocument,
+    refresh_expiring_documents,
+)
 from rotator.engine.storage.usage_reports import spend_document_name
-from rotator.errors import STORE, AuditUnavailableError, ServiceError, TransientError
-
-_MAX_WRITE_ATTEMPTS = 3
+from rotator.errors import AuditUnavailableError, ServiceError
 
 
 def observe_max_age_record(context: Context, snapshot: Snapshot) -> Snapshot:
@@ -29,7 +32,7 @@ def observe_max_age_record(context: Context, snapshot: Snapshot) -> Snapshot:
     if schedule is None:
         return snapshot
     try:
-        document = context.ledgers.read(_document_name(snapshot.target)).document or {}
+        document = _locate(snapshot.target).read(context.ledgers)
     except ServiceError:
         # The record may hold a postponement. `record_age_noticed` logs an error that persists.
         return replace(snapshot, is_max_age_postponed=True)
@@ -52,7 +55,7 @@ def record_age_noticed(context: Context, snapshot: Snapshot) -> None:
     if snapshot.age_noticed_at is None:
         _write_record(context, target, schedule, postponed=False)
     elif snapshot.observed_ledger.deletion_time is not None:
-        refresh_expiring_documents(context, [_document_name(target)])
+        refresh_expiring_documents(context, [_locate(target).name])
 
 
 def postpone_max_age(context: Context, target: Target, served: ServedKey) -> None:
@@ -68,17 +71,14 @@ def postpone_max_age(context: Context, target: Target, served: ServedKey) -> Non
 
 def _write_record(context: Context, target: Target, schedule: str, *, postponed: bool) -> None:
     """Write a schedule's record. Only a postponement replaces the record of the same schedule."""
-    name = _document_name(target)
+
+    def change(stored: Mapping[str, Any], now: datetime) -> Mapping[str, Any] | None:
+        if not postponed and stored.get("schedule") == schedule:
+            return None
+        return {"schedule": schedule, "noticed_at": now.isoformat(), "postponed": postponed}
+
     try:
-        for _ in range(_MAX_WRITE_ATTEMPTS):
-            stored = context.ledgers.read(name)
-            if not postponed and (stored.document or {}).get("schedule") == schedule:
-                return
-            noticed_at = stored.vault_time.isoformat()
-            document = {"schedule": schedule, "noticed_at": noticed_at, "postponed": postponed}
-            if write_document(context, name, document, stored.version, "max-age"):
-                return
-        raise TransientError(STORE, f"write {name}", "other processes keep writing it")
+        _locate(target).update(context, change)
     except (ServiceError, AuditUnavailableError) as error:
         operation = "postpone" if postponed else "schedule"
         log.warning(
@@ -98,7 +98,8 @@ def _identify_schedule(target: Target, served: ServedKey | None) -> str | None:
     return f"{served.hash[:12]} {int(served.due_from.timestamp())}"
 
 
-def _document_name(target: Target) -> str:
-    """Return a name among the spending reports, because existing Vault policies allow that path."""
+def _locate(target: Target) -> StoredDocument[Mapping[str, Any]]:
+    """Return a document among the spending reports, because existing Vault policies allow that."""
     digest = hashlib.sha256(target.name.encode()).hexdigest()
-    return spend_document_name(f"max-age-{digest[:16]}")
+    name = spend_document_name(f"max-age-{digest[:16]}")
+    return StoredDocument(name, "max-age", lambda document: document or {}, dict, max_attempts=3)
