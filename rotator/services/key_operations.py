@@ -54,7 +54,7 @@ def adopt_instance_keys(config: Config, caller: Caller) -> str:
         ServiceError, AuditUnavailableError: the decision could not be recorded.
     """
     for lost_store in filterfalse(os.path.lexists, config.backend.directories):
-        from rotator.services.init.embedded import write_secrets  # not needed with Vault
+        from rotator.services.setup.store import write_secrets  # not needed with Vault
 
         # The audit trail, which is opened first, is usually in the lost directory.
         write_secrets(lost_store, {}, caller.warn)

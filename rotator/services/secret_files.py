@@ -18,7 +18,7 @@ from rotator.services.add.config_edit import parse_edited, refuse_uneditable
 from rotator.services.add.config_file import ensure_replaceable, read_config, write_config
 from rotator.services.add.model import AddRefusedError
 from rotator.services.generate.references import format_setting
-from rotator.services.init.files import locate_private_file, save_private_file
+from rotator.services.setup.files import locate_private_file, save_private_file
 
 
 @dataclass(frozen=True, slots=True)

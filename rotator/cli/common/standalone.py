@@ -13,8 +13,13 @@ from click.core import ParameterSource
 
 from rotator.cli import exit_codes
 from rotator.cli.app import CliSession, report_error
-from rotator.cli.config_lookup import DEFAULT_CONFIG_PATH, explain_ignored_configs
-from rotator.cli.output import warn
+from rotator.cli.config_lookup import (
+    DEFAULT_CONFIG_PATH,
+    UserConfigError,
+    explain_ignored_configs,
+    set_user_config,
+)
+from rotator.cli.output import echo, warn
 from rotator.config import SecretResolver, SecretSource
 from rotator.config.parsers import parse_secure_url
 from rotator.core.keys.model import MANAGEMENT_KEYS_URL
@@ -114,3 +119,28 @@ def exit_on_service_error() -> Iterator[None]:
         click.get_current_context().exit(exit_codes.ATTENTION)
     except ServiceError as error:
         click.get_current_context().exit(report_error(error))
+
+
+def ask_hidden(question: str) -> str:
+    """Prompt on standard error without echoing the input, and return the input."""
+    return str(click.prompt(question, hide_input=True, err=True))
+
+
+def ask_management_key() -> str:
+    """Prompt for a management key that the environment does not provide."""
+    return ask_hidden("OpenRouter management key (Settings > Management keys; hidden)")
+
+
+def set_default(file: Path) -> bool:
+    """Make the file this user's default configuration, and return whether commands will find it.
+
+    An existing default is not replaced. Prints the link that was created, or why there is none.
+    """
+    try:
+        link = set_user_config(file, os.environ)
+    except UserConfigError as error:
+        echo(f"Commands do not use this configuration by default, because {error}.")
+        return False
+    if link is not None:
+        echo(f"It is now your default configuration, through the link {link}.")
+    return True

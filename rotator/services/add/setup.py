@@ -21,14 +21,15 @@ from rotator.secret import Secret
 from rotator.services.account_keys import fetch_keys_by_hash
 from rotator.services.add.model import AddRefusedError, AddRequest
 from rotator.services.add.state import StoreState, read_store_state
-from rotator.services.clock import current_time
 from rotator.services.connection import Caller, open_runtime
-from rotator.services.init.access import OpenRouterAccess
-from rotator.services.init.embedded import open_store
-from rotator.services.init.files import choose_audit_path
-from rotator.services.init.lost_state import find_unrecorded_keys, infer_installation
+from rotator.services.setup.access import OpenRouterAccess
+from rotator.services.setup.store import (
+    choose_instance,
+    find_unrecorded_keys,
+    infer_installation,
+    open_store,
+)
 from rotator.wiring.mode import Mode
-from rotator.wiring.state_path import choose_new_instance, resolve_instance_name
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,18 +117,9 @@ def open_new_setup(
         installation = read_installation(ledgers)
         if installation is None:
             _reject_lost_installation(request.store, secrets, keys)
-        initial = InitialConfig(
-            instance=choose_new_instance(keys.values(), current_time())
-            if installation is None
-            else resolve_instance_name(installation, keys.values()),
-            management_key=access.openrouter.source,
-            store=request.store,
-            audit=choose_audit_path(request.config_file, request.store),
-            targets=(),
-            base_url=access.custom_base_url,
-            ca_cert=request.network.ca_cert,
-            command="add",
-        )
+        instance = choose_instance(installation, keys)
+        initial = access.build_initial_config(request.config_file, request.store, instance)
+        initial = replace(initial, command="add")
         # If the groups cannot be read, `status` later reports the customers that have no group.
         with suppress(ValueError):
             initial = replace(initial, targets=tuple(recover_groups(ledgers, keys)))

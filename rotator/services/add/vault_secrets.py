@@ -41,7 +41,7 @@ from rotator.services.add.settings import (
 from rotator.services.add.workflow import AddFailedError, require_same_base_url
 from rotator.services.clock import current_time
 from rotator.services.connection import Caller, open_runtime
-from rotator.services.init.vault_environment import VaultEnvironment
+from rotator.services.setup.vault_environment import VaultEnvironment
 from rotator.wiring.mode import Mode
 
 _Findings = tuple[list[KeyLocation], Mapping[str, IssuedKey], Installation | None]

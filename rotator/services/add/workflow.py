@@ -68,13 +68,13 @@ from rotator.services.add.setup import (
 from rotator.services.add.vault import explain_manual_steps
 from rotator.services.clock import current_time
 from rotator.services.connection import Caller, current_operator, open_runtime
-from rotator.services.init.access import OpenRouterAccess, save_proxy
-from rotator.services.init.embedded import write_secrets
 from rotator.services.operation_runner import (
     OperationResults,
     operation_timeout,
     run_operations,
 )
+from rotator.services.setup.access import OpenRouterAccess, save_proxy
+from rotator.services.setup.store import write_secrets
 from rotator.services.standalone import NetworkOptions
 from rotator.wiring.mode import Mode
 
@@ -276,9 +276,7 @@ def _configure(
     file = setup.config.source
     try:
         if setup.initial is not None:
-            source = resolve_access().save_key(console.report)
-            proxy = save_proxy(network, console.report)
-            base = render_config(replace(setup.initial, management_key=source, proxy=proxy))
+            base = render_config(resolve_access().save_credentials(setup.initial, console.report))
         elif "proxy" in dict(plan.network_changes):
             base = apply_network_changes(plan, base, save_proxy(network, console.report))
         else:

@@ -5,19 +5,15 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
 
-from rotator.adapters.clock import SystemClock
-from rotator.adapters.embedded.gitignore import hide_from_git
 from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
-from rotator.adapters.embedded.store import EmbeddedStore
-from rotator.config import load, parse
-from rotator.config.generator import DEFAULT_FIELD, InitialConfig, render_config
+from rotator.config import parse
+from rotator.config.generator import DEFAULT_FIELD, render_config
 from rotator.config.parsers import parse_absolute_path
-from rotator.config.schema import StoreConfig
 from rotator.core.keys.discovery import (
     KeyLocation,
     ProposedTarget,
@@ -31,12 +27,10 @@ from rotator.engine.context import ledger_document_name
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret, recover_groups
 from rotator.engine.observation.observe import parse_ledger_record
-from rotator.errors import ConfigurationError
 from rotator.ports import LedgerStore
 from rotator.secret import Secret, SecretFields
 from rotator.services.clock import current_time
 from rotator.services.errors import InvalidRequestError
-from rotator.services.init.access import OpenRouterAccess, save_proxy
 from rotator.services.init.callbacks import InitConsole
 from rotator.services.init.env_files import (
     KeyAssignment,
@@ -47,15 +41,17 @@ from rotator.services.init.env_files import (
     strip_comment,
     suggest_name,
 )
-from rotator.services.init.files import choose_audit_path, write_config_file
-from rotator.services.init.lost_state import (
+from rotator.services.setup.access import OpenRouterAccess
+from rotator.services.setup.files import write_config_file
+from rotator.services.setup.store import (
+    choose_instance,
     find_deleted_files,
     find_unrecorded_keys,
     infer_installation,
+    open_store,
+    write_secrets,
 )
 from rotator.wiring.source_files import digest_assigned_keys, parse_variables, read_source_file
-from rotator.wiring.state_path import choose_new_instance, resolve_instance_name
-from rotator.wiring.stores import build_embedded_settings
 
 _FIRST_TARGET_PATH = "secret/app"
 
@@ -159,28 +155,6 @@ def validate_store_path(store: Path) -> None:
         )
 
 
-def find_configured_store(file: Path) -> Path | None:
-    """Return the directory of a configuration's embedded store.
-
-    The result is None if the configuration uses Vault, or is missing or unusable.
-    """
-    try:
-        table = load(file, forgiving=True).store
-    except ConfigurationError:
-        return None
-    return table.path if table is not None else None
-
-
-def is_same_store(configured: Path | None, store: Path) -> bool:
-    """Return whether two paths lead to the same directory, which may not exist yet."""
-    if configured is None:
-        return False
-    try:
-        return configured.samefile(store)
-    except OSError:
-        return os.path.realpath(configured) == os.path.realpath(store)
-
-
 def import_env_files(
     request: ImportRequest,
     access: OpenRouterAccess,
@@ -219,23 +193,10 @@ def import_env_files(
             path = _find_free_path(_FIRST_TARGET_PATH, secrets, plan)
             targets = (propose_empty_target(path, DEFAULT_FIELD),)
             switchovers = (Switchover(None, (DEFAULT_FIELD,), secrets.locate_file(path)),)
-    instance = (
-        choose_new_instance(keys.values(), current_time())
-        if plan.installation is None
-        else resolve_instance_name(plan.installation, keys.values())
-    )
-    text = render_config(
-        InitialConfig(
-            instance=instance,
-            management_key=access.save_key(console.report),
-            store=request.store,
-            audit=choose_audit_path(request.file, request.store),
-            targets=targets,
-            base_url=access.custom_base_url,
-            proxy=save_proxy(access.openrouter.network, console.report),
-            ca_cert=access.openrouter.network.ca_cert,
-        )
-    )
+    instance = choose_instance(plan.installation, keys)
+    initial = access.build_initial_config(request.file, request.store, instance)
+    initial = access.save_credentials(initial, console.report)
+    text = render_config(replace(initial, targets=targets))
     parse(text.encode(), request.file)  # an unusable path must fail before a key is copied
     write_secrets(request.store, plan.new_secrets, console.warn)
     write_config_file(request.file, text)
@@ -243,17 +204,6 @@ def import_env_files(
     obstacles = _find_obstacles(request.texts, switchovers, plan.skipped)
     possible = tuple(switchover for switchover in switchovers if switchover.source not in obstacles)
     return ImportResult(targets, possible, len(copied), obstacles, plan.is_state_lost)
-
-
-@contextmanager
-def open_store(
-    directory: Path, *, read_only: bool
-) -> Iterator[tuple[EmbeddedSecretStore, LedgerStore]]:
-    """Open the embedded store without a configuration, and yield its secrets and its ledgers."""
-    settings = build_embedded_settings(StoreConfig.model_construct(path=directory))
-    database = settings.create_database(may_create=not read_only)
-    with closing(EmbeddedStore(database, SystemClock(), is_configured=lambda _: False)) as store:
-        yield store.secrets, store.ledgers
 
 
 def _plan_import(
@@ -429,22 +379,6 @@ def _find_obstacles(
         if source and (obstacle := find_obstacle(source, texts[source], switchover.variables)):
             obstacles[source] = obstacle
     return obstacles
-
-
-def write_secrets(
-    directory: Path, new_secrets: Mapping[str, SecretFields], warn: Callable[[str], None]
-) -> None:
-    """Create the store if it is missing, and write secrets that do not exist yet.
-
-    Also makes Git ignore the store, or warns if its keys could be committed. Writing a secret that
-    already exists fails.
-    """
-    with open_store(directory, read_only=False) as (secrets, _):
-        secrets.list_paths()  # creates the directory, which the audit trail needs too
-        if warning := hide_from_git(directory, ()):
-            warn(warning)
-        for path, fields in new_secrets.items():
-            secrets.write(path, fields, cas=0)
 
 
 def find_obstacle(file: Path, text: Secret, variables: Sequence[str]) -> str | None:

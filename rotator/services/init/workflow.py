@@ -15,14 +15,7 @@ from rotator.adapters.vault import (
     VaultSearch,
     strip_api_data_segment,
 )
-from rotator.config import SecretSource
-from rotator.config.generator import (
-    DEFAULT_FIELD,
-    InitialConfig,
-    InitialVault,
-    is_configurable,
-    render_config,
-)
+from rotator.config.generator import DEFAULT_FIELD, InitialVault, is_configurable, render_config
 from rotator.core.formatting import format_names
 from rotator.core.keys.discovery import (
     DiscoveryResult,
@@ -36,15 +29,15 @@ from rotator.engine.observation.discovery import recover_groups
 from rotator.errors import RejectedError
 from rotator.services.clock import current_time
 from rotator.services.errors import InvalidRequestError
-from rotator.services.init.access import InitAccess, open_vault, save_proxy
+from rotator.services.init.access import InitAccess, open_vault
 from rotator.services.init.callbacks import InitConsole, InitPrompts
-from rotator.services.init.files import choose_audit_path, write_config_file
 from rotator.services.init.search import (
     SearchIncompleteError,
     VaultSearchResult,
     resolve_search_roots,
     search_vault,
 )
+from rotator.services.setup.files import write_config_file
 from rotator.wiring.state_path import (
     DEFAULT_MOUNT,
     StateLocation,
@@ -117,9 +110,11 @@ def create_configuration(
     """
     with closing(open_vault(access)) as vault:
         result = _inspect_vault(vault, request, keys, console, prompts)
-    key_source = access.save_key(console.report)
-    proxy = save_proxy(access.openrouter.network, console.report)
-    write_config_file(request.file, _render_config(request.file, access, key_source, proxy, result))
+    vault_settings = _build_vault_settings(access, result.state)
+    initial = access.build_initial_config(request.file, vault_settings, result.state.instance)
+    initial = access.save_credentials(initial, console.report)
+    text = render_config(replace(initial, targets=result.targets, notes=result.notes))
+    write_config_file(request.file, text)
     return result
 
 
@@ -264,35 +259,15 @@ def _report_unwritable_secrets(
         )
 
 
-def _render_config(
-    file: Path,
-    access: InitAccess,
-    key_source: SecretSource,
-    proxy: str | SecretSource | None,
-    result: InitResult,
-) -> str:
-    """Return the text of the configuration. `file` only determines where the audit trail goes."""
-    vault = InitialVault(
+def _build_vault_settings(access: InitAccess, state: StateLocation) -> InitialVault:
+    return InitialVault(
         address=access.vault.address,
         token=access.token_source,
-        state=result.state.prefix,
+        state=state.prefix,
         namespace=access.vault.namespace,
         ca_cert=access.vault.ca_cert,
         client_cert=access.vault.client_cert,
         client_key=access.vault.client_key,
         tls_server_name=access.vault.tls_server_name,
         proxy=access.vault_proxy,
-    )
-    return render_config(
-        InitialConfig(
-            instance=result.state.instance,
-            management_key=key_source,
-            store=vault,
-            audit=choose_audit_path(file, file.parent),
-            targets=result.targets,
-            base_url=access.custom_base_url,
-            proxy=proxy,
-            ca_cert=access.openrouter.network.ca_cert,
-            notes=result.notes,
-        )
     )

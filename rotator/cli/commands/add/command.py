@@ -24,8 +24,6 @@ from rotator.cli.commands.add.output import (
     print_vault_preview,
     print_vault_summary,
 )
-from rotator.cli.commands.init.command import set_default
-from rotator.cli.commands.init.console import TerminalPrompts
 from rotator.cli.common.network_options import network_options
 from rotator.cli.common.options import parse_duration_option
 from rotator.cli.common.outcome_output import results_exit_code
@@ -39,8 +37,10 @@ from rotator.cli.common.session import (
 from rotator.cli.common.standalone import (
     DEFAULT_BASE_URL,
     MANAGEMENT_KEY_ENV_VAR,
+    ask_management_key,
     base_url_option,
     exit_on_service_error,
+    set_default,
 )
 from rotator.cli.config_lookup import UserConfigError, choose_user_config, find_default_config
 from rotator.cli.output import echo, escape_controls, warn
@@ -53,9 +53,9 @@ from rotator.services.add.model import AddPlan, AddRefusedError, AddRequest, Tar
 from rotator.services.add.vault import ManualStepsRequiredError
 from rotator.services.add.vault_secrets import add_vault_secrets
 from rotator.services.add.workflow import AddFailedError, add_application
-from rotator.services.init.access import OpenRouterAccess, resolve_openrouter_access
-from rotator.services.init.embedded import find_configured_store, is_same_store
-from rotator.services.init.files import validate_config_path
+from rotator.services.setup.access import OpenRouterAccess, resolve_openrouter_access
+from rotator.services.setup.files import validate_config_path
+from rotator.services.setup.store import find_configured_store, is_same_store
 from rotator.services.standalone import NetworkOptions
 
 
@@ -326,7 +326,7 @@ class _TerminalConsole:
             os.environ,
             base_url=self._request.base_url or DEFAULT_BASE_URL,
             key_variable=MANAGEMENT_KEY_ENV_VAR,
-            prompts=TerminalPrompts() if not self._yes and sys.stdin.isatty() else None,
+            ask_key=ask_management_key if not self._yes and sys.stdin.isatty() else None,
             network=self._request.network,
         )
 

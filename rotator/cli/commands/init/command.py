@@ -28,8 +28,9 @@ from rotator.cli.common.standalone import (
     MANAGEMENT_KEY_ENV_VAR,
     base_url_option,
     exit_on_service_error,
+    set_default,
 )
-from rotator.cli.config_lookup import UserConfigError, find_default_config, set_user_config
+from rotator.cli.config_lookup import find_default_config
 from rotator.cli.output import echo, warn
 from rotator.core.formatting import format_names
 from rotator.errors import ServiceError
@@ -37,20 +38,19 @@ from rotator.services.init.access import (
     fetch_account_keys,
     has_vault_address,
     resolve_access,
-    resolve_openrouter_access,
 )
 from rotator.services.init.embedded import (
     ImportRequest,
     OnlySkippedKeysError,
-    find_configured_store,
     import_env_files,
-    is_same_store,
     validate_store_path,
 )
 from rotator.services.init.env_files import read_env_files
-from rotator.services.init.files import ConfigWriteError, validate_config_path
 from rotator.services.init.search import SearchIncompleteError
 from rotator.services.init.workflow import InitRequest, create_configuration
+from rotator.services.setup.access import resolve_openrouter_access
+from rotator.services.setup.files import ConfigWriteError, validate_config_path
+from rotator.services.setup.store import find_configured_store, is_same_store
 from rotator.services.standalone import NetworkOptions
 
 
@@ -213,7 +213,7 @@ def _init_embedded_store(run: _InitRun, directory: str, files: tuple[str, ...]) 
         os.environ,
         base_url=run.base_url,
         key_variable=MANAGEMENT_KEY_ENV_VAR,
-        prompts=run.prompts,
+        ask_key=run.prompts.ask_management_key if run.prompts else None,
         network=run.network,
     )
     with exit_on_service_error():
@@ -277,18 +277,3 @@ def _to_absolute_path(path: str) -> Path:
     Expands ``~``, which a prompt or ``--store=~/keys`` leaves as it is.
     """
     return Path(os.path.abspath(os.path.expanduser(path)))  # noqa: PTH100, PTH111 - `Path` keeps ".."
-
-
-def set_default(file: Path) -> bool:
-    """Make the file this user's default configuration, and return whether commands will find it.
-
-    An existing default is not replaced. Prints the link that was created, or why there is none.
-    """
-    try:
-        link = set_user_config(file, os.environ)
-    except UserConfigError as error:
-        echo(f"Commands do not use this configuration by default, because {error}.")
-        return False
-    if link is not None:
-        echo(f"It is now your default configuration, through the link {link}.")
-    return True

@@ -13,6 +13,7 @@ from typing import TypeVar
 import click
 
 from rotator.cli.common.session import InterruptFlag
+from rotator.cli.common.standalone import ask_hidden, ask_management_key
 from rotator.cli.output import echo, escape_controls, warn
 from rotator.core.formatting import pluralize
 
@@ -93,16 +94,11 @@ class TerminalPrompts:
         return str(click.prompt("Vault address", default="https://127.0.0.1:8200", err=True))
 
     def ask_vault_token(self, hint: str) -> str:
-        return _ask_hidden(f"Vault token ({hint}; hidden)")
+        return ask_hidden(f"Vault token ({hint}; hidden)")
 
     def ask_management_key(self) -> str:
-        return _ask_hidden("OpenRouter management key (Settings > Management keys; hidden)")
+        return ask_management_key()
 
     def ask_first_secret(self, default: str) -> str:
         question = "Path of the secret for your first key"
         return str(click.prompt(question, default=escape_controls(default), err=True))
-
-
-def _ask_hidden(question: str) -> str:
-    """Prompt on standard error without echoing the input, and return the input."""
-    return str(click.prompt(question, hide_input=True, err=True))

@@ -10,7 +10,7 @@ from rotator.config import parse
 from rotator.config.schema import AuditConfig
 from rotator.secret import Secret
 from rotator.services.errors import InvalidRequestError
-from rotator.services.init.vault_environment import read_text_or_empty
+from rotator.services.setup.vault_environment import read_text_or_empty
 
 MANAGEMENT_KEY_FILE = "management-key"
 
@@ -53,13 +53,8 @@ def validate_config_path(file: Path, add_commands: str | None = None) -> None:
 
 
 def locate_key_directory() -> Path:
-    """Return the directory in which `save_management_key` creates its file."""
+    """Return the directory in which `save_private_file` creates its files."""
     return Path.home().absolute() / ".config" / "rotator"
-
-
-def save_management_key(key: Secret) -> Path:
-    """Write the management key to a private file, as `save_private_file` does."""
-    return save_private_file(MANAGEMENT_KEY_FILE, key)
 
 
 def save_private_file(name: str, secret: Secret) -> Path:

@@ -1,4 +1,4 @@
-"""The environment variables of the `vault` and `bao` commands, as ``init`` reads them."""
+"""The environment variables of the `vault` and `bao` commands, as `init` and `add` read them."""
 
 from __future__ import annotations
 
