@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import date, datetime, timedelta
+from datetime import date, timedelta
 
 from rotator.config import Config
-from rotator.core.scheduling.schedule import compute_scheduled_rotation
-from rotator.core.target import AccessState, Target
+from rotator.core.planner.forecast import iter_rotation_days
+from rotator.core.target import AccessState
 from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
 from rotator.services.connection import Caller, open_runtime
 from rotator.services.status_query import observe_targets
@@ -56,37 +56,3 @@ def forecast_rotations(config: Config, horizon: timedelta, caller: Caller) -> Ro
         day for day, count in by_day.items() if count * WRITES_PER_ROTATION > max_writes
     )
     return RotationForecast(by_day, over_quota)
-
-
-def iter_rotation_days(
-    target: Target, next_due: datetime | None, now: datetime, end: datetime
-) -> Iterator[date]:
-    """Yield the day of each scheduled rotation of a target, until `end` or until its access ends.
-
-    An overdue rotation counts for today.
-
-    Args:
-        next_due: when the next rotation is due, or None for a customer. Customers are not
-            observed, so the first rotation is estimated from the policy and the target's name.
-    """
-
-    def next_rotation_after(due_from: datetime) -> datetime:
-        due = compute_scheduled_rotation(
-            target.policy,
-            target.name,
-            due_from,
-            due_from=due_from,
-            first_seen=None,
-            adopt_over=timedelta(),
-        )
-        return due.at
-
-    end = min(end, target.key.ends or end)
-    rotation_at = (
-        max(next_due, now)
-        if next_due is not None
-        else next_rotation_after(now - target.policy.min_age)
-    )
-    while rotation_at < end:
-        yield rotation_at.date()
-        rotation_at = next_rotation_after(rotation_at)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 from rotator.core.keys.model import IssuedKey
-from rotator.core.ledger.model import ServedKey, TrackedKey
+from rotator.core.ledger.model import TrackedKey
 from rotator.core.target import NO_EXPIRY, KeySettings, Target
 
 _MIN_LIFETIME_FRACTION = 0.49
@@ -22,17 +22,18 @@ and must find that key due when it starts on the next night.
 _MINUTE = timedelta(minutes=1)
 
 
-def compute_renewal_time(target: Target, key: ServedKey) -> datetime | None:
+def compute_renewal_time(
+    target: Target, minted_at: datetime, expires_at: datetime | None
+) -> datetime | None:
     """Return when to replace a key before it expires; None if it lasts as long as access does.
 
     The time leaves room for the key's grace period and drain deadline. It is no earlier than about
     half of the key's lifetime, so that a short-lived key is not replaced continually.
     """
-    expires_at = key.expires_at
     access_ends = target.key.ends
     if expires_at is None or (access_ends is not None and expires_at >= access_ends):
         return None
-    earliest = key.minted_at + (expires_at - key.minted_at) * _MIN_LIFETIME_FRACTION
+    earliest = minted_at + (expires_at - minted_at) * _MIN_LIFETIME_FRACTION
     return max(earliest, expires_at - target.policy.grace - target.policy.drain.deadline)
 
 

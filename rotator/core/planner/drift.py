@@ -38,7 +38,7 @@ from rotator.core.model.actions import (
 )
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.model.untracked_keys import is_untracked
-from rotator.core.planner.key_records import build_restored_key, build_served_key
+from rotator.core.planner.key_records import build_adopted_key, build_restored_key
 from rotator.core.planner.lost_limit import (
     detect_lost_limit,
     plan_key_limit_drift,
@@ -50,7 +50,6 @@ from rotator.core.rules.conditions import check_access_expired, check_too_many_i
 from rotator.core.rules.desired_state import compute_desired_state, is_compromised
 from rotator.core.rules.drain import get_retirement_policy
 from rotator.core.scheduling.schedule import get_rotation_period
-from rotator.core.spending.limits import has_spent_limit
 from rotator.core.target import AccessState, OnDisabledAction
 
 
@@ -80,7 +79,7 @@ def plan_first_ledger(snapshot: Snapshot) -> Plan | None:
     if lookup is None:
         return Plan(Reason.FIRST_SEEN, needs=(NeedKeyLookup(value.sha256),))
     if lookup.key is not None:
-        served = _build_adopted_key(snapshot, lookup.key)
+        served = build_adopted_key(snapshot, lookup.key)
         if lookup.key.disabled and snapshot.access is not AccessState.ACTIVE:
             # The ledger was lost while the target was deactivated. Assume that rotator disabled
             # its own key, so that resuming the target enables it.
@@ -391,24 +390,13 @@ def _plan_adopt_new_value(snapshot: Snapshot, key: IssuedKey) -> Plan:
     If it replaces a served key, its schedule starts now. Otherwise it starts at the key's creation.
     If the previous key's limit may be lost, the plan first requests a lookup of that key.
     """
-    served = _build_adopted_key(snapshot, key)
+    served = build_adopted_key(snapshot, key)
     if needs := request_lost_limit_lookups(snapshot, served):
         return Plan(Reason.VALUE_MOVED, needs=needs)
     if snapshot.ledger.served is not None:
         served = replace(served, due_from=snapshot.now)
     marker = snapshot.find_own_marker(key)
     return _plan_record_value(snapshot, served, Reason.SUPERSEDED, marker.nonce if marker else None)
-
-
-def _build_adopted_key(snapshot: Snapshot, key: IssuedKey) -> ServedKey:
-    """Return the served record for a key that rotator found in the field.
-
-    If rotator did not create the key and the key has already spent the target's limit, it keeps its
-    own limit until it is replaced, because adopting a key must not cut off applications.
-    """
-    served = build_served_key(snapshot, key)
-    keeps_own_limit = not served.minted_by_us and has_spent_limit(snapshot.target.key, key)
-    return replace(served, limit_kept=keeps_own_limit)
 
 
 def plan_reenable_served_key(snapshot: Snapshot) -> Plan | None:

@@ -17,6 +17,7 @@ from rotator.core.ledger.model import (
 from rotator.core.model.expiry import should_inherit_lifetime
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
+from rotator.core.spending.limits import has_spent_limit
 from rotator.core.target import SecretRef
 
 
@@ -67,6 +68,17 @@ def build_served_key(
         secret_created_time=snapshot.secret.created_time,
         borrowed=marker is not None and marker.installation != snapshot.identity.installation,
     )
+
+
+def build_adopted_key(snapshot: Snapshot, key: IssuedKey) -> ServedKey:
+    """Return the served record for a key that rotator found in the field.
+
+    If rotator did not create the key and the key has already spent the target's limit, it keeps its
+    own limit until it is replaced, because adopting a key must not cut off applications.
+    """
+    served = build_served_key(snapshot, key)
+    keeps_own_limit = not served.minted_by_us and has_spent_limit(snapshot.target.key, key)
+    return replace(served, limit_kept=keeps_own_limit)
 
 
 def keep_last_observed_version(ledger: Ledger, served: ServedKey) -> ServedKey:

@@ -29,6 +29,7 @@ from rotator.core.ledger.model import (
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import build_empty_ledger
 from rotator.core.planner.key_records import (
+    build_adopted_key,
     build_restored_key,
     build_retiring_key,
     build_served_key,
@@ -36,7 +37,6 @@ from rotator.core.planner.key_records import (
 from rotator.core.reasons import Reason
 from rotator.core.rules.known_files import select_delivery_files
 from rotator.core.scheduling.schedule import get_rotation_period
-from rotator.core.spending.limits import has_spent_limit
 from rotator.core.target import AccessState, OnDisabledAction
 
 _HOLD_EXPLANATION = "its key was disabled outside rotator when the store was restored"
@@ -341,9 +341,7 @@ def _build_served_key(target: _Target, decision: RestoreDecision) -> ServedKey |
     elif isinstance(record, RetiringKey):
         served = build_restored_key(snapshot, record)
     elif key is not None:
-        served = build_served_key(snapshot, key)
-        keeps_own_limit = not served.minted_by_us and has_spent_limit(snapshot.target.key, key)
-        served = replace(served, limit_kept=keeps_own_limit)
+        served = build_adopted_key(snapshot, key)
         if served.minted_by_us and previous is not None:  # A rotation has copied the attachments.
             served = replace(served, attached=previous.attached, guardrail=previous.guardrail)
     elif previous is not None:  # Nothing is known about a deleted key but what it inherited.

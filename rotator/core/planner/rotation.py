@@ -72,7 +72,7 @@ def compute_rotation_due(snapshot: Snapshot) -> RotationDue | None:
     min_age_wait = _compute_min_age_wait(served, snapshot.target.policy, snapshot.vault_now)
     wait = max(scheduled.at - earliest_now, min_age_wait)
     reason = scheduled.reason
-    if renewal_time := compute_renewal_time(snapshot.target, served):
+    if renewal_time := compute_renewal_time(snapshot.target, served.minted_at, served.expires_at):
         until_renewal = renewal_time - snapshot.vault_now
         # If both times have passed, the expiry wins, because it makes the rotation urgent.
         if until_renewal < max(wait, timedelta()):

@@ -252,7 +252,7 @@ def compute_blocker_expiry(snapshot: Snapshot, blocker: Finding) -> datetime | N
         return snapshot.now + (hold.until - snapshot.earliest_now) + VAULT_CLOCK_RESOLUTION
     if blocker.reason in _ROUTINE_BLOCKERS and served is not None:
         # None of these findings blocks the replacement of a key that is about to expire.
-        renewal_time = compute_renewal_time(snapshot.target, served)
+        renewal_time = compute_renewal_time(snapshot.target, served.minted_at, served.expires_at)
         if renewal_time is not None and renewal_time > snapshot.vault_now:
             return snapshot.now + (renewal_time - snapshot.vault_now) + VAULT_CLOCK_RESOLUTION
     return None

@@ -22,6 +22,7 @@ from rotator.core.formatting import (
 from rotator.core.keys.model import KeySelfInfo
 from rotator.core.model.actions import Finding
 from rotator.core.model.expiry import find_legacy_access_end, format_end_access_hint
+from rotator.core.planner.key_problems import find_key_problem
 from rotator.core.planner.status import count_customers
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.spending.thresholds import compute_budget_usage
@@ -74,7 +75,7 @@ def check_served_keys(
         return
     # In a large group, only the named customers have a row, and `report.rows` lacks them.
     rows = {row.target.name: row for row in (*report.rows, *named_rows)}.values()
-    key_problems = {row.target.name: found for row in rows if (found := _find_key_problem(row))}
+    key_problems = {row.target.name: found for row in rows if (found := _check_key(row))}
     problems = [
         *key_problems.values(),
         *_check_operator_findings(row for row in rows if row.target.name not in key_problems),
@@ -187,74 +188,17 @@ def _check_limits(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
                 yield CheckResult(_CHECK_NAME, True, detail, finding.detail, warning=True)
 
 
-def _find_key_problem(row: StatusRow) -> CheckResult | None:
-    """Return the most serious problem with the key that a target's applications get, or None.
-
-    An unreadable target, a rejected key, a management key or an empty field is a failure. A
-    compromised or expiring key that still works is a warning.
-    """
-    name = row.target.name
-    status = row.view
-    status_hint = f"`rotator status {name}` shows details"
+def _check_key(row: StatusRow) -> CheckResult | None:
+    """Return a result if a target is unreadable, or if its key has a problem."""
     if row.error is not None:
         hint = suggest_fix(row.error, "its `secret`")
-        return CheckResult(_CHECK_NAME, False, f"{name}: {row.error.summary}", hint)
-    has_next_step = row.plan.action is not None or row.plan.needs
-    if row.state is TargetState.REFUSED:
-        rejection = next(
-            finding for finding in status.findings if finding.state is TargetState.REFUSED
-        )
-        hint = (
-            "`rotator run --once` fixes it now"
-            if has_next_step
-            else rejection.detail or status_hint
-        )
-        cause = (
-            rejection.reason.meaning if rejection in row.plan.findings else status.consumer_impact
-        )
-        put_back = status.ledger.put_back if status.ledger is not None else None
-        if put_back is not None and put_back.hash == rejection.key:
-            cause += f" It is an old key that was written back into {row.target.secret}."
-        return CheckResult(_CHECK_NAME, False, f"{name}: {cause}", hint, attention=True)
-    foreign = status.ledger.foreign if status.ledger is not None else None
-    if foreign is not None and foreign.manages:
-        detail = (
-            f"the value of {name} is a management key: anyone who can read it can delete all keys"
-        )
-        return CheckResult(
-            _CHECK_NAME,
-            False,
-            detail,
-            f"`rotator status {name}` shows how to fix it",
-            attention=True,
-        )
-    if row.state is TargetState.UNREADABLE and row.has_working_key is False:
-        detail = f"{name}: its key does not work, and rotator cannot read the target's ledger"
-        return CheckResult(_CHECK_NAME, False, detail, status_hint, attention=True)
-    is_empty = status.ledger is not None and status.served is None and not row.has_working_key
-    if is_empty and foreign is None and status.target.access is AccessState.ACTIVE:
-        detail = f"{name}: its field is empty, so applications get no key"
-        hint = "`rotator run --once` creates a key" if has_next_step else status_hint
-        return CheckResult(_CHECK_NAME, False, detail, hint, attention=True)
-    is_leaked = any(finding.reason is Reason.PUT_BACK_COMPROMISED for finding in status.findings)
-    if (
-        status.served is not None
-        and (is_leaked or status.served.compromised)
-        and not status.rejections
-    ):
-        detail = f"{name}: its served key is compromised, and is not replaced yet"
-        hint = f"`rotator rotate {name} --compromised` replaces it; `rotator leaked` revokes it even without a replacement"
-        return CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
-    if (
-        row.plan.reason is Reason.EXPIRING
-        and status.served
-        and (expires_at := status.served.expires_at)
-    ):
-        detail = f"{name}: its key expires on {expires_at:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
-        return CheckResult(
-            _CHECK_NAME, True, detail, "`rotator run --once` replaces it now", warning=True
-        )
-    return None
+        return CheckResult(_CHECK_NAME, False, f"{row.target.name}: {row.error.summary}", hint)
+    problem = find_key_problem(row.view, row.plan, has_working_key=row.has_working_key)
+    if problem is None:
+        return None
+    if problem.is_failure:
+        return CheckResult(_CHECK_NAME, False, problem.detail, problem.advice, attention=True)
+    return CheckResult(_CHECK_NAME, True, problem.detail, problem.advice, warning=True)
 
 
 def _check_operator_findings(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:

@@ -1,0 +1,70 @@
+"""Decides from a target's status whether its applications get a key that they can rely on."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from rotator.core.model.actions import Plan
+from rotator.core.planner.status import TargetStatus
+from rotator.core.reasons import Reason, TargetState
+from rotator.core.target import AccessState
+
+
+@dataclass(frozen=True, slots=True)
+class KeyProblem:
+    """A problem with a target's key, and the next step. Unless it is a failure, the key works."""
+
+    detail: str
+    advice: str
+    is_failure: bool = True
+
+
+def find_key_problem(
+    status: TargetStatus, plan: Plan, *, has_working_key: bool | None
+) -> KeyProblem | None:
+    """Return the most serious problem with the key that a target's applications get, or None.
+
+    A rejected key, a management key or an empty field is a failure. A compromised or expiring key
+    that still works is not.
+
+    Args:
+        has_working_key: whether the field has a working key, whatever the ledger says, or None if
+            that is unknown.
+    """
+    name = status.target.name
+    ledger = status.ledger
+    served = status.served
+    status_hint = f"`rotator status {name}` shows details"
+    has_next_step = plan.action is not None or plan.needs
+    if status.state is TargetState.REFUSED:
+        rejection = next(
+            finding for finding in status.findings if finding.state is TargetState.REFUSED
+        )
+        hint = "`rotator run --once` fixes it now" if has_next_step else rejection.detail
+        cause = rejection.reason.meaning if rejection in plan.findings else status.consumer_impact
+        put_back = ledger.put_back if ledger is not None else None
+        if put_back is not None and put_back.hash == rejection.key:
+            cause += f" It is an old key that was written back into {status.target.secret}."
+        return KeyProblem(f"{name}: {cause}", hint or status_hint)
+    foreign = ledger.foreign if ledger is not None else None
+    if foreign is not None and foreign.manages:
+        detail = (
+            f"the value of {name} is a management key: anyone who can read it can delete all keys"
+        )
+        return KeyProblem(detail, f"`rotator status {name}` shows how to fix it")
+    if status.state is TargetState.UNREADABLE and has_working_key is False:
+        detail = f"{name}: its key does not work, and rotator cannot read the target's ledger"
+        return KeyProblem(detail, status_hint)
+    is_empty = ledger is not None and served is None and not has_working_key
+    if is_empty and foreign is None and status.target.access is AccessState.ACTIVE:
+        hint = "`rotator run --once` creates a key" if has_next_step else status_hint
+        return KeyProblem(f"{name}: its field is empty, so applications get no key", hint)
+    is_leaked = any(finding.reason is Reason.PUT_BACK_COMPROMISED for finding in status.findings)
+    if served is not None and (is_leaked or served.compromised) and not status.rejections:
+        detail = f"{name}: its served key is compromised, and is not replaced yet"
+        hint = f"`rotator rotate {name} --compromised` replaces it; `rotator leaked` revokes it even without a replacement"
+        return KeyProblem(detail, hint, is_failure=False)
+    if plan.reason is Reason.EXPIRING and served and (expires_at := served.expires_at):
+        detail = f"{name}: its key expires on {expires_at:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
+        return KeyProblem(detail, "`rotator run --once` replaces it now", is_failure=False)
+    return None
