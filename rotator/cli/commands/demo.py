@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import sys
+import threading
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import click
 
 from rotator.cli import exit_codes
+from rotator.cli.app import cli
 from rotator.cli.output import echo, print_json
 
 
@@ -41,16 +45,17 @@ def demo(*, seconds: int, keep: Path | None, as_json: bool) -> int:
       rotator demo --seconds 60
       rotator demo --keep demo && rotator audit verify demo/audit.jsonl
     """
-    from rotator.sandbox.demo.run import run_demo
+    from rotator.sandbox.demo.run import Program, run_demo
     from rotator.sandbox.demo.screen import Screen, create_screen
     from rotator.sandbox.demo.story import NEXT_STEPS, describe_result
 
+    program = Program(partial(cli, standalone_mode=False), (sys.executable, "-m", __name__))
     with ExitStack() as stack:
         if keep is None:
             folder = Path(stack.enter_context(TemporaryDirectory(prefix="rotator-demo-")))
         else:
             folder = _create_empty_directory(keep)
-        result = run_demo(folder, seconds, Screen() if as_json else create_screen())
+        result = run_demo(folder, seconds, Screen() if as_json else create_screen(), program)
     if as_json:
         print_json(result.to_json())
     else:
@@ -80,3 +85,10 @@ def _create_empty_directory(path: Path) -> Path:
             f"cannot write to {path}: {error.strerror}; give --keep another directory"
         ) from None
     return path.resolve()
+
+
+if __name__ == "__main__":  # The demo's daemon, which must not outlive the demo.
+    from rotator.sandbox.demo.daemon import exit_when_stdin_closes
+
+    threading.Thread(target=exit_when_stdin_closes, daemon=True).start()
+    cli(["--config", sys.argv[1], "run"], prog_name="rotator")

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
-import threading
+from collections.abc import Sequence
 from pathlib import Path
 
 import rotator
 
 
 class Daemon:
-    """A ``rotator run`` child process that can be killed and started again."""
+    """A ``rotator run`` child process that can be killed and started again.
 
-    def __init__(self, config: Path, log: Path) -> None:
-        self._config = config
+    The process that `command` starts must call `exit_when_stdin_closes` in a thread.
+    """
+
+    def __init__(self, command: Sequence[str], log: Path) -> None:
+        self._command = command
         self._log = log
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -23,7 +25,7 @@ class Daemon:
         """Start the daemon in its own session, so that Ctrl-C reaches only the demo."""
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "rotator.sandbox.demo.daemon", str(self._config)],
+                self._command,
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
@@ -58,15 +60,8 @@ class Daemon:
             self.kill()
 
 
-def _exit_when_stdin_closes() -> None:
+def exit_when_stdin_closes() -> None:
     """Exit when standard input is closed, which happens even if the demo process is killed."""
     while os.read(0, 1):
         pass
     os._exit(1)
-
-
-if __name__ == "__main__":
-    from rotator.cli.app import cli
-
-    threading.Thread(target=_exit_when_stdin_closes, daemon=True).start()
-    cli(["--config", sys.argv[1], "run"], prog_name="rotator")

@@ -5,15 +5,14 @@ from __future__ import annotations
 import json
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, redirect_stdout
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from io import StringIO
 from pathlib import Path
 from typing import Any
 
-from rotator.cli.app import cli
 from rotator.core.keys.marker import parse_marker
 from rotator.sandbox.config import AUDIT_FILE_NAME, write_config
 from rotator.sandbox.demo.audit_events import (
@@ -40,7 +39,20 @@ _MAX_OVERTIME_SECONDS = 40.0
 """The extra seconds that a slow machine gets until every target has had an old key deleted."""
 
 
-def run_demo(folder: Path, seconds: int, screen: Screen) -> DemoResult:
+@dataclass(frozen=True, slots=True)
+class Program:
+    """The program that the demo drives.
+
+    Attributes:
+        call: runs a command in this process, given its arguments.
+        daemon_command: starts a `Daemon`, once the configuration's path is appended.
+    """
+
+    call: Callable[[list[str]], object]
+    daemon_command: Sequence[str]
+
+
+def run_demo(folder: Path, seconds: int, screen: Screen, program: Program) -> DemoResult:
     """Run the demo, and return its counts and problems.
 
     The configuration, audit trail and log are written to the empty directory `folder`. The demo
@@ -48,22 +60,25 @@ def run_demo(folder: Path, seconds: int, screen: Screen) -> DemoResult:
     15 `seconds`, the daemon is killed and restarted once.
     """
     with ExitStack() as stack:
-        return _Demo(stack, folder, seconds, screen).run()
+        return _Demo(stack, folder, seconds, screen, program).run()
 
 
 class _Demo:
     """One run of the demo: the sandbox, the applications, the daemon and the display."""
 
-    def __init__(self, stack: ExitStack, folder: Path, seconds: int, screen: Screen) -> None:
+    def __init__(
+        self, stack: ExitStack, folder: Path, seconds: int, screen: Screen, program: Program
+    ) -> None:
         """Start the sandbox and the applications, and catch signals, until `stack` closes."""
         self._seconds = seconds
+        self._program = program
         self._sandbox = stack.enter_context(Sandbox())
         create_initial_keys(self._sandbox)
         self._config = write_config(self._sandbox, folder, SETTINGS)
         self._audit = folder / AUDIT_FILE_NAME
         self._trail = AuditFollower(self._audit)
         self._applications = stack.enter_context(create_consumers(self._sandbox))
-        self._daemon = Daemon(self._config, folder / "daemon.log")
+        self._daemon = Daemon([*program.daemon_command, str(self._config)], folder / "daemon.log")
         stack.callback(self._daemon.kill)
         self._start = time.monotonic()
         self._screen = screen
@@ -129,7 +144,7 @@ class _Demo:
         """Run ``rotator status --json`` in this process and redraw the display from its output."""
         output = StringIO()
         with redirect_stdout(output):
-            cli(["--config", str(self._config), "status", "--json"], standalone_mode=False)
+            self._program.call(["--config", str(self._config), "status", "--json"])
         if output.getvalue():
             targets = json.loads(output.getvalue())["targets"]
             self._targets = {target["name"]: target for target in targets}

@@ -14,7 +14,7 @@ from rich.console import Console, Group
 from rich.live import Live
 from rich.text import Text
 
-from rotator.cli.output import escape_controls
+from rotator.redaction import escape_control_characters
 from rotator.sandbox.consumers import Report
 from rotator.sandbox.demo.audit_events import SHORT_HASH_LENGTH, DemoEvent
 from rotator.sandbox.demo.story import EVENT_LEGEND, INTRODUCTION, STAGE_LABELS, STAGE_LEGEND, WIDTH
@@ -71,7 +71,7 @@ class Screen:
     def format_event(self, event: DemoEvent) -> str:
         """Format an event as one line, with control characters escaped."""
         seconds = max(0.0, (event.at - self.start).total_seconds())
-        return escape_controls(
+        return escape_control_characters(
             _format_row(f"{seconds:.1f}s", event.target, event.what, event.key, event.note)
         )
 
