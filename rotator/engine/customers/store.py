@@ -40,8 +40,8 @@ from rotator.core.ledger.unknown_fields import merge_preserving_unknown_fields
 from rotator.core.reasons import Reason
 from rotator.core.secret_size import MAX_SECRET_BYTES_ON_CONSUL
 from rotator.core.target import parse_customer_ref
-from rotator.engine.context import Context, ledger_document_name
-from rotator.engine.observation.observe import parse_ledger_record
+from rotator.engine.context import Context
+from rotator.engine.observation.observe import read_ledger
 from rotator.engine.storage.audit import run_audited
 from rotator.engine.usage import fetch_workspace_spending
 from rotator.errors import (
@@ -567,9 +567,7 @@ def sync_roster_with_usage(
             spent[customer_id] = reading + spent[customer_id] if customer_id in spent else reading
     # The stored usage drops a customer who has had no key for two months. The ledger does not.
     for customer_id in over_max_ids:
-        ledger = parse_ledger_record(
-            context.ledgers.read(ledger_document_name(f"{group.name}/{customer_id}"))
-        ).ledger
+        ledger = read_ledger(context.ledgers, f"{group.name}/{customer_id}")
         if ledger is not None and (deleted_spending := ledger.deleted_spending) is not None:
             spent[customer_id] = max(
                 spent.get(customer_id, deleted_spending),

@@ -16,8 +16,8 @@ from rotator.core.customers.settings import Customer
 from rotator.core.keys.discovery import KeyLocation, ProposedTarget
 from rotator.core.keys.model import IssuedKey
 from rotator.core.target import SecretRef
-from rotator.engine.context import ledger_document_name, walk_documents
-from rotator.engine.observation.observe import parse_ledger_record
+from rotator.engine.context import walk_documents
+from rotator.engine.observation.observe import read_ledger
 from rotator.ports import LedgerStore, SecretVersion
 
 _RECOVERED_GROUP_NOTE = (
@@ -106,7 +106,7 @@ def _sample_served_keys(
     for name in sorted(customers, key=has_own_limit.__getitem__):
         if has_own_limit[name] and found_any:
             return
-        ledger = parse_ledger_record(ledgers.read(ledger_document_name(f"{group}/{name}"))).ledger
+        ledger = read_ledger(ledgers, f"{group}/{name}")
         if ledger is not None and ledger.served is not None and ledger.served.hash in keys:
             before, _, after = f"{ledger.secret.path}/".rpartition(f"/{name}/")
             pattern = f"{before}/{CUSTOMER_PLACEHOLDER}/{after}".strip("/")

@@ -53,7 +53,7 @@ from rotator.engine.observation.known_files import observe_known_files
 from rotator.engine.storage.max_age_records import observe_max_age_record
 from rotator.engine.storage.usage_reports import load_usage
 from rotator.errors import STORE, RejectedError, ServiceError, TransientError
-from rotator.ports import LedgerRecord, SecretVersion
+from rotator.ports import LedgerRecord, LedgerStore, SecretVersion
 from rotator.secret import Secret, SecretFields
 
 
@@ -214,7 +214,7 @@ def _matches_former_name(context: Context, pattern: str, secret: SecretRef) -> b
         is_glob = any(character in pattern for character in "*?[")
         names = context.ledgers.names(ledger_document_name("")) if is_glob else (pattern,)
         ledgers = (
-            parse_ledger_record(context.ledgers.read(ledger_document_name(name))).ledger
+            read_ledger(context.ledgers, name)
             for name in names
             if "/" not in name and fnmatchcase(name, pattern)
         )
@@ -507,6 +507,11 @@ def observe_with_value(
     if snapshot.secret.live and not is_ledger_current:
         read_secret_value(context, observation)
     return observation
+
+
+def read_ledger(ledgers: LedgerStore, target: str) -> Ledger | None:
+    """Return a target's ledger, or None if it is missing or unusable. Raises `ServiceError`."""
+    return parse_ledger_record(ledgers.read(ledger_document_name(target))).ledger
 
 
 def parse_ledger_record(record: LedgerRecord, *, lenient: bool = False) -> ObservedLedger:

@@ -11,7 +11,7 @@ from rotator.core.target import Target, parse_customer_ref
 from rotator.engine.context import Context, ledger_document_name, log
 from rotator.engine.fleet.key_index import build_unconfigured_target
 from rotator.engine.observation.key_listing import AccountListing
-from rotator.engine.observation.observe import parse_ledger_record
+from rotator.engine.observation.observe import read_ledger
 from rotator.errors import ServiceError
 
 _MAX_REMOVED_CUSTOMERS = 200
@@ -61,7 +61,7 @@ def read_unconfigured_targets(context: Context, pattern: str) -> Iterator[Target
 def _read_ledger(context: Context, name: str) -> Ledger | None:
     """Read, index and return a ledger. None if it is missing, unusable or cannot be read."""
     try:
-        ledger = parse_ledger_record(context.ledgers.read(ledger_document_name(name))).ledger
+        ledger = read_ledger(context.ledgers, name)
     except (
         ServiceError
     ) as error:  # we may have no permission to read another configuration's target

@@ -13,8 +13,7 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.core.spending.thresholds import describe_exhausted_limit
 from rotator.core.target import AccessState, OverLimitAction
-from rotator.engine.context import ledger_document_name
-from rotator.engine.observation.observe import observe, parse_ledger_record, satisfy_needs
+from rotator.engine.observation.observe import observe, read_ledger, satisfy_needs
 from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation
@@ -106,7 +105,7 @@ def clear_manual_suspension(
     context = operation.context
     # The target's own ledger comes last, because a lock in a sibling also applies to this target.
     for name in (*sibling_targets, operation.name):
-        ledger = parse_ledger_record(context.ledgers.read(ledger_document_name(name))).ledger
+        ledger = read_ledger(context.ledgers, name)
         suspension = ledger.paused if ledger is not None else None
         if suspension is not None and suspension.by and (resume or not suspension.locked):
             edit = edits.SetDeactivation(None if resume else replace(suspension, by=""))

@@ -18,10 +18,7 @@ from rotator.core.ledger.model import ServedKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
-from rotator.engine.storage.documents import (
-    StoredDocument,
-    refresh_expiring_documents,
-)
+from rotator.engine.storage.documents import StoredDocument, refresh_expiring_documents
 from rotator.engine.storage.usage_reports import spend_document_name
 from rotator.errors import AuditUnavailableError, ServiceError
 

@@ -8,8 +8,7 @@ from itertools import chain
 from rotator.core.formatting import format_names
 from rotator.core.model.liveness import NOT_STARTED
 from rotator.core.reasons import Reason
-from rotator.engine.context import ledger_document_name
-from rotator.engine.observation.observe import parse_ledger_record
+from rotator.engine.observation.observe import read_ledger
 from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import ServiceError
 from rotator.services.health_check.result import CheckResult, suggest_fix
@@ -89,8 +88,7 @@ def _has_only_imported_keys(runtime: Runtime) -> bool:
     """Return whether rotator has neither created nor retired a key yet, as after `rotator add`."""
     try:
         for target in chain(runtime.config.targets, runtime.customers.targets()):
-            record = runtime.ledgers.read(ledger_document_name(target.name))
-            ledger = parse_ledger_record(record).ledger
+            ledger = read_ledger(runtime.ledgers, target.name)
             if ledger and (ledger.retiring or (ledger.served and ledger.served.minted_by_us)):
                 return False
     except ServiceError:  # The check of the targets reports the error.

@@ -26,7 +26,7 @@ from rotator.core.target import SecretRef
 from rotator.engine.context import ledger_document_name
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret, recover_groups
-from rotator.engine.observation.observe import parse_ledger_record
+from rotator.engine.observation.observe import read_ledger
 from rotator.ports import LedgerStore
 from rotator.secret import Secret, SecretFields
 from rotator.services.clock import current_time
@@ -287,7 +287,7 @@ def _list_old_keys(ledgers: LedgerStore) -> Iterator[tuple[tuple[str, str], str]
     for name in ledgers.names(ledger_document_name("")):
         if name.endswith("/"):
             continue  # a group of customers
-        ledger = parse_ledger_record(ledgers.read(ledger_document_name(name))).ledger
+        ledger = read_ledger(ledgers, name)
         if ledger is not None:
             for key in ledger.retiring:
                 yield (key.hash, ledger.secret.field), ledger.secret.path

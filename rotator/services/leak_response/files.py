@@ -10,9 +10,8 @@ from dataclasses import replace
 from rotator.core.model.application_files import ObservedFile
 from rotator.core.rules.known_files import list_keys_in_file
 from rotator.core.target import Target
-from rotator.engine.context import ledger_document_name
 from rotator.engine.observation.known_files import inspect_as_sources, read_optional_record
-from rotator.engine.observation.observe import parse_ledger_record
+from rotator.engine.observation.observe import read_ledger
 from rotator.engine.observation.removed_targets import read_unconfigured_targets
 from rotator.engine.storage.delivery_records import update_delivery_record
 from rotator.errors import AuditUnavailableError, ServiceError
@@ -82,8 +81,7 @@ class _FileSearch:
         if not self._scope.targets or not target.is_configured or file.path not in target.files:
             return ""
         with suppress(ServiceError, AuditUnavailableError):  # the manual repair works without this
-            record = context.ledgers.read(ledger_document_name(target.name))
-            if (ledger := parse_ledger_record(record).ledger) is None:
+            if (ledger := read_ledger(context.ledgers, target.name)) is None:
                 return ""
             if keys := list_keys_in_file(ledger, file):
                 is_old = keys[0].value_sha256 == digest and keys[0] is not ledger.served

@@ -34,11 +34,7 @@ from rotator.cli.config_lookup import find_default_config
 from rotator.cli.output import echo, warn
 from rotator.core.formatting import format_names
 from rotator.errors import ServiceError
-from rotator.services.init.access import (
-    fetch_account_keys,
-    has_vault_address,
-    resolve_access,
-)
+from rotator.services.init.access import fetch_account_keys, has_vault_address, resolve_access
 from rotator.services.init.embedded import (
     ImportRequest,
     OnlySkippedKeysError,
