@@ -8,7 +8,8 @@ can never be copied is left to `restrictions`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
+from dataclasses import replace
 from functools import partial
 
 from rotator.core.keys.attachments import (
@@ -36,6 +37,7 @@ from rotator.core.rules.attachment_inheritance import (
 from rotator.engine.actions.attempt import (
     ActionAttempt,
     ActionFailedError,
+    Candidate,
     acquire_write_permit,
     iter_retry_delays,
 )
@@ -58,6 +60,7 @@ from rotator.engine.observation.attachments import (
     update_cached_attachments,
 )
 from rotator.engine.observation.inheritance import (
+    PredecessorPolicies,
     compute_new_key_attachments,
     find_existing_predecessor,
     read_predecessor_listings,
@@ -87,25 +90,28 @@ _RETRY_DELAYS_SECONDS = (0.5, 1.0, 2.0, 4.0, 8.0)
 Attachments = tuple[Attachment, ...]
 
 
-def read_inherited_attachments(attempt: ActionAttempt) -> Attachments:
-    """Return the attachments for the next key: those of the old key, and the configured guardrail.
+def read_inherited_attachments(
+    attempt: ActionAttempt,
+) -> tuple[Attachments, frozenset[Restriction]]:
+    """Return the attachments for the next key, and the old key's opt-outs, which it cannot inherit.
 
-    The old key's opt-outs are stored in `attempt.missing_restrictions`.
+    The attachments are those of the old key, and the configured guardrail.
 
     Raises:
         ActionFailedError: the rotation is held, because the next key would lack an opt-out.
         ServiceError: the old key's attachments could not be read.
     """
     if (old_key := find_existing_predecessor(attempt.snapshot)) is None:
-        return _read_deleted_key_attachments(attempt, _READ_TIMEOUT_SECONDS)
+        return _read_deleted_key_attachments(attempt, _READ_TIMEOUT_SECONDS), frozenset()
     listings = read_predecessor_listings(
         attempt.context, attempt.snapshot, old_key, _READ_TIMEOUT_SECONDS, emergency=False
     )
-    policies_by_key = _read_guardrail_policies(attempt, old_key, listings, _READ_TIMEOUT_SECONDS)
-    hold_routine_rotation(attempt, attempt.missing_restrictions)
-    return compute_new_key_attachments(
-        attempt.snapshot.ledger, attempt.snapshot.target.key, listings, policies_by_key
+    policies = _read_guardrail_policies(attempt, old_key, listings, _READ_TIMEOUT_SECONDS)
+    hold_routine_rotation(attempt, policies.opt_outs)
+    attachments = compute_new_key_attachments(
+        attempt.snapshot.ledger, attempt.snapshot.target.key, listings, policies.by_key
     )
+    return attachments, policies.opt_outs
 
 
 def _read_deleted_key_attachments(attempt: ActionAttempt, timeout: float) -> Attachments:
@@ -127,34 +133,25 @@ def _read_deleted_key_attachments(attempt: ActionAttempt, timeout: float) -> Att
     return _get_recorded_attachments(attempt, get_key_attachments(listings, old_key.hash))
 
 
-def note_lost_predecessor(attempt: ActionAttempt, *, unguarded: bool) -> bool:
-    """If the old key can no longer be read, note which restrictions the new key may lack.
+def note_lost_predecessor(attempt: ActionAttempt, candidate: Candidate) -> Candidate:
+    """Return the candidate with the restrictions that it may lack if the old key cannot be read.
 
     This is best effort, and follows the create, which reveals a default workspace's id.
-
-    Args:
-        unguarded: whether a request about attachments has already failed in this attempt.
-
-    Returns:
-        Whether the key counts as unguarded, so that a repair follows.
     """
     if not is_predecessor_lost(attempt):
-        return unguarded
+        return candidate
     wait_budget = attempt.context.wait_budget
-    workspace = attempt.candidate_key.key.workspace_id
-    if not unguarded:
+    if not candidate.unguarded:
         try:
             with wait_budget.charge_wait(only_on_error=True):
                 timeout = wait_budget.attempt_timeout(_EMERGENCY_STEP_SECONDS)
-                attempt.missing_restrictions |= read_possibly_missing(
-                    attempt, workspace, attempt.attachments, timeout
-                )
+                workspace = candidate.key.workspace_id
+                missing = read_possibly_missing(attempt, workspace, candidate.attachments, timeout)
+                return candidate.with_missing(missing)
         except ServiceError as error:
             log.warning("target %s: %s", attempt.snapshot.target.name, error)
-        else:
-            return False
-    attempt.missing_restrictions |= LISTED_RESTRICTIONS  # the repair narrows them down
-    return True
+    # The repair of an unguarded key narrows these restrictions down.
+    return replace(candidate.with_missing(LISTED_RESTRICTIONS), unguarded=True)
 
 
 def _read_guardrail_policies(
@@ -164,8 +161,8 @@ def _read_guardrail_policies(
     timeout: float,
     *,
     emergency: bool = False,
-) -> Mapping[str, frozenset[Attachment]]:
-    """Return the policies by key hash, and add the old key's opt-outs to the missing restrictions.
+) -> PredecessorPolicies:
+    """Return the old key's policies and opt-outs, and warn if policies may not be read.
 
     Raises:
         ServiceError: see `read_predecessor_policies`.
@@ -179,8 +176,7 @@ def _read_guardrail_policies(
             "The management key may not read guardrail policies, so the new key lacks any that "
             f"the old key has: {POLICY_PERMISSION_ADVICE}.",
         )
-    attempt.missing_restrictions |= policies.opt_outs
-    return policies.by_key
+    return policies
 
 
 def _get_recorded_attachments(
@@ -198,7 +194,7 @@ def _get_recorded_attachments(
     return compute_next_key_attachments(ledger, settings, {old_key.hash: known})
 
 
-def attach_candidate(attempt: ActionAttempt, timeout: float) -> None:
+def attach_candidate(attempt: ActionAttempt, candidate: Candidate, timeout: float) -> None:
     """Give the candidate key its inherited attachments, and no policy that the old key has lost.
 
     Raises:
@@ -206,8 +202,8 @@ def attach_candidate(attempt: ActionAttempt, timeout: float) -> None:
     """
     clock = attempt.context.clock
     deadline = clock.monotonic() + timeout
-    key = attempt.candidate_key.key
-    attach_key(attempt, key.hash, key.workspace_id, attempt.attachments, timeout)
+    key = candidate.key
+    attach_key(attempt, key.hash, key.workspace_id, candidate.attachments, timeout)
     old_key = find_attachment_source(attempt.snapshot.ledger, attempt.snapshot.target.key)
     remaining = max(_MIN_TIMEOUT_SECONDS, deadline - clock.monotonic())
     _detach_removed_mirrors(attempt, old_key, key.hash, key.workspace_id, remaining)
@@ -306,75 +302,70 @@ def _sort_for_attaching(attachments: Iterable[Attachment]) -> list[Attachment]:
     )
 
 
-def attach_best_effort(attempt: ActionAttempt) -> bool:
+def attach_best_effort(attempt: ActionAttempt, candidate: Candidate) -> Candidate:
     """Give the candidate key as many inherited attachments as possible within a few seconds.
 
-    Errors from OpenRouter are only logged.
-
-    Returns:
-        Whether the key may still lack some attachments.
+    Returns the candidate with those attachments. An error from OpenRouter is only logged, and makes
+    the candidate `unguarded`.
     """
     wait_budget = attempt.context.wait_budget
-    may_be_incomplete = _inherit_best_effort(attempt)
-    if not attempt.attachments:
-        return may_be_incomplete
+    candidate = _inherit_best_effort(attempt, candidate)
+    if not candidate.attachments:
+        return candidate
     try:
         with wait_budget.charge_wait(only_on_error=True):
-            attach_candidate(attempt, wait_budget.attempt_timeout(_EMERGENCY_STEP_SECONDS))
+            timeout = wait_budget.attempt_timeout(_EMERGENCY_STEP_SECONDS)
+            attach_candidate(attempt, candidate, timeout)
     except ServiceError as error:
         log.warning("target %s: %s", attempt.snapshot.target.name, error)
-        may_be_incomplete = True
-    return may_be_incomplete
+        return replace(candidate, unguarded=True)
+    return candidate
 
 
-def _inherit_best_effort(attempt: ActionAttempt) -> bool:
-    """Read the inherited attachments into `attempt.attachments`, within a short timeout.
+def _inherit_best_effort(attempt: ActionAttempt, candidate: Candidate) -> Candidate:
+    """Return the candidate with the attachments that it inherits, read within a short timeout.
 
-    Returns whether a read failed, so that some attachments may be missing.
-
-    After a failed read, the attempt keeps what is known so far, at least from the ledger and the
-    cache.
+    After a failed read, the candidate is `unguarded`, and has what is known so far, at least from
+    the ledger and the cache.
     """
     clock = attempt.context.clock
     wait_budget = attempt.context.wait_budget
-    attempt.attachments = _get_recorded_attachments(attempt)
-    if find_attachment_source(attempt.snapshot.ledger, attempt.snapshot.target.key) is None:
-        return False
+    ledger = attempt.snapshot.ledger
+    settings = attempt.snapshot.target.key
+    attachments = _get_recorded_attachments(attempt)
+    if find_attachment_source(ledger, settings) is None:
+        return replace(candidate, attachments=attachments)
     timeout = wait_budget.attempt_timeout(_EMERGENCY_STEP_SECONDS)
     deadline = clock.monotonic() + timeout
 
     def remaining() -> float:
         return max(_MIN_TIMEOUT_SECONDS, deadline - clock.monotonic())
 
+    missing = candidate.missing_restrictions
     try:
         with wait_budget.charge_wait(only_on_error=True):
             if (old_key := find_existing_predecessor(attempt.snapshot)) is None:
-                attempt.attachments = _read_deleted_key_attachments(attempt, timeout)
-                return False
+                attachments = _read_deleted_key_attachments(attempt, timeout)
+                return replace(candidate, attachments=attachments)
             listings = read_predecessor_listings(
                 attempt.context, attempt.snapshot, old_key, timeout, emergency=True
             )
             # If no time is left for the policies, the key still gets what the listings show.
-            attempt.attachments = compute_new_key_attachments(
-                attempt.snapshot.ledger,
-                attempt.snapshot.target.key,
-                listings,
-                {old_key.hash: filter_policies(old_key.attached)},
-            )
-            policies_by_key = _read_guardrail_policies(
+            recorded = {old_key.hash: filter_policies(old_key.attached)}
+            attachments = compute_new_key_attachments(ledger, settings, listings, recorded)
+            policies = _read_guardrail_policies(
                 attempt, old_key, listings, remaining(), emergency=True
             )
-            attempt.attachments = compute_new_key_attachments(
-                attempt.snapshot.ledger, attempt.snapshot.target.key, listings, policies_by_key
-            )
+            attachments = compute_new_key_attachments(ledger, settings, listings, policies.by_key)
+            missing |= policies.opt_outs
             # The key of a rollback may have the same opt-outs already.
-            restored = attempt.snapshot.ledger.find_retiring_key(attempt.candidate_key.key.hash)
-            if restored is not None and attempt.missing_restrictions:
-                attempt.missing_restrictions -= _read_opt_outs(attempt, restored, remaining())
+            restored = ledger.find_retiring_key(candidate.key.hash)
+            if restored is not None and missing:
+                missing -= _read_opt_outs(attempt, restored, remaining())
     except ServiceError as error:
         log.warning("target %s: %s", attempt.snapshot.target.name, error)
-        return True
-    return False
+        candidate = replace(candidate, unguarded=True)
+    return replace(candidate, attachments=attachments, missing_restrictions=missing)
 
 
 def _read_opt_outs(

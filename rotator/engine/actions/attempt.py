@@ -22,7 +22,7 @@ from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
 from rotator.core.keys.attachments import Attachment
-from rotator.core.keys.model import EMPTY_MAPPING, intern_value
+from rotator.core.keys.model import EMPTY_MAPPING, IssuedKey, intern_value
 from rotator.core.keys.restrictions import Restriction
 from rotator.core.ledger.codec import encode_ledger
 from rotator.core.ledger.edits import (
@@ -66,8 +66,8 @@ from rotator.errors import (
     TransientError,
 )
 from rotator.events import Event, LedgerChange, Phase
-from rotator.ports import MintedKey, WrittenVersion
-from rotator.secret import SecretFields
+from rotator.ports import WrittenVersion
+from rotator.secret import Secret, SecretFields
 
 E = TypeVar("E", bound=Event)
 T = TypeVar("T")
@@ -128,6 +128,27 @@ class ActionFailedError(RotatorError):
         self.is_expected = is_expected
 
 
+@dataclass(frozen=True, slots=True)
+class Candidate:
+    """The key that a rotation or a rollback is about to publish.
+
+    Attributes:
+        attachments: the guardrail, policies and allowlists that the key gets or may have.
+        missing_restrictions: the restrictions of the old key that this key may lack for good.
+        unguarded: whether a request about attachments has failed, so that a repair must follow.
+    """
+
+    key: IssuedKey
+    secret: Secret
+    attachments: tuple[Attachment, ...] = ()
+    missing_restrictions: frozenset[Restriction] = frozenset()
+    unguarded: bool = False
+
+    def with_missing(self, restrictions: frozenset[Restriction]) -> Candidate:
+        """Return a copy that may also lack the given restrictions."""
+        return replace(self, missing_restrictions=self.missing_restrictions | restrictions)
+
+
 @dataclass(slots=True)
 class ActionAttempt:
     """One attempt to execute an action, with everything that it has learned and written so far.
@@ -141,11 +162,10 @@ class ActionAttempt:
         urgent: whether the action goes ahead of other targets' writes to OpenRouter.
         claim: the claim that this attempt acquired or took over, or None.
         claim_written_at: the monotonic time just before the claim was last written.
-        candidate: the key to publish, once it was created or read from an older secret version.
+        candidate_key: the key to publish, once it was created or read from an older secret
+            version. The audit events of ledger writes and the reconcile's report name it.
         written_secret: the secret version that this attempt wrote, or None.
         changed_keys: hashes of the keys that this attempt changed, or tried to, at OpenRouter.
-        attachments: the guardrail, policies and allowlists that the candidate gets or may have.
-        missing_restrictions: the restrictions of the old key that the candidate may lack for good.
         may_be_served: whether the response to a publish was lost, so that applications may have
             read the candidate.
         hook_results: the `published` hooks that this attempt ran successfully.
@@ -162,11 +182,9 @@ class ActionAttempt:
     urgent: bool = False
     claim: Claim | None = None
     claim_written_at: float = 0.0
-    candidate: MintedKey | None = None
+    candidate_key: IssuedKey | None = None
     written_secret: ObservedSecret | None = None
     changed_keys: tuple[str, ...] = ()
-    attachments: tuple[Attachment, ...] = ()
-    missing_restrictions: frozenset[Restriction] = frozenset()
     may_be_served: bool = False
     hook_results: tuple[HookResult, ...] = ()
     error: ActionFailedError | None = None
@@ -189,12 +207,6 @@ class ActionAttempt:
     def snapshot(self) -> Snapshot:
         """The snapshot that the plan was made from."""
         return self.observation.snapshot
-
-    @property
-    def candidate_key(self) -> MintedKey:
-        """The key to publish. Only valid after `candidate` is set."""
-        assert self.candidate is not None
-        return self.candidate
 
     @property
     def held_claim(self) -> Claim:
@@ -258,7 +270,7 @@ class ActionAttempt:
         It is retried only while the attempt holds a candidate key, because the plaintext of a new
         key exists only in memory and would be lost.
         """
-        return self.claim_seconds_left() if self.candidate is not None else 0.0
+        return self.claim_seconds_left() if self.candidate_key is not None else 0.0
 
     def acquire_claim(
         self,
@@ -511,7 +523,7 @@ class ActionAttempt:
             edit.audit_name,
             change=edit.audit_name,
             base_version=base_version,
-            key_hash=self.candidate.key.hash if self.candidate is not None else None,
+            key_hash=self.candidate_key.hash if self.candidate_key is not None else None,
         )
         ledger = replace(ledger, claim=self._preserve_claim_age(ledger.claim))
         if target.is_configured:

@@ -6,12 +6,11 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from rotator.core.keys.model import IssuedKey, NewKeySpec, fill_missing_fields, find_lost_settings
-from rotator.core.keys.restrictions import describe_restrictions, find_lost_attribution
+from rotator.core.keys.restrictions import Restriction, describe_restrictions, find_lost_attribution
 from rotator.core.planner.rotation import find_predecessor
-from rotator.engine.actions.attempt import ActionAttempt
+from rotator.engine.actions.attempt import ActionAttempt, Candidate
 from rotator.engine.context import Context, log
 from rotator.errors import RejectedError, ServiceError
-from rotator.ports import MintedKey
 
 CREATOR_ADVICE = (
     "if OpenRouter rejects the old key's creator, set `key.inherit_creator = false` "
@@ -57,7 +56,7 @@ def _is_personal_account(context: Context) -> bool:
 
 def create_key(
     attempt: ActionAttempt, spec: NewKeySpec, *, can_wait: bool
-) -> tuple[MintedKey, NewKeySpec]:
+) -> tuple[Candidate, NewKeySpec]:
     """Create a key, and return it with the specification that OpenRouter accepted.
 
     Unless the rotation `can_wait`, a request that is rejected as invalid is repeated without
@@ -83,9 +82,11 @@ def create_key(
             first_rejection = first_rejection or error
             request = fallback
         else:
+            candidate = Candidate(minted.key, minted.secret)
             if first_rejection is not None:
-                _report_omitted_fields(attempt, spec, request, minted.key, first_rejection)
-            return minted, request
+                lost = _report_omitted_fields(attempt, spec, request, minted.key, first_rejection)
+                candidate = candidate.with_missing(lost)
+            return candidate, request
 
 
 def _iter_fallbacks(spec: NewKeySpec) -> Iterator[NewKeySpec]:
@@ -113,16 +114,16 @@ def _report_omitted_fields(
     accepted: NewKeySpec,
     key: IssuedKey,
     rejection: RejectedError,
-) -> None:
-    """Report what a new key lacks. Tags restrict nothing, so their loss is only a warning."""
+) -> frozenset[Restriction]:
+    """Report what a new key lacks, and return the lost restrictions. Tags restrict nothing."""
     cause = rejection.detail.rstrip(".")
     if wanted.tags != accepted.tags:
         message = f"The new key has no tags, because OpenRouter rejected them: {cause}."
         report_not_inherited(attempt, message)
     if lost := find_lost_attribution(wanted, fill_missing_fields(accepted, key)):
-        attempt.missing_restrictions |= lost
         message = f"The new key was created without {describe_restrictions(lost)}, because OpenRouter rejected the first request: {cause}."
         report_not_inherited(attempt, message)
+    return lost
 
 
 def _add_rejection_advice(error: RejectedError, spec: NewKeySpec) -> RejectedError:
@@ -142,7 +143,7 @@ def _add_rejection_advice(error: RejectedError, spec: NewKeySpec) -> RejectedErr
     )
 
 
-def report_lost_settings(attempt: ActionAttempt, *, emergency: bool) -> None:
+def report_lost_settings(attempt: ActionAttempt, new_key: IssuedKey, *, emergency: bool) -> None:
     """Log each setting that the old key has and the new key lacks, once for each process.
 
     The warning is also kept for the command to print. Nothing is reported if the snapshot has no
@@ -156,7 +157,6 @@ def report_lost_settings(attempt: ActionAttempt, *, emergency: bool) -> None:
         return
     old_key = lookup.key
     warnings = context.fleet.inheritance
-    new_key = attempt.candidate_key.key
     if not warnings.has_unreported_settings(find_lost_settings(old_key, new_key)):
         return
     if not emergency:

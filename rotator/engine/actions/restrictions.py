@@ -120,14 +120,14 @@ def read_possibly_missing(
     return missing
 
 
-def record_missing_restrictions(attempt: ActionAttempt) -> None:
+def record_missing_restrictions(attempt: ActionAttempt, missing: frozenset[Restriction]) -> None:
     """Add the restrictions that the candidate may lack to those that await acknowledgment.
 
     Call this before the publish, so that a crash cannot leave the key served and unreported.
     """
-    if attempt.missing_restrictions:
+    if missing:
         recorded = get_missing_restrictions(attempt.snapshot.ledger)
-        attempt.edit_ledger(RecordMissingRestrictions(recorded | attempt.missing_restrictions))
+        attempt.edit_ledger(RecordMissingRestrictions(recorded | missing))
 
 
 def narrow_missing_restrictions(

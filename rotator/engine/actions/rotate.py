@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from datetime import datetime
 
 from rotator.core.keys.attachments import merge_attachments
 from rotator.core.keys.model import (
-    IssuedKey,
     NewKeySpec,
     describe_spec_mismatch,
     fill_missing_fields,
@@ -33,8 +33,8 @@ from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
 from rotator.core.rules.attachment_inheritance import resolve_configured_guardrail
 from rotator.core.rules.desired_state import is_compromised
 from rotator.core.rules.restrictions import can_wait_for_optional_fields
-from rotator.core.target import SecretRef
 from rotator.engine.actions.attach import (
+    Attachments,
     attach_best_effort,
     attach_candidate,
     note_lost_predecessor,
@@ -43,6 +43,7 @@ from rotator.engine.actions.attach import (
 from rotator.engine.actions.attempt import (
     ActionAttempt,
     ActionFailedError,
+    Candidate,
     acquire_write_permit,
     iter_retry_delays,
 )
@@ -71,7 +72,7 @@ from rotator.errors import (
     TransientError,
 )
 from rotator.events import KeyCreate, KeyEnable, KeyVerify, SecretPublish
-from rotator.ports import KeyIssuer, MintedKey, SecretVersion
+from rotator.ports import KeyIssuer, SecretVersion
 from rotator.secret import Secret, SecretFields
 
 _CREATE_REASON_OVERRIDES = {
@@ -103,7 +104,7 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
     is_served_key_unusable = attempt.urgent and attempt.reason is not Reason.EXPIRING
     emergency = is_served_key_unusable or action.mark_compromised is not None
     # Read before the claim, because this can take longer than the claim lasts.
-    attempt.attachments = () if emergency else read_inherited_attachments(attempt)
+    attachments, opt_outs = ((), frozenset()) if emergency else read_inherited_attachments(attempt)
     spec = adapt_to_account(attempt.context, action.new_key)
     _read_foreign_value(attempt)
     # The claim stores the nonce that is part of the new key's name. After a crash or a lost
@@ -111,30 +112,21 @@ def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
     attempt.acquire_claim(action.claim, mark_compromised=action.mark_compromised)
     _require_writable_secret(attempt)
     can_wait = not emergency and can_wait_for_optional_fields(attempt.snapshot, attempt.reason)
-    _create_new_key(attempt, spec, can_wait=can_wait)
+    candidate = _create_new_key(attempt, spec, attachments, can_wait=can_wait)
     if emergency:
-        unguarded = attach_best_effort(attempt)
+        candidate = attach_best_effort(attempt, candidate)
     else:
-        _attach_new_key(attempt)
-        unguarded = False
-    unguarded = note_lost_predecessor(attempt, unguarded=unguarded)
-    _verify_key(attempt)
-    attempt.missing_restrictions |= find_unknown_limit(attempt)
-    record_missing_restrictions(attempt)
+        _attach_new_key(attempt, candidate)
+    candidate = note_lost_predecessor(attempt, candidate)
+    _verify_key(attempt, candidate)
+    missing = candidate.missing_restrictions | opt_outs | find_unknown_limit(attempt)
+    record_missing_restrictions(attempt, missing)
     record_overwritten_key(attempt)
     # Publish before recording. The promotion starts the old key's grace period, which must not run
     # while applications can still read only the old key.
-    snapshot = _publish_key(attempt)
-    candidate = attempt.candidate_key
-    claimed_at = attempt.held_claim.started_at
-    digest = intern_value(candidate.secret.sha256())
-    served = build_served_key(snapshot, candidate.key, value_sha256=digest, claimed_at=claimed_at)
-    guardrail = resolve_configured_guardrail(attempt.snapshot.ledger, attempt.snapshot.target.key)
-    served = replace(served, attached=attempt.attachments, unguarded=unguarded, guardrail=guardrail)
-    _record_promotion(
-        attempt, edits.PromoteKey(keep_last_observed_version(snapshot.ledger, served))
-    )
-    report_lost_settings(attempt, emergency=emergency)
+    snapshot = _publish_key(attempt, candidate)
+    _record_promotion(attempt, _build_promotion(snapshot, candidate, attempt.held_claim.started_at))
+    report_lost_settings(attempt, candidate.key, emergency=emergency)
 
 
 def execute_rollback(attempt: ActionAttempt, action: RollBackKey) -> None:
@@ -147,7 +139,8 @@ def execute_rollback(attempt: ActionAttempt, action: RollBackKey) -> None:
         ActionFailedError, ServiceError: the rollback stopped at the step that the error names.
     """
     # Read the value first, so that nothing is changed if it is no longer available.
-    attempt.candidate = _read_previous_value(attempt, action)
+    candidate = _read_previous_value(attempt, action)
+    attempt.candidate_key = candidate.key
     if action.enable:
         acquire_write_permit(attempt)
     attempt.acquire_claim(action.claim)
@@ -155,12 +148,31 @@ def execute_rollback(attempt: ActionAttempt, action: RollBackKey) -> None:
     abort_on_conflicting_claim(attempt, ClaimKind.DISABLE, ClaimKind.DELETE)
     _require_writable_secret(attempt)
     if action.enable:
-        _enable_previous_key(attempt)
-    unguarded = attach_best_effort(attempt)
-    _verify_key(attempt)
-    record_missing_restrictions(attempt)
-    snapshot = _publish_key(attempt)
-    key = attempt.candidate_key.key
+        _enable_previous_key(attempt, candidate.key.hash)
+    candidate = attach_best_effort(attempt, candidate)
+    _verify_key(attempt, candidate)
+    record_missing_restrictions(attempt, candidate.missing_restrictions)
+    snapshot = _publish_key(attempt, candidate)
+    _record_promotion(attempt, _build_rollback_promotion(snapshot, candidate))
+
+
+def _build_promotion(
+    snapshot: Snapshot, candidate: Candidate, claimed_at: datetime
+) -> edits.PromoteKey:
+    """Return the ledger edit that records a new key as served."""
+    digest = intern_value(candidate.secret.sha256())
+    served = replace(
+        build_served_key(snapshot, candidate.key, value_sha256=digest, claimed_at=claimed_at),
+        attached=candidate.attachments,
+        unguarded=candidate.unguarded,
+        guardrail=resolve_configured_guardrail(snapshot.ledger, snapshot.target.key),
+    )
+    return edits.PromoteKey(keep_last_observed_version(snapshot.ledger, served))
+
+
+def _build_rollback_promotion(snapshot: Snapshot, candidate: Candidate) -> edits.PromoteKey:
+    """Return the ledger edit that records a retiring key as served again."""
+    key = candidate.key
     entry = snapshot.ledger.find_retiring_key(key.hash)
     # The planner rolls back only to a retiring key.
     assert entry is not None
@@ -169,14 +181,12 @@ def execute_rollback(attempt: ActionAttempt, action: RollBackKey) -> None:
         workspace=key.workspace_id or entry.workspace,
         expires_at=key.expires_at or entry.expires_at,
         terms=extract_key_terms(key) or entry.terms,
-        attached=tuple(sorted(merge_attachments(attempt.attachments, entry.attached))),
-        unguarded=unguarded,
+        attached=tuple(sorted(merge_attachments(candidate.attachments, entry.attached))),
+        unguarded=candidate.unguarded,
     )
     # A leaked key stays marked until the secret serves it, so that it is disabled again if the
     # rollback fails. Only a mark that existed when the rollback was planned is cleared.
-    _record_promotion(
-        attempt, edits.PromoteKey(served, Reason.PUT_ASIDE, clears_compromised=entry.compromised)
-    )
+    return edits.PromoteKey(served, Reason.PUT_ASIDE, clears_compromised=entry.compromised)
 
 
 def _require_still_compromised(attempt: ActionAttempt) -> None:
@@ -226,8 +236,10 @@ def _require_writable_secret(attempt: ActionAttempt) -> None:
         ) from None
 
 
-def _create_new_key(attempt: ActionAttempt, spec: NewKeySpec, *, can_wait: bool) -> None:
-    """Create the new key, check it against `spec`, and store it as the attempt's candidate.
+def _create_new_key(
+    attempt: ActionAttempt, spec: NewKeySpec, attachments: Attachments, *, can_wait: bool
+) -> Candidate:
+    """Create the new key, check it against `spec`, and return it as a candidate for `attachments`.
 
     A request with an unknown outcome is never repeated. It may take effect a minute later, and a
     retry would then create a second key.
@@ -251,53 +263,50 @@ def _create_new_key(attempt: ActionAttempt, spec: NewKeySpec, *, can_wait: bool)
         workspace_id=spec.workspace_id,
     )
 
-    def create() -> IssuedKey:
+    def create() -> Candidate:
         nonlocal spec
-        minted, spec = create_key(attempt, spec, can_wait=can_wait)
-        if minted.key.name != spec.name:
+        created, spec = create_key(attempt, spec, can_wait=can_wait)
+        if created.key.name != spec.name:
             # This is the response to a different request. If that key were taken for ours, it would
             # be abandoned and deleted.
             raise OutcomeUnknownError(
                 "openrouter", "create a key", "the response describes a different key"
             )
-        attempt.candidate = minted
-        return minted.key
+        attempt.candidate_key = created.key
+        return replace(created, attachments=attachments)
 
     try:
-        attempt.change_key(
+        candidate = attempt.change_key(
             event,
             create,
             retry_seconds=attempt.claim_seconds_left(),
-            outcome_fields=lambda key: {"key_hash": key.hash},
+            outcome_fields=lambda created: {"key_hash": created.key.hash},
             reason_overrides=_CREATE_REASON_OVERRIDES,
         )
     except ActionFailedError as error:
         if error.reason in CREATE_REJECTED_REASONS:
             context.rate_limiter.record_create_rejection(error.cause.detail)
         raise
-    minted = attempt.candidate_key
+    key = candidate.key
     claim = attempt.held_claim
     # A key that differs from the request must not be published: a higher limit would lift the old
     # one, and another workspace would hide the key from our listings.
-    if detail := describe_spec_mismatch(spec, minted.key):
-        if spec.creator_user_id is not None and minted.key.creator_user_id not in (
-            None,
-            spec.creator_user_id,
-        ):
+    if detail := describe_spec_mismatch(spec, key):
+        creator = spec.creator_user_id
+        if creator is not None and key.creator_user_id not in (None, creator):
             detail = f"{detail}; {CREATOR_ADVICE}"
-        raise ActionFailedError(
-            Reason.NOT_AS_ORDERED, detail, closing_edit=_build_abandon_edit(attempt)
-        )
-    attempt.candidate = replace(minted, key=fill_missing_fields(spec, minted.key))
-    digest = minted.secret.sha256()
-    if digest != minted.key.hash:
+        raise _build_abandon_error(attempt, candidate, Reason.NOT_AS_ORDERED, detail)
+    attempt.candidate_key = key = fill_missing_fields(spec, key)
+    digest = candidate.secret.sha256()
+    if digest != key.hash:
         # Recovery normally finds the key by the SHA-256 of the published value. This key has a
         # different hash, so the claim must link the two before the key is published.
         base = (claim.base_version, claim.base_created_time)
-        attempt.edit_ledger(edits.RenewClaim(*base, key=minted.key.hash, value_sha256=digest))
+        attempt.edit_ledger(edits.RenewClaim(*base, key=key.hash, value_sha256=digest))
+    return replace(candidate, key=key)
 
 
-def _attach_new_key(attempt: ActionAttempt) -> None:
+def _attach_new_key(attempt: ActionAttempt, candidate: Candidate) -> None:
     """Give the new key its inherited attachments, retrying until half of the claim has passed.
 
     A rejected attachment also starts the shared backoff for rejected creates.
@@ -306,18 +315,16 @@ def _attach_new_key(attempt: ActionAttempt) -> None:
         ActionFailedError: an attachment failed, and the key is abandoned.
     """
     try:
-        attach_candidate(attempt, attempt.claim_seconds_left(0.5))
+        attach_candidate(attempt, candidate, attempt.claim_seconds_left(0.5))
     except ServiceError as error:
         if isinstance(error, RejectedError):
             attempt.context.rate_limiter.record_create_rejection(str(error))
-        reason = Reason.NOT_GUARDED
-        retry_after = error.retry_after
-        raise ActionFailedError(
-            reason, str(error), retry_after=retry_after, closing_edit=_build_abandon_edit(attempt)
+        raise _build_abandon_error(
+            attempt, candidate, Reason.NOT_GUARDED, str(error), error.retry_after
         ) from None
 
 
-def _read_previous_value(attempt: ActionAttempt, action: RollBackKey) -> MintedKey:
+def _read_previous_value(attempt: ActionAttempt, action: RollBackKey) -> Candidate:
     """Return the key to roll back to, with its plaintext from an older version of the secret.
 
     Raises:
@@ -336,16 +343,15 @@ def _read_previous_value(attempt: ActionAttempt, action: RollBackKey) -> MintedK
     assert key is not None
     if value is None or value.sha256() != entry.value_sha256:
         raise ActionFailedError(Reason.VALUE_GONE, is_expected=True)
-    return MintedKey(key, value)
+    return Candidate(key, value)
 
 
-def _enable_previous_key(attempt: ActionAttempt) -> None:
+def _enable_previous_key(attempt: ActionAttempt, key_hash: str) -> None:
     """Enable the key to roll back to, under the rollback's claim.
 
     Raises:
         ActionFailedError: the request failed, or its outcome is unknown.
     """
-    key_hash = attempt.candidate_key.key.hash
     attempt.change_key(
         attempt.build_intent(KeyEnable, "enable", key_hash=key_hash),
         lambda: attempt.context.issuer.set_disabled(key_hash, disabled=False),
@@ -357,7 +363,18 @@ def _is_rollback(attempt: ActionAttempt) -> bool:
     return attempt.held_claim.kind is ClaimKind.ROLLBACK
 
 
-def _build_abandon_edit(attempt: ActionAttempt) -> edits.LedgerEdit:
+def _build_abandon_error(
+    attempt: ActionAttempt,
+    candidate: Candidate,
+    reason: Reason,
+    detail: str,
+    retry_after: float | None = None,
+) -> ActionFailedError:
+    edit = _build_abandon_edit(attempt, candidate)
+    return ActionFailedError(reason, detail, retry_after=retry_after, closing_edit=edit)
+
+
+def _build_abandon_edit(attempt: ActionAttempt, candidate: Candidate) -> edits.LedgerEdit:
     """Return the ledger edit that releases the claim and abandons the candidate key.
 
     A new key that cannot have been published is removed immediately. If the response to a publish
@@ -365,28 +382,33 @@ def _build_abandon_edit(attempt: ActionAttempt) -> edits.LedgerEdit:
     failed rollback restarts its grace period.
     """
     if _is_rollback(attempt):
-        return edits.RestartGrace(attempt.candidate_key.key.hash, attempt.latest_now())
+        return edits.RestartGrace(candidate.key.hash, attempt.latest_now())
     if attempt.may_be_served:
-        return edits.AddRetiringKeys((_build_retiring_entry(attempt, Reason.MAYBE_SERVED),))
+        entry = _build_retiring_entry(attempt, candidate, Reason.MAYBE_SERVED)
+        return edits.AddRetiringKeys((entry,))
     nonce = attempt.held_claim.nonce
     # A rotation's claim always has a nonce.
     assert nonce is not None
-    return edits.AbandonAttempt(nonce, _build_retiring_entry(attempt, Reason.NEVER_SERVED))
+    return edits.AbandonAttempt(
+        nonce, _build_retiring_entry(attempt, candidate, Reason.NEVER_SERVED)
+    )
 
 
-def _build_retiring_entry(attempt: ActionAttempt, reason: Reason) -> RetiringKey:
+def _build_retiring_entry(
+    attempt: ActionAttempt, candidate: Candidate, reason: Reason
+) -> RetiringKey:
     """Return the ledger entry that retires the candidate key, without storing it."""
     entry = build_retiring_key(
-        attempt.candidate_key.key,
+        candidate.key,
         attempt.snapshot.target.secret,
         since=attempt.latest_now(),
         why=reason,
-        value_sha256=attempt.candidate_key.secret.sha256(),
+        value_sha256=candidate.secret.sha256(),
     )
-    return replace(entry, attached=attempt.attachments)
+    return replace(entry, attached=candidate.attachments)
 
 
-def _verify_key(attempt: ActionAttempt) -> None:
+def _verify_key(attempt: ActionAttempt, candidate: Candidate) -> None:
     """Check that OpenRouter accepts the candidate key, retrying until half of the claim has passed.
 
     A key that was just created or enabled can take some time to be accepted.
@@ -395,7 +417,6 @@ def _verify_key(attempt: ActionAttempt) -> None:
         ActionFailedError: the key was not accepted, and is abandoned. If the served key fails the
             same check, the reason is an outage and not a bad key.
     """
-    candidate = attempt.candidate_key
     context = attempt.context
     event = attempt.build_intent(KeyVerify, "verify", key_hash=candidate.key.hash)
 
@@ -414,9 +435,7 @@ def _verify_key(attempt: ActionAttempt) -> None:
             Reason.OLD_KEY_REFUSED if _is_rollback(attempt) else Reason.NEW_KEY_REFUSED
         )
         reason = rejected_reason if _is_served_key_accepted(attempt) else Reason.OUTAGE
-        raise ActionFailedError(
-            reason, str(error), closing_edit=_build_abandon_edit(attempt)
-        ) from None
+        raise _build_abandon_error(attempt, candidate, reason, str(error)) from None
 
 
 def _probe_key(issuer: KeyIssuer, secret: Secret) -> ServiceError | None:
@@ -459,7 +478,7 @@ def _read_foreign_value(attempt: ActionAttempt) -> None:
         attempt.observation.secret_value = extract_key(fields, secret)
 
 
-def _publish_key(attempt: ActionAttempt) -> Snapshot:
+def _publish_key(attempt: ActionAttempt, candidate: Candidate) -> Snapshot:
     """Write the candidate key to the target's field, and return the snapshot with the new version.
 
     Conflicts and transient errors are retried while the claim has time left.
@@ -471,35 +490,32 @@ def _publish_key(attempt: ActionAttempt) -> Snapshot:
         ActionFailedError: the field was changed, Vault rejected the write, or conflicts persisted
             (the key is abandoned); or Vault stayed unavailable (the claim stays for recovery).
     """
-    secret = attempt.snapshot.target.secret
     delays = iter_retry_delays(_RETRY_DELAYS_SECONDS)
     conflicts = 0
     written: ObservedSecret | None = None
     while written is None:
         attempt.require_claim_time()
         try:
-            written = _write_key_to_secret(attempt, secret)
+            written = _write_key_to_secret(attempt, candidate)
         except CheckAndSetConflictError as error:
             conflicts += 1
             if conflicts >= _MAX_PUBLISH_CONFLICTS:
-                raise ActionFailedError(
-                    Reason.CONFLICT, str(error), closing_edit=_build_abandon_edit(attempt)
+                raise _build_abandon_error(
+                    attempt, candidate, Reason.CONFLICT, str(error)
                 ) from None
         except RejectedError as error:
-            raise ActionFailedError(
-                Reason.REFUSED, str(error), closing_edit=_build_abandon_edit(attempt)
-            ) from None
+            raise _build_abandon_error(attempt, candidate, Reason.REFUSED, str(error)) from None
         except (OutcomeUnknownError, TransientError) as error:
             # A retry is safe even after a lost response: it reads the secret first, and of two
             # writes that are based on the same version, only one can succeed.
             attempt.may_be_served |= isinstance(error, OutcomeUnknownError)
             _wait_for_vault(attempt, next(delays), error)
     attempt.written_secret = written
-    _confirm_publish(attempt, secret, written)
+    _confirm_publish(attempt, candidate, written)
     return replace(attempt.snapshot, now=attempt.context.clock.now(), secret=written)
 
 
-def _write_key_to_secret(attempt: ActionAttempt, secret: SecretRef) -> ObservedSecret:
+def _write_key_to_secret(attempt: ActionAttempt, candidate: Candidate) -> ObservedSecret:
     """Try once to publish: read the secret, set the target's field, and write it by check-and-set.
 
     The other fields of the secret are preserved.
@@ -507,21 +523,20 @@ def _write_key_to_secret(attempt: ActionAttempt, secret: SecretRef) -> ObservedS
     Returns the version that contains the key. If the current version already does, nothing is
     written. If the secret has changed since the claim, see `_rebase_claim_or_abandon`.
     """
+    secret = attempt.snapshot.target.secret
     current = attempt.context.secrets.read(secret.path)
-    if _contains_candidate_key(attempt.candidate_key, secret, current):
+    if field_contains_key(current.fields, secret, candidate.secret.sha256()):
         # An earlier try succeeded. Its response was lost, or a proxy repeated the request and
         # turned our own write into a conflict.
         return build_observed_secret(current, secret)
-    _rebase_claim_or_abandon(attempt, secret, current)
-    fields = (current.fields or SecretFields({})).with_key(
-        secret.field, attempt.candidate_key.secret
-    )
-    event_fields = {"key_hash": attempt.candidate_key.key.hash, "field": secret.field}
+    _rebase_claim_or_abandon(attempt, candidate, current)
+    fields = (current.fields or SecretFields({})).with_key(secret.field, candidate.secret)
+    event_fields = {"key_hash": candidate.key.hash, "field": secret.field}
     return attempt.write_secret(SecretPublish, "publish", fields, current.version, **event_fields)
 
 
 def _rebase_claim_or_abandon(
-    attempt: ActionAttempt, secret: SecretRef, current: SecretVersion
+    attempt: ActionAttempt, candidate: Candidate, current: SecretVersion
 ) -> None:
     """Base the claim on the secret's current version, unless the target's own field has changed.
 
@@ -533,6 +548,7 @@ def _rebase_claim_or_abandon(
     """
     if attempt.held_claim.is_based_on(current.version, current.created_time):
         return
+    secret = attempt.snapshot.target.secret
     value = extract_key(current.fields, secret)
     digest = value.sha256() if value is not None else None
     served = attempt.snapshot.ledger.served
@@ -540,22 +556,13 @@ def _rebase_claim_or_abandon(
     # The ledger keeps no digest of a foreign value, so any new version may have changed it.
     if had_foreign_value or digest != (served.value_sha256 if served is not None else None):
         detail = f"{secret} was changed while its key was being replaced"
-        raise ActionFailedError(
-            Reason.FIELD_CHANGED, detail, closing_edit=_build_abandon_edit(attempt)
-        )
+        raise _build_abandon_error(attempt, candidate, Reason.FIELD_CHANGED, detail)
     # This write also detects a takeover. If the new version is another process's fence, the claim
     # is no longer ours, and the write fails before we can publish on top of the fence.
     attempt.edit_ledger(edits.RenewClaim(current.version, current.created_time))
 
 
-def _contains_candidate_key(
-    candidate: MintedKey, secret: SecretRef, version: SecretVersion
-) -> bool:
-    """Return whether the field `secret` contains the candidate key in this version."""
-    return field_contains_key(version.fields, secret, candidate.secret.sha256())
-
-
-def _confirm_publish(attempt: ActionAttempt, secret: SecretRef, written: ObservedSecret) -> None:
+def _confirm_publish(attempt: ActionAttempt, candidate: Candidate, written: ObservedSecret) -> None:
     """Read the secret back and, if it contains the candidate key, record that in `written_secret`.
 
     Commands rely on this read to report that the key is served.
@@ -565,6 +572,8 @@ def _confirm_publish(attempt: ActionAttempt, secret: SecretRef, written: Observe
     Raises:
         ActionFailedError: the version that we wrote does not contain the key.
     """
+    secret = attempt.snapshot.target.secret
+    digest = candidate.secret.sha256()
     try:
         current = attempt.context.secrets.read(secret.path)
     except ServiceError:
@@ -573,12 +582,10 @@ def _confirm_publish(attempt: ActionAttempt, secret: SecretRef, written: Observe
     if current.version != written.version:
         # An older version is a stale read. A newer one is left to the next reconcile.
         return
-    if not _contains_candidate_key(attempt.candidate_key, secret, current):
+    if not field_contains_key(current.fields, secret, digest):
         detail = f"{secret} version {current.version} does not read back as it was written"
         raise ActionFailedError(Reason.PUBLISH_UNKNOWN, detail)
-    attempt.written_secret = replace(
-        written, value=ObservedValue(intern_value(attempt.candidate_key.secret.sha256()))
-    )
+    attempt.written_secret = replace(written, value=ObservedValue(intern_value(digest)))
 
 
 def _record_promotion(attempt: ActionAttempt, edit: edits.PromoteKey) -> None:

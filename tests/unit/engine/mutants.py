@@ -37,7 +37,7 @@ from rotator.core.target import AccessState, DeadlineAction, DrainPolicy, KeySet
 from rotator.engine import reconcile
 from rotator.engine.actions import attempt as attempts
 from rotator.engine.actions import deliver, recover, retire, rotate
-from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError, Candidate
 from rotator.engine.context import Context
 from rotator.engine.fleet.key_index import KeyIndex
 from rotator.engine.observation import key_listing, observe, resolve_plan
@@ -520,15 +520,17 @@ def ledger_without_check_and_set(patch: Patch) -> None:
 
 def promote_before_publish(patch: Patch) -> None:
     publish, record = rotate._publish_key, rotate._record_promotion
+    unpublished: dict[int, Candidate] = {}
 
-    def as_if_published(attempt: ActionAttempt) -> Snapshot:
+    def as_if_published(attempt: ActionAttempt, candidate: Candidate) -> Snapshot:
+        unpublished[id(attempt)] = candidate
         now = attempt.context.clock.now()
         secret = ObservedSecret(attempt.held_claim.base_version + 1, now, live=True)
         return replace(attempt.snapshot, now=now, secret=secret)
 
     def record_and_publish(attempt: ActionAttempt, edit: edits.PromoteKey) -> None:
         record(attempt, edit)
-        publish(attempt)
+        publish(attempt, unpublished.pop(id(attempt)))
 
     patch.setattr(rotate, "_publish_key", as_if_published)
     patch.setattr(rotate, "_record_promotion", record_and_publish)
@@ -691,9 +693,9 @@ def claim_released_immediately(patch: Patch) -> None:
     """Release the claim after a create without a response, instead of letting it expire."""
     original = rotate._create_new_key
 
-    def create(attempt: ActionAttempt, new: NewKeySpec, *, can_wait: bool) -> None:
+    def create(attempt: ActionAttempt, *args: Any, can_wait: bool) -> Candidate:
         try:
-            original(attempt, new, can_wait=can_wait)
+            return original(attempt, *args, can_wait=can_wait)
         except ActionFailedError as error:
             error.closing_edit = edits.ReleaseClaim()
             raise
@@ -739,7 +741,7 @@ def quarantine_from_the_claim(patch: Patch) -> None:
 def field_overwritten(patch: Patch) -> None:
     """Rebase the claim on the current version, even if an operator has changed the field."""
 
-    def check(attempt: ActionAttempt, secret: Any, read: Any) -> None:
+    def check(attempt: ActionAttempt, candidate: Candidate, read: Any) -> None:
         if not attempt.held_claim.is_based_on(read.version, read.created_time):
             attempt.edit_ledger(edits.RenewClaim(read.version, read.created_time))
 
