@@ -430,65 +430,14 @@ def advance_usage(
     """
     base = before or UsageSnapshot(at, {})
     marker_targets = {key_hash: name for name, hashes in marked.items() for key_hash in hashes}
-    targets_serving, targets_retiring = _index_targets_by_key(ledgers)
-    maybe_served = {
-        key_hash
-        for key_hash, names in (*targets_serving.items(), *targets_retiring.items())
-        if any(_may_have_been_served(ledgers[name], key_hash) for name in names)
-    }
     retention_start = _get_retention_start(at)
+    readings = _collect_key_readings(at, keys, ledgers, retention_start)
+    updated, attributed_to = _attribute_readings(base, readings, keys, ledgers, marker_targets)
+    increases = _sum_increases(base, at, updated, keys, ledgers, marker_targets)
     key_usage = {
         name: usage for name, usage in base.keys.items() if usage.spent.seen_at >= retention_start
     }
-    increases: dict[str, SpendingReading] = defaultdict(
-        lambda: SpendingReading(at, _ZERO_SPEND, _ZERO_SPEND)
-    )
-    attributed_to: dict[str, str] = {}
-    already_counted = set[str]()
-    if not base.keys:
-        # In the first snapshot, deleted keys are known only from the totals in the ledgers.
-        for name, ledger in ledgers.items():
-            already_counted |= {deleted_key.hash for deleted_key in ledger.deleted}
-            for total in (ledger.deleted_spending, ledger.uncounted):
-                if total is not None:
-                    increases[name] = total + increases[name]
-        for name, duplicate in _find_double_counted_spending(ledgers):
-            increases[name] -= duplicate
-    for key_hash, (spent, is_final) in _collect_key_readings(
-        at, keys, ledgers, retention_start
-    ).items():
-        previous = base.get_key_usage(key_hash)
-        marker_target = marker_targets.get(key_hash)
-        key = keys.get(key_hash)
-        if previous is not None and key is None and previous.spent.seen_at >= spent.seen_at:
-            continue
-        if previous is not None and _is_ahead(previous.spent, spent):
-            continue  # spending never decreases, so another process stored a newer reading
-        is_unused = not (spent.credits.total or spent.byok.total)
-        if (
-            previous is None
-            and is_unused
-            and marker_target in ledgers
-            and key_hash not in maybe_served
-        ):
-            # An interrupted rotation leaves such a key, and rotator deletes it without a record.
-            # If it were recorded here, it would then seem to have vanished with unknown spending.
-            continue
-        serving_names = targets_serving.get(key_hash, ())
-        names = serving_names or targets_retiring.get(key_hash, ())
-        target = previous.target if previous is not None else marker_target or UNMANAGED_KEYS_TARGET
-        if names and target not in names:
-            target = min(names)
-        attributed_to |= {name: target for name in serving_names if name != target}
-        key_usage[key_hash[:_HASH_PREFIX_CHARS]] = KeyUsage(target, spent, is_final)
-        if previous is not None:
-            if (previous.spent.credits, previous.spent.byok) != (spent.credits, spent.byok):
-                increases[previous.target] = (spent - previous.spent) + increases[previous.target]
-        elif key_hash not in already_counted:
-            created_at = key.created_at if key is not None and base.keys else None
-            is_new = created_at is None or created_at > base.observed_at - _CLOCK_TOLERANCE
-            name = marker_target or (target if is_new else UNMANAGED_KEYS_TARGET)
-            increases[name] = spent + increases[name]
+    key_usage |= {key_hash[:_HASH_PREFIX_CHARS]: usage for key_hash, usage in updated.items()}
     targets = _add_spending_deltas(
         base, increases, is_first_snapshot=bool(ledgers) and not base.keys
     )
@@ -503,6 +452,81 @@ def advance_usage(
         # readings of keys, a later listing would add those keys to the total a second time.
         key_usage = {}
     return UsageSnapshot(at, retained, keys=key_usage, attributed_to=attributed_to)
+
+
+def _attribute_readings(
+    base: UsageSnapshot,
+    readings: Mapping[str, tuple[SpendingReading, bool]],
+    keys: Mapping[str, IssuedKey],
+    ledgers: Mapping[str, Ledger],
+    marker_targets: Mapping[str, str],
+) -> tuple[dict[str, KeyUsage], dict[str, str]]:
+    """Return the readings to store, with their targets, by key hash; and `attributed_to`."""
+    serving, retiring = _index_targets_by_key(ledgers)
+    updated: dict[str, KeyUsage] = {}
+    attributed_to: dict[str, str] = {}
+    for key_hash, (spent, is_final) in readings.items():
+        serving_names = serving.get(key_hash, [])
+        retiring_names = retiring.get(key_hash, [])
+        if (previous := base.get_key_usage(key_hash)) is not None:
+            if _is_ahead(previous.spent, spent, is_listed=key_hash in keys):
+                continue
+            target = previous.target
+        else:
+            trackers = (ledgers[name] for name in serving_names + retiring_names)
+            if marker_targets.get(key_hash) in ledgers and _is_leftover(key_hash, spent, trackers):
+                continue
+            target = marker_targets.get(key_hash, UNMANAGED_KEYS_TARGET)
+        names = serving_names or retiring_names
+        if names and target not in names:
+            target = min(names)
+        updated[key_hash] = KeyUsage(target, spent, is_final)
+        attributed_to |= {name: target for name in serving_names if name != target}
+    return updated, attributed_to
+
+
+def _is_leftover(key_hash: str, spent: SpendingReading, ledgers: Iterable[Ledger]) -> bool:
+    """Return whether a key is unused, and none of the ledgers that track it has ever served it.
+
+    An interrupted rotation leaves such a key, and rotator deletes it without a record. If a snapshot
+    had the key, it would then seem to have vanished with unknown spending.
+    """
+    is_used = spent.credits.total or spent.byok.total
+    return not is_used and not any(_may_have_been_served(ledger, key_hash) for ledger in ledgers)
+
+
+def _sum_increases(
+    base: UsageSnapshot,
+    at: datetime,
+    updated: Mapping[str, KeyUsage],
+    keys: Mapping[str, IssuedKey],
+    ledgers: Mapping[str, Ledger],
+    marker_targets: Mapping[str, str],
+) -> Mapping[str, SpendingReading]:
+    """Return what each target has spent since `base`, given the `updated` readings by key hash."""
+    increases: dict[str, SpendingReading] = defaultdict(
+        lambda: SpendingReading(at, _ZERO_SPEND, _ZERO_SPEND)
+    )
+    already_counted = set[str]()
+    if not base.keys:
+        # In the first snapshot, deleted keys are known only from the totals in the ledgers.
+        for name, ledger in ledgers.items():
+            already_counted |= {deleted_key.hash for deleted_key in ledger.deleted}
+            for total in filter(None, (ledger.deleted_spending, ledger.uncounted)):
+                increases[name] = total + increases[name]
+        for name, duplicate in _find_double_counted_spending(ledgers):
+            increases[name] -= duplicate
+    for key_hash, usage in updated.items():
+        spent = usage.spent
+        if (previous := base.get_key_usage(key_hash)) is not None:
+            if (previous.spent.credits, previous.spent.byok) != (spent.credits, spent.byok):
+                increases[previous.target] = (spent - previous.spent) + increases[previous.target]
+        elif key_hash not in already_counted:
+            created_at = keys[key_hash].created_at if key_hash in keys and base.keys else None
+            is_new = created_at is None or created_at > base.observed_at - _CLOCK_TOLERANCE
+            name = marker_targets.get(key_hash, usage.target if is_new else UNMANAGED_KEYS_TARGET)
+            increases[name] = spent + increases[name]
+    return increases
 
 
 def _find_double_counted_spending(
@@ -524,10 +548,16 @@ def _find_double_counted_spending(
             yield name, earlier
 
 
-def _is_ahead(stored: SpendingReading, listed: SpendingReading) -> bool:
-    """Return whether a stored total exceeds a listed one, except by an old release's rounding."""
+def _is_ahead(stored: SpendingReading, reading: SpendingReading, *, is_listed: bool) -> bool:
+    """Return whether a key's stored reading supersedes one from the listing or from a ledger.
+
+    Spending never decreases, so a higher total means that another process stored a newer reading,
+    unless an old release's rounding explains the difference.
+    """
+    if not is_listed and stored.seen_at >= reading.seen_at:
+        return True
     stored_total = stored.credits.total or 0.0
-    total = listed.credits.total or 0.0
+    total = reading.credits.total or 0.0
     return stored_total > total and stored_total != _round_amount(total, _LEGACY_DECIMALS)
 
 
