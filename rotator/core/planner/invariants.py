@@ -38,11 +38,10 @@ Each `_check_*` function returns a description of the violated invariant, or Non
 from __future__ import annotations
 
 from collections.abc import Mapping
-from datetime import datetime
 from math import inf
 
 from rotator.core.ledger.edits import AbandonAttempt, CreateLedger, LedgerEdit, PromoteKey
-from rotator.core.ledger.model import Claim, ClaimKind, RemovalMode, RetiringKey, ServedKey
+from rotator.core.ledger.model import Claim, ClaimKind, RemovalMode, RetiringKey
 from rotator.core.model.actions import (
     Action,
     DeactivateKey,
@@ -66,8 +65,19 @@ from rotator.core.rules.drain import (
     get_retirement_policy,
 )
 from rotator.core.scheduling.schedule import get_min_rotation_age
-from rotator.core.target import AccessState, DeadlineAction, RotationPolicy
+from rotator.core.target import AccessState, DeadlineAction
 from rotator.errors import InvariantViolationError
+
+_CLAIM_KINDS = {
+    RotateKey: ClaimKind.ROTATE,
+    RollBackKey: ClaimKind.ROLLBACK,
+    DeactivateKey: ClaimKind.DISABLE,
+    WithdrawField: ClaimKind.FENCE,
+    FenceSecret: ClaimKind.FENCE,
+    DisableOldKey: ClaimKind.DISABLE,
+    DeleteOldKey: ClaimKind.DELETE,
+}
+"""The kind of claim that each action must acquire."""
 
 
 def assert_invariants(snapshot: Snapshot, action: Action | None) -> None:
@@ -84,85 +94,89 @@ def _find_violation(snapshot: Snapshot, action: Action) -> str | None:
     """Return a description of the first invariant that the action would violate, or None."""
     if snapshot.observed_ledger.error is not None:
         return "the ledger cannot be used"
-    is_deactivated = (
-        snapshot.observed_ledger.ledger is not None and snapshot.ledger.paused is not None
-    )
-    if is_deactivated and isinstance(action, RotateKey | RollBackKey | EnableServedKey):
+    if _is_deactivated(snapshot) and isinstance(action, RotateKey | RollBackKey | EnableServedKey):
         return "no key of a deactivated target may work"
+    if isinstance(action, FenceSecret) and not snapshot.secret.live:
+        return "there is no live version to write again"
+    return _check_claim(snapshot, action) or _check_action(snapshot, action)
+
+
+def _is_deactivated(snapshot: Snapshot) -> bool:
+    return snapshot.observed_ledger.ledger is not None and snapshot.ledger.paused is not None
+
+
+def _check_claim(snapshot: Snapshot, action: Action) -> str | None:
+    """Check that the action respects the target's claim, and acquires the right kind of claim."""
+    if isinstance(action, EnableServedKey | DeliverKey | RecoverClaim):
+        return None
+    if snapshot.claim is not None:
+        return "another change is in progress"
+    if isinstance(action, UpdateLedger | SetKeyLimit):
+        return None
+    kind = action.claim.kind
+    return (
+        None if kind is _CLAIM_KINDS[type(action)] else f"a {kind} claim does not allow this action"
+    )
+
+
+def _check_action(snapshot: Snapshot, action: Action) -> str | None:
+    """Check the invariants that are specific to the action's type."""
     match action:
         case UpdateLedger(edit):
-            in_progress = "another change is in progress" if snapshot.claim is not None else None
-            return in_progress or _check_ledger_edit(snapshot, edit)
+            return _check_ledger_edit(snapshot, edit)
         case EnableServedKey(key):
-            served = (
-                snapshot.observed_ledger.ledger.served if snapshot.observed_ledger.ledger else None
-            )
-            is_served = served is not None and served.hash == key
-            is_compromised = is_served and served is not None and served.compromised
-            if is_compromised or _is_compromised_in_peer_ledger(snapshot.peer_entries, key):
-                return "a key that leaked is not enabled"
-            return None if is_served else "only a served key is enabled"
+            return _check_enable(snapshot, key)
         case SetKeyLimit():
             return _check_limit_change(snapshot, action)
         case DeliverKey(key):
-            served = snapshot.ledger.served
-            if served is None or served.hash != key:
-                return "only the served key is delivered"
-            is_leaked_elsewhere = _is_compromised_in_peer_ledger(snapshot.peer_entries, key)
-            is_leaked = served.compromised or is_leaked_elsewhere
-            return "a key that leaked is not delivered" if is_leaked else None
+            return _check_delivery(snapshot, key)
         case RecoverClaim():
             return _check_claim_recovery(snapshot, action)
         case RotateKey(claim):
-            return _check_new_claim(snapshot, claim, ClaimKind.ROTATE) or _check_rotation(
-                snapshot.ledger.served, snapshot.target.policy, snapshot.vault_now, claim.reason
-            )
-        case RollBackKey(claim):
-            return _check_new_claim(snapshot, claim, ClaimKind.ROLLBACK) or _check_rollback(
-                snapshot, action
-            )
+            return _check_rotation(snapshot, claim.reason)
+        case RollBackKey():
+            return _check_rollback(snapshot, action)
         case DeactivateKey(claim):
-            return _check_new_claim(snapshot, claim, ClaimKind.DISABLE) or _check_deactivation(
-                snapshot, claim
-            )
-        case WithdrawField(claim):
-            has_ended = is_deactivated and snapshot.access is AccessState.ENDED
-            return _check_new_claim(snapshot, claim, ClaimKind.FENCE) or (
-                None if has_ended else "only the field of a target that has ended is removed"
-            )
-        case FenceSecret(claim):
-            if not snapshot.secret.live:
-                return "there is no live version to write again"
-            return _check_new_claim(snapshot, claim, ClaimKind.FENCE)
-        case DisableOldKey(claim):
-            return _check_new_claim(snapshot, claim, ClaimKind.DISABLE) or _check_removal(
-                snapshot, action
-            )
-        case DeleteOldKey(claim):
-            return _check_new_claim(snapshot, claim, ClaimKind.DELETE) or _check_removal(
-                snapshot, action
-            )
+            return _check_deactivation(snapshot, claim)
+        case WithdrawField():
+            has_ended = _is_deactivated(snapshot) and snapshot.access is AccessState.ENDED
+            return None if has_ended else "only the field of a target that has ended is removed"
+        case FenceSecret():
+            return None
+        case DisableOldKey() | DeleteOldKey():
+            return _check_removal(snapshot, action)
 
 
-def _check_rotation(
-    served: ServedKey | None, policy: RotationPolicy, vault_now: datetime, reason: Reason
-) -> str | None:
+def _check_enable(snapshot: Snapshot, key: str) -> str | None:
+    """Return why the key with this hash must not be enabled, or None if it may be."""
+    served = snapshot.served
+    is_served = served is not None and served.hash == key
+    is_compromised = is_served and served is not None and served.compromised
+    if is_compromised or _is_compromised_in_peer_ledger(snapshot.peer_entries, key):
+        return "a key that leaked is not enabled"
+    return None if is_served else "only a served key is enabled"
+
+
+def _check_delivery(snapshot: Snapshot, key: str) -> str | None:
+    """Return why the key with this hash must not be delivered, or None if it may be."""
+    served = snapshot.ledger.served
+    if served is None or served.hash != key:
+        return "only the served key is delivered"
+    is_leaked = served.compromised or _is_compromised_in_peer_ledger(snapshot.peer_entries, key)
+    return "a key that leaked is not delivered" if is_leaked else None
+
+
+def _check_rotation(snapshot: Snapshot, reason: Reason) -> str | None:
     """Return a violation if a scheduled rotation would replace a just-published key, else None.
 
     An adopted key is exempt, because it may be much older than its publication.
     """
+    served = snapshot.ledger.served
     if reason not in SCHEDULED_REASONS or served is None or served.claimed_at is None:
         return None
-    age = vault_now - served.published_at
-    is_too_young = -VAULT_CLOCK_RESOLUTION <= age < get_min_rotation_age(policy)
+    age = snapshot.vault_now - served.published_at
+    is_too_young = -VAULT_CLOCK_RESOLUTION <= age < get_min_rotation_age(snapshot.target.policy)
     return "the served key is younger than any schedule allows" if is_too_young else None
-
-
-def _check_new_claim(snapshot: Snapshot, claim: Claim, kind: ClaimKind) -> str | None:
-    """Return a violation if the target is claimed or the new claim is not of `kind`, else None."""
-    if snapshot.claim is not None:
-        return "another change is in progress"
-    return None if claim.kind is kind else f"a {claim.kind} claim does not allow this action"
 
 
 def _check_ledger_edit(snapshot: Snapshot, edit: LedgerEdit) -> str | None:
@@ -203,8 +217,6 @@ def _check_limit_change(snapshot: Snapshot, action: SetKeyLimit) -> str | None:
     """
     ledger = snapshot.observed_ledger.ledger
     configured_limit = snapshot.target.key.limit
-    if snapshot.claim is not None:
-        return "another change is in progress"
     if (
         ledger is None
         or not ledger.tracks_key(action.key)
