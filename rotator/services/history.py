@@ -138,54 +138,60 @@ def _collect_history(runtime: Runtime, names: Collection[str], since: datetime) 
         build_history_entries,
         merge_related_entries,
     )
-    from rotator.adapters.audit.reader import open_audit_history
+    from rotator.adapters.audit.reader import AuditHistory, open_audit_history
 
-    config = runtime.config
-    trail = open_audit_history(config.audit.path, since) if config.audit.path is not None else None
-    audit_entries = (
-        build_history_entries(trail.read_outcomes(names, REPORTED_LEDGER_CHANGES))
-        if trail is not None
-        else []
-    )
-    unreadable_files = trail.unreadable_files if trail is not None else {}
-    trail_start = trail.oldest_event_at if trail is not None else None
+    path = runtime.config.audit.path
+    trail = open_audit_history(path, since) if path is not None else AuditHistory()
+    audit_entries = build_history_entries(trail.read_outcomes(names, REPORTED_LEDGER_CHANGES))
+    trail_start = trail.oldest_event_at
     covers_period = trail_start is not None and trail_start <= since
-    is_complete = covers_period or (trail is not None and trail.is_complete)
+    is_complete = covers_period or trail.is_complete
 
-    audited = {entry.target for entry in audit_entries if entry.target is not None}
-    _validate_names(runtime, [name for name in names if name not in audited])
-    configured = {target.name for target in config.targets}
-    targets = set(names) or (audited if covers_period else audited | configured)
+    targets = _select_targets(runtime, names, audit_entries, covers_period=covers_period)
     too_many = len(targets) > _MAX_LEDGERS
     ledgers, vault_error = _read_ledgers(
         runtime, () if too_many else targets, all_versions=not is_complete
     )
-
-    older_entries = [
-        entry
-        for name, versions in ({} if covers_period else ledgers).items()
-        for entry in build_ledger_history(name, versions)
-        if since <= entry.at and (trail_start is None or entry.at < trail_start)
-    ]
+    older_entries = [] if covers_period else _build_older_entries(ledgers, since, trail_start)
     latest = {name: versions[-1] for name, versions in ledgers.items() if versions}
-    entries = [
-        *sorted(older_entries, key=lambda entry: entry.at),
-        *merge_related_entries(audit_entries, latest),
-    ]
+    entries = [*older_entries, *merge_related_entries(audit_entries, latest)]
 
     gap = None
-    if older_entries or not is_complete or unreadable_files:
+    if older_entries or not is_complete or trail.unreadable_files:
         gap = HistoryGap(
-            config.audit.path,
-            unreadable_files,
+            path,
+            trail.unreadable_files,
             trail_start,
             skipped_targets=len(targets) if too_many and not covers_period else 0,
             filled_from_ledgers=not covers_period and not too_many and vault_error is None,
         )
     has_no_source = trail_start is None and vault_error is not None
     # An empty result proves nothing if part of the audit trail could not be read.
-    inconclusive = has_no_source or (not entries and bool(unreadable_files))
+    inconclusive = has_no_source or (not entries and bool(trail.unreadable_files))
     return HistoryResult(entries, gap, vault_error, inconclusive)
+
+
+def _select_targets(
+    runtime: Runtime, names: Collection[str], entries: list[HistoryEntry], *, covers_period: bool
+) -> set[str]:
+    """Return the targets whose ledgers complement the audit trail's entries. Validates `names`."""
+    audited = {entry.target for entry in entries if entry.target is not None}
+    _validate_names(runtime, [name for name in names if name not in audited])
+    configured = {target.name for target in runtime.config.targets}
+    return set(names) or (audited if covers_period else audited | configured)
+
+
+def _build_older_entries(
+    ledgers: Mapping[str, list[Ledger]], since: datetime, trail_start: datetime | None
+) -> list[HistoryEntry]:
+    """Return the entries that the ledger versions imply before the audit trail, oldest first."""
+    entries = [
+        entry
+        for name, versions in ledgers.items()
+        for entry in build_ledger_history(name, versions)
+        if since <= entry.at and (trail_start is None or entry.at < trail_start)
+    ]
+    return sorted(entries, key=lambda entry: entry.at)
 
 
 def _validate_names(runtime: Runtime, names: Collection[str]) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Collection, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from itertools import islice
 from math import inf
@@ -52,6 +52,8 @@ _VERIFY_HINT = "run `rotator audit verify` on it"
 class AuditHistory:
     """The files of an audit trail that cover the period from a given time onwards.
 
+    The defaults describe an audit trail that is not written to a file.
+
     Attributes:
         since: the start of the period, formatted as in the audit trail.
         files: the files that may have events in the period, oldest first.
@@ -61,11 +63,11 @@ class AuditHistory:
             `read_outcomes` adds the files in which it finds problems.
     """
 
-    since: bytes
-    files: tuple[Path, ...]
-    oldest_event_at: datetime | None
-    is_complete: bool
-    unreadable_files: dict[str, str]
+    since: bytes = b""
+    files: tuple[Path, ...] = ()
+    oldest_event_at: datetime | None = None
+    is_complete: bool = False
+    unreadable_files: dict[str, str] = field(default_factory=dict)
 
     def read_outcomes(
         self,
