@@ -17,6 +17,9 @@ from rotator.services.add.state import StoredTarget, StoreState
 
 _MAX_REPORTED_KEYS = 10
 
+_OwnedMatches = list[tuple[StoredTarget, KeyMatch]]
+_SkippedMatches = list[tuple[KeyMatch, Problem]]
+
 
 @dataclass(frozen=True, slots=True)
 class Inventory:
@@ -130,42 +133,11 @@ def _assign_file(
         for target in targets
         if target.configured and find_same_file(file.path, target.configured.files)
     ]
-    owned: list[tuple[StoredTarget, KeyMatch]] = []
-    new: list[KeyMatch] = []
-    skipped: list[tuple[KeyMatch, Problem]] = []
-    for match in file.matches:
-        owners = inventory.find_owners(match.key_hash)
-        owner = max(
-            owners, key=lambda target: (target in listing, target.name == name), default=None
-        )
-        key = inventory.keys.get(match.key_hash)
-        if match.is_commented_out:
-            skipped.append(
-                (match, Problem("it is in a comment", "Name the file that sets the key"))
-            )
-        elif owner is not None:
-            owned.append((owner, match))
-        elif key is None:
-            is_reported = len(skipped) < _MAX_REPORTED_KEYS  # each description takes a request
-            skipped.append(
-                (match, inventory.describe_unlisted(match.key_hash) if is_reported else Problem(""))
-            )
-        elif problem := inventory.find_import_problem(key):
-            skipped.append((match, problem))
-        else:
-            new.append(match)
-    has_working_key = bool(new) or any(
-        not inventory.describe_defect(match.key_hash) for _, match in owned
-    )
-    present = {owner.name for owner, _ in owned}
-    for owner, match in owned:
-        defect = inventory.describe_defect(match.key_hash)
-        is_old = match.key_hash != owner.served_key
-        if defect and is_old and has_working_key and owner not in listing:
-            # The application uses another key, so replacing this one would hand out a live key.
-            skipped.append((match, Problem(f"it is an old key of {owner.name}, and {defect}")))
-        else:
-            result.by_target.setdefault(owner.name, []).append(match)
+    owned, new, skipped = _classify_matches(file, inventory, listing, name)
+    if new or any(not inventory.describe_defect(match.key_hash) for _, match in owned):
+        # The application uses a working key, so replacing an invalid one would hand out a live key.
+        owned, invalid = _separate_invalid_old_keys(owned, inventory, listing)
+        skipped += invalid
     problems = [(match.lines[0][0], problem) for match, problem in skipped[:_MAX_REPORTED_KEYS]]
     if not owned and not new:
         raise AddRefusedError(
@@ -179,8 +151,11 @@ def _assign_file(
         f"the key on line {line} of {file.path} is left alone, because {problem.cause}"
         for line, problem in problems
     ]
+    for owner, match in owned:
+        result.by_target.setdefault(owner.name, []).append(match)
     for match in new:
         result.by_new_key.setdefault(match.key_hash, []).append(match)
+    present = {owner.name for owner, _ in owned}
     keyless = [target.name for target in listing if target.name not in present]
     if keyless and new:
         _assign_takeover(file.path, keyless, new, name, result)
@@ -189,6 +164,51 @@ def _assign_file(
         for target in keyless
         if target not in result.takeovers
     ]
+
+
+def _classify_matches(
+    file: KeyFile, inventory: Inventory, listing: list[StoredTarget], name: str | None
+) -> tuple[_OwnedMatches, list[KeyMatch], _SkippedMatches]:
+    """Return a file's keys that have an owner, those that can be imported, and the unusable ones.
+
+    Of several owners, one in `listing` (which lists the file) is preferred, and then the named one.
+    """
+    owned: _OwnedMatches = []
+    new: list[KeyMatch] = []
+    skipped: _SkippedMatches = []
+    for match in file.matches:
+        if match.is_commented_out:
+            skipped.append(
+                (match, Problem("it is in a comment", "Name the file that sets the key"))
+            )
+        elif owners := inventory.find_owners(match.key_hash):
+            owner = max(owners, key=lambda target: (target in listing, target.name == name))
+            owned.append((owner, match))
+        elif (key := inventory.keys.get(match.key_hash)) is None:
+            is_reported = len(skipped) < _MAX_REPORTED_KEYS  # each description takes a request
+            skipped.append(
+                (match, inventory.describe_unlisted(match.key_hash) if is_reported else Problem(""))
+            )
+        elif problem := inventory.find_import_problem(key):
+            skipped.append((match, problem))
+        else:
+            new.append(match)
+    return owned, new, skipped
+
+
+def _separate_invalid_old_keys(
+    owned: _OwnedMatches, inventory: Inventory, listing: list[StoredTarget]
+) -> tuple[_OwnedMatches, _SkippedMatches]:
+    """Return the matches to keep, and the invalid old keys of targets that do not list the file."""
+    kept: _OwnedMatches = []
+    invalid: _SkippedMatches = []
+    for owner, match in owned:
+        defect = inventory.describe_defect(match.key_hash)
+        if defect and match.key_hash != owner.served_key and owner not in listing:
+            invalid.append((match, Problem(f"it is an old key of {owner.name}, and {defect}")))
+        else:
+            kept.append((owner, match))
+    return kept, invalid
 
 
 def _assign_takeover(
