@@ -53,7 +53,7 @@ destructive calls again after it has acquired the claim.
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger import edits
@@ -456,21 +456,30 @@ def _plan_rotation(snapshot: Snapshot) -> Plan:
     # An operator's request takes precedence, because its reason can bypass holds and backoff.
     reason = due_reason if is_requested else replace_reason or due_reason
     if reason is None:
-        wake_at = due.at if due is not None else None
-        access_ends = snapshot.target.key.ends
-        if wake_at is None and access_ends is not None:
-            wake_at = snapshot.now + (access_ends - snapshot.earliest_now)
-        wake_at = wake_at + VAULT_CLOCK_RESOLUTION if wake_at is not None else None
-        return Plan(Reason.NOT_DUE, findings=_collect_standing_findings(snapshot), wake_at=wake_at)
+        return _plan_not_due(snapshot, due.at if due is not None else None)
     if blocker := _find_rotation_blocker(snapshot, reason):
         findings = _merge_findings((blocker,), _collect_standing_findings(snapshot))
         return Plan(
             blocker.reason, findings=findings, wake_at=compute_blocker_expiry(snapshot, blocker)
         )
-    if (replace_reason or reason is Reason.PUT_BACK_COMPROMISED) and not is_requested:
-        rollback = _plan_auto_rollback(snapshot)
-        if rollback is not None:
-            return replace(rollback, reason=reason)
+    is_unusable = replace_reason is not None or reason is Reason.PUT_BACK_COMPROMISED
+    if is_unusable and not is_requested and (rollback := _plan_auto_rollback(snapshot)):
+        return replace(rollback, reason=reason)
+    urgent = replace_reason is not None or reason in EMERGENCY_REASONS or reason is Reason.EXPIRING
+    return _plan_new_key(snapshot, reason, urgent=urgent)
+
+
+def _plan_not_due(snapshot: Snapshot, due_at: datetime | None) -> Plan:
+    """Return an idle plan that wakes when the rotation is due, or else when the access ends."""
+    wake_at = due_at
+    if wake_at is None and (access_ends := snapshot.target.key.ends) is not None:
+        wake_at = snapshot.now + (access_ends - snapshot.earliest_now)
+    wake_at = wake_at + VAULT_CLOCK_RESOLUTION if wake_at is not None else None
+    return Plan(Reason.NOT_DUE, findings=_collect_standing_findings(snapshot), wake_at=wake_at)
+
+
+def _plan_new_key(snapshot: Snapshot, reason: Reason, *, urgent: bool) -> Plan:
+    """Return a plan to rotate, or first to fetch the settings that the new key inherits."""
     # The new key inherits its settings, so they come from a lookup and not from an older listing.
     predecessor = find_predecessor(snapshot.ledger)
     if predecessor is None and snapshot.listing is None and may_have_lost_predecessor(snapshot):
@@ -484,7 +493,6 @@ def _plan_rotation(snapshot: Snapshot) -> Plan:
     spec = build_new_key_spec(snapshot, old_key)
     if spec is None:
         return Plan.from_blocker(Finding(Reason.LIMIT_UNKNOWN))
-    urgent = replace_reason is not None or reason in EMERGENCY_REASONS or reason is Reason.EXPIRING
     return Plan(reason, build_rotate_action(snapshot, spec, reason), urgent=urgent)
 
 
