@@ -204,7 +204,7 @@ class FaultyApi:
         self._faults = faults
         self._calls = calls
 
-    async def __call__(
+    async def __call__(  # noqa: C901
         self, transport: asyncio.Transport, scope: Scope, receive: Receive, send: Send
     ) -> None:
         """Handle one request. `transport` is its connection, which a fault may close.

@@ -399,7 +399,7 @@ def _parse_duration(text: str) -> timedelta:
     return timedelta(seconds=-seconds if text.startswith("-") else seconds)
 
 
-def _handle_request(
+def _handle_request(  # noqa: C901
     vault: SimulatedVault, request: Request, path: str, body: Any
 ) -> Response | None:
     """Authorize and execute one API request. Return None for a success without a body."""

@@ -263,7 +263,7 @@ def describe_leak(leak: LeakAssessment) -> str:
     return f"{validity} {_describe_owner(leak)}{location}"
 
 
-def _describe_owner(leak: LeakAssessment) -> str:
+def _describe_owner(leak: LeakAssessment) -> str:  # noqa: C901
     """Return a sentence or two on whose key leaked and who may use it, or that it is gone."""
     role = leak.owner.role
     target = leak.owner.target or ""

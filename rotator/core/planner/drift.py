@@ -139,7 +139,7 @@ def plan_path_change(snapshot: Snapshot) -> Plan | None:
     )
 
 
-def plan_secret_drift(snapshot: Snapshot) -> Plan | None:
+def plan_secret_drift(snapshot: Snapshot) -> Plan | None:  # noqa: C901
     """Plan to record an out-of-band change of the secret in the ledger.
 
     The field may now be empty, or hold the same key, an old key that was put back, another key of

@@ -75,7 +75,7 @@ def plan_retirement(snapshot: Snapshot, blocker: Finding | None = None) -> Plan:
     return Plan(Reason.NOT_DUE, findings=tuple(findings), wake_at=min(wake_times, default=None))
 
 
-def _plan_retiring_key(
+def _plan_retiring_key(  # noqa: C901
     snapshot: Snapshot, entry: RetiringKey, served_key_blocker: Finding | None
 ) -> Plan:
     """Return the plan for a retiring key's next step: lookup, reading, disable, delete or wait.

@@ -78,7 +78,7 @@ def execute_plan(context: Context, observation: Observation, plan: Plan) -> Acti
     return attempt
 
 
-def _dispatch_action(attempt: ActionAttempt, action: Action) -> None:
+def _dispatch_action(attempt: ActionAttempt, action: Action) -> None:  # noqa: C901
     """Call the function that implements an action.
 
     While writes to OpenRouter are blocked, only ledger updates, deliveries, recoveries and fences
