@@ -31,7 +31,9 @@ class ProgressBar:
         """Show that `done` of `total` items are finished. 0 starts a task, and `total` ends it."""
         if total < _MIN_ITEMS or not sys.stderr.isatty() or os.environ.get("TERM") == "dumb":
             return
-        from rotator.services.clock import current_time  # imported lazily, to keep `--help` fast
+        from rotator.services.common.clock import (
+            current_time,  # imported lazily, to keep `--help` fast
+        )
 
         with self._lock:
             now = current_time().timestamp()

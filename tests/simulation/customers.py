@@ -41,7 +41,7 @@ from rotator.engine.resync import close_interrupted_intents, resync
 from rotator.errors import RotatorError
 from rotator.ports import MintedKey
 from rotator.secret import Secret
-from rotator.services import connection
+from rotator.services.common import connection
 from rotator.wiring import Runtime
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.clock import FakeClock

@@ -20,7 +20,11 @@ from rotator.cli.common.session import (
 from rotator.cli.output import echo, print_json, short_hash
 from rotator.config import Config
 from rotator.core.model.outcome import ResultCode
-from rotator.services.key_operations import AdoptionRequest, adopt_instance_keys, adopt_target
+from rotator.services.rotation.key_operations import (
+    AdoptionRequest,
+    adopt_instance_keys,
+    adopt_target,
+)
 
 
 @click.command()

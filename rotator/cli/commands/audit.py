@@ -14,7 +14,7 @@ from rotator.cli.common.options import json_option
 from rotator.cli.common.session import pass_session, terminal_caller
 from rotator.cli.output import echo, escape_controls, print_json, warn
 from rotator.core.formatting import format_names, pluralize
-from rotator.services.audit_verification import (
+from rotator.services.audit.verification import (
     AuditVerificationRequest,
     UnreadableTrailError,
     find_configured_trail,

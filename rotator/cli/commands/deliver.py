@@ -17,7 +17,7 @@ from rotator.cli.common.session import (
     resolve_name,
 )
 from rotator.cli.output import echo, print_json, short_hash
-from rotator.services.key_operations import deliver_target
+from rotator.services.rotation.key_operations import deliver_target
 
 
 @click.command()

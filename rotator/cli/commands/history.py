@@ -14,8 +14,8 @@ from rotator.cli.common.session import complete_target, pass_session, resolve_na
 from rotator.cli.output import echo, print_json, warn
 from rotator.core.formatting import format_names, format_timestamp
 from rotator.core.scheduling.durations import parse_duration
-from rotator.services.clock import current_time
-from rotator.services.history import HistoryGap, HistoryRequest, read_history
+from rotator.services.audit.history import HistoryGap, HistoryRequest, read_history
+from rotator.services.common.clock import current_time
 
 
 def _parse_since(value: str) -> datetime:

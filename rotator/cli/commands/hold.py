@@ -15,7 +15,7 @@ from rotator.cli.common.session import (
     pass_session,
     resolve_name,
 )
-from rotator.services.holds import (
+from rotator.services.rotation.holds import (
     HoldRequest,
     hold_target,
 )

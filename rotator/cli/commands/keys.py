@@ -47,8 +47,7 @@ from rotator.core.keys.owner import KeyOwner, KeyRole
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.spending.limits import count_against_limit
 from rotator.core.target import LimitReset
-from rotator.services.clock import current_time
-from rotator.services.keys import (
+from rotator.services.account.keys import (
     KeyLimitRequest,
     KeyListEntry,
     KeyStateRequest,
@@ -56,8 +55,9 @@ from rotator.services.keys import (
     change_key_state,
     list_keys,
 )
-from rotator.services.operation_runner import format_propagation_warning
-from rotator.services.standalone import NetworkOptions
+from rotator.services.common.clock import current_time
+from rotator.services.common.operation_runner import format_propagation_warning
+from rotator.services.common.standalone import NetworkOptions
 
 _DEFAULT_IDLE_THRESHOLD = timedelta(days=90)
 _MAX_ROWS_ON_TERMINAL = 40

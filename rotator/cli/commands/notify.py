@@ -16,12 +16,12 @@ from rotator.config.parsers import strip_quotes
 from rotator.config.secrets import MAX_SECRET_BYTES
 from rotator.core.formatting import pluralize
 from rotator.secret import Secret
-from rotator.services.notifications import (
+from rotator.services.run.notifications import (
     add_destination,
     may_daemon_be_running,
     send_test_notification,
 )
-from rotator.services.secret_files import SecretEdit
+from rotator.services.schedule.secret_files import SecretEdit
 
 
 @click.group()

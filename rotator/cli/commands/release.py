@@ -21,7 +21,7 @@ from rotator.config import Config
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.reasons import Reason
 from rotator.core.target import parse_customer_ref
-from rotator.services.holds import (
+from rotator.services.rotation.holds import (
     GroupReleaseRequest,
     ReleaseRequest,
     release_group,

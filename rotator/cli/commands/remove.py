@@ -12,7 +12,7 @@ from rotator.cli.common.preview import Row, describe_key, print_rows, require_co
 from rotator.cli.common.session import InterruptFlag, complete_target, pass_session, terminal_caller
 from rotator.cli.output import echo, short_hash, warn
 from rotator.core.formatting import format_names
-from rotator.services.clock import current_time
+from rotator.services.common.clock import current_time
 from rotator.services.remove.keys import KeyFate
 from rotator.services.remove.workflow import RemovePlan, remove_target
 

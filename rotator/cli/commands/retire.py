@@ -16,7 +16,7 @@ from rotator.cli.common.session import (
     resolve_name,
 )
 from rotator.cli.output import short_hash
-from rotator.services.key_operations import OldKeyRequest, retire_old_keys
+from rotator.services.rotation.key_operations import OldKeyRequest, retire_old_keys
 
 
 @click.command()

@@ -21,7 +21,7 @@ from rotator.cli.common.session import (
 )
 from rotator.cli.output import short_hash
 from rotator.core.model.outcome import ResultCode
-from rotator.services.key_operations import OldKeyRequest, roll_back_target
+from rotator.services.rotation.key_operations import OldKeyRequest, roll_back_target
 
 
 @click.command()

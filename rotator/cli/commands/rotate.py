@@ -41,20 +41,20 @@ from rotator.core.formatting import format_limit, pluralize
 from rotator.core.model.actions import RotateKey
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.errors import ServiceError, UnauthorizedError
-from rotator.services.rotation import (
+from rotator.services.common.selection import locate_target_file
+from rotator.services.rotation.preview import (
+    Prediction,
+    RotationPreview,
+    TargetPreview,
+    preview_rotation,
+)
+from rotator.services.rotation.rotate import (
     RotationRequest,
     RotationResult,
     TextOverwrite,
     retry_blocked_targets,
     rotate_targets,
 )
-from rotator.services.rotation_preview import (
-    Prediction,
-    RotationPreview,
-    TargetPreview,
-    preview_rotation,
-)
-from rotator.services.selection import locate_target_file
 
 _STORE_UNAVAILABLE_WARNING = (
     "the leaked key was not disabled and may still work, because no replacement can be published without {store}. "

@@ -18,8 +18,8 @@ from rotator.core.formatting import format_names, pluralize
 from rotator.core.model.actions import summarize_actions
 from rotator.core.reasons import TargetState
 from rotator.errors import ConfigurationError
-from rotator.services.run_failures import report_configuration_error
-from rotator.services.single_run import (
+from rotator.services.run.failures import report_configuration_error
+from rotator.services.run.once import (
     ReconciledTarget,
     RunNotStarted,
     SingleRunResult,
@@ -82,7 +82,7 @@ def run(session: CliSession, *, once: bool, force: bool, as_json: bool) -> int:
 def _run_daemon(session: CliSession) -> int:
     """Run the daemon in the foreground until a signal stops it, and return the exit code."""
     # Imported here, because `--once` needs neither the scheduler nor the HTTP server.
-    from rotator.services.daemon_run import ConfigLoader, run_daemon
+    from rotator.services.run.daemon import ConfigLoader, run_daemon
 
     loader = ConfigLoader(
         partial(session.load_config, log_level=None),

@@ -38,13 +38,13 @@ from rotator.core.selftest import (
     SelftestReport,
     SelftestVerdict,
 )
-from rotator.services.selftest import (
+from rotator.services.account.selftest import (
     SelftestPreview,
     SelftestRequest,
     parse_key_hash,
     run_account_selftest,
 )
-from rotator.services.standalone import NetworkOptions, StandaloneAccess
+from rotator.services.common.standalone import NetworkOptions, StandaloneAccess
 
 _MODEL_PATTERN = re.compile(r"[\w.~-]{1,100}/[\w.:-]{1,100}", re.ASCII)
 _CHECK_ID_WIDTH = max(map(len, SelftestCheck))

@@ -11,7 +11,7 @@ from rotator.cli.app import CliSession
 from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
 from rotator.cli.output import echo, warn
 from rotator.secret import Secret
-from rotator.services.errors import CancelledError
+from rotator.services.common.errors import CancelledError
 from rotator.services.schedule.install import InstallPlan, VerificationError, install_schedule
 from rotator.services.schedule.remove import remove_schedule
 

@@ -16,7 +16,7 @@ from rotator.cli.output import echo, print_csv, print_json, print_table, print_t
 from rotator.core.formatting import format_money, format_names, format_timestamp, pluralize
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import TargetState
-from rotator.services.spend import (
+from rotator.services.account.spend import (
     Grouping,
     NoSpendReportError,
     SpendReport,

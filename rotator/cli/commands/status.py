@@ -37,8 +37,8 @@ from rotator.core.formatting import (
 from rotator.core.model.incidents import Incident
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.drain import RetirementStage
-from rotator.services.history import read_recent_entries
-from rotator.services.status_query import StatusReport, StatusRequest, StatusRow, query_status
+from rotator.services.audit.history import read_recent_entries
+from rotator.services.status.query import StatusReport, StatusRequest, StatusRow, query_status
 
 _MAX_INCIDENT_LINES = 5
 

@@ -21,7 +21,7 @@ from rotator.cli.common.session import (
 from rotator.cli.output import echo, escape_controls, is_terminal, reserve_stdout_for_audit, warn
 from rotator.config import Config, load
 from rotator.core.formatting import format_names, pluralize
-from rotator.services.errors import CancelledError
+from rotator.services.common.errors import CancelledError
 from rotator.services.store_backup.backup import (
     back_up_to_file,
     back_up_to_stream,

@@ -19,7 +19,7 @@ from rotator.cli.output import echo, warn
 from rotator.config import Config
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.model.liveness import LEGACY_DAEMON_WARNING
-from rotator.services.errors import CancelledError
+from rotator.services.common.errors import CancelledError
 from rotator.services.schedule.lookup import find_schedules
 from rotator.services.uninstall.remaining_keys import OldKeyEntry, RemainingKey
 from rotator.services.uninstall.vault import VaultLeftovers

@@ -7,7 +7,7 @@ import click
 from rotator.cli.app import CliSession
 from rotator.cli.common.session import pass_session
 from rotator.cli.output import echo, print_json
-from rotator.services.vault_policy import VaultPolicyRequest, generate_vault_policy
+from rotator.services.generate.vault_policy import VaultPolicyRequest, generate_vault_policy
 
 
 @click.command("vault-policy")

@@ -15,7 +15,7 @@ from rotator.config.parsers import parse_absolute_path
 from rotator.network.tls import create_tls_context, describe_authorities_error
 from rotator.network.urls import is_http_url
 from rotator.secret import Secret
-from rotator.services.standalone import NetworkOptions
+from rotator.services.common.standalone import NetworkOptions
 
 T = TypeVar("T")
 

@@ -9,7 +9,7 @@ import click
 from rotator.core.scheduling.durations import parse_duration
 from rotator.core.scheduling.timestamps import is_plausible_timestamp
 from rotator.redaction import redact
-from rotator.services.clock import current_time
+from rotator.services.common.clock import current_time
 
 _MAX_REASON_CHARS = 500
 

@@ -11,7 +11,7 @@ from rotator.cli.output import echo, print_json, print_terminal_hint, short_hash
 from rotator.core.formatting import format_names, format_utc_day
 from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.target import parse_customer_ref
-from rotator.services.operation_runner import OperationResults
+from rotator.services.common.operation_runner import OperationResults
 
 _NEW_KEY_RESULTS = (ResultCode.ROTATED, ResultCode.ROLLED_BACK)
 

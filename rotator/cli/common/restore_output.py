@@ -10,7 +10,7 @@ from rotator.config import Config
 from rotator.core.formatting import format_names, format_utc_day, pluralize
 from rotator.core.reasons import ATTENTION_STATES, FAILURE_STATES
 from rotator.core.target import parse_customer_ref
-from rotator.services.single_run import SingleRunResult
+from rotator.services.run.once import SingleRunResult
 from rotator.services.store_backup.restore import RestorePlan, RestoreResult
 
 _MAX_NAMES = 10

@@ -20,9 +20,9 @@ from rotator.cli.output import reserve_stdout_for_audit, warn, wrap_prompt
 from rotator.cli.progress import progress_bar
 from rotator.config import Config, load
 from rotator.errors import AuditUnavailableError, ConfigurationError
-from rotator.services.connection import Caller
+from rotator.services.common.connection import Caller
+from rotator.services.common.errors import CancelledError, InvalidRequestError
 from rotator.services.customers.names import expand_customer_ids
-from rotator.services.errors import CancelledError, InvalidRequestError
 
 
 def pass_session(command: Callable[..., int | None]) -> Callable[..., int | None]:

@@ -25,7 +25,7 @@ from rotator.config.parsers import parse_secure_url
 from rotator.core.keys.model import MANAGEMENT_KEYS_URL
 from rotator.errors import RejectedError, ServiceError, UnauthorizedError
 from rotator.secret import Secret
-from rotator.services.standalone import NetworkOptions, StandaloneAccess
+from rotator.services.common.standalone import NetworkOptions, StandaloneAccess
 
 MANAGEMENT_KEY_ENV_VAR = "OPENROUTER_MANAGEMENT_KEY"
 DEFAULT_BASE_URL = "https://openrouter.ai/api/v1"

@@ -14,7 +14,7 @@ from rotator.config.editor import SHELL
 from rotator.core.formatting import format_names
 from rotator.services.add.compose_advice import list_compose_warnings, read_project_file
 from rotator.services.add.model import AddRequest
-from rotator.services.hook_commands import (
+from rotator.services.common.hook_commands import (
     SimpleCommand,
     describe_root_risk,
     find_missing_program,

@@ -9,7 +9,7 @@ from pathlib import Path
 from rotator.adapters import application_files
 from rotator.core.formatting import format_names
 from rotator.env_file import parse_env_file
-from rotator.services.hook_commands import SimpleCommand, find_compose_files
+from rotator.services.common.hook_commands import SimpleCommand, find_compose_files
 
 _COMMENT = re.compile(r"(?m)(?:^|[ \t])#.*")
 _REFERENCE = re.compile(r"\$\$|\$\{([A-Za-z_]\w*)(:?[-+])?|\$([A-Za-z_]\w*)")

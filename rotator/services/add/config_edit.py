@@ -11,7 +11,7 @@ from rotator.core.keys.discovery import ProposedTarget
 from rotator.errors import ConfigurationError
 from rotator.network.urls import format_origin
 from rotator.services.add.model import AddPlan, AddRefusedError, TargetOrigin, TargetPlan
-from rotator.services.standalone import NetworkOptions
+from rotator.services.common.standalone import NetworkOptions
 from rotator.wiring.credentials import resolve_proxy_url
 
 

@@ -11,7 +11,7 @@ from rotator.config.editor import ShellHook
 from rotator.core.keys.model import IssuedKey
 from rotator.core.target import SecretRef
 from rotator.errors import ConfigurationError
-from rotator.services.standalone import NO_NETWORK_OPTIONS, NetworkOptions
+from rotator.services.common.standalone import NO_NETWORK_OPTIONS, NetworkOptions
 
 
 class AddRefusedError(ConfigurationError):

@@ -18,10 +18,10 @@ from rotator.engine.observation.discovery import find_keys_in_secret, recover_gr
 from rotator.errors import Problem, ServiceError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
-from rotator.services.account_keys import fetch_keys_by_hash
 from rotator.services.add.model import AddRefusedError, AddRequest
 from rotator.services.add.state import StoreState, read_store_state
-from rotator.services.connection import Caller, open_runtime
+from rotator.services.common.account_keys import fetch_keys_by_hash
+from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.setup.access import OpenRouterAccess
 from rotator.services.setup.store import (
     choose_instance,

@@ -17,7 +17,6 @@ from rotator.core.target import SecretRef, Target
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
 from rotator.errors import RejectedError, UnauthorizedError, UnreadableSecretError
-from rotator.services.account_keys import fetch_keys_by_hash
 from rotator.services.add.config_edit import apply_plan
 from rotator.services.add.config_file import (
     ensure_replaceable,
@@ -39,8 +38,9 @@ from rotator.services.add.settings import (
     require_named_target,
 )
 from rotator.services.add.workflow import AddFailedError, require_same_base_url
-from rotator.services.clock import current_time
-from rotator.services.connection import Caller, open_runtime
+from rotator.services.common.account_keys import fetch_keys_by_hash
+from rotator.services.common.clock import current_time
+from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.setup.vault_environment import VaultEnvironment
 from rotator.wiring.mode import Mode
 

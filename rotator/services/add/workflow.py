@@ -62,16 +62,16 @@ from rotator.services.add.setup import (
     require_usable_store,
 )
 from rotator.services.add.vault import explain_manual_steps
-from rotator.services.clock import current_time
-from rotator.services.connection import Caller, current_operator, open_runtime
-from rotator.services.operation_runner import (
+from rotator.services.common.clock import current_time
+from rotator.services.common.connection import Caller, current_operator, open_runtime
+from rotator.services.common.operation_runner import (
     OperationResults,
     operation_timeout,
     run_operations,
 )
+from rotator.services.common.standalone import NetworkOptions
 from rotator.services.setup.access import OpenRouterAccess, save_proxy
 from rotator.services.setup.store import write_secrets
-from rotator.services.standalone import NetworkOptions
 from rotator.wiring.mode import Mode
 
 

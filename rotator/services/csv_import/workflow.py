@@ -19,7 +19,8 @@ from rotator.core.formatting import format_names
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerValidationError
 from rotator.engine.customers.store import deferred_stops_warning
-from rotator.services.connection import Caller, open_runtime
+from rotator.services.common.connection import Caller, open_runtime
+from rotator.services.common.errors import CancelledError
 from rotator.services.csv_import.preview import ImportPreview, preview_import
 from rotator.services.csv_import.reader import CustomerFile, CustomerRow
 from rotator.services.csv_import.records import CsvProblem, InvalidCsvError
@@ -28,7 +29,6 @@ from rotator.services.customers.changes import (
     find_case_conflicts,
     save_settings,
 )
-from rotator.services.errors import CancelledError
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 

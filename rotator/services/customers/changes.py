@@ -20,9 +20,9 @@ from rotator.engine.customers.registry import CustomerValidationError
 from rotator.engine.customers.store import sync_roster_with_usage
 from rotator.engine.storage.audit import audit_command
 from rotator.errors import AuditUnavailableError, ServiceError
-from rotator.services.connection import Caller, current_operator
-from rotator.services.errors import CancelledError, InvalidRequestError
-from rotator.services.selection import describe_invalid_customers, resolve_linked_groups
+from rotator.services.common.connection import Caller, current_operator
+from rotator.services.common.errors import CancelledError, InvalidRequestError
+from rotator.services.common.selection import describe_invalid_customers, resolve_linked_groups
 from rotator.wiring import Runtime
 
 T = TypeVar("T")

@@ -20,7 +20,7 @@ from rotator.engine.customers.store import CustomerList
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.engine.observation.observe import parse_ledger_record
 from rotator.errors import ServiceError, TransientError
-from rotator.services.connection import map_in_threads
+from rotator.services.common.connection import map_in_threads
 
 MAX_CUSTOMER_LOOKUPS = 200
 """The most customers that are looked up individually. For more, see `read_customer_statuses`."""

@@ -21,7 +21,9 @@ from rotator.engine.context import Context
 from rotator.engine.observation.key_listing import list_account_keys
 from rotator.engine.observation.key_watch import observe_targets_with_listing
 from rotator.errors import ServiceError
-from rotator.services.connection import Caller, open_runtime
+from rotator.services.common.connection import Caller, open_runtime
+from rotator.services.common.errors import InvalidRequestError
+from rotator.services.common.selection import resolve_group
 from rotator.services.customers.changes import require_customer_ref
 from rotator.services.customers.group_summary import (
     MAX_CUSTOMER_LOOKUPS,
@@ -29,8 +31,6 @@ from rotator.services.customers.group_summary import (
     resolve_roster_statuses,
     select_with_ledger,
 )
-from rotator.services.errors import InvalidRequestError
-from rotator.services.selection import resolve_group
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 

@@ -9,9 +9,9 @@ from rotator.core.customers.group import groups_sharing_list
 from rotator.core.target import CustomerRef, parse_customer_ref
 from rotator.engine.customers.store import find_mentioned_ids
 from rotator.errors import ServiceError
-from rotator.services.connection import Caller, open_runtime, with_short_vault_timeout
-from rotator.services.errors import InvalidRequestError
-from rotator.services.selection import describe_invalid_customers
+from rotator.services.common.connection import Caller, open_runtime, with_short_vault_timeout
+from rotator.services.common.errors import InvalidRequestError
+from rotator.services.common.selection import describe_invalid_customers
 from rotator.wiring.mode import Mode
 
 

@@ -26,13 +26,14 @@ from rotator.engine.operations.customers import clear_manual_suspension
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.suspend import suspend_customer
 from rotator.errors import AuditUnavailableError, RotatorError, ServiceError
-from rotator.services.connection import (
+from rotator.services.common.connection import (
     Caller,
     current_operator,
     map_in_threads,
     open_emergency_context,
     open_runtime,
 )
+from rotator.services.common.operation_runner import operation_timeout, warn_about_propagation
 from rotator.services.customers.changes import (
     ConfirmMassStop,
     CustomerSelection,
@@ -41,7 +42,6 @@ from rotator.services.customers.changes import (
     run_with_confirmation,
     validate_customer_ids,
 )
-from rotator.services.operation_runner import operation_timeout, warn_about_propagation
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 

@@ -38,7 +38,10 @@ from rotator.engine.customers.registry import CustomerValidationError
 from rotator.engine.operations.customers import apply_customer_settings, resume_customer
 from rotator.engine.operations.operation import Operation
 from rotator.errors import ServiceError
-from rotator.services.connection import Caller, open_runtime
+from rotator.services.common.connection import Caller, open_runtime
+from rotator.services.common.errors import InvalidRequestError
+from rotator.services.common.operation_runner import operate_on_targets
+from rotator.services.common.selection import describe_unserved_customers, resolve_targets
 from rotator.services.customers.changes import (
     ConfirmMassStop,
     CustomerSelection,
@@ -50,9 +53,6 @@ from rotator.services.customers.changes import (
     save_settings,
     validate_customer_ids,
 )
-from rotator.services.errors import InvalidRequestError
-from rotator.services.operation_runner import operate_on_targets
-from rotator.services.selection import describe_unserved_customers, resolve_targets
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 

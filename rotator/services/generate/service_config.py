@@ -14,7 +14,7 @@ from rotator.config import Config, SecretSource, parse
 from rotator.config.schema import TokenAuth
 from rotator.config.toml_edit import set_value
 from rotator.config.toml_positions import KeyPath
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.errors import InvalidRequestError
 from rotator.services.generate.files import GeneratedFile
 from rotator.services.generate.host_paths import (
     LOGS_DIRECTORY,

@@ -13,6 +13,7 @@ from pathlib import Path
 import rotator
 from rotator.config import Config
 from rotator.errors import ConfigurationError
+from rotator.services.common.root_files import find_modifiable_part
 from rotator.services.generate.files import GeneratedFile, read_shipped_file
 from rotator.services.generate.host_paths import (
     LOGS_DIRECTORY,
@@ -20,7 +21,6 @@ from rotator.services.generate.host_paths import (
     find_hidden_directory,
 )
 from rotator.services.generate.references import find_secret_references, format_setting
-from rotator.services.root_files import find_modifiable_part
 
 UNITS = ("rotator.service", "rotator-rotate@.service", "rotator-once.service", "rotator-once.timer")
 

@@ -15,8 +15,8 @@ from rotator.core.model import checks
 from rotator.core.target import Target
 from rotator.errors import RejectedError, UnreadableSecretError
 from rotator.ports import ApplicationFiles
+from rotator.services.common.hook_commands import find_missing_program
 from rotator.services.health_check.result import CheckResult
-from rotator.services.hook_commands import find_missing_program
 from rotator.services.schedule.lookup import is_run_by_wrapper
 from rotator.wiring import Runtime, credential_sources, on_demand_secret_sources
 

@@ -33,7 +33,7 @@ from rotator.engine.observation.observe import extract_key
 from rotator.errors import RejectedError, ServiceError, TransientError
 from rotator.services.customers.group_summary import SUMMARY_OMISSIONS
 from rotator.services.health_check.result import CheckResult, suggest_fix
-from rotator.services.status_query import StatusReport, StatusRow
+from rotator.services.status.query import StatusReport, StatusRow
 
 _MAX_PROBED_WORKSPACES = 10
 _MAX_ACCOUNT_PROBES = 3

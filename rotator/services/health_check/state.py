@@ -13,7 +13,7 @@ from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import ServiceError
 from rotator.services.health_check.result import CheckResult, suggest_fix
 from rotator.services.schedule.lookup import add_schedule_advice
-from rotator.services.status_query import StatusReport
+from rotator.services.status.query import StatusReport
 from rotator.wiring import Runtime
 
 

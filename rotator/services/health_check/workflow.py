@@ -13,7 +13,8 @@ from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.core.model import checks
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.errors import ServiceError
-from rotator.services.connection import Caller, open_runtime
+from rotator.services.common.connection import Caller, open_runtime
+from rotator.services.common.selection import validate_target_names
 from rotator.services.health_check.embedded_store import EmbeddedChecks
 from rotator.services.health_check.inheritance import check_inheritance
 from rotator.services.health_check.local import check_local_setup
@@ -31,8 +32,7 @@ from rotator.services.health_check.state import (
     find_operator_question,
 )
 from rotator.services.health_check.vault import VaultChecks
-from rotator.services.selection import validate_target_names
-from rotator.services.status_query import build_check_report
+from rotator.services.status.query import build_check_report
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 from rotator.wiring.stores import VaultBackend

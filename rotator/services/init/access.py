@@ -12,8 +12,9 @@ from rotator.config import SecretSource
 from rotator.core.keys.model import IssuedKey
 from rotator.errors import ConfigurationError
 from rotator.secret import Secret
-from rotator.services.account_keys import fetch_keys_by_hash
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.account_keys import fetch_keys_by_hash
+from rotator.services.common.errors import InvalidRequestError
+from rotator.services.common.standalone import NO_NETWORK_OPTIONS, NetworkOptions
 from rotator.services.init.callbacks import InitPrompts
 from rotator.services.setup.access import (
     OpenRouterAccess,
@@ -25,7 +26,6 @@ from rotator.services.setup.vault_environment import (
     VaultEnvironment,
     validate_vault_address,
 )
-from rotator.services.standalone import NO_NETWORK_OPTIONS, NetworkOptions
 from rotator.wiring.vault_login import rejected_token_advice
 
 

@@ -29,8 +29,8 @@ from rotator.engine.observation.discovery import find_keys_in_secret, recover_gr
 from rotator.engine.observation.observe import read_ledger
 from rotator.ports import LedgerStore
 from rotator.secret import Secret, SecretFields
-from rotator.services.clock import current_time
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.clock import current_time
+from rotator.services.common.errors import InvalidRequestError
 from rotator.services.init.callbacks import InitConsole
 from rotator.services.init.env_files import (
     KeyAssignment,

@@ -16,8 +16,8 @@ from rotator.core.keys.model import IssuedKey
 from rotator.core.target import ENV_NAME_PATTERN
 from rotator.errors import ServiceError
 from rotator.secret import Secret
-from rotator.services.errors import InvalidRequestError
-from rotator.services.standalone import StandaloneAccess
+from rotator.services.common.errors import InvalidRequestError
+from rotator.services.common.standalone import StandaloneAccess
 from rotator.wiring.source_files import parse_variables, read_source_file
 
 _NOT_IN_ACCOUNT = (

@@ -15,7 +15,7 @@ from rotator.core.keys.model import IssuedKey
 from rotator.engine.observation.discovery import find_keys_in_secret
 from rotator.errors import RejectedError, ServiceError
 from rotator.ports import SecretVersion
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.errors import InvalidRequestError
 from rotator.services.init.callbacks import InitConsole
 
 

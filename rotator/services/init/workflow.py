@@ -27,8 +27,8 @@ from rotator.core.keys.discovery import (
 from rotator.core.keys.model import IssuedKey
 from rotator.engine.observation.discovery import recover_groups
 from rotator.errors import RejectedError
-from rotator.services.clock import current_time
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.clock import current_time
+from rotator.services.common.errors import InvalidRequestError
 from rotator.services.init.access import InitAccess, open_vault
 from rotator.services.init.callbacks import InitConsole, InitPrompts
 from rotator.services.init.search import (

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from rotator.secret import API_KEY_PATTERN, LENIENT_API_KEY_PATTERN, Secret
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.errors import InvalidRequestError
 from rotator.services.leak_response.decoding import (
     decode_base64_layers,
     detect_compression,

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from rotator.core.model.outcome import Outcome
+from rotator.services.common.operation_runner import deliver_after_emergency
 from rotator.services.leak_response.results import CandidateResult, KeyResult
 from rotator.services.leak_response.scope import LeakScope
-from rotator.services.operation_runner import deliver_after_emergency
 
 
 def deliver_new_keys(

@@ -26,7 +26,7 @@ from rotator.engine.operations.emergency import with_wait_budget
 from rotator.errors import RejectedError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
-from rotator.services.account_keys import fetch_keys_by_hash
+from rotator.services.common.account_keys import fetch_keys_by_hash
 from rotator.services.leak_response.candidates import (
     HexDigits,
     KeyCandidate,

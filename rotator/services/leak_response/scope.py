@@ -11,8 +11,8 @@ from rotator.config import Config, SecretSource
 from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.errors import ConfigurationError, OperatorActionRequiredError, ServiceError
-from rotator.services.connection import Caller, open_emergency_context, open_runtime
-from rotator.services.standalone import StandaloneAccess
+from rotator.services.common.connection import Caller, open_emergency_context, open_runtime
+from rotator.services.common.standalone import StandaloneAccess
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 from rotator.wiring.standalone import create_standalone_context

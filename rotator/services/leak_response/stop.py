@@ -26,7 +26,7 @@ from rotator.engine.operations.emergency import stop_leak
 from rotator.engine.operations.operation import Operation
 from rotator.engine.storage.audit import audit_command
 from rotator.errors import ServiceError
-from rotator.services.connection import current_operator
+from rotator.services.common.connection import current_operator
 from rotator.services.leak_response.identify import IdentifiedKey
 from rotator.services.leak_response.interaction import (
     ConfirmForcedStop,

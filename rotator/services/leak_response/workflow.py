@@ -15,8 +15,9 @@ from rotator.core.keys.leak_response import (
     choose_stop_strategy,
 )
 from rotator.errors import ServiceError, UnauthorizedError
-from rotator.services.connection import Caller
-from rotator.services.errors import CancelledError
+from rotator.services.common.connection import Caller
+from rotator.services.common.errors import CancelledError
+from rotator.services.common.standalone import StandaloneAccess
 from rotator.services.leak_response.candidates import (
     HexDigits,
     LeakCandidate,
@@ -51,7 +52,6 @@ from rotator.services.leak_response.scope import (
     open_standalone_scope,
 )
 from rotator.services.leak_response.stop import KeyStopper, interrupted_result
-from rotator.services.standalone import StandaloneAccess
 
 _INTERRUPTED = UnresolvedCandidate("", KeyVerdict.NOT_CHECKED, "interrupted")
 

@@ -33,7 +33,6 @@ from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.storage.audit import audit_command
 from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import RotatorError, TransientError
-from rotator.services.account_keys import fetch_keys_by_hash
 from rotator.services.add.config_file import (
     ensure_replaceable,
     lock_config,
@@ -42,12 +41,13 @@ from rotator.services.add.config_file import (
 )
 from rotator.services.add.key_files import find_same_file
 from rotator.services.add.model import AddRefusedError
-from rotator.services.connection import Caller, current_operator, open_runtime
-from rotator.services.errors import InvalidRequestError
-from rotator.services.operation_runner import warn_about_propagation
+from rotator.services.common.account_keys import fetch_keys_by_hash
+from rotator.services.common.connection import Caller, current_operator, open_runtime
+from rotator.services.common.errors import InvalidRequestError
+from rotator.services.common.operation_runner import warn_about_propagation
+from rotator.services.common.selection import resolve_targets
 from rotator.services.remove.config_edit import ConfigRemoval, remove_from_config
 from rotator.services.remove.keys import KeyDecision, KeyFate, decide_keys
-from rotator.services.selection import resolve_targets
 from rotator.wiring.mode import Mode
 
 

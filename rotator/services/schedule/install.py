@@ -22,10 +22,10 @@ from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import ConfigurationError, OperatorActionRequiredError
 from rotator.network.sanitize import sanitize_message
 from rotator.secret import Secret
-from rotator.services.connection import Caller, open_runtime
-from rotator.services.errors import CancelledError
-from rotator.services.hook_commands import describe_root_risk
-from rotator.services.root_files import find_modifiable_entry, find_modifiable_part
+from rotator.services.common.connection import Caller, open_runtime
+from rotator.services.common.errors import CancelledError
+from rotator.services.common.hook_commands import describe_root_risk
+from rotator.services.common.root_files import find_modifiable_entry, find_modifiable_part
 from rotator.services.schedule import lookup
 from rotator.services.schedule.lookup import (
     HARDENED_TIMER,
@@ -36,13 +36,13 @@ from rotator.services.schedule.lookup import (
     list_installed,
     resolve_config,
 )
+from rotator.services.schedule.secret_files import save_tentatively
 from rotator.services.schedule.secrets import (
     KeyMove,
     describe_missing_secrets,
     plan_key_move,
     plan_ping,
 )
-from rotator.services.secret_files import save_tentatively
 from rotator.wiring.credentials import credential_sources
 from rotator.wiring.mode import Mode
 

@@ -29,7 +29,7 @@ from rotator.adapters.scheduler.systemd import (
     is_systemd_running,
 )
 from rotator.core.model.liveness import RunDescription
-from rotator.services.connection import current_user
+from rotator.services.common.connection import current_user
 
 HARDENED_TIMER = "rotator-once.timer"
 

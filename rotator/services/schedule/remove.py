@@ -9,7 +9,7 @@ from pathlib import Path
 
 from rotator.adapters.scheduler.model import InstalledSchedule, Scheduler, SchedulerError
 from rotator.errors import ConfigurationError
-from rotator.services.errors import CancelledError
+from rotator.services.common.errors import CancelledError
 from rotator.services.schedule import lookup
 from rotator.services.schedule.lookup import (
     HARDENED_TIMER,

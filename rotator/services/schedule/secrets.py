@@ -14,7 +14,11 @@ from rotator.secret import Secret
 from rotator.services.add.config_file import ensure_replaceable
 from rotator.services.add.model import AddRefusedError
 from rotator.services.generate.references import find_secret_references, format_setting
-from rotator.services.secret_files import SecretEdit, ensure_applicable, ensure_storable_url
+from rotator.services.schedule.secret_files import (
+    SecretEdit,
+    ensure_applicable,
+    ensure_storable_url,
+)
 from rotator.services.setup.files import MANAGEMENT_KEY_FILE, locate_key_directory
 
 _MANAGEMENT_KEY = ("openrouter", "management_key")

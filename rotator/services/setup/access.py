@@ -12,9 +12,9 @@ from rotator.config.generator import InitialConfig, InitialVault
 from rotator.config.parsers import strip_quotes
 from rotator.core.keys.model import MANAGEMENT_KEYS_URL
 from rotator.secret import Secret
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.errors import InvalidRequestError
+from rotator.services.common.standalone import NO_NETWORK_OPTIONS, NetworkOptions, StandaloneAccess
 from rotator.services.setup.files import MANAGEMENT_KEY_FILE, choose_audit_path, save_private_file
-from rotator.services.standalone import NO_NETWORK_OPTIONS, NetworkOptions, StandaloneAccess
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 from rotator.config import parse
 from rotator.config.schema import AuditConfig
 from rotator.secret import Secret
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.errors import InvalidRequestError
 from rotator.services.setup.vault_environment import read_text_or_empty
 
 MANAGEMENT_KEY_FILE = "management-key"

@@ -26,7 +26,7 @@ from rotator.core.target import FILE_SUFFIX
 from rotator.errors import ConfigurationError
 from rotator.ports import LedgerStore
 from rotator.secret import SecretFields
-from rotator.services.clock import current_time
+from rotator.services.common.clock import current_time
 from rotator.wiring.source_files import parse_variables, read_source_file
 from rotator.wiring.state_path import choose_new_instance, resolve_instance_name
 from rotator.wiring.stores import build_embedded_settings

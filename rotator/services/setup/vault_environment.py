@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from rotator.adapters.vault import VaultSettings
 from rotator.config import SecretSource, parsers, read_secret
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.errors import InvalidRequestError
 
 _UNSUPPORTED_VARIABLES = {
     "VAULT_CACERT_BYTES": "save the certificate in a file, and set {prefix}_CACERT to its path",

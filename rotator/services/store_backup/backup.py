@@ -27,7 +27,7 @@ from rotator.config.schema import StoreConfig
 from rotator.core.target import FILE_SUFFIX
 from rotator.errors import STORE, RejectedError
 from rotator.regular_files import write_atomically
-from rotator.services.errors import CancelledError, InvalidRequestError
+from rotator.services.common.errors import CancelledError, InvalidRequestError
 from rotator.wiring.stores import build_embedded_settings
 
 _OPERATION = "back up the store"

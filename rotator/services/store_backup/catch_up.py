@@ -44,7 +44,7 @@ from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from rotator.engine.storage.usage_reports import load_usage
 from rotator.errors import OperatorActionRequiredError, RejectedError
 from rotator.secret import Secret, SecretFields
-from rotator.services.connection import current_operator, map_in_threads
+from rotator.services.common.connection import current_operator, map_in_threads
 from rotator.wiring import Runtime
 
 

@@ -26,10 +26,10 @@ from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.storage.audit import audit_attention, audit_command, run_audited
 from rotator.errors import STORE, RejectedError, RotatorError, ServiceError
 from rotator.events import LedgerChange, Phase
-from rotator.services.connection import Caller, current_operator, open_runtime
-from rotator.services.errors import CancelledError, InvalidRequestError
-from rotator.services.operation_runner import run_operations
-from rotator.services.single_run import RunNotStarted, SingleRunResult, reconcile_all_once
+from rotator.services.common.connection import Caller, current_operator, open_runtime
+from rotator.services.common.errors import CancelledError, InvalidRequestError
+from rotator.services.common.operation_runner import run_operations
+from rotator.services.run.once import RunNotStarted, SingleRunResult, reconcile_all_once
 from rotator.services.store_backup.catch_up import CatchUpReport, catch_up, check_backup_matches
 from rotator.wiring import Runtime, create_runtime
 from rotator.wiring.mode import Mode

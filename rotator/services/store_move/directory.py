@@ -15,8 +15,8 @@ from rotator.adapters.embedded.transfer import MovingStore
 from rotator.config import Config
 from rotator.core.formatting import format_names
 from rotator.errors import OperatorActionRequiredError
-from rotator.services.connection import Caller
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.connection import Caller
+from rotator.services.common.errors import InvalidRequestError
 from rotator.services.store_move.workflow import MovePlan, MoveResult, move_store
 
 

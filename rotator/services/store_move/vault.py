@@ -28,8 +28,8 @@ from rotator.engine.storage.ledger_changes import CHANGE_INDEX_DOCUMENT
 from rotator.errors import VAULT, OperatorActionRequiredError, RejectedError
 from rotator.ports import LedgerRecord, SecretStore, SecretVersion
 from rotator.secret import SecretFields
-from rotator.services.connection import Caller, map_in_threads, open_runtime
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.connection import Caller, map_in_threads, open_runtime
+from rotator.services.common.errors import InvalidRequestError
 from rotator.services.store_move.references import (
     is_ledger_current,
     rebase_ledger,

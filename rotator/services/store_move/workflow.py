@@ -23,8 +23,8 @@ from rotator.engine.storage.audit import audit_command, run_audited
 from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import OperatorActionRequiredError, RotatorError
 from rotator.events import LedgerChange, Phase
-from rotator.services.connection import Caller, current_operator, open_runtime
-from rotator.services.errors import CancelledError, InvalidRequestError
+from rotator.services.common.connection import Caller, current_operator, open_runtime
+from rotator.services.common.errors import CancelledError, InvalidRequestError
 from rotator.wiring.mode import Mode
 from rotator.wiring.stores import build_embedded_settings
 

@@ -10,8 +10,8 @@ from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
 from rotator.core.target import SecretRef
 from rotator.errors import RotatorError, ServiceError
 from rotator.ports import KeyIssuer
-from rotator.services.account_keys import fetch_keys_by_hash, list_account_keys
-from rotator.services.connection import Caller
+from rotator.services.common.account_keys import fetch_keys_by_hash, list_account_keys
+from rotator.services.common.connection import Caller
 
 
 @dataclass(frozen=True, slots=True)

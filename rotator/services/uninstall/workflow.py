@@ -25,9 +25,14 @@ from rotator.engine.storage.write_quota import WRITE_COUNT_DOCUMENT, sync_write_
 from rotator.errors import OperatorActionRequiredError, RotatorError
 from rotator.events import LedgerChange, Phase
 from rotator.ports import LedgerStore
-from rotator.services.connection import Caller, current_operator, map_in_threads, open_runtime
-from rotator.services.errors import CancelledError
-from rotator.services.selection import config_entry_name
+from rotator.services.common.connection import (
+    Caller,
+    current_operator,
+    map_in_threads,
+    open_runtime,
+)
+from rotator.services.common.errors import CancelledError
+from rotator.services.common.selection import config_entry_name
 from rotator.services.uninstall.remaining_keys import (
     OldKeyEntry,
     RemainingKey,

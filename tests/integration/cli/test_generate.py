@@ -15,8 +15,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from rotator.cli.app import cli
+from rotator.services.common.root_files import find_modifiable_part
 from rotator.services.generate import systemd
-from rotator.services.root_files import find_modifiable_part
 from tests.support.paths import ROOT
 from tests.support.stand import Stand, preserve_logging
 

@@ -563,7 +563,7 @@ def test_a_single_run_notifies_of_an_unwritable_audit_trail(
     elif failing_step == "first event":
         fill_disk()
     else:
-        monkeypatch.setattr("rotator.services.single_run.run_once", fill_disk_and_run)
+        monkeypatch.setattr("rotator.services.run.once.run_once", fill_disk_and_run)
     result = stand.call("run", "--once", NOTIFY_URL=receiver.url)
     assert result.exit_code == 1
     assert "read-only" not in result.stderr

@@ -8,7 +8,7 @@ import sys
 PROGRAM = """
 import atexit, sys
 from rotator.cli import main
-import rotator.services.daemon_run, rotator.daemon.loop
+import rotator.services.run.daemon, rotator.daemon.loop
 atexit.register(lambda: print(sorted({"apprise", "hvac", "requests"} & sys.modules.keys())))
 main()
 """

@@ -11,7 +11,7 @@ import pytest
 
 from rotator.core.model.liveness import LastRun
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
-from rotator.services import root_files
+from rotator.services.common import root_files
 from rotator.services.schedule.install import Program
 from tests.support.schedulers import PROGRAM
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.services.connection import Caller
+from rotator.services.common.connection import Caller
 from rotator.services.health_check.workflow import HealthCheckRequest, check_health
 from tests.support.stand import Stand
 

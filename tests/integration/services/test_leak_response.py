@@ -8,8 +8,8 @@ import pytest
 
 from rotator.core.keys.leak_response import DisableStrategy, ReplaceStrategy
 from rotator.sandbox.faults import Fault, FaultKind
-from rotator.services.connection import Caller
-from rotator.services.errors import CancelledError
+from rotator.services.common.connection import Caller
+from rotator.services.common.errors import CancelledError
 from rotator.services.leak_response.candidates import find_candidates
 from rotator.services.leak_response.interaction import ConfirmHashLeaked, ConfirmStop
 from rotator.services.leak_response.results import KeyVerdict

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.services.connection import Caller
-from rotator.services.errors import CancelledError
-from rotator.services.rotation import RotationRequest, rotate_targets
+from rotator.services.common.connection import Caller
+from rotator.services.common.errors import CancelledError
+from rotator.services.rotation.rotate import RotationRequest, rotate_targets
 from tests.support.stand import Stand
 
 

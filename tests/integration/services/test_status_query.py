@@ -6,9 +6,9 @@ import pytest
 
 from rotator.core.model.actions import RotateKey
 from rotator.core.reasons import TargetState
-from rotator.services.connection import Caller
-from rotator.services.errors import InvalidRequestError
-from rotator.services.status_query import StatusRequest, query_status
+from rotator.services.common.connection import Caller
+from rotator.services.common.errors import InvalidRequestError
+from rotator.services.status.query import StatusRequest, query_status
 from tests.support.stand import Stand
 
 

@@ -6,11 +6,11 @@ import pytest
 
 from rotator.core.model.outcome import ResultCode
 from rotator.sandbox.faults import Fault, FaultKind
-from rotator.services.connection import Caller
+from rotator.services.common.connection import Caller
+from rotator.services.common.errors import CancelledError
 from rotator.services.customers.changes import MassStop, select_customers
 from rotator.services.customers.suspension import SuspensionRequest, suspend_customers
 from rotator.services.customers.update import CustomerUpdateRequest, update_customers
-from rotator.services.errors import CancelledError
 from tests.integration.daemon.test_customers import GROUP, key_of, patch
 from tests.support.stand import Stand
 

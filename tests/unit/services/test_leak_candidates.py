@@ -12,7 +12,7 @@ from collections.abc import Callable
 import pytest
 
 from rotator.cli.commands.leaked.input_reader import apply_line_editing
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.errors import InvalidRequestError
 from rotator.services.leak_response import candidates
 from rotator.services.leak_response.candidates import (
     HexDigits,

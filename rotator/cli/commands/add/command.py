@@ -53,10 +53,10 @@ from rotator.services.add.model import AddPlan, AddRefusedError, AddRequest, Tar
 from rotator.services.add.vault import ManualStepsRequiredError
 from rotator.services.add.vault_secrets import add_vault_secrets
 from rotator.services.add.workflow import AddFailedError, add_application
+from rotator.services.common.standalone import NetworkOptions
 from rotator.services.setup.access import OpenRouterAccess, resolve_openrouter_access
 from rotator.services.setup.files import validate_config_path
 from rotator.services.setup.store import find_configured_store, is_same_store
-from rotator.services.standalone import NetworkOptions
 
 
 def _parse_command(value: str) -> str:

@@ -20,7 +20,7 @@ from rotator.core.model.outcome import Outcome
 from rotator.core.scheduling.durations import format_duration
 from rotator.services.add.model import AddPlan, HookChange, TargetOrigin, TargetPlan
 from rotator.services.add.workflow import AddResult
-from rotator.services.clock import current_time
+from rotator.services.common.clock import current_time
 from rotator.services.schedule.lookup import find_schedules
 
 _HEADINGS = {

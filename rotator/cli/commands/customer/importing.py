@@ -19,6 +19,7 @@ from rotator.cli.common.session import (
 )
 from rotator.cli.output import echo, warn
 from rotator.core.formatting import format_names, pluralize, quote_untrusted
+from rotator.services.common.selection import resolve_linked_groups
 from rotator.services.csv_import.columns import MAPPABLE_COLUMNS
 from rotator.services.csv_import.preview import ImportPreview, RowChange
 from rotator.services.csv_import.reader import CsvLayout, CustomerFile, parse_customer_file
@@ -29,7 +30,6 @@ from rotator.services.csv_import.records import (
     read_limited,
 )
 from rotator.services.csv_import.workflow import ImportRequest, import_customers
-from rotator.services.selection import resolve_linked_groups
 
 _STDIN = Path("-")
 _MAX_PRINTED_LINES = 20

@@ -34,6 +34,7 @@ from rotator.cli.config_lookup import find_default_config
 from rotator.cli.output import echo, warn
 from rotator.core.formatting import format_names
 from rotator.errors import ServiceError
+from rotator.services.common.standalone import NetworkOptions
 from rotator.services.init.access import fetch_account_keys, has_vault_address, resolve_access
 from rotator.services.init.embedded import (
     ImportRequest,
@@ -47,7 +48,6 @@ from rotator.services.init.workflow import InitRequest, create_configuration
 from rotator.services.setup.access import resolve_openrouter_access
 from rotator.services.setup.files import ConfigWriteError, validate_config_path
 from rotator.services.setup.store import find_configured_store, is_same_store
-from rotator.services.standalone import NetworkOptions
 
 
 @click.command()

@@ -39,6 +39,7 @@ from rotator.config import Config
 from rotator.core.keys.leak_response import format_peer_scan_warning
 from rotator.core.store_kind import EMBEDDED_STORE, StoreKind
 from rotator.errors import ConfigurationError
+from rotator.services.common.standalone import NetworkOptions, StandaloneAccess
 from rotator.services.leak_response.candidates import MaskedKey, ShortId, find_candidates
 from rotator.services.leak_response.interaction import LeakCallbacks
 from rotator.services.leak_response.results import (
@@ -48,7 +49,6 @@ from rotator.services.leak_response.results import (
     UnresolvedCandidate,
 )
 from rotator.services.leak_response.workflow import respond_to_leak
-from rotator.services.standalone import NetworkOptions, StandaloneAccess
 
 _LATE_INPUT_WARNING = "more text arrived after the paste had ended, and was not searched for keys: save the text, and run `rotator leaked < FILE`"
 

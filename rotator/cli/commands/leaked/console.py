@@ -15,7 +15,7 @@ from rotator.cli.common.session import interruptible_prompt
 from rotator.cli.output import echo, escape_controls, short_hash, warn, wrap_prompt
 from rotator.core.keys.leak_response import LeakAssessment, describe_leak
 from rotator.core.model.outcome import Outcome
-from rotator.services.errors import CancelledError
+from rotator.services.common.errors import CancelledError
 from rotator.services.leak_response.interaction import (
     ConfirmForcedStop,
     ConfirmHashLeaked,

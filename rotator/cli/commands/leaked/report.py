@@ -11,13 +11,13 @@ from rotator.cli.common.outcome_output import format_replacement, print_next_ste
 from rotator.cli.output import echo, is_terminal, warn
 from rotator.core.keys.leak_response import LeakAssessment, format_missing_key_advice
 from rotator.core.keys.owner import KeyRole
+from rotator.services.common.operation_runner import describe_propagation
 from rotator.services.leak_response.results import (
     CandidateResult,
     KeyResult,
     KeyVerdict,
     StopResult,
 )
-from rotator.services.operation_runner import describe_propagation
 
 _MAX_UNMATCHED_ON_TERMINAL = 10
 

@@ -6,7 +6,6 @@ import os
 
 import pytest
 
-from rotator.services import root_files
 from rotator.services.add.command_advice import (
     choose_hook_path,
     list_command_warnings,
@@ -16,7 +15,8 @@ from rotator.services.add.command_advice import (
 from rotator.services.add.key_files import read_key_files
 from rotator.services.add.model import AddRequest
 from rotator.services.add.plan import suggest_name
-from rotator.services.hook_commands import describe_root_risk, find_missing_program
+from rotator.services.common import root_files
+from rotator.services.common.hook_commands import describe_root_risk, find_missing_program
 
 KEY = "sk-or-v1-" + "ab" * 32
 

@@ -16,11 +16,11 @@ from rotator.engine.actions.direct import set_key_disabled, set_unmanaged_key_li
 from rotator.engine.observation.key_owners import add_unconfigured_owners, find_owners
 from rotator.errors import RotatorError, ServiceError
 from rotator.ports import KeyIssuer
-from rotator.services.account_keys import list_account_keys
-from rotator.services.clock import current_time
-from rotator.services.connection import Caller, current_operator, open_runtime
-from rotator.services.errors import CancelledError, InvalidRequestError
-from rotator.services.standalone import StandaloneAccess
+from rotator.services.common.account_keys import list_account_keys
+from rotator.services.common.clock import current_time
+from rotator.services.common.connection import Caller, current_operator, open_runtime
+from rotator.services.common.errors import CancelledError, InvalidRequestError
+from rotator.services.common.standalone import StandaloneAccess
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 

@@ -53,7 +53,12 @@ from rotator.engine.storage.usage_reports import load_usage
 from rotator.engine.storage.write_quota import check_write_quota
 from rotator.engine.usage import update_usage
 from rotator.errors import Problem, ServiceError
-from rotator.services.connection import Caller, map_in_threads, open_runtime
+from rotator.services.common.connection import Caller, map_in_threads, open_runtime
+from rotator.services.common.selection import (
+    describe_unserved_customers,
+    resolve_targets,
+    validate_target_names,
+)
 from rotator.services.customers.group_summary import (
     MAX_CUSTOMER_LOOKUPS,
     GroupSummary,
@@ -62,11 +67,6 @@ from rotator.services.customers.group_summary import (
     is_at_limit,
     read_customer_statuses,
     summarize_group,
-)
-from rotator.services.selection import (
-    describe_unserved_customers,
-    resolve_targets,
-    validate_target_names,
 )
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode

@@ -16,14 +16,14 @@ from rotator.daemon.notifications import NotificationLoop
 from rotator.daemon.supervisor import SignalQueue, supervise
 from rotator.errors import AuditUnavailableError
 from rotator.secret import Secret
-from rotator.services.connection import Caller, open_runtime
-from rotator.services.run_failures import report_audit_failure
+from rotator.services.common.connection import Caller, open_runtime
+from rotator.services.run.failures import report_audit_failure
 from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.server import serve
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("rotator.services.daemon_run")  # the released name, for log filters
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from pathlib import Path
 from shutil import which
 
 from rotator.adapters.hooks import describe_missing_program
-from rotator.services.root_files import find_modifiable_part
+from rotator.services.common.root_files import find_modifiable_part
 
 _SHELLS = frozenset({"sh", "bash", "dash", "zsh"})
 _SHELL_WORDS = frozenset(

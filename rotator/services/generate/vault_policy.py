@@ -10,7 +10,7 @@ from rotator.adapters.vault import MountedPath
 from rotator.config import Config, parsers
 from rotator.config.schema import VaultConfig
 from rotator.errors import ConfigurationError
-from rotator.services.selection import resolve_group
+from rotator.services.common.selection import resolve_group
 from rotator.wiring.vault_capabilities import (
     VaultPolicyRule,
     peer_ledger_rules,

@@ -15,9 +15,9 @@ from rotator.engine.context import Context
 from rotator.engine.operations.hold import is_backing_off, place_hold, release_hold
 from rotator.engine.operations.operation import Operation
 from rotator.engine.storage.audit import audit_command
-from rotator.services.connection import Caller, current_operator
+from rotator.services.common.connection import Caller, current_operator
+from rotator.services.common.operation_runner import OperationResults, run_operations
 from rotator.services.customers.changes import require_customer_ref
-from rotator.services.operation_runner import OperationResults, run_operations
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 

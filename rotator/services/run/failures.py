@@ -16,7 +16,7 @@ from rotator.daemon.notifications import (
 from rotator.engine.context import Context
 from rotator.engine.storage.liveness import read_last_run, write_liveness
 from rotator.errors import AuditUnavailableError, ConfigurationError, RotatorError, ServiceError
-from rotator.services.connection import Caller, open_runtime
+from rotator.services.common.connection import Caller, open_runtime
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 from rotator.wiring.runtime import ReadOnlyAuditSink

@@ -26,8 +26,8 @@ from rotator.errors import (
     ServiceError,
     TransientError,
 )
-from rotator.services.connection import Caller, current_operator, open_runtime
-from rotator.services.run_failures import report_audit_failure, report_store_failure
+from rotator.services.common.connection import Caller, current_operator, open_runtime
+from rotator.services.run.failures import report_audit_failure, report_store_failure
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 from rotator.wiring.ping import ping_if_configured

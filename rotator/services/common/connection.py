@@ -17,7 +17,7 @@ from typing import BinaryIO, TypeVar
 from rotator.config import Config
 from rotator.engine.context import Context
 from rotator.errors import AuditUnavailableError, ServiceError
-from rotator.services.errors import CancelledError, InvalidRequestError
+from rotator.services.common.errors import CancelledError, InvalidRequestError
 from rotator.wiring import Runtime, create_runtime
 from rotator.wiring.mode import Mode, Needs
 

@@ -16,9 +16,14 @@ from rotator.engine.operations.deliver import finish_emergency
 from rotator.engine.operations.operation import Operation, UnknownKeyError
 from rotator.engine.storage.ledger_changes import record_ledger_changes
 from rotator.errors import AuditUnavailableError, ServiceError
-from rotator.services.connection import Caller, current_operator, map_in_threads, open_runtime
-from rotator.services.errors import InvalidRequestError
-from rotator.services.selection import (
+from rotator.services.common.connection import (
+    Caller,
+    current_operator,
+    map_in_threads,
+    open_runtime,
+)
+from rotator.services.common.errors import InvalidRequestError
+from rotator.services.common.selection import (
     describe_unserved_customers,
     resolve_targets,
     validate_target_names,

@@ -21,10 +21,10 @@ from rotator.core.spending.usage import (
 from rotator.core.target import parse_customer_ref
 from rotator.engine.storage.usage_reports import read_period_usage
 from rotator.engine.usage import collect_current_usage
-from rotator.services.account_keys import fetch_keys_by_hash
-from rotator.services.clock import current_time
-from rotator.services.connection import Caller, open_runtime
-from rotator.services.selection import config_entry_name, validate_target_names
+from rotator.services.common.account_keys import fetch_keys_by_hash
+from rotator.services.common.clock import current_time
+from rotator.services.common.connection import Caller, open_runtime
+from rotator.services.common.selection import config_entry_name, validate_target_names
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 

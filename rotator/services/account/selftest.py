@@ -14,8 +14,8 @@ from rotator.core.selftest import SelftestOptions, SelftestReport
 from rotator.engine.selftest.calls import MAX_WRITES, MAX_WRITES_PER_MINUTE, ProbeCallRunner
 from rotator.engine.selftest.run import SelftestObserver, run_selftest
 from rotator.engine.selftest.throwaway import MAX_LIMIT_DOLLARS, name_prefix
-from rotator.services.errors import CancelledError
-from rotator.services.standalone import StandaloneAccess
+from rotator.services.common.errors import CancelledError
+from rotator.services.common.standalone import StandaloneAccess
 from rotator.wiring import new_id
 from rotator.wiring.standalone import load_openrouter_access
 

@@ -23,8 +23,8 @@ from rotator.config import Config
 from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger
 from rotator.core.ledger.model import AuditHead
 from rotator.engine.context import iter_ledger_versions
-from rotator.services.connection import Caller, map_in_threads, open_runtime
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.connection import Caller, map_in_threads, open_runtime
+from rotator.services.common.errors import InvalidRequestError
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 

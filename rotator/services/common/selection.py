@@ -12,7 +12,7 @@ from rotator.core.customers.settings import SETTING_PARSERS, ErrorSubject
 from rotator.core.formatting import format_suggestion
 from rotator.core.target import Target, parse_customer_ref
 from rotator.engine.customers.store import CustomerList
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.errors import InvalidRequestError
 from rotator.wiring import Runtime
 
 _MAX_LISTED_TARGETS = 10

@@ -15,8 +15,8 @@ from rotator.engine.operations.deliver import deliver_key
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.storage.audit import audit_command
-from rotator.services.connection import Caller, current_operator, open_runtime
-from rotator.services.operation_runner import OperationResults, run_operations
+from rotator.services.common.connection import Caller, current_operator, open_runtime
+from rotator.services.common.operation_runner import OperationResults, run_operations
 from rotator.wiring.mode import Mode
 
 

@@ -17,9 +17,9 @@ from rotator.engine.context import Context
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import ServiceError
-from rotator.services.connection import Caller
-from rotator.services.errors import CancelledError
-from rotator.services.operation_runner import OperationResults, run_operations
+from rotator.services.common.connection import Caller
+from rotator.services.common.errors import CancelledError
+from rotator.services.common.operation_runner import OperationResults, run_operations
 from rotator.wiring import Runtime
 from rotator.wiring.mode import Mode
 

@@ -13,10 +13,10 @@ from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import ConfigurationError, RotatorError
 from rotator.secret import Secret
 from rotator.services.add.model import AddRefusedError
-from rotator.services.connection import Caller, open_runtime
-from rotator.services.errors import InvalidRequestError
+from rotator.services.common.connection import Caller, open_runtime
+from rotator.services.common.errors import InvalidRequestError
 from rotator.services.schedule import lookup
-from rotator.services.secret_files import (
+from rotator.services.schedule.secret_files import (
     SecretEdit,
     ensure_applicable,
     ensure_storable_url,

@@ -15,13 +15,13 @@ from rotator.core.ledger.history import HistoryEntry, build_ledger_history
 from rotator.core.ledger.model import Ledger
 from rotator.engine.context import iter_ledger_versions
 from rotator.errors import ServiceError
-from rotator.services.connection import (
+from rotator.services.common.connection import (
     Caller,
     map_in_threads,
     open_runtime,
     with_short_vault_timeout,
 )
-from rotator.services.selection import (
+from rotator.services.common.selection import (
     describe_invalid_customers,
     resolve_targets,
     validate_target_names,

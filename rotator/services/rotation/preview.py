@@ -10,9 +10,9 @@ from rotator.core.model.actions import RotateKey
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.engine.operations.rotation_checks import SKIP_REASONS
-from rotator.services.connection import Caller
-from rotator.services.rotation import RotationRequest
-from rotator.services.status_query import StatusReport, StatusRequest, StatusRow, query_status
+from rotator.services.common.connection import Caller
+from rotator.services.rotation.rotate import RotationRequest
+from rotator.services.status.query import StatusReport, StatusRequest, StatusRow, query_status
 
 
 class Prediction(Enum):

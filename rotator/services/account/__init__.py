@@ -1,0 +1,1 @@
+"""Services for the whole OpenRouter account: its keys, its spending and the self-test."""

@@ -1,0 +1,1 @@
+"""Reading the audit trail: the history of targets, and verification."""

@@ -1,0 +1,1 @@
+"""Code that several services share: connections, name resolution, errors and file checks."""

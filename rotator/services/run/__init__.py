@@ -1,0 +1,1 @@
+"""Unattended operation: the daemon, a single run, and the destinations of their notifications."""

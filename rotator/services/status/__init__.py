@@ -1,0 +1,1 @@
+"""The read-only reports behind ``status``, ``plan`` and ``check``."""
