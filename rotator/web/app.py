@@ -28,6 +28,8 @@ _log = logging.getLogger(__name__)
 
 _COMMON_HEADERS = {"X-Content-Type-Options": "nosniff", "Cache-Control": "no-store"}
 
+_JSON_HEADERS = {"Content-Type": "application/json"}
+
 _PAGE_HEADERS = {
     "Content-Type": "text/html; charset=utf-8",
     "Content-Security-Policy": (
@@ -174,19 +176,20 @@ class WebApp:
             return WebResponse(401, message, {"WWW-Authenticate": "Bearer"})
         usage = self._state.budget_usage.get(name)
         observed_at = self._state.budget_usage_at
+        customer_status = get_customer_status(self._state, name)
+        document = customer_status.to_json()
         if observed_at is None:
-            return WebResponse(
-                503, b"not known yet: try again in a minute\n", {"Retry-After": "60"}
-            )
-        document = get_customer_status(self._state, name).to_json()
+            retry = {"Retry-After": "60"}
+            if customer_status.list_version is None:
+                return WebResponse(503, b"not known yet: try again in a minute\n", retry)
+            # A sign-up needs no spending figures, so it need not wait for the first key listing.
+            return WebResponse(503, json.dumps(document).encode(), retry | _JSON_HEADERS)
         if usage is not None:
             unlimited = {"spent": round(usage.spent_this_month, 6), "limit": None, "until": None}
             allowance = usage.allowance.to_json() if usage.allowance is not None else unlimited
             document = {"at": format_timestamp(observed_at), **allowance, **document}
         status = 200 if usage is not None else 404
-        return WebResponse(
-            status, json.dumps(document).encode(), {"Content-Type": "application/json"}
-        )
+        return WebResponse(status, json.dumps(document).encode(), _JSON_HEADERS)
 
     def _serve_page_or_asset(self, request: WebRequest) -> WebResponse:
         """Return the response with the status page, its stylesheet or an icon, or else a 404.

@@ -79,7 +79,8 @@ def _get_listed_status(
     reports = filter(None, map(state.registry.report, names))
     report = next((report for report in reports if report.target.is_configured), None)
     status = replace(report.status, target=target) if report is not None else TargetStatus(target)
-    problem = problem or find_key_problem(status)
+    is_outdated = report is not None and not state.registry.is_current(report.target)
+    problem = problem or find_key_problem(status, is_outdated=is_outdated)
     is_overridden = customer_id in customer_list.sync_result.overridden_by_plan
     if problem is None and (is_overridden or group.is_reduced_by_cap(settings)):
         problem = Finding(Reason.ENTRY_OVERRIDDEN)

@@ -30,10 +30,14 @@ def find_entry_problems(sync_results: Collection[SyncResult]) -> dict[str, Findi
     return refused | deferred
 
 
-def find_key_problem(status: TargetStatus) -> Finding | None:
+def find_key_problem(status: TargetStatus, *, is_outdated: bool = False) -> Finding | None:
     """Return why a target has no working key, or None if it has one.
 
     The details of findings and failures are left out, because they are advice for operators.
+
+    Args:
+        is_outdated: whether the target's settings have changed since the status was observed. The
+            change may lift a rejection, for example if a customer at the limit has upgraded.
     """
     if status.target.access is AccessState.ENDED:
         return Finding(Reason.ENDED)
@@ -44,7 +48,7 @@ def find_key_problem(status: TargetStatus) -> Finding | None:
     # Otherwise, the ledger has yet to follow the list of a customer who returned or was resumed.
     if status.access is AccessState.ACTIVE:
         if status.rejections:
-            return Finding(status.rejections[0].reason)
+            return Finding(Reason.BEING_CREATED if is_outdated else status.rejections[0].reason)
         if status.served is not None:
             return None
     obstacle = status.failure or next(iter(status.attention_findings), None)

@@ -30,6 +30,7 @@ class Backend:
 
     def __init__(self, stand, daemon):
         self.stand = stand
+        self.daemon = daemon
         self.version = 0
         state = daemon.state
         recorder = AuditRecorder(state.context.audit, state.clock)
@@ -111,3 +112,26 @@ def test_an_existing_customer_has_the_state_and_plan_of_customer_list(stand, bac
     assert stand.call("customer", "suspend", "acme", "--lock", "--yes").exit_code == 0
     backend.write({"acme": {"state": "active"}})
     backend.wait_for("acme", 200, "suspended", "free", "suspended")
+
+
+def test_an_upgrade_is_not_answered_with_the_exhausted_limit_of_the_old_plan(stand, backend):
+    others = set(stand.issued())
+    backend.write({"acme": {"plan": "free"}})
+    backend.wait_for("acme", 200, "active", "free", None)
+    (key,) = stand.issued().keys() - others
+    stand.sandbox.account.spend(key, 2)
+    backend.wait_for("acme", 200, "active", "free", "limit_spent")
+
+    backend.daemon._reconciler.stop()  # as if the reconcile waited in a long queue
+    backend.write({"acme": {"plan": "pro"}})
+    assert backend.ask("acme") == (200, "active", "pro", "being_created")
+
+
+def test_the_status_is_served_before_the_first_key_listing(stand, monkeypatch):
+    for name, value in stand.environment.items():
+        monkeypatch.setenv(name, value)
+    stand.write([], daemon='watch = "1h"', more=GROUP)
+    stand.sandbox.vault.write("customers", {"acme": {"plan": "pro"}})
+    with running(stand) as daemon:
+        eventually(lambda: daemon.state.customer_lists, "the list is read")
+        Backend(stand, daemon).wait_for("acme", 503, "active", "pro", None)
