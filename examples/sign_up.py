@@ -163,7 +163,7 @@ async def read_status(customer: Customer) -> dict[str, Any]:
     """
     with suppress(httpx.HTTPError):
         answer = await rotator.get(f"/allowances/customers/{customer.id}")
-        if answer.headers.get("Content-Type") != "application/json":  # 200 and 404 have JSON
+        if answer.headers.get("Content-Type") != "application/json":  # even a 404 has JSON
             log.error("rotator responded with %d: %s", answer.status_code, answer.text)
             return {}
         status: dict[str, Any] = answer.json()

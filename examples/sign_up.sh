@@ -33,8 +33,10 @@ patch() {
 
 # Writes settings, and remembers the list's new version. Vault may require check-and-set.
 save() {
-    written=$(patch "$1" '{}' 2> /dev/null ||
-              patch "$1" "$(vault "$VAULT_ADDR/v1/secret/metadata/customers" | jq '{cas: .data.current_version}')")
+    written=$(patch "$1" '{}' 2> /dev/null || {
+        metadata=$(vault "$VAULT_ADDR/v1/secret/metadata/customers") &&
+            patch "$1" "$(printf %s "$metadata" | jq '{cas: .data.current_version}')"
+    }) || fail "cannot write the customer list. After a 403, check VAULT_TOKEN. After a 404, run rotator, which creates the list"
     version=$(printf %s "$written" | jq .data.version)
 }
 
@@ -47,10 +49,16 @@ ask_rotator() {
             fail "the entry is written, but rotator does not respond at ROTATOR_URL"
         status=${response%???}
         [ "$response" != "${status}401" ] || fail "the entry is written, but rotator rejects ALLOWANCES_TOKEN"
+        case $response in
+            "{"*) ;;
+            *404 | *421) fail "the entry is written, but ROTATOR_URL does not serve /allowances: set http.allowances, and restart the daemon" ;;
+        esac
         reason=$(printf %s "$status" | jq -r "select(.list_version >= $version) | .problem.reason" 2> /dev/null) || reason=
         case $reason in
             null) return ;;
-            ended) save '{"state": "active"}' ;;  # a returning customer, never a suspended one
+            entry_overridden) echo "$reason: $(printf %s "$status" | jq -r .problem.message)"; return ;;  # the key works
+            # A returning customer, never a suspended one, who must not get the cancelled plan back for free.
+            ended) save "$(jq -n --arg plan "${plan:-default}" '{state: "active", $plan}')" ;;
             "" | being_created) ;;
             *) fail "$reason: $(printf %s "$status" | jq -r .problem.message)" ;;
         esac

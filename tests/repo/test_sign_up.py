@@ -207,11 +207,14 @@ def test_the_examples_report_problems_and_let_only_an_ended_customer_return(
         assert hashed.decode().strip() == customer
 
         for returns in (partial(sign_up_with_shop, module, visitor), sign_up_with_script):
+            assert stand.call("customer", "set", customer, "--plan", "pro").exit_code == 0
             assert stand.call("customer", "end", customer, "--yes").exit_code == 0
             eventually(lambda: "account is closed" in visitor.get("/").text, "the shop knows", 30)
             assert working_keys() == 0
             returns(customer)
             assert working_keys() == 1
+            (listed,) = stand.document("customer", "list")["members"]
+            assert listed["plan"] != "pro", "the plan of the cancelled subscription is not paid for"
 
         assert stand.call("customer", "suspend", customer, "--yes").exit_code == 0
         assert ": suspended: " in run_script(customer).stderr
@@ -221,8 +224,27 @@ def test_the_examples_report_problems_and_let_only_an_ended_customer_return(
 
     assert "plan must be one of free, pro" in run_script("beta", "Pro").stderr
     assert run_script("beta", "pro").returncode == 0
+    headers = {"X-Vault-Token": stand.sandbox.vault_token}
+    headers["Content-Type"] = "application/merge-patch+json"
+    url = f"{stand.sandbox.vault_url}/v1/secret/data/customers"
+    httpx.patch(url, headers=headers, json={"data": {"beta": {"limit": 400}}}).raise_for_status()
+    overridden = run_script("beta")
+    assert (overridden.returncode, "entry_overridden" in overridden.stdout) == (0, True)
     monkeypatch.setenv("ALLOWANCES_TOKEN", "wrong")
     assert "rejects ALLOWANCES_TOKEN" in run_script("beta").stderr
+    monkeypatch.setenv("ROTATOR_URL", f"http://127.0.0.1:{port}/elsewhere")
+    assert "does not serve /allowances" in run_script("beta").stderr
+
+
+def test_the_script_explains_a_write_that_vault_rejects(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("VAULT_ADDR", stand.sandbox.vault_url)
+    for token, status in ((stand.sandbox.vault_token, "404"), ("expired", "403")):
+        monkeypatch.setenv("VAULT_TOKEN", token)
+        cause, advice = run_script("acme").stderr.splitlines()
+        assert status in cause
+        assert advice.startswith("failed to sign up acme: cannot write the customer list")
 
 
 @pytest.mark.slow
