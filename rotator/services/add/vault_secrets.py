@@ -130,7 +130,17 @@ def _read_with_any_login(
             ) from None
     caller.warn("rotator's login cannot read the secret, so your own Vault login is used")
     vault = config.vault.model_copy(update={"auth": TokenAuth(method="token", token=source)})
-    return _read(replace(config, vault=vault), paths, caller)
+    try:
+        return _read(replace(config, vault=vault), paths, caller)
+    except (RejectedError, UnauthorizedError) as error:
+        if not error.is_store_error:
+            raise
+        # The error's own advice is about rotator's configuration and policy, which are not at fault.
+        raise AddRefusedError(
+            f"your own Vault login cannot read {', '.join(paths)}: {error.summary}",
+            "check the path: it must name an existing file, or a secret that your login may read "
+            "in a KV version 2 engine, such as secret/apps/NAME",
+        ) from None
 
 
 def _read(config: Config, paths: Sequence[str], caller: Caller) -> _Findings:
@@ -217,6 +227,10 @@ def _explain_missing_key(path: str, *, has_keys: bool) -> Iterator[str]:
         )
         return
     yield f"there is no file {path}, and Vault has no OpenRouter key at that path"
+    mount, _, rest = path.partition("/")
+    if rest.startswith("data/"):  # copied from a policy or from a URL of Vault's API
+        yield f"omit `data/` from the path: run `rotator add {mount}/{rest.removeprefix('data/')}`"
+        return
     yield (
         f"check the path. To add a key to an existing secret, run `vault kv patch {path} "
         f"{DEFAULT_FIELD}=-`, paste the key, and press Ctrl-D. For a new secret, use "

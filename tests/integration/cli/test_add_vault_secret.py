@@ -31,6 +31,16 @@ def test_a_secret_that_the_policy_cannot_read_is_added_with_the_operator_s_login
     missing = stand.call("add", f"{path}-typo", "--yes", **login)
     assert (missing.exit_code, stand.path.read_text()) == (2, text)
     assert "vault kv patch" in " ".join(missing.output.split())
+    api_path = stand.call("add", path.replace("secret/", "secret/data/"), "--yes", **login)
+    assert api_path.exit_code == 2
+    assert f"`rotator add {path}`" in " ".join(api_path.output.split())
+    assert "vault kv" not in api_path.output
+    no_engine = stand.call("add", "billing/.env", "--yes", **login)
+    assert no_engine.exit_code == 2
+    assert "must name an existing file" in " ".join(no_engine.output.split())
+    denied = stand.call("add", path, "--yes", **login | {"VAULT_TOKEN": token})
+    assert (denied.exit_code, stand.path.read_text()) == (2, text)
+    assert "your own Vault login cannot read" in " ".join(denied.output.split())
 
     added = stand.call("add", path, "--yes", **login)
     assert added.exit_code == 0, added.output
