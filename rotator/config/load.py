@@ -96,6 +96,7 @@ class Config:
             that they use different configurations; the other settings may differ between machines.
         warnings: one line for each setting that is valid but probably unintended.
         ignored: one line for each error that lenient loading skipped by dropping the entry.
+        notes: one line for each default that may surprise. Unlike a warning, only `check` shows it.
     """
 
     instance: str
@@ -115,6 +116,7 @@ class Config:
     warnings: tuple[str, ...] = field(default=(), compare=False)
     ignored: tuple[str, ...] = field(default=(), compare=False)
     store: StoreConfig | None = None
+    notes: tuple[str, ...] = field(default=(), compare=False)
 
     @property
     def backend(self) -> VaultConfig | StoreConfig:
@@ -235,6 +237,7 @@ def parse(content: bytes, source: Path, *, forgiving: bool = False) -> Config:
         config,
         warnings=format_problems(list(builder.warnings()), text, str(source)),
         ignored=format_problems(problems, text, str(source)),
+        notes=format_problems(list(builder.notes()), text, str(source)),
     )
 
 
@@ -391,6 +394,10 @@ class _ConfigBuilder:
         return None not in earlier_groups and validation.is_primary_group(
             self._groups[index], self._groups
         )
+
+    def notes(self) -> Iterator[ConfigProblem]:
+        """Yield the notes about a configuration that has passed validation."""
+        return validation.find_grace_notes(self._policies)
 
     def warnings(self) -> Iterator[ConfigProblem]:
         """Yield the warnings about a configuration that has passed validation."""

@@ -29,7 +29,14 @@ from rotator.config.schema import (
     VaultAuth,
     VaultConfig,
 )
-from rotator.config.targets import GroupTable, HookTable, KeyTable, PolicyTable, TargetTable
+from rotator.config.targets import (
+    DEFAULT_POLICY_NAME,
+    GroupTable,
+    HookTable,
+    KeyTable,
+    PolicyTable,
+    TargetTable,
+)
 from rotator.config.toml_positions import KeyPath
 from rotator.core.customers.group import CUSTOMER_PLACEHOLDER
 from rotator.core.customers.settings import DEFAULT
@@ -137,6 +144,21 @@ def _has_cron_time_in_window(policy: RotationPolicy) -> bool:
         for day in days
         for start, end in iter_window_intervals(policy, day)
     )
+
+
+def find_grace_notes(policies: Mapping[str, PolicyTable | None]) -> Iterator[ConfigProblem]:
+    """Yield a note for each policy that omits `grace`, and so has less than the default policy."""
+    if (default := policies.get(DEFAULT_POLICY_NAME)) is None:
+        return
+    for name, table in policies.items():
+        if table is None or "grace" in table.model_fields_set or table.grace >= default.grace:
+            continue
+        yield ConfigProblem(
+            ("policy", name),
+            f"has a shorter grace period ({format_duration(table.grace)}) than "
+            f"policy.{DEFAULT_POLICY_NAME}, because policies do not inherit settings. For the same "
+            f'grace period, add `grace = "{format_duration(default.grace)}"`',
+        )
 
 
 def find_policy_warnings(path: KeyPath, table: PolicyTable) -> Iterator[ConfigProblem]:

@@ -91,12 +91,13 @@ def check_health(config: Config, request: HealthCheckRequest, caller: Caller) ->
 
 
 def _check_configuration(config: Config) -> list[CheckResult]:
-    """Return a summary of the configuration, followed by its warnings."""
+    """Return a summary of the configuration, followed by its notes and warnings."""
     summary = f"{config.source}: {pluralize(len(config.targets), 'target')}"
     if config.groups:
         summary += f" and {pluralize(len(config.groups), 'group')}"
     warnings = (CheckResult("configuration", True, text, warning=True) for text in config.warnings)
-    return [CheckResult("configuration", True, summary), *warnings]
+    passed = (CheckResult("configuration", True, text) for text in (summary, *config.notes))
+    return [*passed, *warnings]
 
 
 def _run_online_checks(

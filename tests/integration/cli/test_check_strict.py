@@ -26,3 +26,15 @@ def test_a_strict_offline_check_fails_on_a_warning_about_the_configuration(stand
     lenient = stand.document("check", "--offline")
     assert any(check["warning"] for check in lenient["checks"])
     assert stand.document("check", "--offline", "--strict", code=1) == lenient
+
+
+@pytest.mark.parametrize(("grace", "is_mentioned"), [("", True), ('grace = "1d"', False)])
+def test_a_shorter_default_grace_period_is_mentioned_but_is_no_warning(
+    stand: Stand, grace: str, is_mentioned: bool
+) -> None:
+    stand.write(
+        policy='every = "30d"\ngrace = "4d"', more=f'[policy.weekly]\nevery = "7d"\n{grace}\n'
+    )
+    result = stand.call("check", "--offline", "--strict")
+    assert result.exit_code == 0
+    assert ('grace = "4d"' in " ".join(result.stdout.split())) is is_mentioned
