@@ -44,8 +44,8 @@ class DeliveryReport:
         has_hooks: whether the target has `published` hooks. Without them, a restart is left to the
             operator.
         is_in_file: whether applications read the key from a file, which most do only at startup.
-        has_failed: whether the target has `files` or a push hook, and the key was not delivered.
-            The outcome's detail has the cause.
+        has_failed: whether the target has `files`, a push hook or a hook that a rename detached, and
+            the key was not delivered. The outcome's detail or a warning has the cause.
         warnings: sentences about hooks, and about known files that have an old key or that git
             could commit.
     """

@@ -148,10 +148,11 @@ def _must_wait(snapshot: Snapshot, served: ServedKey) -> bool:
 
 
 def _is_postponed(snapshot: Snapshot, action: DeliverKey) -> bool:
-    """Return whether a hold or the count of attempts leaves a delivery nothing to do for now."""
+    """Return whether a hold, the count of attempts or a detached hook leaves nothing to do now."""
     if is_retry_held(snapshot):
         return not action.repairs  # the first repair of a file is not a retry
-    if not action.postponed or action.replacements or action.up_to_date:
+    may_wait = bool(action.postponed) or snapshot.detached_hooks is not None
+    if not may_wait or action.replacements or action.up_to_date:
         return False
     failed: list[HookInfo] = []
     for hook in snapshot.select_hooks(HookEvent.PUBLISHED):
@@ -257,7 +258,7 @@ def build_delivery_report(snapshot: Snapshot, results: Collection[HookResult]) -
         was_pushed=bool(pushes) and pushes.issubset(results) and not is_pending,
         was_restarted=bool(hooks and snapshot.target.files) and have_all_run and not is_pending,
         has_hooks=bool(hooks),
-        has_failed=bool(outdated) or (snapshot.delivers_key and is_pending),
+        has_failed=bool(outdated) or (is_pending and (snapshot.delivers_key or bool(detached))),
         warnings=tuple(warnings),
     )
 

@@ -534,7 +534,8 @@ class ActionAttempt:
             )
         # Only a configuration that has the target, and all hooks, shows that nothing is to be done.
         knows_steps = target.is_configured and context.is_config_complete
-        if knows_steps and not self.snapshot.has_delivery_steps and ledger.served is not None:
+        has_steps = self.snapshot.has_delivery_steps or self.snapshot.detached_hooks is not None
+        if knows_steps and not has_steps and ledger.served is not None:
             # Mark the key as announced, or adding a hook later would fire it for every existing
             # key.
             ledger = replace(ledger, announced=ledger.served.hash)

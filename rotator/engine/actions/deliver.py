@@ -202,10 +202,25 @@ class _Delivery:
                 # attempt changed a file.
                 self._attempt.edit_ledger(edits.RepeatDelivery())
             raise ActionFailedError(Reason.HOOK_FAILED, " ".join(self._problems))
+        if self._attempt.snapshot.detached_hooks is not None and self._leave_pending():
+            return
         self._save_progress(DeliveryProgress())
         # Without files and push hooks, applications could read the key once it was published.
         delivered_at = self._attempt.latest_now() if delivers_key else None
         self._attempt.edit_ledger(edits.RecordDelivery(self._served.hash, delivered_at))
+
+    def _leave_pending(self) -> bool:
+        """Keep the delivery pending, so that a detached hook runs once it has the target's new name.
+
+        Returns False if the progress cannot be stored, because the other hooks would run forever.
+        """
+        self._save_progress(self._progress)
+        if self._attempt.observation.snapshot.delivery_record.progress != self._progress:
+            return False
+        failure = self._attempt.snapshot.ledger.failure
+        if failure is not None and failure.reason is Reason.HOOK_FAILED:
+            self._attempt.edit_ledger(edits.CLEAR_FAILURE)
+        return True
 
     def _update_files(self) -> None:
         """Replace the old key in each file. One file's failure does not stop the others."""

@@ -88,7 +88,13 @@ def finish_emergency(operation: Operation, outcome: Outcome) -> Outcome:
     hooks = [hook for hook in context.hooks.find(target.name) if hook.on is HookEvent.PUBLISHED]
     if not (hooks or target.files or target.imported_from):
         warnings = tuple(filter(None, [_describe_detached_hooks(operation)]))
-        report = DeliveryReport(is_in_file=is_key_in_file(operation), warnings=warnings)
+        if warnings:
+            # An emergency does not look for detached hooks, so it recorded the key as delivered.
+            with suppress(ActionFailedError, AuditUnavailableError, ServiceError):
+                edit_ledger(context, target, edits.RepeatDelivery())
+        report = DeliveryReport(
+            is_in_file=is_key_in_file(operation), has_failed=bool(warnings), warnings=warnings
+        )
         return replace(outcome, delivery=report)
     context.wait_budget.refill()
     operation = replace(operation, context=replace(context, allow_newer_ledgers=True))

@@ -16,7 +16,7 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import build_empty_ledger
 from rotator.core.planner.key_records import build_retiring_key
 from rotator.core.reasons import Reason
-from rotator.core.target import NOTIFY_HOOK, HookEvent
+from rotator.core.target import NOTIFY_HOOK, HookEvent, Target
 from rotator.engine.context import Context
 from rotator.engine.observation.observe import find_unmanaged_refs
 from rotator.regular_files import is_gone
@@ -60,8 +60,12 @@ def decide_keys(
     """
     ledger = snapshot.observed_ledger.ledger or build_empty_ledger(snapshot)
     awaits_hook = ledger.is_delivery_pending and _may_await_hook(snapshot, hooks)
+    entries = {entry.hash: entry for entry in _list_entries(snapshot, ledger, account)}
+    if revoke:  # otherwise the ledger of the former name retires these keys
+        for former in _list_former_keys(context, snapshot.target):
+            entries.setdefault(former.hash, former)
     decisions = []
-    for entry in _list_entries(snapshot, ledger, account):
+    for entry in entries.values():
         # The listing lacks the workspaces that cannot be listed.
         key = account.get(entry.hash) or context.issuer.get(entry.hash)
         if key is None or find_invalid_reason(key, snapshot.earliest_now) is not None:
@@ -88,6 +92,13 @@ def _list_entries(
         is_own = _is_in_secret(snapshot, key.hash) or snapshot.find_own_marker(key) is not None
         if is_own and not ledger.tracks_key(key.hash):
             yield build_retiring_key(key, ledger.secret, since=snapshot.now, why=Reason.ORPHANED)
+
+
+def _list_former_keys(context: Context, target: Target) -> tuple[RetiringKey, ...]:
+    """Return the old keys from before a rename, unless another target has the secret by now."""
+    index = context.fleet.index
+    owner = index.find_target_by_secret(target.secret)
+    return index.list_former_keys(target) if owner is None or owner.name == target.name else ()
 
 
 def _is_in_secret(snapshot: Snapshot, digest: str) -> bool:
@@ -127,8 +138,9 @@ def _describe_file_copy(snapshot: Snapshot, entry: TrackedKey) -> str:
 def _may_await_hook(snapshot: Snapshot, hooks: Iterable[HookTable]) -> bool:
     """Return whether a hook of a pending delivery belongs to an application that may still exist.
 
-    The directories of the target's files stand in for a hook that has no directory, and for the
-    unknown hooks of a target that was deleted from the configuration.
+    The directories of the target's files stand in for a hook that has no directory, for a hook
+    that a rename detached, and for the unknown hooks of a target that was deleted from the
+    configuration.
     """
     target = snapshot.target
     directories = [
@@ -137,8 +149,8 @@ def _may_await_hook(snapshot: Snapshot, hooks: Iterable[HookTable]) -> bool:
         if HookEvent(hook.on) is HookEvent.PUBLISHED and hook.call != NOTIFY_HOOK
         if any(fnmatchcase(target.name, pattern) for pattern in hook.targets)
     ]
-    if not directories and not target.is_configured:
-        directories = [None]
+    if snapshot.detached_hooks is not None or not (directories or target.is_configured):
+        directories.append(None)
     folders = [Path(file).parent for file in snapshot.file_settings.files]
     has_folder = not folders or not all(map(is_gone, folders))
     return any(has_folder if path is None else not is_gone(path) for path in directories)

@@ -40,7 +40,7 @@ def test_a_hook_that_has_the_former_name_keeps_the_old_key_until_it_is_fixed(app
     app.wait()
     rename(app)
     assert f"replace {pattern} with web" in app.wait(code=3)
-    assert "former name" in app.run("rotate", "web")
+    assert "former name" in app.run("rotate", "web", code=3)
     app.drain(code=3)
     assert app.take_log() == []
     assert app.stand.works(app.first)
@@ -61,9 +61,79 @@ def test_a_hook_for_a_target_with_another_secret_needs_no_attention(app):
     assert not app.stand.works(app.first)
 
 
-def test_an_emergency_names_a_push_hook_that_has_the_former_name(app):
-    app.configure(app.hook("deploy", "cat", push=True), files=[])
+def configure_hook(app, *, push):
+    app.configure(app.hook("deploy", "cat", push=push), files=[] if push else None)
+    app.wait()
+
+
+@pytest.mark.parametrize("push", [True, False])
+@pytest.mark.parametrize("options", [(), ("--compromised", "--yes")])
+def test_a_corrected_hook_runs_for_the_key_that_it_missed(app, push, options):
+    configure_hook(app, push=push)
+    rename(app)
+    assert "former name" in app.run("rotate", "web", *options, code=3)
+    assert app.stand.works(app.first) is not bool(options)
+    app.run("deliver", "web", code=3)
+    app.wait(code=3, hours=2)
+    replace_in_config(app, f'["{NAME}"]', '["web"]')
+    app.wait(hours=2)
+    assert app.take_log() == ["deploy"]
+
+
+@pytest.mark.parametrize("push", [True, False])
+def test_removing_the_hook_ends_the_wait(app, push):
+    configure_hook(app, push=push)
+    rename(app)
+    app.run("rotate", "web", code=None)
+    replace_in_config(app, app.hook("deploy", "cat", push=push), "")
+    app.drain()
+    assert not app.stand.works(app.first)
+
+
+@pytest.mark.parametrize("push", [True, False])
+def test_remove_keeps_the_last_key_that_a_detached_hook_delivered(app, push):
+    configure_hook(app, push=push)
+    rename(app)
+    app.wait(code=3)
+    app.run("rotate", "web", code=None)
+    assert "last key that was delivered" in app.run("remove", "web", "--yes")
+    app.drain(code=None)
+    assert app.stand.works(app.first)
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_remove_revokes_the_old_keys_of_the_former_name(app, is_removed):
+    app.configure()
+    app.run("rotate", NAME)
+    rename(app)
+    app.wait()
+    if is_removed:
+        app.run("remove", "web", "--yes")
+    app.run("remove", "web", "--revoke", "--yes")
+    assert not app.stand.works(app.first)
+    assert not app.stand.works(app.key())
+
+
+def test_revoking_one_former_name_spares_the_keys_of_another(app):
+    app.configure()
     app.wait()
     rename(app)
-    assert "former name" in app.run("rotate", "web", "--compromised", "--yes")
-    assert not app.stand.works(app.first)
+    app.run("rotate", "web", "--compromised", "--yes")
+    second = app.key()
+    app.run("rotate", "web")
+    replace_in_config(app, 'name = "web"', 'name = "shop"')
+    app.wait()
+    app.run("remove", NAME, "--revoke", "--yes")
+    assert app.stand.works(second)
+
+
+def test_other_hooks_are_not_repeated_while_a_hook_is_detached(app):
+    app.configure(app.hook("detached"), app.hook("restart", target="*"))
+    app.wait()
+    rename(app)
+    app.set_failing("restart")
+    app.run("rotate", "web", code=3)
+    app.set_failing("restart", fails=False)
+    app.take_log()
+    app.drain(code=3)
+    assert app.take_log() == ["restart"]
