@@ -20,12 +20,24 @@ from tests.compatibility.history import unpack
 from tests.support import tiers
 from tests.support.clock import FIXED_DATE, shift_system_clock
 from tests.support.embedded import EmbeddedStand
+from tests.support.expiring_keys import AdvanceClock
+from tests.support.notifications import Receiver
 from tests.support.programs import find_program, path_with
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import ORGANIZATION_ID, ShiftedClock, Stand
 
 collect_ignore = ["deployment", "e2e/browser"]
 """These need root and Debian packages. They run only when named, as `make test-deployment` does."""
+
+# pytest explains a failed `assert` only in test modules, unless a support module is named here.
+pytest.register_assert_rewrite(
+    "tests.integration",
+    "tests.repo",
+    "tests.support.examples",
+    "tests.support.markdown",
+    "tests.support.policies",
+    "tests.support.shop",
+)
 
 # Every run gets the same examples, so that none fails by chance; `make examples` looks for new ones.
 settings.register_profile("same", deadline=None, derandomize=True)
@@ -206,3 +218,23 @@ def instant_sleep(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SystemClock, "sleep", sleep)
     monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
     monkeypatch.setattr(SystemClock, "monotonic", lambda clock: monotonic(clock) + slept)
+
+
+@pytest.fixture
+def advance_clock(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> AdvanceClock:
+    """Return a function that advances all clocks."""
+    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
+
+    def moved(by: timedelta) -> None:
+        stand.times.shift += by
+
+    return moved
+
+
+@pytest.fixture
+def receiver() -> Iterator[Receiver]:
+    """A running notification destination."""
+    instance = Receiver()
+    yield instance
+    instance.server.shutdown()
+    instance.server.server_close()

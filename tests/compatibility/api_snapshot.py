@@ -34,7 +34,7 @@ from rotator.sandbox.server import Sandbox
 from rotator.web.metrics import METRIC_DEFINITIONS
 from tests.compatibility.signatures import exports
 from tests.compatibility.stored_fields import full_documents
-from tests.integration.daemon.test_http import ended, http_get, running, table
+from tests.integration.daemon.http_server import ended, http_get, running, table
 from tests.support.paths import ROOT
 from tests.support.stand import ShiftedClock, Stand
 from tests.unit.core import builders

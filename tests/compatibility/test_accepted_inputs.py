@@ -16,7 +16,7 @@ from click.testing import CliRunner
 from rotator.cli.app import cli
 from rotator.services.csv_import.reader import parse_customer_file
 from rotator.services.csv_import.workflow import resolve_ids
-from tests.integration.daemon.test_customers import GROUP
+from tests.support.customers import GROUP
 from tests.support.embedded import EmbeddedStand
 from tests.support.paths import ROOT
 from tests.support.stand import CALM, Stand, preserve_logging

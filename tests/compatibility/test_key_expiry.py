@@ -10,17 +10,14 @@ import pytest
 
 from tests.compatibility.history import side_by_side
 from tests.compatibility.stages import Program
-from tests.integration.cli.test_key_expiry import (
+from tests.support.expiring_keys import (
     DAY,
     AdvanceClock,
-    advance_clock,
     serve_expiring_key,
     served_keys_report,
     works,
 )
 from tests.support.stand import Stand
-
-__all__ = ["advance_clock"]
 
 STEP = 3 * DAY
 ACCESS_CONTINUES = "access continues after"

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.stages import Program
-from tests.integration.cli.test_policies import EMERGENCY, TAGS, adopt, newest, output
+from tests.support.policies import EMERGENCY, TAGS, adopt, newest, output
 from tests.support.stand import Stand
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.stages import Program
-from tests.integration.daemon.test_customers import GROUP
+from tests.support.customers import GROUP
 from tests.support.stand import Stand
 
 pytestmark = pytest.mark.full  # Later releases detect stale customer lists.

@@ -32,7 +32,7 @@ from tests.compatibility.stored_state import (
 )
 from tests.support.stand import Stand
 from tests.unit.core.builders import NOW
-from tests.unit.core.customers.test_sync import GROUP
+from tests.unit.core.customers.builders import GROUP
 
 
 def documents_of(releases: Iterable[str], folder: str = "") -> dict[str, Any]:

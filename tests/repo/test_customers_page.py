@@ -14,14 +14,10 @@ import pytest
 
 from rotator.sandbox.samples import SETTINGS
 from tests.deployment import guides
-from tests.integration.daemon.test_customers import GROUP
+from tests.support.customers import GROUP
+from tests.support.markdown import blocks
 from tests.support.paths import ROOT
 from tests.support.stand import CALM, Stand
-
-
-def blocks(language: str, page: str = "customers") -> list[str]:
-    text = (ROOT / "docs" / f"{page}.md").read_text(encoding="utf-8")
-    return re.findall(rf"^```{language}\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
 
 
 def run_commands(stand: Stand, *sections: str) -> list[str]:

@@ -21,6 +21,7 @@ from rotator.cli import __path__ as cli_path
 from rotator.cli.app import cli
 from rotator.config import load
 from rotator.sandbox.server import Sandbox
+from tests.support.markdown import FENCE, SPAN, prose
 from tests.support.paths import ROOT
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import QUICK, ShiftedClock, Stand, eventually
@@ -29,18 +30,11 @@ PAGES = sorted(
     [*ROOT.glob("*.md"), *(path for name in ("docs", "contributing", "deploy", "tests") for path in (ROOT / name).glob("*.md"))]
 )  # fmt: skip
 
-FENCE = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-SPAN = re.compile(r"`([^`]+)`")
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 
 
 def name_of(path: Path) -> str:
     return path.relative_to(ROOT).as_posix()
-
-
-def prose(page: Path) -> str:
-    """Return a page's text without its fenced code blocks."""
-    return FENCE.sub("", page.read_text(encoding="utf-8"))
 
 
 def anchors(page: Path) -> set[str]:

@@ -17,17 +17,15 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
 
-from rotator.cli.app import cli
 from rotator.core.spending.usage import format_period_name
 from tests.deployment.guides import blocks
-from tests.integration.cli.test_spend import NOVEMBER
-from tests.repo.test_customers_page import blocks as samples
-from tests.repo.test_docs import SPAN, prose
-from tests.repo.test_quickstart import APPLICATION_COMMANDS
+from tests.repo.documented_commands import APPLICATION_COMMANDS, confirm_at_a_terminal, run
+from tests.support.markdown import SPAN, prose
+from tests.support.markdown import blocks as samples
 from tests.support.paths import ROOT
-from tests.support.stand import Stand, preserve_logging
+from tests.support.spending import NOVEMBER
+from tests.support.stand import Stand
 
 USER_PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
 
@@ -73,32 +71,6 @@ def pasted_at_a_terminal(text: str) -> Iterator[None]:
 def redirected_from(file: Path) -> Iterator[None]:
     with file.open("rb") as opened, standard_input(opened.fileno()):
         yield
-
-
-def run(stand: Stand, line: str, *, given: str = "", code: int = 0, **placeholders: str) -> Result:
-    """Run one rotator command without its output redirection, and check its exit code.
-
-    `given` is the input for prompts. The command must not name a path outside the stand's directory.
-    """
-    program, *words = shlex.split(re.split(r" 2?> ", line)[0], comments=True)
-    assert program == "rotator"
-    values = {"NAME": "billing-api", "CUSTOMER": "acme", "GROUP": "customers"} | placeholders
-    words = ["/".join(values.get(part, part) for part in word.split("/")) for word in words]
-    assert all(word.startswith(str(stand.folder)) for word in words if word.startswith(("/", "~")))
-    if "--key-file" in words:  # the command ignores the configuration, and so the sandbox's address
-        words += ["--base-url", stand.sandbox.openrouter_url]
-    with preserve_logging():
-        result = CliRunner().invoke(
-            cli, ["--config", str(stand.path), *words], input=given, prog_name="rotator"
-        )
-    assert result.exit_code == code, (line, result.output)
-    return result
-
-
-def confirm_at_a_terminal(monkeypatch) -> str:
-    """Make commands ask for confirmation, and return the input that confirms."""
-    monkeypatch.setattr(os, "isatty", lambda _: True)
-    return "y\n" * 2  # some commands ask twice
 
 
 # --- commands in sentences -----------------------------------------------------------------------

@@ -23,23 +23,9 @@ from rotator.daemon.supervisor import RELOAD_SIGNAL, ROTATE_SIGNAL, STOP_SIGNALS
 from rotator.engine.actions.hooks import run_hook
 from rotator.engine.rate_limiter import _SIGN_UP_QUOTA_FRACTION
 from tests.compatibility import api_snapshot
+from tests.support.markdown import SPAN, first_column, part
 from tests.support.modules import product_files
 from tests.support.paths import ROOT
-
-SPAN = re.compile(r"`([^`]+)`")
-
-
-def part(page: str, begin: str, end: str = "\n\n") -> str:
-    """Return the text of a page between `begin`, which must be unique, and the next `end`."""
-    text = (ROOT / page).read_text(encoding="utf-8")
-    assert text.count(begin) == 1, f"{page} has not one {begin!r}"
-    return text.partition(begin)[2].partition(end)[0]
-
-
-def first_column(table: str) -> set[str]:
-    """Return the code spans in the first column of a Markdown table."""
-    rows = re.findall(r"^\| (.+?) \|", table, re.MULTILINE)
-    return {span for row in rows for span in SPAN.findall(row)}
 
 
 def literals(module: Path) -> set[str]:

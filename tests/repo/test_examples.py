@@ -3,19 +3,14 @@
 from __future__ import annotations
 
 import hashlib
-import importlib.util
 import json
 import os
 import re
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
-from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
-from types import ModuleType
 from urllib.parse import urlsplit
 
 import httpx
@@ -25,43 +20,25 @@ from openrouter import OpenRouter, errors
 from openrouter.components import ChatUserMessage
 
 from rotator.sandbox.faults import Fault, FaultKind
-from rotator.sandbox.server import Sandbox
+from tests.support.examples import (
+    EXAMPLES,
+    LONGER_GRACE,
+    ROTATIONS,
+    SERVICE,
+    example,
+    let_in,
+    rotate_under,
+    rotating,
+    with_ours,
+)
 from tests.support.paths import ROOT
 from tests.support.servers.lifetime import stop_process
 from tests.support.servers.vault_server import VaultServer
-from tests.support.stand import QUICK, ShiftedClock, Stand, eventually
+from tests.support.stand import QUICK, Stand, eventually
 from tests.support.tiers import FULL
 
-EXAMPLES = ROOT / "examples"
-ROTATIONS = 20 if FULL else 4
 # The timeout is long because rotator backs off after each fault.
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800 if FULL else 300)]
-
-# The grace period leaves a service enough time to pick up the new key.
-LONGER_GRACE = QUICK.replace('grace = "10ms"', 'grace = "6s"')
-
-SERVICE = """\
-import hashlib, http.client, os, sys
-folder = os.environ.get("CREDENTIALS_DIRECTORY")
-key = open(f"{folder}/openrouter-key").read() if folder else os.environ["OPENROUTER_API_KEY"]
-print("using", hashlib.sha256(key.encode()).hexdigest(), flush=True)
-while True:
-    connection = http.client.HTTPConnection(sys.argv[1])
-    headers = {"Authorization": f"Bearer {key}"}
-    connection.request("POST", "/api/v1/chat/completions", '{"model": "x", "messages": []}', headers)
-    if connection.getresponse().status != 200:
-        print("refused", flush=True)
-"""
-"""A service that gets its key from a credential or its environment, and never calls Vault."""
-
-
-def example(name: str) -> ModuleType:
-    spec = importlib.util.spec_from_file_location(name, EXAMPLES / f"{name}.py")
-    assert spec
-    assert spec.loader
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
 
 
 def rotate(stand: Stand) -> str:
@@ -104,65 +81,6 @@ def test_a_service_that_reads_vault_itself_never_fails(stand: Stand) -> None:
     service.join()
     assert len(hashes) == ROTATIONS
     assert refused == []
-
-
-def let_in(vault: VaultServer, folder: Path) -> None:
-    """Create an AppRole that can only read the service's key, and write its login to `folder`."""
-    admin = hvac.Client(url=vault.address, token=vault.root_token)
-    if "approle/" not in admin.sys.list_auth_methods()["data"]:
-        admin.sys.enable_auth_method("approle")
-    policy = 'path "secret/data/apps/billing-api" { capabilities = ["read"] }'
-    admin.sys.create_or_update_policy("billing", policy)
-    admin.auth.approle.create_or_update_approle("billing", token_policies=["billing"])
-    role = admin.auth.approle.read_role_id("billing")["data"]["role_id"]
-    secret = admin.auth.approle.generate_secret_id("billing")["data"]["secret_id"]
-    admin.adapter.close()
-    (folder / "role-id").write_text(role)
-    (folder / "secret-id").write_text(secret)
-
-
-def with_ours(example: str, changes: Mapping[str, str]) -> str:
-    """Return an example file's text, with the replacements that a user would make."""
-    text = (EXAMPLES / example).read_text(encoding="utf-8")
-    for given, replacement in changes.items():
-        assert given in text
-        text = text.replace(given, replacement)
-    return text
-
-
-@contextmanager
-def rotating(folder: Path, vault: VaultServer) -> Iterator[Stand]:
-    """Yield a stand whose target has its first key in the real Vault."""
-    with Sandbox(seed=7) as sandbox:
-        stand = Stand(folder, sandbox, ShiftedClock())
-        stand.environment["STAND_VAULT_TOKEN"] = vault.root_token
-        stand.write(policy=LONGER_GRACE, vault=vault.address)
-        assert stand.call("run", "--once").exit_code == 0
-        yield stand
-        stand.close()
-
-
-def rotate_under(
-    stand: Stand, read_log: Callable[[], str], run_hook: Callable[[], object] = lambda: None
-) -> None:
-    """Rotate repeatedly while a service runs, and assert that none of its calls is rejected.
-
-    `read_log` returns the service's output so far. `run_hook` is called after each rotation.
-    """
-    for _ in range(ROTATIONS):
-        stand.call("run", "--once")  # advances the retirement of old keys
-        assert stand.call("rotate", "billing-api").exit_code == 0
-        run_hook()
-        (target,) = stand.document("status")["targets"]
-        using = f"using {target['served']['hash']}"
-        eventually(partial(lambda text: text in read_log(), using), "the service has the new key")
-
-    def an_old_key_is_disabled() -> bool:
-        stand.call("run", "--once")
-        return any(key["disabled"] for key in stand.issued().values())
-
-    eventually(an_old_key_is_disabled, "an old key is disabled")
-    assert "refused" not in read_log()
 
 
 def test_a_service_that_vault_agent_restarts_never_fails(

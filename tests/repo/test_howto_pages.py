@@ -11,9 +11,9 @@ import subprocess
 import pytest
 
 from tests.deployment.guides import blocks
-from tests.repo.test_customers_page import blocks as samples
-from tests.repo.test_documented_commands import confirm_at_a_terminal, run
+from tests.repo.documented_commands import confirm_at_a_terminal, run
 from tests.support.embedded import EmbeddedStand
+from tests.support.markdown import blocks as samples
 from tests.support.stand import Stand
 
 

@@ -14,14 +14,9 @@ import pytest
 from rotator.config import load
 from rotator.secret import Secret
 from tests.deployment.guides import blocks
+from tests.repo.documented_commands import APPLICATION_COMMANDS
 from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.stand import FIELD
-
-APPLICATION_COMMANDS = re.findall(
-    r"^\|.*?\| `(rotator add [^`]+)`",
-    (ROOT / "docs" / "applications.md").read_text(encoding="utf-8"),
-    re.MULTILINE,
-)
 
 WITHOUT_SYSTEMD = """
 import sys

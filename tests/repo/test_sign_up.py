@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import os
 import re
-import socket
 import subprocess
 import sys
-import threading
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from types import ModuleType
@@ -22,65 +18,16 @@ from typing import Any
 import httpx
 import hvac
 import pytest
-import uvicorn
 
 from rotator.daemon.loop import Daemon
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import running
-from tests.integration.daemon.test_http import running as serving
-from tests.integration.daemon.test_http import table
-from tests.repo.test_examples import EXAMPLES, example
+from tests.integration.daemon.http_server import running as serving
+from tests.integration.daemon.http_server import table
+from tests.support.examples import EXAMPLES, example
 from tests.support.servers.vault_server import VaultServer
+from tests.support.shop import GROUP, PLANS, shop
 from tests.support.stand import CALM, FIELD, Stand, eventually
-
-GROUP = """
-[[group]]
-name = "customers"
-members = "secret/customers"
-secret = "secret/customer-keys/{member}"
-max_limit = 500
-key = { limit = 7 }
-"""
-
-
-PLANS = """
-[group.plan.free]
-limit = 7
-[group.plan.pro]
-limit = 50
-limit_reset = "monthly"
-"""
-
-
-@contextmanager
-def shop(**environment: str) -> Iterator[tuple[ModuleType, str]]:
-    """Run the shop in this process, and yield its module and its URL.
-
-    By default, its `ROTATOR_URL` is a socket that never responds.
-    """
-    with (
-        socket.create_server(("127.0.0.1", 0)) as silent,
-        socket.create_server(("127.0.0.1", 0)) as listener,
-        pytest.MonkeyPatch.context() as patched,
-    ):
-        patched.setenv("ROTATOR_URL", f"http://127.0.0.1:{silent.getsockname()[1]}")
-        for name, value in environment.items():
-            patched.setenv(name, value)
-        module = example("sign_up")
-        server = uvicorn.Server(uvicorn.Config(module.app, log_config=None, lifespan="off"))
-
-        async def serve() -> None:
-            await server.serve([listener])
-            for client in (module.vault, module.rotator, module.openrouter):
-                await client.aclose()
-
-        thread = threading.Thread(target=lambda: asyncio.run(serve()))
-        thread.start()
-        try:
-            yield module, f"http://127.0.0.1:{listener.getsockname()[1]}"
-        finally:
-            server.should_exit = True
-            thread.join()
 
 
 def sign_up_with_shop(shop: ModuleType, visitor: httpx.Client, name: str) -> str:

@@ -10,22 +10,14 @@ import pytest
 
 from rotator.config.schema import DaemonConfig
 from rotator.core.scheduling.durations import parse_duration
-from tests.support.paths import ROOT
+from tests.deployment.systemd.unit_files import SERVICES, UNITS, shared_settings
 from tests.support.programs import find_program
 
-UNITS = ROOT / "deploy" / "systemd"
-SERVICES = sorted(UNITS.glob("*.service"))
 MAX_EXPOSURE = 1.2
-SHARED_MARKER = "# --- The following settings are the same in all of rotator's services. ---\n"
 
 
 def file_name(path: Path) -> str:
     return path.name
-
-
-def shared_settings(path: Path) -> str:
-    text = path.read_text(encoding="utf-8").partition(SHARED_MARKER)[2]
-    return text.partition("\n[Install]")[0].strip()
 
 
 @pytest.mark.parametrize("unit", SERVICES, ids=file_name)

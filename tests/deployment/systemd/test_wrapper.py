@@ -13,7 +13,7 @@ import pytest
 
 from tests.deployment.guides import blocks
 from tests.deployment.systemd.conftest import SystemdHost
-from tests.deployment.systemd.test_units import SERVICES, shared_settings
+from tests.deployment.systemd.unit_files import SERVICES, shared_settings
 from tests.support.stand import eventually
 
 DROP_IN = """\

@@ -20,7 +20,7 @@ from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
 from rotator.sandbox.samples import write_sample_env_file
 from rotator.sandbox.server import Sandbox
 from tests.e2e.browser.conftest import launch_chromium
-from tests.e2e.browser.test_page import serving, visiting
+from tests.e2e.browser.visits import serving, visiting
 from tests.unit.core.builders import DAY, HOUR
 from tests.unit.web.samples import (
     Sample,

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass, field
+from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, Literal
@@ -12,14 +10,10 @@ from typing import Any, Literal
 import pytest
 from playwright.sync_api import Browser
 
-from rotator.daemon.controller.state import DaemonState
-from rotator.web.app import WebApp
-from rotator.web.server import open_listener, run_server_thread
+from tests.e2e.browser.visits import WIDTHS, serving, visiting
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core.builders import DAY, NOW
-from tests.unit.web.samples import Sample, fleet, sample_recorder, with_customers
-
-WIDTHS = {"phone": (390, 844), "desktop": (1280, 900)}
+from tests.unit.web.samples import Sample, fleet, with_customers
 
 FIND_OVERFLOW = """() => {
   const seen = [];
@@ -51,61 +45,6 @@ FLEETS: dict[str, Callable[[], Sample]] = {
     "thousand": lambda: fleet(1000, busy=True),
     "thousand-wrong": lambda: fleet(1000, bad=1000),
 }
-
-
-@dataclass(slots=True)
-class Visit:
-    """A page that is open in the browser.
-
-    Attributes:
-        page: the Playwright page.
-        messages: console messages, errors and policy violations.
-        statuses: the HTTP status of each requested URL.
-    """
-
-    page: Any
-    messages: list[str] = field(default_factory=list)
-    statuses: dict[str, int] = field(default_factory=dict)
-
-
-@contextmanager
-def serving(
-    sample: Sample, state: DaemonState | None = None, **state_options: Any
-) -> Iterator[str]:
-    """Serve the status page for a sample fleet, and yield its URL."""
-    clock = FakeClock(NOW)
-    state = state or sample.state(clock, **state_options)
-    app = WebApp(state, sample_recorder(clock), host="127.0.0.1", page=True)
-    with open_listener("127.0.0.1", 0) as listener, run_server_thread(app, listener):
-        host, port = listener.getsockname()
-        yield f"http://{host}:{port}/"
-
-
-@contextmanager
-def visiting(
-    browser: Browser,
-    address: str,
-    *,
-    width: str = "desktop",
-    scheme: Literal["light", "dark"] = "light",
-    scripts: bool = False,
-) -> Iterator[Visit]:
-    """Open the page in a window of its own."""
-    size = WIDTHS[width]
-    context = browser.new_context(
-        viewport={"width": size[0], "height": size[1]},
-        color_scheme=scheme,
-        java_script_enabled=scripts,
-    )
-    page = context.new_page()
-    visit = Visit(page)
-    page.on("console", lambda message: visit.messages.append(message.text))
-    page.on("pageerror", lambda error: visit.messages.append(str(error)))
-    page.on("requestfailed", lambda request: visit.messages.append(f"failed: {request.url}"))
-    page.on("response", lambda response: visit.statuses.update({response.url: response.status}))
-    page.goto(address, wait_until="load")
-    yield visit
-    context.close()
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])

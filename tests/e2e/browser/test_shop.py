@@ -8,9 +8,9 @@ import pytest
 from playwright.sync_api import Browser, expect
 
 from rotator.adapters.clock import SystemClock
-from tests.e2e.browser.test_page import visiting
-from tests.integration.daemon.test_http import ended, running, table
-from tests.repo.test_sign_up import GROUP, PLANS, shop
+from tests.e2e.browser.visits import visiting
+from tests.integration.daemon.http_server import ended, running, table
+from tests.support.shop import GROUP, PLANS, shop
 from tests.support.stand import CALM, Stand, eventually
 
 

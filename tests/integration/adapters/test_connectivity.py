@@ -6,9 +6,8 @@ import socket
 import ssl
 import threading
 import time
-from base64 import b64encode
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
 
@@ -25,7 +24,8 @@ from rotator.core.target import HookEvent
 from rotator.errors import ConfigurationError, OutcomeUnknownError, TransientError
 from rotator.network.connector import connect
 from rotator.secret import Secret, SecretFields
-from tests.support.loopback import CERTIFICATE, Loopback, drip, head, read_message
+from tests.support.loopback import CERTIFICATE, Loopback, drip, read_message
+from tests.support.network import Proxy, silent
 
 CLOCK = SystemClock()
 UNRESPONSIVE, RESPONSIVE = "127.0.0.2", "127.0.0.1"
@@ -56,19 +56,6 @@ def test_a_refused_loopback_connection_hints_at_container_networking(host: str) 
     client = VaultClient(settings, TokenLogin(lambda: Secret("hvs.token")), CLOCK)
     with pytest.raises(TransientError, match="in a container, localhost is the container itself"):
         client.check()
-
-
-def silent(host: str, port: int) -> ExitStack:
-    """Listen with a full backlog, so that new connection attempts hang."""
-    kept = ExitStack()
-    listener = kept.enter_context(socket.socket())
-    listener.bind((host, port))
-    listener.listen(0)
-    for _ in range(4):
-        waiting = kept.enter_context(socket.socket())
-        waiting.setblocking(False)
-        waiting.connect_ex(listener.getsockname())
-    return kept
 
 
 @pytest.fixture
@@ -179,37 +166,6 @@ def test_a_change_was_not_sent_if_no_connection_was_made(
         expected = f"{url}{f' through {proxy}' if proxy else ''} did not respond within 0.5 s"
         with pytest.raises(TransientError, match=expected):
             change(url, proxy)
-
-
-class Proxy(Loopback):
-    """A proxy that requires a password, and forwards every connection to one server."""
-
-    def __init__(self, target: tuple[str, int]) -> None:
-        super().__init__()
-        self.target = target
-
-    def serve(self, connection: socket.socket) -> None:
-        with connection:
-            message = read_message(connection)
-            assert message is not None
-            assert message.method == "CONNECT"
-            word = b64encode(b"me:p@ss").decode()
-            if message.headers.get("proxy-authorization") != f"Basic {word}":
-                connection.sendall(head(407, {"Proxy-Authenticate": "Basic"}))
-                return
-            connection.sendall(head(200, {}))
-            with socket.create_connection(self.target) as far:
-                back = threading.Thread(target=copy, args=(far, connection))
-                back.start()
-                copy(connection, far)
-                back.join()
-
-
-def copy(source: socket.socket, sink: socket.socket) -> None:
-    with suppress(OSError):
-        while data := source.recv(65536):
-            sink.sendall(data)
-        sink.shutdown(socket.SHUT_WR)
 
 
 @pytest.fixture(autouse=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.integration.daemon.test_customers import GROUP
+from tests.support.customers import GROUP
 from tests.support.stand import Stand
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cli.test_leaked import works
-from tests.integration.daemon.test_customers import GROUP
+from tests.integration.cli.leaked.harness import works
+from tests.support.customers import GROUP
 from tests.support.stand import FIELD, Stand
 
 WITH_FULL_DISK = """\

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from tests.integration.daemon.test_customers import GROUP, patch
+from tests.support.customers import GROUP, patch
 from tests.support.paths import ROOT
 from tests.support.stand import Stand
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rotator.services.csv_import.reader import CsvLayout, parse_customer_file
-from tests.integration.cli.test_csv_reader import parse_errors
+from tests.integration.cli.customer.csv_errors import parse_errors
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from itertools import product
 import pytest
 
 from rotator.services.csv_import.reader import CustomerFile, parse_customer_file
-from rotator.services.csv_import.records import InvalidCsvError
+from tests.integration.cli.customer.csv_errors import parse_errors
 
 ROWS = (
     ("member", "state", "Company", "limit", "limit_reset"),
@@ -28,14 +28,6 @@ def settings(text: str | bytes) -> dict[str, dict[str, str | float]]:
     listed = parse_customer_file(text.encode() if isinstance(text, str) else text)
     assert not listed.problems
     return {name: dict(row.settings) for name, row in listed.rows.items()}
-
-
-def parse_errors(text: str | bytes) -> list[str]:
-    try:
-        problems = parse_customer_file(text.encode() if isinstance(text, str) else text).problems
-    except InvalidCsvError as wrong:
-        problems = wrong.problems
-    return [f"{problem.line}: {problem.message}" for problem in problems]
 
 
 @pytest.mark.parametrize("separator", [",", ";", "\t"])

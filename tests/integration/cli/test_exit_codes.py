@@ -12,7 +12,7 @@ import requests
 from requests.adapters import HTTPAdapter
 
 from rotator.cli import main
-from tests.integration.daemon.test_notifications import Receiver
+from tests.support.notifications import Receiver
 from tests.support.stand import BLOCKING, DUE, Stand, eventually
 
 Arrange = Callable[[Stand], None]

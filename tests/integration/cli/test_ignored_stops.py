@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.integration.daemon.harness import running, wait_until_resynced
-from tests.integration.daemon.test_customers import GROUP, key_of, patch
+from tests.support.customers import GROUP, key_of, patch
 from tests.support.stand import CALM, eventually
 
 PRIVATE = "card 4242 was declined"

@@ -12,9 +12,9 @@ from click.testing import Result
 
 from rotator.config import SecretSource, load
 from rotator.sandbox.server import Sandbox
-from tests.integration.adapters.test_connectivity import CERTIFICATE, Proxy
-from tests.integration.cli.test_init import Newcomer
-from tests.integration.cli.test_proxy_and_tls import Tls
+from tests.integration.cli.init.newcomer import Newcomer
+from tests.support.loopback import CERTIFICATE
+from tests.support.network import Proxy, Tls
 
 CLOSED_PORT = "http://127.0.0.1:1"
 

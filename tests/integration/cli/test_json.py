@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-from typing import Any
 
 import pytest
 
@@ -13,20 +12,14 @@ from rotator.cli.app import cli
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.compatibility import api_snapshot
 from tests.compatibility.stored_state import fixtures_of
-from tests.integration.daemon.test_customers import GROUP
+from tests.integration.cli.json_shapes import SHOWN, assert_same_shape
+from tests.support.customers import GROUP
 from tests.support.paths import ROOT
 from tests.support.stand import DUE, Stand, eventually
 
 PAGE = ROOT / "docs" / "json.md"
 CHANGES = (ROOT / "CHANGELOG.md").read_text()
-SHOWN = api_snapshot.documents()
 FIRST_RELEASE = json.loads((fixtures_of("1") / "api.json").read_text())
-OLD_FIELDS = {
-    "leader", "targets[].request", "targets[].steps", "retired",
-    "first_broken", "problems[].where", "tears", "open", "files",
-    *(f"chains[].{field}" for field in ("first_line", "first_seq", "last_seq", "first_ts", "last_ts", "prev", "start")),
-}  # fmt: skip
-"""Fields that exist only for scripts written for release 1. The samples omit them."""
 RENAMED_VALUES = [
     row.split(" | ")
     for row in re.findall(
@@ -35,21 +28,6 @@ RENAMED_VALUES = [
         re.MULTILINE,
     )
 ]
-
-
-def assert_same_shape(real: Any, shown: Any, location: str = "") -> None:
-    """Assert that both have the same fields, except `OLD_FIELDS`, and values of the same types."""
-    if real is None or shown is None:
-        return
-    assert type(real) is type(shown), location
-    if isinstance(real, dict):
-        fields = {name: f"{location}.{name}".lstrip(".") for name in real}
-        assert [name for name in real if fields[name] not in OLD_FIELDS] == list(shown), location
-        for name in shown:
-            assert_same_shape(real[name], shown[name], fields[name])
-    elif isinstance(real, list) and shown:
-        for value in real:
-            assert_same_shape(value, shown[0], f"{location}[]")
 
 
 def test_the_samples_cover_exactly_the_commands_that_accept_json() -> None:

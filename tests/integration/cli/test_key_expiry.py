@@ -2,43 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from datetime import datetime, timedelta
 
 import pytest
 
-from rotator.adapters.clock import SystemClock
+from tests.support.expiring_keys import (
+    DAY,
+    AdvanceClock,
+    serve_expiring_key,
+    served_keys_report,
+    works,
+)
 from tests.support.stand import Stand
 from tests.support.tiers import FULL
-
-DAY = timedelta(days=1)
-
-AdvanceClock = Callable[[timedelta], None]
-
-
-@pytest.fixture
-def advance_clock(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> AdvanceClock:
-    """Return a function that advances all clocks."""
-    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
-
-    def moved(by: timedelta) -> None:
-        stand.times.shift += by
-
-    return moved
-
-
-def serve_expiring_key(stand: Stand, lifetime: timedelta) -> datetime:
-    """Serve a manually created key that expires after `lifetime`, and return its expiry time."""
-    ends = (stand.times() + lifetime).replace(microsecond=0)
-    body = {"name": "by hand", "expires_at": f"{ends:%Y-%m-%dT%H:%M:%SZ}"}
-    stand.put(
-        stand.sandbox.account.create_key(f"Bearer {stand.sandbox.management_key}", body)["key"]
-    )
-    return ends
-
-
-def works(stand: Stand) -> bool:
-    return stand.sandbox.account.works(stand.served())
 
 
 @pytest.mark.parametrize("max_lifetime", [None, 2 * DAY], ids=["any account", "a maximum lifetime"])
@@ -54,14 +30,6 @@ def test_a_target_keeps_an_application_supplied(
         assert stand.document("status")["targets"][0]["state"] == "ok"
         advance_clock(DAY)
     assert len(stand.issued()) <= days + 1
-
-
-def served_keys_report(stand: Stand, *, code: int, state: str) -> str:
-    """Check the target's state, and return the "served keys" section of `check` on one line."""
-    assert stand.document("status", code=code)["targets"][0]["state"] == state
-    result = stand.call("check")
-    assert result.exit_code == code, result.output
-    return " ".join(result.stdout.partition("served keys: ")[2].split())
 
 
 def test_a_key_that_expired_before_adoption_is_reported_and_not_replaced(

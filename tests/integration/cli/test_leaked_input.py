@@ -8,7 +8,7 @@ import re
 
 from rotator.cli.commands.leaked.input_reader import MAX_INPUT_BYTES
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.cli.test_leaked import hashed, leaked, on_a_terminal, works
+from tests.integration.cli.leaked.harness import hashed, leaked, on_a_terminal, works
 from tests.support.stand import Stand
 
 

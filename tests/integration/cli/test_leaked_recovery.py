@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from rotator.cli.app import cli
 from rotator.services.common.errors import InvalidRequestError
 from rotator.services.leak_response.candidates import ShortId, find_candidates
-from tests.integration.cli.test_leaked import hashed, on_a_terminal, works
+from tests.integration.cli.leaked.harness import hashed, on_a_terminal, works
 from tests.support.stand import Stand, preserve_logging
 
 

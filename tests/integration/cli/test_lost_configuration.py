@@ -9,7 +9,7 @@ import pytest
 
 from rotator.config import load
 from rotator.sandbox.server import Sandbox
-from tests.integration.cli.test_init import Newcomer
+from tests.integration.cli.init.newcomer import Newcomer
 
 CUSTOMERS = """
 [[group]]

@@ -8,7 +8,7 @@ import pytest
 
 from rotator.core.customers.settings import SETTING_PARSERS
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.test_customers import GROUP, PLANS, key_of, patch
+from tests.support.customers import GROUP, PLANS, key_of, patch, spend
 from tests.support.stand import CALM, Stand
 
 
@@ -118,12 +118,6 @@ def test_invalid_settings_in_the_customer_list_are_reported_before_any_change(st
     assert stand.call("member", "resume", "acme").exit_code == 0
     key = key_of(stand, "acme") or {}
     assert (key["disabled"], key["limit"]) == (False, 30)
-
-
-def spend(stand: Stand, member: str, amount: float) -> None:
-    key = key_of(stand, member)
-    assert key is not None
-    stand.sandbox.account.spend(key["hash"], amount)
 
 
 @pytest.mark.usefixtures("fixed_date")

@@ -7,8 +7,8 @@ import json
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.cli.test_newer_ledgers import on_a_terminal
-from tests.integration.daemon.test_customers import GROUP, PLANS, key_of, patch
+from tests.integration.cli.confirmation import on_a_terminal
+from tests.support.customers import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand
 
 

@@ -10,7 +10,7 @@ from click.testing import CliRunner, Result
 
 from rotator.cli.app import cli
 from rotator.core.customers.settings import SETTING_PARSERS
-from tests.integration.daemon.test_customers import GROUP, PLANS, key_of, patch
+from tests.support.customers import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand, preserve_logging
 
 

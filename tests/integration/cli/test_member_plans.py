@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.integration.daemon.test_customers import GROUP, PLANS, key_of, patch
+from tests.support.customers import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand
 
 BACKGROUND = """

@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.test_customers import GROUP, key_of, patch
+from tests.support.customers import GROUP, key_of, patch
 from tests.support.stand import CALM, Stand
 
 GROUP_WITH_TWO_LISTS = GROUP.replace('"secret/customers"', '["secret/one", "secret/two"]')

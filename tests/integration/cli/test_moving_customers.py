@@ -6,23 +6,15 @@ from typing import Any
 
 import pytest
 
-from tests.integration.cli.test_member import spend
-from tests.integration.daemon.test_customers import key_of
+from tests.support.customers import SIBLING_GROUP, key_of, spend
 from tests.support.stand import CALM, Stand
-
-GROUP = """
-[[group]]
-name = "{0}"
-members = "secret/{0}"
-secret = "secret/keys/{{member}}"
-key = {{ limit = {1}, limit_reset = "monthly" }}
-max_limit = 500
-"""
 
 
 @pytest.fixture(autouse=True)
 def _groups(stand: Stand) -> None:
-    stand.write([], policy=CALM, more=GROUP.format("eu", 20) + GROUP.format("us", 50))
+    stand.write(
+        [], policy=CALM, more=SIBLING_GROUP.format("eu", 20) + SIBLING_GROUP.format("us", 50)
+    )
 
 
 def lists(stand: Stand, **groups: dict[str, Any]) -> None:

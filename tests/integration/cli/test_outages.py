@@ -2,24 +2,17 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable
 
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
+from tests.support.network import closed_port
 from tests.support.stand import DUE, Stand, eventually
 
 Arrange = Callable[[Stand], None]
 
 HTML = "<html><body>Bad Gateway</body></html>"
-
-
-def closed_port() -> int:
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
-        port: int = taken.getsockname()[1]
-        return port
 
 
 def vault_down(stand: Stand) -> None:

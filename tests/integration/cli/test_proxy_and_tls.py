@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import select
-import socket
-import ssl
 import subprocess
 from collections.abc import Iterator
 from urllib.parse import urlsplit
 
 import pytest
 
-from tests.integration.adapters.test_connectivity import CERTIFICATE, Proxy, silent
-from tests.integration.cli.test_leaked import works
-from tests.support.loopback import Loopback
+from tests.integration.cli.leaked.harness import works
+from tests.support.loopback import CERTIFICATE
+from tests.support.network import Proxy, Tls, silent
 from tests.support.stand import Stand
 
 TWO_ADDRESSES = """\
@@ -26,26 +23,6 @@ def two(host, *rest, **more):
 socket.getaddrinfo = two
 run_cli()
 """
-
-
-class Tls(Loopback):
-    """Adds TLS to a server, with a certificate that is not trusted by default."""
-
-    def __init__(self, url: str) -> None:
-        super().__init__()
-        self._port = urlsplit(url).port
-        self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        self._context.load_cert_chain(CERTIFICATE)
-
-    def serve(self, connection: socket.socket) -> None:
-        near = self._context.wrap_socket(connection, server_side=True)
-        with near, socket.create_connection(("127.0.0.1", self._port)) as far:
-            while True:
-                ready = [near] if near.pending() else select.select([near, far], [], [])[0]
-                for sock in ready:
-                    if not (data := sock.recv(65536)):
-                        return
-                    (far if sock is near else near).sendall(data)
 
 
 def add(stand: Stand, lines: str) -> None:

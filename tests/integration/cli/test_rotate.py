@@ -12,7 +12,7 @@ import pytest
 from rotator.errors import AuditUnavailableError
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.wiring import Runtime
-from tests.integration.cli.test_newer_ledgers import on_a_terminal
+from tests.integration.cli.confirmation import on_a_terminal
 from tests.integration.daemon.harness import running, wait_until_reconciled
 from tests.support.stand import BLOCKING, CALM, FIELD, Stand, eventually
 

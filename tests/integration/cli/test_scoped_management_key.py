@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.integration.cli.test_leaked import hashed, leaked, works
+from tests.integration.cli.leaked.harness import hashed, leaked, works
 from tests.support.stand import Stand
 
 

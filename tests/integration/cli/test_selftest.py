@@ -21,11 +21,11 @@ from rotator.cli.common import standalone
 from rotator.core.selftest import SelftestCheck
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.openrouter import key_hash
-from tests.integration.adapters.test_connectivity import CERTIFICATE, Proxy
-from tests.integration.cli.test_json import SHOWN, assert_same_shape
-from tests.integration.cli.test_proxy_and_tls import Tls
-from tests.repo.test_docs import FENCE
-from tests.repo.test_documented_lists import first_column, part
+from tests.integration.cli.json_shapes import SHOWN, assert_same_shape
+from tests.integration.cli.selftest.harness import add_key
+from tests.support.loopback import CERTIFICATE
+from tests.support.markdown import FENCE, first_column, part
+from tests.support.network import Proxy, Tls
 from tests.support.paths import ROOT
 from tests.support.stand import Stand, preserve_logging
 
@@ -55,11 +55,6 @@ def _only_the_sandbox(monkeypatch):
         connect(self, base_url, *rest)
 
     monkeypatch.setattr(OpenRouterClient, "__init__", guarded)
-
-
-def add_key(stand: Stand, **fields) -> str:
-    bearer = f"Bearer {stand.sandbox.management_key}"
-    return stand.sandbox.account.create_key(bearer, {"name": "app", **fields})["data"]["hash"]
 
 
 def add_key_in_other_workspace(stand: Stand) -> str:

@@ -13,7 +13,7 @@ from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.core.keys.model import KeyLimit, NewKeySpec
 from rotator.core.selftest import UNTRIED_WRITE_ROUTES
 from rotator.secret import Secret
-from tests.integration.cli.test_selftest import add_key
+from tests.integration.cli.selftest.harness import add_key
 from tests.support.stand import Stand
 
 WITHOUT_REQUEST = {"close", "current_time", "destinations_using_key_names"}

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from rotator.cli.app import cli
 from rotator.engine.customers import registry
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.test_customers import GROUP, patch
+from tests.support.customers import GROUP, patch
 from tests.support.stand import Stand
 
 

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import uuid
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -23,12 +23,13 @@ import pytest
 
 from rotator.core.formatting import format_timestamp
 from rotator.core.keys.model import get_limit_period_end
-from rotator.core.spending.usage import PeriodUsage, SpendAmount, UsageSnapshot, format_period_name
+from rotator.core.spending.usage import SpendAmount, UsageSnapshot, format_period_name
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.cli.test_terminal import on_a_terminal
-from tests.integration.daemon.test_customers import GROUP, key_of
+from tests.integration.cli.terminal import on_a_terminal
+from tests.support.customers import GROUP, key_of
 from tests.support.paths import ROOT
 from tests.support.servers.vault_server import VaultServer
+from tests.support.spending import NOVEMBER
 from tests.support.stand import QUICK, Stand, eventually
 
 pytestmark = pytest.mark.usefixtures("fixed_date")
@@ -37,15 +38,6 @@ EXAMPLES = ROOT / "examples"
 PAGE = EXAMPLES.with_name("docs").joinpath("spending.md").read_text()
 SPECIAL_CASES = (ROOT / "docs/special-cases.md").read_text()
 DOCUMENTED_SNAPSHOT = json.loads(SPECIAL_CASES.partition("```json so-far\n")[2].partition("```")[0])
-NOVEMBER = PeriodUsage(
-    datetime(2025, 11, 1, tzinfo=UTC),
-    datetime(2025, 12, 1, tzinfo=UTC),
-    {
-        "billing-api": SpendAmount(12.5),
-        "customers/acme": SpendAmount(3.0, 0.25),
-        "customers/bolt": SpendAmount(4.0),
-    },
-)
 
 
 @pytest.fixture

@@ -7,9 +7,8 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.spending import usage
-from tests.integration.daemon.harness import running, wait_until_resynced
-from tests.integration.daemon.test_customers import GROUP, key_of
-from tests.integration.daemon.test_limits import WATCH_EVERY_SECOND
+from tests.integration.daemon.harness import WATCH_EVERY_SECOND, running, wait_until_resynced
+from tests.support.customers import GROUP, key_of
 from tests.support.stand import FIELD, Stand, eventually
 
 pytestmark = pytest.mark.usefixtures("fixed_date")

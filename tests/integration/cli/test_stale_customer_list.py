@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.integration.daemon.test_customers import GROUP, PLANS
+from tests.support.customers import GROUP, PLANS
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, Stand

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.integration.daemon.test_customers import GROUP, patch
+from tests.support.customers import GROUP, patch
 from tests.support.stand import CALM, Stand
 
 

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-import pty
 import re
-import select
 import subprocess
 import sys
 from pathlib import Path
@@ -22,35 +20,10 @@ from rotator.cli.progress import format_progress
 from rotator.cli.table_layout import fit_table
 from rotator.cli.wrapping import wrap_line
 from rotator.core.formatting import format_age, format_time_until
-from tests.integration.daemon.test_customers import GROUP, PLANS
-from tests.support.forkserver import ForkedCommand
+from tests.integration.cli.terminal import on_a_terminal
+from tests.support.customers import GROUP, PLANS
 from tests.support.paths import EXECUTABLE
 from tests.support.stand import Stand
-
-ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
-
-
-def on_a_terminal(stand: Stand, *words: str) -> list[str]:
-    """Run a command on a pseudo-terminal of 80 columns and return its lines without colours."""
-    master, slave = pty.openpty()
-    environment = {"PATH": os.environ["PATH"], "COLUMNS": "80", "TERM": "xterm"}
-    arguments = ["--config", str(stand.path), *words]
-    process = ForkedCommand(
-        arguments, environment | stand.environment, stand.folder, output=(slave, slave)
-    )
-    os.close(slave)
-    output = b""
-    while select.select([master], [], [], 60)[0]:
-        try:
-            data = os.read(master, 65536)
-        except OSError:  # the other end is closed
-            break
-        if not data:
-            break
-        output += data
-    os.close(master)
-    process.wait(timeout=240)
-    return ESCAPES.sub("", output.decode()).splitlines()
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from rotator.cli.app import cli
-from tests.integration.daemon.test_customers import GROUP
+from tests.support.customers import GROUP
 from tests.support.stand import Stand
 
 

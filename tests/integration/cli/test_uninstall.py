@@ -10,8 +10,8 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.cli.test_leaked import leaked
-from tests.integration.cli.test_real_vault import prepared
+from tests.integration.cli.leaked.harness import leaked
+from tests.integration.cli.vault.harness import prepared
 from tests.integration.daemon.harness import running
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, QUICK, Stand, eventually

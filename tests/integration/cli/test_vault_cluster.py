@@ -9,7 +9,7 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from tests.e2e.proxy import Forward, Proxy, Request, Response
-from tests.integration.cli.test_leaked import works
+from tests.integration.cli.leaked.harness import works
 from tests.support.cluster import SEALED, LaggingStandby, LoadBalancer, rejection
 from tests.support.stand import Stand
 

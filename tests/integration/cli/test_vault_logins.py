@@ -14,7 +14,7 @@ from typing import Any
 import hvac
 import pytest
 
-from tests.integration.cli.test_leaked import leaked, works
+from tests.integration.cli.leaked.harness import leaked, works
 from tests.support.servers.lifetime import stop_process
 from tests.support.servers.vault_server import VaultServer, free_port
 from tests.support.stand import FIELD, Stand, eventually

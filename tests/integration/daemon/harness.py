@@ -16,6 +16,8 @@ from rotator.web.page import StatusPage
 from rotator.wiring import create_runtime
 from tests.support.stand import Stand, eventually
 
+WATCH_EVERY_SECOND = 'resync = "1h"\nwatch = "1s"'
+
 
 class ShiftedClock(SystemClock):
     """The system clock plus an offset, `shift`, that a test can increase to skip time."""
@@ -71,3 +73,24 @@ def wait_until_resynced(daemon: Daemon) -> None:
 def wait_until_rotated(daemon: Daemon) -> None:
     """Wait until no target has a pending rotation request."""
     eventually(lambda: not daemon.state.registry.pending_requests(), "the request is fulfilled", 90)
+
+
+def wait_until_idle(daemon, since):
+    def is_idle():
+        reports = daemon.state.registry.reports().values()
+        finished = all(
+            report.finished_at >= since and report.plan.has_complete_findings for report in reports
+        )
+        return finished and not daemon.is_changing()
+
+    eventually(is_idle, "the daemon has reconciled every target")
+
+
+class SettableClock(SystemClock):
+    """The system clock, with a wall time that a test can shift by setting `step`."""
+
+    def __init__(self) -> None:
+        self.step = timedelta()
+
+    def now(self) -> datetime:
+        return super().now() + self.step

@@ -16,10 +16,13 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.integration.cli.test_moving_customers import GROUP as SIBLING_GROUP
-from tests.integration.daemon.harness import running, wait_until_resynced, web_views
-from tests.integration.daemon.test_customers import GROUP, key_of, patch
-from tests.integration.daemon.test_every_view_agrees import wait_until_idle
+from tests.integration.daemon.harness import (
+    running,
+    wait_until_idle,
+    wait_until_resynced,
+    web_views,
+)
+from tests.support.customers import GROUP, SIBLING_GROUP, key_of, patch
 from tests.support.stand import FIELD
 from tests.support.tiers import FULL
 

@@ -2,50 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from tests.integration.daemon.harness import running, wait_until_resynced
-from tests.support.stand import CALM, FIELD, QUICK, Stand, eventually
-
-GROUP = """
-[[group]]
-name = "customers"
-members = "secret/customers"
-secret = "secret/keys/{member}"
-key = { limit = 20.0, limit_reset = "monthly" }
-"""
-
-PLANS = """
-[group.plan.free]
-limit = 5.0
-limit_reset = "monthly"
-
-[group.plan.pro]
-limit = 50.0
-limit_reset = "monthly"
-"""
-"""Plans for `GROUP`."""
-
-
-def patch(stand: Stand, **members: dict[str, Any] | None) -> None:
-    """Update customers in the customer list, as a sign-up service would."""
-    vault = stand.sandbox.vault
-    data = dict(vault.read("customers")["data"]) if "customers" in vault.secrets else {}
-    for name, settings in members.items():
-        data[name] = {**data.get(name, {}), **(settings or {})}
-    vault.write("customers", data)
-
-
-def key_of(stand: Stand, member: str) -> dict[str, Any] | None:
-    """Return OpenRouter's record of a customer's served key, or None."""
-    import hashlib
-
-    if f"keys/{member}" not in stand.sandbox.vault.secrets:
-        return None
-    value = stand.sandbox.vault.read(f"keys/{member}")["data"].get(FIELD, "")
-    return stand.issued().get(hashlib.sha256(value.encode()).hexdigest())
+from tests.support.customers import GROUP, PLANS, key_of, patch
+from tests.support.stand import CALM, QUICK, Stand, eventually
 
 
 def test_a_customer_gets_a_key_is_cut_off_and_comes_back(stand: Stand) -> None:

@@ -20,8 +20,13 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from rotator.core.reasons import Reason
 from rotator.sandbox.openrouter import ApiError
-from tests.integration.daemon.harness import running, wait_until_resynced, web_views
-from tests.integration.daemon.test_customers import GROUP, patch
+from tests.integration.daemon.harness import (
+    running,
+    wait_until_idle,
+    wait_until_resynced,
+    web_views,
+)
+from tests.support.customers import GROUP, patch
 from tests.support.stand import FIELD, eventually
 from tests.support.tiers import FULL
 
@@ -199,17 +204,6 @@ def check_web(fleet, daemon):
             assert {labels["reason"] for labels in series if labels["target"] == name} & reasons
     assert {labels["target"] for labels in series} == {name for name in expected if "/" not in name}
     assert totals.total() >= len(expected)
-
-
-def wait_until_idle(daemon, since):
-    def is_idle():
-        reports = daemon.state.registry.reports().values()
-        finished = all(
-            report.finished_at >= since and report.plan.has_complete_findings for report in reports
-        )
-        return finished and not daemon.is_changing()
-
-    eventually(is_idle, "the daemon has reconciled every target")
 
 
 @pytest.mark.slow

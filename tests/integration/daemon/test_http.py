@@ -2,53 +2,16 @@
 
 from __future__ import annotations
 
-import re
 import socket
-import urllib.error
-import urllib.request
 
 import httpx
 import pytest
 
 from rotator.sandbox.faults import Fault, FaultKind
-from tests.support.forkserver import Process
+from tests.integration.daemon.http_server import ended, http_get, running, table
 from tests.support.stand import CALM, DUE, Stand, eventually
 
 VAULT_UNAVAILABLE = Fault(kind=FaultKind.ERROR, api="vault", path="*", status=503, count=None)
-
-
-def table(port: int = 0, more: str = "", host: str = "127.0.0.1") -> str:
-    """Return the `[http]` table. With port 0, the daemon picks a free port and logs it."""
-    return f'\n[http]\nlisten = "{host}:{port}"\n{more}\n'
-
-
-def http_get(port: int, path: str) -> tuple[int, str]:
-    """Return the status and body, or (0, "") if the connection fails."""
-    try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=60) as response:
-            return response.status, response.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
-    except OSError:
-        return 0, ""
-
-
-def running(stand: Stand) -> tuple[Process, int]:
-    """Start a daemon with an HTTP server, and return the process and its port."""
-    process = stand.start("run")
-    assert process.stderr is not None
-    for line in iter(process.stderr.readline, ""):
-        if '"serving HTTP"' in line:
-            port = int(re.findall(r'"address":"[^"]*:(\d+)"', line)[0])
-            assert http_get(port, "/healthz")[0] == 200
-            return process, port
-    raise AssertionError("it ended without serving")
-
-
-def ended(process: Process) -> tuple[int, str]:
-    process.terminate()
-    _, err = process.communicate(timeout=240)
-    return process.returncode, err
 
 
 def test_the_daemon_is_live_before_vault_responds_and_ready_afterwards(stand: Stand) -> None:

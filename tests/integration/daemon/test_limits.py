@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from tests.integration.daemon.harness import running, wait_until_resynced
-from tests.integration.daemon.test_customers import GROUP, key_of, patch
+from tests.integration.daemon.harness import WATCH_EVERY_SECOND, running, wait_until_resynced
+from tests.support.customers import GROUP, key_of, patch
 from tests.support.stand import CALM, Stand, eventually
 
 LIMITED = GROUP.replace('limit_reset = "monthly"', 'over_limit = "disable"')
-WATCH_EVERY_SECOND = 'resync = "1h"\nwatch = "1s"'
 
 
 @pytest.mark.usefixtures("fixed_date")

@@ -13,7 +13,6 @@ from apscheduler.schedulers import base as schedulers
 from apscheduler.triggers import interval
 
 from rotator.adapters import clock as clocks
-from rotator.adapters.clock import SystemClock
 from rotator.adapters.logs import is_not_already_logged
 from rotator.core.reasons import Reason
 from rotator.daemon.controller.timers import TimerScheduler
@@ -21,6 +20,7 @@ from rotator.daemon.loop import Daemon
 from rotator.engine.reconcile import ReconcileReport
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import (
+    SettableClock,
     ShiftedClock,
     running,
     wait_until_reconciled,
@@ -37,16 +37,6 @@ quarantine = "10ms"
 
 
 FREQUENT_WATCH = 'resync = "1h"\nwatch = "200ms"'
-
-
-class SettableClock(SystemClock):
-    """The system clock, with a wall time that a test can shift by setting `step`."""
-
-    def __init__(self) -> None:
-        self.step = timedelta()
-
-    def now(self) -> datetime:
-        return super().now() + self.step
 
 
 def silent(stand: Stand, daemon: Daemon) -> bool:

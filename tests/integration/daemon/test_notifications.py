@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-import json
-import threading
-from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from http.server import BaseHTTPRequestHandler, HTTPServer
-from typing import Any
 
 import pytest
 
@@ -36,8 +31,9 @@ from rotator.secret import Secret
 from rotator.web.summary import collect_notices
 from rotator.wiring import create_runtime
 from tests.integration.daemon.harness import running, wait_until_resynced
-from tests.integration.daemon.test_customers import GROUP, patch
+from tests.support.customers import GROUP, patch
 from tests.support.fakes.faults import Kind
+from tests.support.notifications import Receiver
 from tests.support.stand import Stand, eventually
 from tests.unit.core.builders import (
     DAY,
@@ -53,41 +49,6 @@ from tests.unit.core.builders import (
     target,
 )  # fmt: skip
 from tests.unit.engine.harness import EngineHarness
-
-
-class Receiver:
-    """A notification destination that records messages, or rejects them."""
-
-    def __init__(self) -> None:
-        self.messages: list[dict[str, Any]] = []
-        self.status = 200
-        self.max_body_bytes = 10_000
-        receiver = self
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_POST(self) -> None:
-                body = self.rfile.read(int(self.headers["Content-Length"]))
-                status = receiver.status if len(body) <= receiver.max_body_bytes else 400
-                if status == 200:
-                    receiver.messages.append(json.loads(body))
-                self.send_response(status)
-                self.end_headers()
-
-            def log_message(self, *_: object) -> None:
-                pass
-
-        self.server = HTTPServer(("127.0.0.1", 0), Handler)
-        self.url = f"json://127.0.0.1:{self.server.server_port}/secret-token"
-        threading.Thread(target=self.server.serve_forever, daemon=True).start()
-
-
-@pytest.fixture
-def receiver() -> Iterator[Receiver]:
-    instance = Receiver()
-    yield instance
-    instance.server.shutdown()
-    instance.server.server_close()
-
 
 BLOCKED = "The old key is still used."
 

@@ -19,7 +19,7 @@ from rotator.secret import Secret
 from rotator.web.summary import collect_notices
 from rotator.wiring import create_runtime
 from tests.integration.daemon.harness import running, wait_until_resynced
-from tests.integration.daemon.test_notifications import Receiver
+from tests.support.notifications import Receiver
 from tests.support.stand import DUE, Stand, eventually
 from tests.unit.core.builders import DAY, NOW
 

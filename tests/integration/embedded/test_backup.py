@@ -18,7 +18,7 @@ from rotator.cli.commands import store
 from rotator.sandbox.faults import Fault, FaultKind
 from tests.compatibility.history import PREVIOUS
 from tests.compatibility.stages import Program
-from tests.integration.embedded.test_move import edit_state, run
+from tests.integration.embedded.harness import edit_state, run
 from tests.support.loopback import Receiver
 from tests.support.stand import eventually
 

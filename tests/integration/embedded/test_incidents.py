@@ -14,12 +14,11 @@ from rotator.adapters.embedded.database import Database
 from rotator.adapters.embedded.versions import Versions
 from rotator.core.model.incidents import INCIDENT_RETENTION
 from rotator.errors import STORE, TransientError
-from tests.integration.daemon.test_notifications import receiver  # noqa: F401 - a fixture
 from tests.support.stand import FIELD
 
 
 @pytest.fixture
-def inbox(receiver):  # noqa: F811 - the imported fixture
+def inbox(receiver):
     return receiver
 
 

@@ -27,22 +27,8 @@ from rotator.ports import LedgerRecord
 from rotator.resources import find_shipped_file
 from rotator.services.store_move.references import rebase_parts
 from tests.deployment.guides import section_of
+from tests.integration.embedded.harness import GROUP, edit_state, run
 from tests.support.stand import FIELD, Stand
-
-GROUP = """
-[[group]]
-name = "customers"
-members = "secret/customers"
-secret = "secret/apps/customers/{member}"
-key = { limit = 20.0, limit_reset = "monthly" }
-"""
-
-
-def run(stand, *arguments, code=0):
-    """Run a command, and return its output on one line."""
-    result = stand.call(*map(str, arguments))
-    assert result.exit_code == code, result.output
-    return " ".join(result.output.split())
 
 
 def rotate_twice(embedded):
@@ -66,13 +52,6 @@ def vault_twin(embedded, **options):
     twin.write(**options)
     embedded.path.write_text(text)
     return twin
-
-
-def edit_state(embedded, name, edit):
-    with closing(Database(embedded.store, timeout=5)) as database:
-        ledgers = EmbeddedLedgerStore(database, lambda: datetime.now(UTC))
-        record = ledgers.read(name)
-        ledgers.write(name, edit(record.document), record.version)
 
 
 def documented_commands(section):

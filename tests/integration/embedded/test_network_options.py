@@ -12,12 +12,12 @@ import pytest
 
 from rotator.cli.config_lookup import find_default_config
 from rotator.config import load
-from tests.integration.adapters.test_connectivity import CERTIFICATE, Proxy
-from tests.integration.cli.test_proxy_and_tls import Tls
-from tests.integration.embedded import test_init
+from tests.integration.embedded import newcomer
+from tests.support.loopback import CERTIFICATE
+from tests.support.network import Proxy, Tls
 
-user = test_init.user
-stand = test_init.stand
+user = newcomer.user
+stand = newcomer.stand
 
 STORE = ("--store", "../store", ".env")
 

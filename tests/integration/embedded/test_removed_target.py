@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.integration.embedded.test_move import run
+from tests.integration.embedded.harness import run
 
 
 def test_no_command_brings_back_the_deleted_file_of_a_removed_target(embedded):

@@ -15,8 +15,7 @@ from rotator.adapters.embedded.database import Database
 from rotator.errors import TransientError
 from rotator.services.store_backup import restore
 from rotator.services.store_backup.backup import back_up_to_file
-from tests.integration.embedded.test_move import GROUP, run
-from tests.integration.embedded.test_workflows import set_local_clock
+from tests.integration.embedded.harness import GROUP, run, set_local_clock
 from tests.support.embedded import EmbeddedStand
 from tests.support.stand import FIELD
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rotator.services.customers import changes as customer_changes
-from tests.integration.embedded.test_move import GROUP, run
+from tests.integration.embedded.harness import GROUP, run
 
 
 @pytest.mark.parametrize("spelling", ["{folder}/app/.env", "app/.env", "~/app/.env"])

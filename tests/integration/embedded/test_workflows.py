@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from rotator.adapters.clock import SystemClock
 from rotator.cli.commands import uninstall
 from tests.deployment.guides import blocks
+from tests.integration.embedded.harness import set_local_clock
 from tests.support.paths import ROOT
 
 GROUP = """
@@ -46,10 +46,6 @@ def run(stand, *arguments, code=0):
     assert result.exit_code == code, result.output
     assert "vault" not in result.output.lower()
     return " ".join(result.output.split())
-
-
-def set_local_clock(monkeypatch, shift):
-    monkeypatch.setattr(SystemClock, "now", lambda _: datetime.now(UTC) + shift)
 
 
 def test_all_commands_work(embedded):

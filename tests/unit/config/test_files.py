@@ -9,7 +9,7 @@ import pytest
 
 from rotator.config import SecretResolver, SecretSource, load, parse
 from rotator.errors import ConfigurationError
-from tests.unit.config.test_invalid_config import GOOD
+from tests.unit.config.samples import GOOD
 
 
 def load_error(path: Path) -> str:

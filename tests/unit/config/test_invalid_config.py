@@ -10,6 +10,7 @@ import pytest
 
 from rotator.config import Config, parse
 from rotator.errors import ConfigurationError
+from tests.unit.config.samples import GOOD
 
 FILE = Path("config.toml")
 COMMA_HINT = "a number cannot contain a comma: write 50.5 for 50,5, and 1000 for 1,000"
@@ -18,33 +19,6 @@ COMMA_HINT = "a number cannot contain a comma: write 50.5 for 50,5, and 1000 for
 KEY = "sk-or-v1-0123456789abcdef0123456789abcdef"
 TOKEN = "hvs.CAESIJ0123456789abcdef"
 PASSWORD = "correct-horse-battery"
-
-GOOD = """\
-instance = "prod"
-
-[openrouter]
-management_key = { file = "/nowhere/management-key" }
-
-[vault]
-address = "https://vault.example.com:8200"
-auth = { method = "token", token = { env = "VAULT_TOKEN" } }
-state = "rotator/prod"
-
-[daemon]
-
-[policy.fast]
-every = "7d"
-
-[[target]]
-name = "billing-api"
-secret = "secret/apps/billing"
-policy = "fast"
-
-[[target]]
-name = "search"
-secret = "secret/apps/search"
-field = "KEY"
-"""
 
 
 def load(text: str) -> Config:

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rotator.config import Config, HttpConfig, SecretSource, load, parse
+from rotator.config import HttpConfig, SecretSource, load
 from rotator.config.schema import (
     AppRoleAuth,
     CertAuth,
@@ -41,19 +41,7 @@ from rotator.core.target import (
     Target,
 )
 from rotator.errors import ConfigurationError
-
-MINIMAL = """\
-instance = "prod"
-[openrouter]
-management_key = { env = "KEY" }
-[vault]
-address = "https://vault.example.com"
-auth = { method = "token", token = { env = "TOKEN" } }
-state = "rotator/prod"
-[[target]]
-name = "a"
-secret = "secret/a"
-"""
+from tests.unit.config.samples import MINIMAL, read
 
 FULL = """\
 instance = "test-1"
@@ -128,10 +116,6 @@ include_byok_in_limit = false
 expires_in = "90d"
 workspace_id = "7B3B1C9E4C2F4A5E9A530D7D5A1F9F10"
 """
-
-
-def read(text: str) -> Config:
-    return parse(text.encode(), Path("config.toml"))
 
 
 def test_a_minimal_file_has_every_default() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from rotator.core.customers.group import CustomerPlan
 from rotator.errors import ConfigurationError
-from tests.unit.config.test_load import MINIMAL, read
+from tests.unit.config.samples import MINIMAL, read
 
 GROUP = """
 [[group]]

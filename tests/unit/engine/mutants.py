@@ -46,8 +46,8 @@ from rotator.engine.storage import audit
 from rotator.errors import OutcomeUnknownError, RejectedError, TransientError
 from rotator.ports import MintedKey, WrittenVersion
 from rotator.secret import Secret, SecretFields
+from tests.integration.adapters.openrouter.changing_account import Account, hash_of
 from tests.integration.adapters.openrouter.raw_server import RawServer, truncated
-from tests.integration.adapters.openrouter.test_listing import Account, hash_of
 from tests.support.fakes.applications import RESTART
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.faults import Kind, nth

@@ -13,10 +13,10 @@ from rotator.engine.operations.customers import resume_customer
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.operations.suspend import suspend_customer
 from rotator.secret import Secret
-from tests.unit.engine.actions.test_deactivation import set_access, working_keys
+from tests.unit.engine.access import set_access, working_keys
 from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
 from tests.unit.engine.invariants import FIELD, extract_key
-from tests.unit.engine.observation.test_shared_keys import configure, harness_with_shared_key
+from tests.unit.engine.observation.shared_key_harness import configure, harness_with_shared_key
 
 
 @pytest.mark.parametrize("text", ['{{"port": 80, "key": "{}"}}', "PORT=80\nKEY={}\n"])

@@ -34,8 +34,8 @@ from tests.unit.core.builders import (
     snapshot,
     target,
 )
-from tests.unit.engine.actions.test_limits import TARGETS, WANTS
 from tests.unit.engine.harness import EngineHarness
+from tests.unit.engine.spending_targets import TARGETS, WANTS
 from tests.unit.engine.year import Year
 
 DAY = timedelta(days=1)

@@ -12,6 +12,7 @@ from rotator.adapters.audit.findings import AuditFindingKind
 from rotator.core.ledger.model import AuditHead
 from rotator.errors import AuditUnavailableError
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
+from tests.integration.adapters.audit.full_disk import file_size_limit
 from tests.integration.adapters.audit.samples import (
     TickingClock,
     attention_event,
@@ -20,7 +21,6 @@ from tests.integration.adapters.audit.samples import (
     outcome,
     verify_contents,
 )
-from tests.integration.adapters.audit.test_file_sink import file_size_limit
 
 
 class BrokenPipe(io.BytesIO):

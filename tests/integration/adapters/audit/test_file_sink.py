@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import fcntl
 import os
-import resource
 import socket
 import stat
 import subprocess
 import sys
 import textwrap
 import threading
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
 from types import NoneType
 
@@ -33,6 +30,7 @@ from rotator.adapters.clock import SystemClock
 from rotator.core.ledger.model import AuditHead
 from rotator.errors import AuditUnavailableError
 from rotator.ports import AuditSink, UnsettledIntent
+from tests.integration.adapters.audit.full_disk import file_size_limit
 from tests.integration.adapters.audit.samples import (
     HISTORY,
     START,
@@ -379,17 +377,6 @@ def test_threads_share_one_lock_timeout_instead_of_waiting_in_turn(
         clock.wake.set()
         assert first.result(60) == trail.head().digest
     assert verify_paths(path).lines == 1
-
-
-@contextmanager
-def file_size_limit(size: int) -> Iterator[None]:
-    """Limit the size of files to simulate a full disk. The write that hits the limit is partial."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
-    try:
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
 def test_a_partial_write_is_rolled_back_and_the_append_fails(

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Callable
-from dataclasses import dataclass, field
 from typing import Any
 
 import httpx
@@ -15,6 +12,7 @@ from hypothesis import strategies as st
 from rotator.adapters.openrouter import OpenRouterIssuer, listing
 from rotator.core.keys.model import IssuedKey, Workspace
 from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
+from tests.integration.adapters.openrouter.changing_account import Account, hash_of
 from tests.integration.adapters.openrouter.conftest import (
     FrozenClock,
     IssuerFor,
@@ -31,32 +29,6 @@ from tests.integration.adapters.openrouter.raw_server import (
 from tests.support.loopback import Reply
 
 BASE = "https://openrouter.invalid/api/v1"
-
-
-def hash_of(number: int) -> str:
-    return hashlib.sha256(str(number).encode()).hexdigest()
-
-
-@dataclass
-class Account:
-    """An account whose keys can change during a listing, served through a mock transport."""
-
-    keys: dict[str, list[int]]
-    size: int = 100
-    after_page: Callable[[int], None] = lambda _: None
-    queries: list[dict[str, str]] = field(default_factory=list)
-
-    def handle(self, request: httpx.Request) -> httpx.Response:
-        query = dict(request.url.params)
-        self.queries.append(query)
-        keys = self.keys[query.get("workspace_id", "")]
-        offset = int(query["offset"])
-        data = [key_json(hash_of(number)) for number in keys[offset : offset + self.size]]
-        self.after_page(len(self.queries))
-        return mock_response(200, {"data": data})
-
-    def offsets(self) -> list[int]:
-        return [int(query["offset"]) for query in self.queries]
 
 
 def listed(issuer_for: IssuerFor, account: Account, workspace: str | None = None) -> set[str]:

@@ -21,6 +21,7 @@ from rotator.adapters.vault.login import AppRoleLogin, TokenLogin
 from rotator.errors import RotatorError, ServiceError
 from rotator.secret import Secret, SecretFields
 from tests.integration.adapters.vault.conftest import TOKEN, VALUE, Connect
+from tests.integration.adapters.vault.failure_replies import NOT_UNDERSTOOD, NOTHING_HAPPENED
 from tests.integration.adapters.vault.raw_vault import (
     RawVault,
     RecordedRequest,
@@ -29,7 +30,6 @@ from tests.integration.adapters.vault.raw_vault import (
     page,
     send_response,
 )
-from tests.integration.adapters.vault.test_responses import NOT_UNDERSTOOD, NOTHING_HAPPENED
 from tests.support.loopback import Reply, hang_up
 from tests.support.paths import ROOT
 

@@ -13,7 +13,7 @@ from rotator.core.customers.sync import sync_roster
 from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.model import SpendingReading
 from tests.unit.core.builders import DAY, NOW
-from tests.unit.core.customers.test_sync import GROUP
+from tests.unit.core.customers.builders import GROUP
 
 SHOP = replace(
     GROUP,

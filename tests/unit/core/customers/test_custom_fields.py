@@ -14,22 +14,8 @@ from rotator.core.customers.stale_writes import restore_roster_settings
 from rotator.core.customers.sync import sync_roster
 from rotator.core.target import KeySettings
 from tests.unit.core.builders import NOW
-from tests.unit.core.customers.test_sync import GROUP, sync_in_order, targets
+from tests.unit.core.customers.builders import FACTS, GROUP, sync_in_order, targets
 
-FACTS = {
-    "email": "beta@example.com",
-    "stripe_id": "cus_1",
-    "company": "Beta",
-    "lang": "de",
-    "date": "2026-12-01",
-    "seats": 5,
-    "status": "active",
-    "stripe_plan": "price_1",
-    "billing_state": "CA",
-    "limit_mail_sent": "2026-12-01",
-    "address": {"city": "Bonn"},
-    "": None,
-}
 NO_LIMIT = replace(GROUP, key=KeySettings(), max_limit=None)
 
 

@@ -6,8 +6,7 @@ import pytest
 
 from rotator.core.customers.ignored_stops import find_ignored_stops
 from rotator.core.target import AccessState
-from tests.unit.core.customers.test_custom_fields import FACTS
-from tests.unit.core.customers.test_sync import sync_in_order
+from tests.unit.core.customers.builders import FACTS, sync_in_order
 
 
 @pytest.mark.parametrize(

@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import re
 from dataclasses import fields, replace
-from datetime import timedelta
 from math import inf
 from typing import Any
 
 import pytest
 
 from rotator.core.customers.group import Group, first_related_groups
-from rotator.core.customers.roster import Roster, SyncResult, decode_roster, encode_roster
+from rotator.core.customers.roster import Roster, decode_roster, encode_roster
 from rotator.core.customers.settings import SETTING_PARSERS, Customer
 from rotator.core.customers.sync import sync_roster
 from rotator.core.keys.marker import KeyMarker, parse_marker
@@ -21,32 +20,7 @@ from rotator.core.ledger.model import SpendingReading
 from rotator.core.target import AccessState, KeySettings, RotationPolicy, SafetyThreshold, Target
 from tests.support.paths import ROOT
 from tests.unit.core.builders import DAY, HOUR, NOW
-
-FAST = RotationPolicy(every=timedelta(days=1))
-GROUP = Group(
-    name="customers",
-    members=("secret/customers",),
-    secret="secret/keys/{member}/openrouter",
-    field="KEY",
-    policy="standard",
-    policies={"standard": RotationPolicy(), "fast": FAST},
-    key=KeySettings(limit=20.0, limit_reset="monthly"),
-    max_limit=500.0,
-    max_ended=SafetyThreshold(count=3),
-)
-MANY = {f"c{number}": {"state": "active"} for number in range(20)}
-
-
-def sync_in_order(*steps: dict[str, Any], group: Group = GROUP) -> SyncResult:
-    """Sync the given customer lists in order, an hour apart, and return the last result."""
-    result = SyncResult(Roster())
-    for number, step in enumerate(steps):
-        result = sync_roster(group, result.roster, step, NOW + number * HOUR)
-    return result
-
-
-def targets(result: SyncResult, group: Group = GROUP) -> dict[str, Target]:
-    return {target.name: target for target in group.build_targets(result.roster)}
+from tests.unit.core.customers.builders import FAST, GROUP, MANY, sync_in_order, targets
 
 
 def acme(*steps: Any) -> Target:

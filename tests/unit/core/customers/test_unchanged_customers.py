@@ -20,7 +20,7 @@ from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.target import KeySettings
 from tests.unit.core.builders import DAY, HOUR, NOW
-from tests.unit.core.customers.test_sync import GROUP
+from tests.unit.core.customers.builders import GROUP
 
 IDS = [*(f"c{number}" for number in range(16)), "not valid"]
 PLANS = {

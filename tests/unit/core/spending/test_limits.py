@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from math import inf
-from typing import Any
 
 import pytest
 
@@ -29,7 +28,6 @@ from tests.unit.core.builders import (
     A,
     B,
     C,
-    issued,
     key_lookups,
     ledger,
     listing,
@@ -42,52 +40,16 @@ from tests.unit.core.builders import (
     the_action,
     the_edit,
 )
+from tests.unit.core.spending.builders import (
+    MONTHLY,
+    TWO_KEYS,
+    key,
+    limit_changes,
+    listing_snapshot,
+)
 
-MONTHLY = KeySettings(limit=20.0, limit_reset="monthly")
 LIFETIME_LIMIT = KeySettings(limit=20.0)
 FIRST = datetime(2026, 7, 1, tzinfo=UTC)
-TWO_KEYS = ledger(retiring=(retiring(B),), whole_life=True)
-
-
-def key(key_hash: str, spent: float | None, limit: float | None = 20.0, **more: Any) -> IssuedKey:
-    """Build a key with a monthly limit that has spent `spent` this month."""
-    figures, nothing = SpendCounters(*[spent] * 4), SpendCounters(*[0.0] * 4)
-    usual = {"limit": limit, "limit_reset": "monthly", "credits": figures, "byok": nothing}
-    return issued(key_hash, **(usual | more))
-
-
-def listing_snapshot(
-    *keys: IssuedKey,
-    settings: KeySettings = MONTHLY,
-    stored_ledger: Ledger = TWO_KEYS,
-    now: datetime = NOW,
-    listed: timedelta = MINUTE,
-) -> Snapshot:
-    """Build a snapshot with a listing of `keys`, which by default is one minute old."""
-    key_listing = listing(*keys, at=now - listed)
-    aim = target(key=settings)
-    return snapshot(stored_ledger, target=aim, listing=key_listing, now=now, vault_now=now)
-
-
-def limit_changes(observed: Snapshot) -> dict[str, float | None]:
-    """Apply the planned limit changes until none is left, and return the new limits by key."""
-    assert observed.listing is not None
-    limits: dict[str, float | None] = {}
-    while (result := plan_limits(observed)) is not None:
-        change = result.action
-        assert isinstance(change, SetKeyLimit)
-        assert change.key not in limits, "set twice"
-        limits[change.key] = change.limit.amount
-        limit = change.limit
-        keys = dict(observed.listing.keys)
-        keys[change.key] = replace(
-            keys[change.key],
-            limit=limit.amount,
-            limit_reset=limit.reset,
-            include_byok_in_limit=limit.include_byok,
-        )
-        observed = replace(observed, listing=replace(observed.listing, keys=keys))
-    return limits
 
 
 def test_every_enabled_key_has_the_full_limit_until_the_target_has_spent_it() -> None:

@@ -16,24 +16,12 @@ from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.vault import FakeLedgers
+from tests.unit.engine.access import ROTATED, set_access, working_keys
 from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
 from tests.unit.engine.invariants import BrokenInvariantError
-from tests.unit.engine.observation.test_key_watch import Watcher
-
-ROTATED = POLICY.every + timedelta(minutes=30) if POLICY.every else timedelta()
-"""The time after which there is a second key, and the first key is in its grace period."""
-
+from tests.unit.engine.watcher import Watcher
 
 LEDGER = f"{FakeLedgers.prefix}targets/app"
-
-
-def set_access(harness: EngineHarness, access: AccessState) -> None:
-    """Suspend, end or resume the first target."""
-    harness.targets = (replace(harness.targets[0], access=access),)
-
-
-def working_keys(harness: EngineHarness) -> set[str]:
-    return {key_hash for key_hash in harness.account.keys if harness.account.accepts(key_hash)}
 
 
 def test_a_suspended_target_has_no_working_key_and_resumes_with_the_same_key() -> None:

@@ -7,8 +7,8 @@ from itertools import count
 
 import pytest
 
-from rotator.core.keys.attachments import Attachment, AttachmentKind
-from rotator.core.keys.model import KeyTag, NewKeySpec
+from rotator.core.keys.attachments import Attachment
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.ledger.codec import decode_ledger, encode_ledger
 from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.reasons import Reason
@@ -16,49 +16,36 @@ from rotator.engine.observation.attachments import describe_missing_permissions
 from rotator.errors import RejectedError
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.actions.test_attachments import (
+from tests.unit.engine.attachment_harness import (
     ALL,
+    BUDGET,
     GUARDRAIL,
     HOUR,
+    MIRROR,
+    MODELS,
     OTHER,
     READS,
+    REPLACED_MIRROR,
     ROTATE_NOW,
     STRICT,
+    TAGS,
     adopted_harness,
     attachments_of,
     attention_findings,
     detach_all,
     fail_calls,
+    harness_with_all_attachments,
     harness_with_guardrail,
+    recover,
     run_emergency,
     served_hash,
     set_attachments,
 )
 from tests.unit.engine.harness import PATH, EngineHarness
 
-BUDGET = Attachment(AttachmentKind.BUDGET_POLICY, "five-dollars")
-MODELS = Attachment(AttachmentKind.MODEL_AVAILABILITY_POLICY, "approved-models")
-MIRROR = Attachment(AttachmentKind.MODERATION_POLICY, "synced-filters")
-REPLACED_MIRROR = Attachment(AttachmentKind.BUDGET_POLICY, "synced-budget")
-TAGS = (KeyTag("team", "search"), KeyTag("production"))
-
-
-def harness_with_all_attachments() -> EngineHarness:
-    """Return a harness whose key has tags, allowlists, policies and a mirrored guardrail."""
-    harness = adopted_harness(*ALL, BUDGET, MODELS, MIRROR)
-    harness.account.policies[REPLACED_MIRROR] = frozenset()
-    harness.account.mirrors[STRICT] = frozenset({MIRROR, REPLACED_MIRROR})
-    harness.account.change(served_hash(harness), tags=TAGS)
-    return harness
-
 
 def stored(harness: EngineHarness) -> dict:
     return encode_ledger(harness.ledger())["served"]
-
-
-def recover(harness: EngineHarness) -> None:
-    harness.faults.choose = lambda *_: None
-    harness.run_for(2 * HOUR)
 
 
 def test_a_new_key_has_the_policies_and_tags_of_the_old_key() -> None:

@@ -14,7 +14,7 @@ import pytest
 from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
-from rotator.core.target import AccessState, DeadlineAction, SecretRef
+from rotator.core.target import AccessState, SecretRef
 from rotator.engine.operations.customers import apply_customer_settings
 from rotator.engine.operations.emergency import stop_leak
 from rotator.engine.operations.hold import place_hold
@@ -22,36 +22,15 @@ from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
+from tests.unit.engine.actions.shared_key_harness import (
+    HOUR,
+    SEARCH,
+    harness_with_shared_key,
+    served_value,
+    set_access_and_resync,
+)
+from tests.unit.engine.harness import PATH, EngineHarness, operation, target
 from tests.unit.engine.invariants import FIELD
-
-SEARCH = "secret/search"
-HOUR = timedelta(hours=1)
-
-
-def harness_with_shared_key() -> tuple[EngineHarness, str]:
-    """Return a harness whose targets app and search serve the same key, and that key's hash."""
-    policy = replace(POLICY, drain=replace(POLICY.drain, then=DeadlineAction.DISABLE))
-    harness = EngineHarness(targets=(target(policy=policy),))
-    harness.run(full=True)
-    key = harness.served_hash() or ""
-    harness.vault.put(SEARCH, {FIELD: served_value(harness)})
-    harness.targets = (*harness.targets, target("search", path=SEARCH, policy=policy))
-    harness.run(full=True)
-    return harness, key
-
-
-def served_value(harness: EngineHarness) -> str:
-    return str((harness.vault.current(PATH) or {})[FIELD])
-
-
-def set_access_and_resync(harness: EngineHarness, name: str, access: AccessState) -> None:
-    """Set a target's access state, and run the daemon."""
-    harness.targets = tuple(
-        replace(target, access=access) if target.name == name else target
-        for target in harness.targets
-    )
-    harness.run(full=True)
 
 
 def harness_with_restored_key() -> tuple[EngineHarness, str]:

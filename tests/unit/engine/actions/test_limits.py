@@ -11,36 +11,16 @@ from rotator.core.keys.model import get_limit_period_start
 from rotator.core.model.actions import NeedKeyListing
 from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
-from rotator.core.target import KeySettings, LimitReset, OverLimitAction, RotationPolicy
+from rotator.core.target import KeySettings, OverLimitAction, RotationPolicy
 from rotator.engine.observation import key_watch
 from rotator.engine.observation.observe import observe, satisfy_needs
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind
 from tests.support.tiers import FULL
-from tests.unit.engine.harness import POLICY, EngineHarness, target
+from tests.unit.engine.harness import EngineHarness, target
+from tests.unit.engine.spending_targets import INEXACT_FOR, PER_HOUR, TARGETS, WANTS
 from tests.unit.engine.year import Daemon, Year
 
-LIMITS: dict[LimitReset | None, float] = {
-    "daily": 20.0,
-    "weekly": 90.0,
-    "monthly": 300.0,
-    None: 500.0,
-}
-PER_HOUR = 2.5
-INEXACT_FOR = timedelta(minutes=20)
-"""Limits may be inexact for 15 minutes after a reset, and for 5 after a crash during a change."""
-
-TARGETS = tuple(
-    target(
-        f"{reset or 'life'}-{mood}",
-        path=f"secret/{reset}/{mood}",
-        key=KeySettings(limit=limit, limit_reset=reset),
-        policy=replace(POLICY, every=timedelta(days=5)),
-    )
-    for reset, limit in LIMITS.items()
-    for mood in ("busy", "calm")
-)
-WANTS = {target.name: PER_HOUR if "busy" in target.name else 0.1 for target in TARGETS}
 DAYS = 365 if FULL else 34
 
 

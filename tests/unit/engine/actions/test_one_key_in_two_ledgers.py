@@ -12,7 +12,7 @@ from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.actions.test_leaked_keys_stay_disabled import (
+from tests.unit.engine.actions.shared_key_harness import (
     HOUR,
     harness_with_shared_key,
     set_access_and_resync,

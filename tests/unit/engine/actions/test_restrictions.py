@@ -14,17 +14,18 @@ from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.actions.test_attachments import (
+from tests.unit.engine.attachment_harness import (
+    BUDGET,
     GUARDRAIL,
     HOUR,
     READS,
     adopted_harness,
     attention_findings,
     fail_calls,
+    recover,
     run_emergency,
     served_hash,
 )
-from tests.unit.engine.actions.test_guardrail_policies import BUDGET, recover
 from tests.unit.engine.faults import ledger_removed
 from tests.unit.engine.harness import EngineHarness, target
 

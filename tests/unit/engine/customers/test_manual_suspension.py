@@ -17,8 +17,8 @@ from rotator.engine.operations.suspend import suspend_customer
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.support.tiers import sample
-from tests.unit.engine.actions.test_deactivation import ROTATED, set_access, working_keys
-from tests.unit.engine.customers.test_registry import group
+from tests.unit.engine.access import ROTATED, set_access, working_keys
+from tests.unit.engine.customers.builders import group
 from tests.unit.engine.harness import POLICY, EngineHarness, operation
 from tests.unit.engine.invariants import FIELD
 

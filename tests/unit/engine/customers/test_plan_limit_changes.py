@@ -14,8 +14,14 @@ from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerRegistry
 from tests.support.fakes.issuer import FakeIssuer
 from tests.unit.core.builders import DAY
-from tests.unit.engine.customers.test_plans import CUSTOMERS, SHOP, limits, record_spending
-from tests.unit.engine.customers.test_registry import group, vault_and_context
+from tests.unit.engine.customers.builders import (
+    CUSTOMERS,
+    SHOP,
+    group,
+    limits,
+    record_spending,
+    vault_and_context,
+)
 
 
 def test_a_process_without_plans_applies_a_changed_plan_limit_and_its_release() -> None:

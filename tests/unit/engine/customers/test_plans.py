@@ -8,32 +8,18 @@ import pytest
 
 from rotator.core.customers.group import CustomerPlan, Group
 from rotator.core.customers.settings import LimitIncrease
-from rotator.core.keys.model import SpendCounters
-from rotator.core.ledger.model import SpendingReading
-from rotator.core.spending.usage import UsageSnapshot
 from rotator.core.target import AccessState
-from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerRegistry, CustomerValidationError
-from rotator.engine.storage.usage_reports import CURRENT_REPORT_NAME, spend_document_name
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core.builders import DAY
-from tests.unit.engine.customers.test_registry import by_name, group, vault_and_context
-
-SHOP = replace(group("shop"), plans={"pro": CustomerPlan(limit=50.0, limit_reset="monthly")})
-CUSTOMERS = {f"c{number}": {"plan": "pro"} for number in range(10)}
-
-
-def limits(groups: CustomerRegistry) -> set[float | None]:
-    return {target.key.limit for target in groups.targets()}
-
-
-def record_spending(context: Context, amount: float) -> None:
-    """Record `amount` as this month's spending of each customer of the shop."""
-    reading = SpendingReading(
-        context.clock.now(), SpendCounters(total=amount, monthly=amount), SpendCounters()
-    )
-    usage = UsageSnapshot(context.clock.now(), {f"shop/{name}": reading for name in CUSTOMERS})
-    context.ledgers.write(spend_document_name(CURRENT_REPORT_NAME), usage.to_json(), 0)
+from tests.unit.engine.customers.builders import (
+    CUSTOMERS,
+    SHOP,
+    by_name,
+    limits,
+    record_spending,
+    vault_and_context,
+)
 
 
 def test_every_process_sees_a_limit_increase_and_its_end() -> None:

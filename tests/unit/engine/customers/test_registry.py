@@ -8,42 +8,14 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.customers.group import Group
 from rotator.core.customers.settings import LimitIncrease
-from rotator.core.target import AccessState, KeySettings, RotationPolicy, SafetyThreshold, Target
-from rotator.engine.context import Context
+from rotator.core.target import AccessState, KeySettings, RotationPolicy, SafetyThreshold
 from rotator.engine.customers.registry import CustomerRegistry, CustomerValidationError
 from rotator.engine.customers.store import roster_document_name
 from rotator.errors import ServiceError
 from tests.support.fakes.faults import Faults, Kind, nth
-from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
-from tests.unit.engine.harness import EngineHarness
-
-
-def group(name: str) -> Group:
-    return Group(
-        name=name,
-        members=(f"secret/{name}",),
-        secret=f"secret/{name}-keys/{{member}}",
-        field="KEY",
-        policy="standard",
-        policies={"standard": RotationPolicy()},
-        key=KeySettings(),
-        max_limit=None,
-        max_ended=SafetyThreshold(count=3),
-    )
-
-
-def vault_and_context() -> tuple[FakeVault, Context]:
-    """Return a Vault, and a context whose calls bypass the harness's invariant checker."""
-    harness = EngineHarness()
-    faults = Faults(harness.clock.now, harness.clock.sleep)
-    stores = FakeSecrets(harness.vault, faults), FakeLedgers(harness.vault, faults)
-    return harness.vault, replace(harness.context, secrets=stores[0], ledgers=stores[1])
-
-
-def by_name(groups: CustomerRegistry) -> dict[str, Target]:
-    return {target.name: target for target in groups.targets()}
+from tests.support.fakes.vault import FakeLedgers, FakeSecrets
+from tests.unit.engine.customers.builders import by_name, group, vault_and_context
 
 
 def test_refreshing_one_customer_does_not_hide_a_change_to_another_from_the_next_sync() -> None:

@@ -16,7 +16,7 @@ from rotator.engine.customers.registry import CustomerRegistry
 from rotator.engine.customers.store import roster_document_name
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, next_write
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
-from tests.unit.engine.customers.test_registry import by_name, group
+from tests.unit.engine.customers.builders import by_name, group
 from tests.unit.engine.harness import EngineHarness
 
 SHOP = replace(group("shop"), max_ended=SafetyThreshold(count=10_000))

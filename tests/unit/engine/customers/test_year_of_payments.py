@@ -16,8 +16,8 @@ from rotator.core.customers.scheduled_settings import append_schedule_step
 from rotator.core.keys.model import get_limit_period_start
 from rotator.core.target import SafetyThreshold, Target
 from tests.support.tiers import FULL
-from tests.unit.engine.actions.test_limits import INEXACT_FOR
-from tests.unit.engine.customers.test_year_of_plans import Shop
+from tests.unit.engine.customers.shop import Shop
+from tests.unit.engine.spending_targets import INEXACT_FOR
 
 DAYS = 365 if FULL else 63
 CUSTOMERS = int(os.environ.get("ROTATOR_CUSTOMERS", "12"))

@@ -12,42 +12,15 @@ from rotator.core.keys.model import NewKeySpec
 from rotator.core.ledger import edits
 from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest
-from rotator.core.model.snapshot import KeyLookupResult, Snapshot
+from rotator.core.model.snapshot import KeyLookupResult
 from rotator.core.reasons import Reason
-from rotator.engine.observation.key_watch import observe_with_listing, poll_key_listing
+from rotator.engine.observation.key_watch import poll_key_listing
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
-from rotator.engine.reconcile import ReconcileReport, reconcile
-from rotator.engine.resync import resync
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
 from tests.unit.engine.harness import INSTALLATION, EngineHarness, operation, target
-
-
-class Watcher:
-    """A process that polls the key listing, and reconciles the targets that changed."""
-
-    def __init__(self, harness: EngineHarness) -> None:
-        self.harness = harness
-        self.reports: dict[str, ReconcileReport] = {
-            report.target.name: report
-            for report in resync(harness.context, harness.targets).reports
-        }
-
-    def snapshots(self) -> list[Snapshot]:
-        return [report.snapshot for report in self.reports.values() if report.snapshot is not None]
-
-    def watch(self) -> tuple[str, ...]:
-        """Poll once, reconcile the targets that changed, and return their names."""
-        context = self.harness.context
-        account, changed_targets = poll_key_listing(context, self.snapshots())
-        for configured_target in self.harness.targets:
-            if configured_target.name in changed_targets:
-                observation = observe_with_listing(context, configured_target, None, account)
-                self.reports[configured_target.name] = reconcile(
-                    context, configured_target, observation=observation
-                )
-        return changed_targets
+from tests.unit.engine.watcher import Watcher
 
 
 def test_working_and_unmanaged_keys_trigger_no_reconcile() -> None:

@@ -15,7 +15,7 @@ from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rotate import rotate_key
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
-from tests.unit.engine.observation.test_restarted_grace_periods import DEADLINE, MINUTE, status
+from tests.unit.engine.observation.grace_periods import DEADLINE, MINUTE, status
 
 DISABLING = replace(
     POLICY, every=timedelta(days=30), drain=replace(POLICY.drain, then=DeadlineAction.DISABLE)

@@ -12,17 +12,13 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.planner.recovery import MAX_VERSIONS_PER_POLL
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.target import DeadlineAction, SecretRef
-from rotator.engine.observation.observe import observe
-from rotator.engine.observation.resolve_plan import resolve_plan
 from rotator.engine.operations.retire import retire_keys
-from rotator.engine.reconcile import ReconcileReport
 from rotator.events import TargetAttention
 from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
 from tests.unit.engine.invariants import FIELD
+from tests.unit.engine.observation.grace_periods import DEADLINE, MINUTE, status
 
-MINUTE = timedelta(minutes=1)
 STEP = POLICY.grace / 2
-DEADLINE = POLICY.grace + POLICY.drain.deadline
 
 
 def rotated_harness(then=DeadlineAction.KEEP):
@@ -48,14 +44,6 @@ def keep_rewriting(harness, duration, path=PATH):
         rewrite(harness, path)
         report = harness.run()
     return report.status
-
-
-def status(harness):
-    """Return the view of a process that reads no secret values."""
-    context, watched = harness.start_process("status").context, harness.targets[0]
-    observation = observe(context, watched, may_read_values=False)
-    plan = resolve_plan(context, observation)
-    return ReconcileReport(watched, harness.clock.now(), plan, observation.snapshot).status
 
 
 @pytest.mark.parametrize("then", DeadlineAction)

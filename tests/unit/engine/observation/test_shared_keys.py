@@ -5,44 +5,26 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from rotator.core.keys.model import NewKeySpec
 from rotator.core.ledger.model import ClaimKind
 from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest
-from rotator.core.target import AccessState, DeadlineAction, Target
+from rotator.core.target import AccessState, DeadlineAction
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import ReconcileReport
 from rotator.errors import RejectedError
 from rotator.ports import SecretVersion
 from tests.support.fakes.vault import FakeSecrets
-from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
+from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation
 from tests.unit.engine.invariants import FIELD
+from tests.unit.engine.observation.shared_key_harness import (
+    SEARCH,
+    _both,
+    configure,
+    harness_with_shared_key,
+)
 
-SEARCH = "secret/search"
 LONG = timedelta(hours=30)
 """Long enough for an unused old key to be disabled and deleted."""
-
-
-def harness_with_shared_key(*names: str) -> tuple[EngineHarness, str]:
-    """Return a harness with one console key in two secrets, and the named targets configured."""
-    harness = EngineHarness(targets=tuple(_both()[name] for name in names or ("app", "search")))
-    created = harness.account.make(NewKeySpec("one for all"))
-    for path in (PATH, SEARCH):
-        harness.vault.put(path, {"OTHER": "stays", FIELD: created.secret.reveal()})
-    harness.exempt_keys.add(created.key.hash)
-    harness.run(full=True)
-    harness.account.use(created.key.hash)
-    return harness, created.key.hash
-
-
-def _both() -> dict[str, Target]:
-    return {"app": target(), "search": target("search", path=SEARCH)}
-
-
-def configure(harness: EngineHarness, *names: str) -> None:
-    """Configure only the named targets, and restart the process with empty caches."""
-    harness.targets = tuple(_both()[name] for name in names)
-    harness.process.boot()
 
 
 def rotate(harness: EngineHarness, name: str = "app") -> None:

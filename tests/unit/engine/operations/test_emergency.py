@@ -16,15 +16,13 @@ import pytest
 
 from rotator.adapters.audit import EmergencyAuditTrail
 from rotator.core.keys.model import IssuedKey
-from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.outcome import ResultCode
 from rotator.core.model.request import OperatorRequest
 from rotator.core.target import Blackout, Target
 from rotator.engine.fleet import Fleet
 from rotator.engine.observation.key_owners import find_owners_for_key
 from rotator.engine.operations.emergency import stop_leak, with_wait_budget
 from rotator.engine.operations.hold import place_hold
-from rotator.engine.operations.operation import Operation
-from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import TransientError
 from rotator.ports import SecretMetadata
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
@@ -32,8 +30,8 @@ from tests.integration.adapters.audit.samples import attention_event
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine.harness import PATH, POLICY, EngineHarness, operation, target
+from tests.unit.engine.operations.emergencies import OTHER, THIRD, WAYS
 
-OTHER, THIRD = "secret/other", "secret/third"
 CALL_SECONDS = {"openrouter": 0.4, "vault": 0.1, "audit": 0.01}
 """A pessimistic latency for each call, in seconds."""
 
@@ -134,12 +132,6 @@ def make_unresponsive(harness: EngineHarness, silent_path: str) -> None:
 @state
 def another_target_does_not_answer(harness: EngineHarness) -> None:
     make_unresponsive(harness, OTHER)
-
-
-WAYS: dict[str, Callable[[Operation, str], Outcome]] = {
-    "any key leaked": lambda command, _: rotate_key(command, OperatorRequest(compromised=True)),
-    "this key leaked": stop_leak,
-}
 
 
 @pytest.mark.parametrize("way", WAYS)

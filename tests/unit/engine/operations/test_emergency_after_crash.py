@@ -18,7 +18,7 @@ from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.issuer import FakeIssuer
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, EngineHarness, operation, target
 from tests.unit.engine.invariants import FIELD
-from tests.unit.engine.operations.test_emergency import OTHER, WAYS
+from tests.unit.engine.operations.emergencies import OTHER, WAYS
 
 
 def running_harness(*, with_other: bool = False) -> EngineHarness:

@@ -14,13 +14,15 @@ import pytest
 
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import KeyTag
-from tests.unit.engine.actions.test_attachments import ALL as LISTED
-from tests.unit.engine.actions.test_attachments import HOUR, ROTATE_NOW, attachments_of
-from tests.unit.engine.actions.test_guardrail_policies import (
+from tests.unit.engine.attachment_harness import ALL as LISTED
+from tests.unit.engine.attachment_harness import (
     BUDGET,
+    HOUR,
     MIRROR,
     MODELS,
+    ROTATE_NOW,
     TAGS,
+    attachments_of,
     harness_with_all_attachments,
 )
 from tests.unit.engine.baseline import run_and_check

@@ -1,0 +1,36 @@
+"""Run commands on the embedded store, and change its state and clock."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from datetime import UTC, datetime
+
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.embedded.database import Database
+from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
+
+GROUP = """
+[[group]]
+name = "customers"
+members = "secret/customers"
+secret = "secret/apps/customers/{member}"
+key = { limit = 20.0, limit_reset = "monthly" }
+"""
+
+
+def run(stand, *arguments, code=0):
+    """Run a command, and return its output on one line."""
+    result = stand.call(*map(str, arguments))
+    assert result.exit_code == code, result.output
+    return " ".join(result.output.split())
+
+
+def edit_state(embedded, name, edit):
+    with closing(Database(embedded.store, timeout=5)) as database:
+        ledgers = EmbeddedLedgerStore(database, lambda: datetime.now(UTC))
+        record = ledgers.read(name)
+        ledgers.write(name, edit(record.document), record.version)
+
+
+def set_local_clock(monkeypatch, shift):
+    monkeypatch.setattr(SystemClock, "now", lambda _: datetime.now(UTC) + shift)
