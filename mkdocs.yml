@@ -40,7 +40,10 @@ nav:
       - Limits: limits.md
       - Security and permissions: security.md
       - Self-test: selftest.md
-      - Special cases: special-cases.md
+      - Old keys and out-of-band changes: old-keys.md
+      - Guardrails: guardrails.md
+      - The embedded store: embedded-store.md
+      - Customer rules: customer-rules.md
       - Glossary: glossary.md
 
 theme:

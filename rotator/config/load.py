@@ -156,7 +156,7 @@ class TopLevelTable(ConfigTable):
     instance: Name
     """The name of this installation, which is part of the name of every key that rotator creates.
     Two installations that share an OpenRouter account need different names. If you change the name,
-    rotator [asks you why](special-cases.md#what-rotator-does-until-you-decide) before it changes any
+    rotator [asks you why](backup.md#what-rotator-does-until-you-decide) before it changes any
     key.
     """
 

@@ -344,7 +344,7 @@ class VaultConfig(ConfigTable):
     followed by a prefix.
     """
     copy_of: Name | None = None
-    """If this Vault is [a copy](special-cases.md#if-the-store-was-copied) of another, the
+    """If this Vault is [a copy](backup.md#if-the-store-was-copied) of another, the
     `instance` name of the original installation.
     """
     namespace: SingleLine | None = None

@@ -20,17 +20,27 @@ PAGE_ALIASES: Mapping[str, tuple[str, str]] = {
     "consumers": ("vault", "read-the-key-from-vault"),
     "customer-import": ("customers", "import-customers-from-a-csv-file"),
     "customer-plans": ("customers", "change-a-plan"),
-    "embedded-store": ("special-cases", "the-embedded-store"),
     "move-to-vault": ("vault", "move-to-vault"),
     "notifications": ("monitoring", ""),
     "quickstart-vault": ("vault", ""),
     "reliability": ("rotation", "guarantees"),
+    "special-cases": ("old-keys", ""),
     "troubleshooting": ("runbook", ""),
 }
 """Other names of pages, with the page and anchor that they stand for.
 
-Most were pages in 0.5.0, which users' notes and generated files still name.
+Most were pages in 0.5.0 or 0.6.0, which users' notes and generated files still name.
 """
+
+SECTION_ALIASES: Mapping[str, str] = {
+    "customers": "plans-limits-and-states",
+    "delivery": "delivery-rules",
+    "leaked-keys": "rules-for-leaked-keys",
+    "notifications": "when-notifications-are-sent",
+    "spending-readings": "when-an-old-key-counts-as-unused",
+    "the-hardened-service": "restrictions-of-the-service",
+}
+"""Anchors that the page ``special-cases`` had in 0.6.0, with the anchors that replace them."""
 
 _HEADING = re.compile(r"(#{1,6}) +(.+)")
 _COMMENT_LINE = re.compile(r"^<!--.*-->\n", re.MULTILINE)

@@ -38,7 +38,7 @@ def run_commands(stand: Stand, *sections: str) -> list[str]:
 
 def test_the_commands_of_the_customers_page_work(stand: Stand) -> None:
     group, policy, _ = blocks("toml")
-    (second_group,) = blocks("toml", "special-cases")
+    (second_group,) = blocks("toml", "customer-rules")
     stand.write([], policy=CALM, more=group + policy)
     assert stand.call("customer", "add", "beta", "gamma").exit_code == 0
     assert len(run_commands(stand, "Add a customer", "Manage customers")) > 8
@@ -97,18 +97,18 @@ def test_the_bulk_scripts_increase_every_limit_temporarily_and_suspend_one_plan(
         assert stand.call("member", "add", name, "--plan", plan).exit_code == 0
     later = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%d}"
     assert stand.call("member", "set", "cat", "--limit", "100", "--until", later).exit_code == 0
-    script = "".join(block for block in blocks("sh", "special-cases") if "xargs" in block)
+    scripts = [
+        ROOT / "examples/customers" / name for name in ("increase_limits.sh", "suspend_plan.sh")
+    ]
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     environment = {"PATH": path, "ROTATOR_CONFIG": str(stand.path), **stand.environment}
-    subprocess.run(
-        ["bash", "-euo", "pipefail", "-c", script], env=environment, cwd=stand.folder, check=True
-    )
+    for script in scripts:
+        subprocess.run([script], env=environment, cwd=stand.folder, check=True)
     listed = stand.document("member", "list")["members"]
     assert [customer["limit"] for customer in listed] == [12, 60, 110]
     assert listed[2]["raised_until"].startswith(later)
     assert [customer["state"] for customer in listed] == ["suspended", "active", "active"]
 
-    page = (ROOT / "docs" / "special-cases.md").read_text(encoding="utf-8")
-    (undo,) = re.findall(r"`(xargs [^`]+)`", page)
+    (undo,) = re.findall(r"`(xargs [^`]+)`", scripts[-1].read_text(encoding="utf-8"))
     subprocess.run(["bash", "-c", undo], env=environment, cwd=stand.folder, check=True)
     assert {row["state"] for row in stand.document("member", "list")["members"]} == {"active"}

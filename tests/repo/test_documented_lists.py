@@ -108,15 +108,13 @@ def test_every_table_that_a_reload_can_change_is_listed() -> None:
 
 
 def test_every_signal_is_listed() -> None:
-    table = part("docs/special-cases.md", "## Signals\n\n")
+    table = part("docs/operations.md", "## Signals\n\n")
     signals = {*STOP_SIGNALS, RELOAD_SIGNAL, ROTATE_SIGNAL}
     assert set(re.findall(r"SIG\w+", table)) == {signum.name for signum in signals}
 
 
 def test_every_stage_of_an_old_key_is_listed() -> None:
-    documented = first_column(
-        part("docs/special-cases.md", "An old key is in one of these stages:\n\n")
-    )
+    documented = first_column(part("docs/old-keys.md", "An old key is in one of these stages:\n\n"))
     assert sorted(documented) == sorted(RetirementStage)
 
 

@@ -51,14 +51,13 @@ def sign_up_with_script(name: str) -> str:
 
 
 def sample(part: str) -> str:
-    """Return the only shell block of the pages on sign-up and special cases that contains `part`."""
+    """Return the only shell block of the page on sign-up that contains `part`."""
     (block,) = re.findall(rf"^```sh\n([^`]*{part}[^`]*)^```$", page(), re.MULTILINE)
     return str(block)
 
 
 def page() -> str:
-    names = ("customer-signup.md", "special-cases.md")
-    return "".join((EXAMPLES.parent / "docs" / name).read_text(encoding="utf-8") for name in names)
+    return (EXAMPLES.parent / "docs/customer-signup.md").read_text(encoding="utf-8")
 
 
 def sign_up_as_documented(admin: hvac.Client, name: str) -> str:
@@ -118,7 +117,7 @@ def test_a_customer_signs_up_and_has_a_key(
         for sign_up in ways[:2]:
             sign_up("later")
     monkeypatch.setenv("VAULT_TOKEN", real_vault.root_token)
-    subprocess.run(["bash", "-euc", sample("keys.csv")], cwd=stand.folder, check=True)
+    subprocess.run([EXAMPLES / "customers/export_keys.sh"], cwd=stand.folder, check=True)
     exported = dict(row.split(",") for row in (stand.folder / "keys.csv").read_text().split())
     assert hashlib.sha256(exported["later"].encode()).hexdigest() == served(admin, "later")
     admin.adapter.close()

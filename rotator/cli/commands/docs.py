@@ -8,7 +8,7 @@ from rotator.cli import exit_codes
 from rotator.cli.common.markdown import render_markdown
 from rotator.cli.output import echo, is_terminal, print_terminal_hint, terminal_width, warn
 from rotator.core.formatting import format_suggestion
-from rotator.services.manual import PAGE_ALIASES, load_pages, search_manual
+from rotator.services.manual import PAGE_ALIASES, SECTION_ALIASES, load_pages, search_manual
 
 _MAX_COLUMNS = 100
 _MAX_SEARCH_RESULTS = 10
@@ -82,7 +82,8 @@ def _find_text(words: tuple[str, ...]) -> str:
     text = page.section_text(anchor) if anchor else page.text
     if text is None:
         # A link from an earlier release can name a section that is now on another page.
-        text = next(filter(None, (other.section_text(anchor) for other in pages.values())), None)
+        moved = SECTION_ALIASES.get(anchor, anchor)
+        text = next(filter(None, (other.section_text(moved) for other in pages.values())), None)
     if text is None:
         anchors = [section.anchor for section in page.sections()]
         hint = format_suggestion(anchor, anchors) or f"run `rotator docs {name}` to read all of it"

@@ -216,10 +216,10 @@ def status_report_to_json(
     """Return the part of the JSON document that ``status`` and ``plan`` share.
 
     Fields of status:
-        question: a [decision that you must make](special-cases.md#what-rotator-does-until-you-decide)
+        question: a [decision that you must make](backup.md#what-rotator-does-until-you-decide)
             before rotator changes any key
         attached_error: why rotator cannot read the
-            [guardrails and allowlists](special-cases.md#guardrails) of keys
+            [guardrails and allowlists](guardrails.md) of keys
         incidents: [problems that rotator has repaired](monitoring.md#incidents) in the last three
             days. `subject` is a target's name, or the path of its secret
         last_run: when and where rotator last reported that it is running. `records` says whether

@@ -55,7 +55,7 @@ def vault_twin(embedded, **options):
 
 
 def documented_commands(section):
-    pages = [find_shipped_file(f"docs/{name}.md") for name in ("special-cases", "vault")]
+    pages = [find_shipped_file(f"docs/{name}.md") for name in ("embedded-store", "vault")]
     text = section_of("".join(page.read_text() for page in pages), section)
     commands = [shlex.split(line) for line in re.findall(r"^ *rotator (.+)$", text, re.MULTILINE)]
     assert commands

@@ -177,7 +177,7 @@ def test_a_disk_that_rejects_writes_loses_no_key(embedded):
 
 @pytest.mark.parametrize("has_backup", [True, pytest.param(False, marks=pytest.mark.full)])
 def test_the_commands_in_the_manual_recover_a_damaged_database(embedded, monkeypatch, has_backup):
-    edit, share = blocks("special-cases.md", "The embedded store")
+    edit, share, _ = blocks("embedded-store.md")
     back_up, _, restore, _, move_aside, adopt = blocks("backup.md")
     monkeypatch.chdir(embedded.folder)
     environment = {

@@ -170,6 +170,31 @@ def test_a_link_to_a_section_that_has_moved_still_works(link: str) -> None:
     assert docs(link).stdout.lstrip("# ").lower().startswith(link.partition("#")[2])
 
 
+SPECIAL_CASES_OF_0_6_0 = """
+when-an-old-key-counts-as-unused spending-readings keys-that-are-in-several-secrets
+when-a-grace-period-restarts stages-of-an-old-key delivery guardrails
+restrictions-that-rotator-cannot-copy guardrail-policies what-a-new-key-does-not-inherit
+out-of-band-changes several-processes races-and-other-limits-of-the-guarantees signals
+adopt-rename-or-move-a-target move-to-another-openrouter-account leaked-keys input-formats
+verdicts if-a-person-with-access-to-the-secrets-leaves notifications how-spending-is-counted
+spending-warnings customers customer-ids
+billing-periods-that-do-not-start-on-the-first-of-the-month change-many-customers-at-once
+hand-out-the-keys columns-of-an-import your-own-data-in-the-customer-list
+move-a-customer-to-another-group give-each-customer-a-second-key customer-safeguards
+a-cap-on-every-limit confirmation-before-many-customers-are-cut-off
+protection-against-an-outdated-customer-list allowances-of-customers the-embedded-store
+edit-a-file give-an-application-read-access moving-the-embedded-store move-to-another-directory
+delete-the-old-store if-a-move-is-interrupted restored-copied-and-lost-stores
+what-a-restore-does-to-each-key if-the-store-was-copied what-rotator-does-until-you-decide
+if-the-configuration-is-lost the-hardened-service
+"""
+
+
+def test_every_section_of_the_former_page_of_special_cases_is_found() -> None:
+    anchors = SPECIAL_CASES_OF_0_6_0.split()
+    assert [anchor for anchor in anchors if docs("special-cases", anchor).exit_code] == []
+
+
 def shipped_texts() -> dict[str, str]:
     """The source code, templates and deployment files, by path."""
     files = [ROOT / "config.example.toml"]
