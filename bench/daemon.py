@@ -7,48 +7,83 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from statistics import median
+from typing import NamedTuple
 
 import httpx
 import hvac
 
+from bench.rotate import time_command
 from bench.servers import FIELD, Servers, start_servers
+from tests.support.paths import ROOT
 
 IMPORTS = "import apscheduler, httpx, hvac, structlog, pydantic"
+STARTUP_TARGETS = 1000
+MAX_RATIO_TO_IMPORTS = 2
+"""The target for the wall-clock time until READY=1, as a multiple of that of `IMPORTS`."""
+READY_TIMEOUT_SECONDS = 60.0
 IDLE_SECONDS = 90.0
 """How long a daemon idles after its first resync. It lists the account's keys once in that time."""
 
 
-def measure_imports() -> float:
-    """Return the seconds that a new interpreter takes to import the libraries and exit."""
-    started = time.perf_counter()
-    subprocess.run([sys.executable, "-c", IMPORTS], check=True)
-    return time.perf_counter() - started
+class Duration(NamedTuple):
+    """The seconds that a process took, by the wall clock and in CPU time."""
+
+    wall: float
+    cpu: float
 
 
-def measure_startup(services: Servers, command: list[str]) -> float:
-    """Return the seconds from starting the daemon until it sends READY=1 to systemd's socket."""
+def median_duration(samples: Iterable[Duration]) -> Duration:
+    """Return the median of the wall-clock times, and the median of the CPU times."""
+    return Duration(*map(median, zip(*samples, strict=True)))
+
+
+def measure_imports() -> Duration:
+    """Return the time that a new interpreter takes to import the libraries and exit."""
+    return Duration(*time_command([sys.executable, "-c", IMPORTS]))
+
+
+def measure_startup(services: Servers, command: list[str], source: Path = ROOT) -> Duration:
+    """Return the time from starting the daemon in `source` until it sends READY=1 to systemd."""
     address = services.folder / "notify"
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify_socket:
+    environment = {**services.environment, "NOTIFY_SOCKET": str(address)}
+    with (
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify_socket,
+        tempfile.TemporaryFile("w+") as log,
+    ):
         notify_socket.bind(str(address))
+        notify_socket.settimeout(READY_TIMEOUT_SECONDS)
         started = time.perf_counter()
-        environment = {**services.environment, "NOTIFY_SOCKET": str(address)}
-        with subprocess.Popen(command, env=environment, stderr=subprocess.DEVNULL) as daemon:
-            while b"READY=1" not in notify_socket.recv(65536):
-                pass
-            seconds = time.perf_counter() - started
-            daemon.terminate()
+        with subprocess.Popen(command, cwd=source, env=environment, stderr=log) as daemon:
+            try:
+                while b"READY=1" not in notify_socket.recv(65536):
+                    pass
+                duration = Duration(time.perf_counter() - started, cpu_seconds(daemon.pid))
+            except TimeoutError:
+                log.seek(0)
+                sys.exit(f"the daemon in {source} did not become ready:\n{log.read()}")
+            finally:
+                daemon.terminate()
     address.unlink()
-    return seconds
+    return duration
+
+
+def cpu_seconds(pid: int) -> float:
+    """Return the user and system time that a running process has used so far."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    user_ticks, system_ticks = map(int, fields[11:13])
+    return (user_ticks + system_ticks) / os.sysconf("SC_CLK_TCK")
 
 
 def resident_memory(process: subprocess.Popen[str]) -> float:
@@ -102,14 +137,16 @@ def main() -> None:
     parser.add_argument("--idle", type=float, default=IDLE_SECONDS, metavar="SECONDS")
     arguments = parser.parse_args()
     with start_servers() as services:
-        command = [*services.configure(f"target-{number}" for number in range(1000)), "run"]
+        names = (f"target-{number}" for number in range(STARTUP_TARGETS))
+        command = [*services.configure(names), "run"]
         runs = [
             (measure_imports(), measure_startup(services, command)) for _ in range(arguments.runs)
         ]
-    bare, ready = (median(samples) for samples in zip(*runs, strict=True))
-    print(f"\nstart with 1000 targets, medians of {arguments.runs}")
+    bare, ready = (median_duration(samples).wall for samples in zip(*runs, strict=True))
+    print(f"\nstart with {STARTUP_TARGETS} targets, medians of {arguments.runs}")
     print(f"  imports of its libraries  {bare:5.2f} s")
-    print(f"  rotator run, until ready  {ready:5.2f} s   {ready / bare:.2f} times; target: 2")
+    comparison = f"{ready / bare:.2f} times; target: {MAX_RATIO_TO_IMPORTS}"
+    print(f"  rotator run, until ready  {ready:5.2f} s   {comparison}")
 
     print("\nmemory of an idle daemon")
     with subprocess.Popen(

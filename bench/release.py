@@ -1,8 +1,8 @@
-"""Compare the CPU time of startup and of `rotate --all` with that of release 5.
+"""Compare the CPU time of startup and of `rotate --all` with that of the previous release.
 
-python -m bench.release [--targets 400] [--runs 5]
+python -m bench.release [--only startup|daemon|rotations] [--baseline RELEASE] [--runs 5]
 
-Both versions use the installed libraries. Exits with 1 if a ratio is above the limit.
+Both versions use the installed libraries. Exits with 1 if a ratio is above its limit.
 """
 
 from __future__ import annotations
@@ -13,23 +13,31 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import Any
+from typing import Any, TypeVar
 
+from bench.daemon import (
+    MAX_RATIO_TO_IMPORTS,
+    STARTUP_TARGETS,
+    Duration,
+    measure_imports,
+    measure_startup,
+    median_duration,
+)
 from bench.rotate import time_command
 from bench.servers import start_servers
 from bench.start import unreachable_servers
-from tests.compatibility.history import unpack
+from tests.compatibility.history import COMMITS, PREVIOUS, unpack
 from tests.support.paths import ROOT
 
-BASELINE_RELEASE = 5
-MAX_RATIO = 1.15
+MAX_RATIO = 1.1
 STARTUP_COMMANDS = (("--help",), ("status",), ("rotate", "app"), ("run", "--once"))
 
+Sample = TypeVar("Sample")
 Timer = Callable[[], float]
 """Runs a command of one version, and returns its CPU time in seconds."""
 
@@ -55,15 +63,25 @@ def time_rotations(source: Path, command: list[str], environment: dict[str, str]
         sys.exit(f"`rotate --all` in {source} exited with {error.returncode}:\n{error.stderr}")
 
 
-def compare(label: str, baseline: Timer, current: Timer, runs: int) -> bool:
-    """Run both versions in turns, print their medians, and return whether the ratio is in limit."""
-    samples: dict[Timer, list[float]] = {baseline: [], current: []}
+def run_in_turns(timers: Sequence[Callable[[], Sample]], runs: int) -> list[list[Sample]]:
+    """Return each timer's samples. The order alternates, so that changing load affects all alike."""
+    samples: dict[Callable[[], Sample], list[Sample]] = {timer: [] for timer in timers}
     for number in range(runs):
-        for timer in (current, baseline) if number % 2 else (baseline, current):
+        for timer in reversed(timers) if number % 2 else timers:
             samples[timer].append(timer())
-    before, after = map(median, samples.values())
+    return list(samples.values())
+
+
+def print_ratio(label: str, before: float, after: float) -> bool:
+    """Print both versions' CPU times, and return whether their ratio is within the limit."""
     print(f"{label:28}{before:10.2f}{after:10.2f}{after / before:8.2f}", flush=True)
     return after / before <= MAX_RATIO
+
+
+def compare(label: str, baseline: Timer, current: Timer, runs: int) -> bool:
+    """Run both versions in turns, print their medians, and return whether the ratio is in limit."""
+    before, after = map(median, run_in_turns((baseline, current), runs))
+    return print_ratio(label, before, after)
 
 
 def prepare_source(source: Path) -> Path:
@@ -90,6 +108,30 @@ def compare_startup(sources: list[Path], runs: int) -> bool:
     return all(results)
 
 
+def compare_daemon(sources: list[Path], target_count: int, runs: int) -> bool:
+    """Compare the daemon's start with the baseline's and with bare imports, and check both limits."""
+    names = [f"target-{number}" for number in range(target_count)]
+    timers: list[Callable[[], Duration]] = [measure_imports]
+    with ExitStack() as stack:
+        # Each version has its own servers, so that neither reads state that the other wrote.
+        for source in sources:
+            services = stack.enter_context(start_servers())
+            timer = partial(measure_startup, services, [*services.configure(names), "run"], source)
+            timer()  # The first start creates the installation.
+            timers.append(timer)
+        imports, before, after = map(median_duration, run_in_turns(timers, runs))
+    is_within_limit = print_ratio(f"daemon ready, {target_count} targets", before.cpu, after.cpu)
+    print(
+        f"{'  times imports, CPU':28}{before.cpu / imports.cpu:10.2f}{after.cpu / imports.cpu:10.2f}"
+        f"{'':8}  imports: {imports.cpu:.2f} s\n"
+        f"{'  times imports, wall clock':28}{before.wall / imports.wall:10.2f}"
+        f"{after.wall / imports.wall:10.2f}"
+        f"{'':8}  imports: {imports.wall:.2f} s; limit: {MAX_RATIO_TO_IMPORTS}",
+        flush=True,
+    )
+    return is_within_limit and after.wall / imports.wall <= MAX_RATIO_TO_IMPORTS
+
+
 def compare_rotations(sources: list[Path], target_count: int, runs: int) -> bool:
     """Compare `rotate --all` on Vault, and return whether it is within the limit."""
     names = [f"target-{number:04}" for number in range(target_count)]
@@ -107,22 +149,33 @@ def compare_rotations(sources: list[Path], target_count: int, runs: int) -> bool
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--only", choices=("startup", "rotations"))
-    parser.add_argument("--targets", type=int, default=400)
+    parser.add_argument("--only", choices=("startup", "daemon", "rotations"))
+    parser.add_argument(
+        "--baseline",
+        type=int,
+        choices=[release for release in COMMITS if release >= 5],
+        default=PREVIOUS,
+        help="the release to compare with: 5 is 0.5.0, and 6 is 0.6.0",
+    )
+    parser.add_argument("--targets", type=int, default=400, help="for `rotate --all`")
+    parser.add_argument("--daemon-targets", type=int, default=STARTUP_TARGETS)
     parser.add_argument("--runs", type=int, default=5)
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Unwind, to stop the child processes.
     results = []
     with tempfile.TemporaryDirectory() as folder:
-        sources = [prepare_source(unpack(BASELINE_RELEASE, Path(folder))), prepare_source(ROOT)]
+        sources = [prepare_source(unpack(arguments.baseline, Path(folder))), prepare_source(ROOT)]
         print(f"\nCPU seconds, medians of {arguments.runs}; limit of the ratio: {MAX_RATIO}")
-        print(f"{'':28}{f'release {BASELINE_RELEASE}':>10}{'current':>10}{'ratio':>8}", flush=True)
-        if arguments.only != "rotations":
+        baseline = f"release {arguments.baseline}"
+        print(f"{'':28}{baseline:>10}{'current':>10}{'ratio':>8}", flush=True)
+        if arguments.only in {None, "startup"}:
             results.append(compare_startup(sources, arguments.runs))
-        if arguments.only != "startup":
+        if arguments.only in {None, "daemon"}:
+            results.append(compare_daemon(sources, arguments.daemon_targets, arguments.runs))
+        if arguments.only in {None, "rotations"}:
             results.append(compare_rotations(sources, arguments.targets, arguments.runs))
     if not all(results):
-        sys.exit(f"a ratio is above {MAX_RATIO}")
+        sys.exit("a ratio is above its limit")
 
 
 if __name__ == "__main__":
