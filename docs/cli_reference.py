@@ -8,6 +8,7 @@ from __future__ import annotations
 import inspect
 import re
 import textwrap
+from collections import Counter
 from collections.abc import Iterator, Sequence
 
 import click
@@ -17,6 +18,12 @@ from rotator.cli.app import COMMAND_SECTIONS, cli
 LINE_WIDTH = 100
 UNWRAPPED_MARKER = "\b\n"
 """Starts a paragraph of a help text that click prints as it is, such as the examples."""
+
+MIN_COMMANDS_SHARING = 3
+"""An option that this many commands describe in the same words is explained only once."""
+
+HelpRecord = tuple[str, str]
+"""An option's flags and its help text."""
 
 INTRODUCTION = """\
 # Commands
@@ -29,11 +36,35 @@ This page lists every command with its options and examples. It is generated fro
 def render_cli_reference() -> str:
     """Return the text of cli.md."""
     root = click.Context(cli, info_name="rotator")
-    blocks = [INTRODUCTION, _render_overview(), "## Global options", *_render_command(root)]
-    for context in _iter_subcommands(root):
+    contexts = list(_iter_subcommands(root))
+    shared = _find_shared_options(contexts)
+    blocks = [INTRODUCTION, _render_overview(), "## Global options", *_render_command(root, [])]
+    blocks += ["## Shared options", "Each command below names the shared options that it accepts."]
+    blocks.append(_render_options(shared))
+    for context in contexts:
         level = "##" if context.parent is root else "###"
-        blocks += [f"{level} {_command_name(context)}", *_render_command(context)]
+        blocks += [f"{level} {_command_name(context)}", *_render_command(context, shared)]
     return "\n\n".join(blocks) + "\n"
+
+
+def _list_options(context: click.Context) -> list[HelpRecord]:
+    options = (option for option in context.command.params if isinstance(option, click.Option))
+    return [record for option in options if (record := option.get_help_record(context))]
+
+
+def _find_shared_options(contexts: Sequence[click.Context]) -> list[HelpRecord]:
+    """Return the options that several commands share. A flag has at most one shared meaning."""
+    counts = Counter(record for context in contexts for record in _list_options(context))
+    shared: dict[str, HelpRecord] = {}
+    for record, count in counts.most_common():
+        if count >= MIN_COMMANDS_SHARING:
+            shared.setdefault(_long_flag(record), record)
+    return [shared[flag] for flag in sorted(shared)]
+
+
+def _long_flag(record: HelpRecord) -> str:
+    flags, _ = record
+    return next(word.rstrip(",") for word in flags.split() if word.startswith("--"))
 
 
 def _iter_subcommands(parent: click.Context) -> Iterator[click.Context]:
@@ -62,7 +93,7 @@ def _render_overview() -> str:
     return _render_table(("task", "command", "summary"), rows)
 
 
-def _render_command(context: click.Context) -> Iterator[str]:
+def _render_command(context: click.Context, shared: Sequence[HelpRecord]) -> Iterator[str]:
     """Yield the Markdown blocks of a command: summary, usage, description, options and examples."""
     command = context.command
     summary, *paragraphs = inspect.cleandoc(command.help or "").split("\n\n")
@@ -70,13 +101,19 @@ def _render_command(context: click.Context) -> Iterator[str]:
     yield _render_prose(summary)
     yield f"```text\n{usage}\n```"
     yield from (_render_prose(text) for text in paragraphs if not text.startswith(UNWRAPPED_MARKER))
-    options = (option for option in command.params if isinstance(option, click.Option))
-    if records := [record for option in options if (record := option.get_help_record(context))]:
-        rows = [(_render_flags(flags), _mark_code(text)) for flags, text in records]
-        yield _render_table(("option", "meaning"), rows)
+    records = _list_options(context)
+    if own := [record for record in records if record not in shared]:
+        yield _render_options(own)
+    if flags := [f"`{_long_flag(record)}`" for record in records if record in shared]:
+        yield f"[Shared options](#shared-options): {', '.join(flags)}."
     for text in paragraphs:
         if text.startswith(UNWRAPPED_MARKER):
             yield _render_unwrapped(text.removeprefix(UNWRAPPED_MARKER))
+
+
+def _render_options(records: Sequence[HelpRecord]) -> str:
+    rows = [(_render_flags(flags), _mark_code(text)) for flags, text in records]
+    return _render_table(("option", "meaning"), rows)
 
 
 def _render_flags(flags: str) -> str:
