@@ -53,7 +53,7 @@ PAGE = Environment(autoescape=True).from_string("""<!doctype html>
   <h1>{{ customer.company }}</h1><p id="notice">{{ notice }}</p>
 {% elif not customer.key %}
   <meta http-equiv="refresh" content="2; url=/">
-  <h1>Welcome, {{ customer.company }}</h1><p>Your key is being prepared. This takes about a minute.</p>
+  <h1>Welcome, {{ customer.company }}</h1><p>Your key is being prepared.</p>
 {% else %}
   <h1>{{ customer.company }}</h1><form method="post" action="/ask">
     <label>Your question <input name="question" required></label> <button>Ask</button></form>

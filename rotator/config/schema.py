@@ -309,10 +309,11 @@ class OpenRouterConfig(ConfigTable):
     """The maximum number of key changes per minute."""
     writes_per_day: Annotated[StrictInt, Field(ge=100)] = 10_000
     """The maximum number of key changes per day (UTC). A rotation takes three changes: creating
-    the new key, and later disabling and deleting the old key. OpenRouter allows 10,000 per account,
-    and its support can raise that quota. Scheduled work stops when 90% of the quota is used, which
-    leaves the rest for new customers and urgent work. Creating the first keys of new targets and
-    customers may use at most 80% of the quota, so that a flood of sign-ups cannot exhaust it.
+    the new key, and later disabling and deleting the old key. [OpenRouter allows](https://openrouter.ai/docs/api_reference/limits)
+    10,000 per account, and its support can raise that quota. Scheduled work stops when 90% of the
+    quota is used, which leaves the rest for new customers and urgent work. Creating the first keys
+    of new targets and customers may use at most 80% of the quota, so that a flood of sign-ups
+    cannot exhaust it.
     """
     timeout: PositiveDuration = timedelta(seconds=60)
     """The timeout for one request."""

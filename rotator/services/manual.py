@@ -33,6 +33,7 @@ Most were pages in 0.5.0 or 0.6.0, which users' notes and generated files still 
 """
 
 SECTION_ALIASES: Mapping[str, str] = {
+    "an-application-still-reads-its-original-env-file": "an-application-has-not-switched-to-the-new-key",
     "customers": "plans-limits-and-states",
     "delivery": "delivery-rules",
     "leaked-keys": "rules-for-leaked-keys",
@@ -40,7 +41,7 @@ SECTION_ALIASES: Mapping[str, str] = {
     "spending-readings": "when-an-old-key-counts-as-unused",
     "the-hardened-service": "restrictions-of-the-service",
 }
-"""Anchors that the page ``special-cases`` had in 0.6.0, with the anchors that replace them."""
+"""Anchors of sections that 0.6.0 had, with the anchors that replace them."""
 
 _HEADING = re.compile(r"(#{1,6}) +(.+)")
 _COMMENT_LINE = re.compile(r"^<!--.*-->\n", re.MULTILINE)

@@ -44,6 +44,9 @@ esac""",
     "pm2": "cp .env loaded",
     "systemctl": "cp .env loaded",
     "gh": "cat > ~/pushed",
+    # The directory ~/web2 stands for the home directory on a second machine.
+    "scp": 'cp "$1" "$HOME/${2%%:*}/${2#*:}"',
+    "ssh": 'cd "$HOME/$1" && sh -c "$2"',
 }
 
 
@@ -140,6 +143,14 @@ def test_the_application_guide_changes_moves_and_removes_an_application(reader):
     reader.paste(f"{remove.strip()} --yes")
     assert (load(config).targets, load(config).hooks) == ((), ())
     assert reader.stand.works(reader.key_in("store/.env"))
+
+
+@pytest.mark.slow
+def test_the_application_guide_delivers_one_key_to_two_machines(reader):
+    (add,) = blocks("applications.md", "Use one key on two machines")
+    (reader.home / "web2/shop").mkdir(parents=True)
+    reader.paste(f"{add}rotator rotate shop")
+    assert reader.key_in("web2/shop/loaded") == reader.key_in("shop/loaded") != reader.keys["shop"]
 
 
 @pytest.mark.slow

@@ -170,6 +170,10 @@ def test_a_link_to_a_section_that_has_moved_still_works(link: str) -> None:
     assert docs(link).stdout.lstrip("# ").lower().startswith(link.partition("#")[2])
 
 
+def test_a_link_to_a_renamed_section_still_works() -> None:
+    assert [anchor for anchor in manual.SECTION_ALIASES if docs("index", anchor).exit_code] == []
+
+
 SPECIAL_CASES_OF_0_6_0 = """
 when-an-old-key-counts-as-unused spending-readings keys-that-are-in-several-secrets
 when-a-grace-period-restarts stages-of-an-old-key delivery guardrails

@@ -507,7 +507,8 @@ def test_a_management_key_in_vault_is_read_only_at_the_start(stand: Stand, monke
 
 
 def test_the_docs_list_every_check() -> None:
-    assert first_column(part("docs/selftest.md", "| id | passes if |")) == set(SelftestCheck)
+    table = part("contributing/selftest-checks.md", "| id | passes if |")
+    assert first_column(table) == set(SelftestCheck)
 
 
 def documented_commands() -> list[str]:
