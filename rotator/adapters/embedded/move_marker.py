@@ -73,6 +73,6 @@ def reject_if_moved(directory: StoreDirectory) -> None:
         detail = f"its move to {marker.destination} is not finished"
         advice = (
             "if `rotator store` was interrupted, run the same command again; see "
-            "`rotator docs vault`"
+            "`rotator docs embedded-store`"
         )
     raise RejectedError(STORE, f"open {directory.path}", detail, advice)
