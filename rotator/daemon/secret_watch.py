@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from rotator.core.customers.group import Group
 from rotator.core.keys import installation
-from rotator.daemon import notifications
+from rotator.daemon import alert_dispatcher
 from rotator.daemon.controller.reconciler import Reconciler
 from rotator.daemon.controller.state import DaemonState
 from rotator.daemon.jobs import BackgroundJob
@@ -38,7 +38,7 @@ def refresh_shared_documents(context: Context, groups: Iterable[Group]) -> None:
     )
     other_names = (
         *usage_reports.iter_spend_document_names(context.clock.now()),
-        notifications.SENT_ALERTS_DOCUMENT,
+        alert_dispatcher.SENT_ALERTS_DOCUMENT,
     )
     refresh_expiring_documents(
         context, (installation.INSTALLATION_DOCUMENT, *other_names, *roster_names)

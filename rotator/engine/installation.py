@@ -30,7 +30,7 @@ from rotator.core.planner.kv_refresh import was_auto_deleted
 from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.engine.context import Context, ledger_document_name
 from rotator.engine.observation.key_listing import list_account_keys, list_other_workspaces
-from rotator.engine.observation.observe import extract_key
+from rotator.engine.observation.secret_fields import extract_key
 from rotator.errors import (
     STORE,
     CheckAndSetConflictError,

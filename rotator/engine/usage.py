@@ -19,13 +19,12 @@ from rotator.core.ledger.unknown_fields import merge_preserving_unknown_fields
 from rotator.core.model.actions import Finding
 from rotator.core.model.snapshot import MAX_CLOCK_SKEW, Snapshot
 from rotator.core.reasons import Reason
+from rotator.core.spending.accounting import advance_usage, compute_last_period
 from rotator.core.spending.thresholds import BudgetUsage
 from rotator.core.spending.usage import (
     UNMANAGED_KEYS_TARGET,
     Allowance,
     UsageSnapshot,
-    advance_usage,
-    compute_last_period,
     format_period_name,
     is_near_daily_reset,
 )
@@ -33,7 +32,8 @@ from rotator.core.target import Target
 from rotator.engine.context import Context, ledger_document_name, log
 from rotator.engine.observation.key_listing import AccountListing, list_account_keys
 from rotator.engine.observation.key_watch import compute_budget_usages
-from rotator.engine.observation.observe import build_ledger_only_snapshot, parse_ledger_record
+from rotator.engine.observation.ledgers import parse_ledger_record
+from rotator.engine.observation.observe import build_ledger_only_snapshot
 from rotator.engine.storage.chunking import read_chunked_document, write_chunked_document
 from rotator.engine.storage.usage_reports import (
     CURRENT_REPORT_NAME,

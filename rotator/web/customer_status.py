@@ -11,8 +11,8 @@ from rotator.core.planner.status import TargetStatus
 from rotator.core.reasons import Reason
 from rotator.core.target import AccessState, CustomerRef, parse_customer_ref
 from rotator.daemon.controller.state import DaemonState
+from rotator.engine.customers.customer_list import CustomerList
 from rotator.engine.customers.registry import find_customer_list
-from rotator.engine.customers.store import CustomerList
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ import pytest
 
 from rotator.core.ledger.codec import decode_ledger
 from rotator.core.ledger.model import Ledger
-from rotator.engine.observation import observe
+from rotator.engine.observation import ledgers
 from tests.simulation.run import Simulation
 from tests.simulation.scenario import (
     ALL_CELLS,
@@ -184,7 +184,7 @@ def run_scenario(scenario: Scenario) -> tuple[Simulation, Exception | None]:
     sim, decode = Simulation(scenario), _memoized_decoder()
     try:
         with pytest.MonkeyPatch.context() as patched:
-            for module in (observe, invariants):
+            for module in (ledgers, invariants):
                 patched.setattr(module, "decode_ledger", decode)
             sim.run()
     except Exception as error:  # noqa: BLE001 - any exception is a failure, like a violation

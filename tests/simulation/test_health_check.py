@@ -22,7 +22,7 @@ from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
 from rotator.engine.rate_limiter import RateLimiter
 from rotator.services.health_check.served_keys import check_served_keys
-from rotator.services.status.query import check_targets
+from rotator.services.status.observation import check_targets
 from tests.simulation.run import INSTALLATION, Simulation
 from tests.simulation.scenario import generate_scenario
 from tests.support.fakes.audit import FakeAudit

@@ -28,7 +28,8 @@ from rotator.core.formatting import format_limit, format_local_time, format_time
 from rotator.core.model.actions import RotateKey
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import RetirementStage
-from rotator.services.status.query import StatusRequest, StatusRow, query_status
+from rotator.services.status.query import StatusRequest, query_status
+from rotator.services.status.report import StatusRow
 from rotator.services.status.rotation_forecast import (
     WRITES_PER_ROTATION,
     RotationForecast,

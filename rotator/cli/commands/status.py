@@ -38,7 +38,8 @@ from rotator.core.model.incidents import Incident
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.drain import RetirementStage
 from rotator.services.audit.history import read_recent_entries
-from rotator.services.status.query import StatusReport, StatusRequest, StatusRow, query_status
+from rotator.services.status.query import StatusRequest, query_status
+from rotator.services.status.report import StatusReport, StatusRow
 
 _MAX_INCIDENT_LINES = 5
 

@@ -19,7 +19,7 @@ from rotator.core.reasons import SEVERITY_BY_STATE, Severity, TargetState
 from rotator.core.target import AccessState, CustomerRef
 from rotator.errors import UnauthorizedError
 from rotator.services.customers.group_summary import SUMMARY_OMISSIONS, GroupSummary
-from rotator.services.status.query import StatusReport, StatusRow
+from rotator.services.status.report import StatusReport, StatusRow
 
 _MAX_OK_ROWS = 20
 _MAX_NOTES = 20

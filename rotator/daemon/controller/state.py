@@ -15,7 +15,7 @@ from rotator.core.spending.thresholds import BudgetUsage
 from rotator.daemon.controller.target_registry import TargetRegistry
 from rotator.daemon.controller.watchdog import ActivityTracker, ThreadActivity
 from rotator.engine.context import Context
-from rotator.engine.customers.store import CustomerList
+from rotator.engine.customers.customer_list import CustomerList
 from rotator.engine.observation.key_listing import AccountListing
 from rotator.errors import (
     OperatorActionRequiredError,

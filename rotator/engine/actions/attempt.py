@@ -54,7 +54,9 @@ from rotator.core.reasons import Reason
 from rotator.core.rules.spending_readings import apply_first_reading
 from rotator.core.spending.limits import record_handover_spending
 from rotator.engine.context import Context, ledger_document_name
-from rotator.engine.observation.observe import Observation, parse_ledger_record, sync_with_fleet
+from rotator.engine.observation.fleet_sync import sync_with_fleet
+from rotator.engine.observation.ledgers import parse_ledger_record
+from rotator.engine.observation.observe import Observation
 from rotator.engine.rate_limiter import WritePriority
 from rotator.engine.storage.audit import run_audited
 from rotator.errors import (

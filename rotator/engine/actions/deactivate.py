@@ -16,8 +16,8 @@ from rotator.engine.actions.direct import change_key_without_claim
 from rotator.engine.actions.retire import abort_on_conflicting_claim
 from rotator.engine.context import Context
 from rotator.engine.observation.key_listing import list_account_keys
-from rotator.engine.observation.observe import find_unmanaged_refs
 from rotator.engine.observation.peer_ledgers import observe_stale_peers
+from rotator.engine.observation.secret_fields import find_unmanaged_refs
 from rotator.engine.rate_limiter import WritePriority
 from rotator.engine.storage.propagation import record_propagation
 from rotator.errors import CheckAndSetConflictError

@@ -37,7 +37,7 @@ from rotator.engine.observation.known_files import (
     inspect_known_files,
     read_optional_record,
 )
-from rotator.engine.observation.observe import extract_key
+from rotator.engine.observation.secret_fields import extract_key
 from rotator.engine.storage.audit import run_audited
 from rotator.engine.storage.delivery_records import update_delivery_record, update_optional_record
 from rotator.engine.storage.incidents import record_incident

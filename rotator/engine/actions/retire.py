@@ -39,16 +39,16 @@ from rotator.engine.actions.attempt import (
 from rotator.engine.actions.hooks import run_before_disable_hooks
 from rotator.engine.context import log
 from rotator.engine.observation.known_files import observe_known_files
-from rotator.engine.observation.observe import (
-    extract_key,
-    field_contains_key,
-    find_unmanaged_refs,
-    look_up_key,
-)
+from rotator.engine.observation.observe import look_up_key
 from rotator.engine.observation.peer_ledgers import (
     observe_stale_peers,
     refresh_peer_ledgers,
     scan_peer_ledgers,
+)
+from rotator.engine.observation.secret_fields import (
+    extract_key,
+    field_contains_key,
+    find_unmanaged_refs,
 )
 from rotator.engine.storage.audit import run_audited
 from rotator.engine.storage.propagation import record_propagation

@@ -56,13 +56,13 @@ from rotator.engine.actions.create import (
 from rotator.engine.actions.deliver import record_overwritten_key
 from rotator.engine.actions.restrictions import find_unknown_limit, record_missing_restrictions
 from rotator.engine.actions.retire import abort_on_conflicting_claim
-from rotator.engine.observation.observe import (
+from rotator.engine.observation.observe import read_secret_value
+from rotator.engine.observation.peer_ledgers import refresh_peer_ledgers
+from rotator.engine.observation.secret_fields import (
     build_observed_secret,
     extract_key,
     field_contains_key,
-    read_secret_value,
 )
-from rotator.engine.observation.peer_ledgers import refresh_peer_ledgers
 from rotator.engine.storage.audit import run_audited
 from rotator.errors import (
     CheckAndSetConflictError,

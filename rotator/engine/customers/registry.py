@@ -20,12 +20,14 @@ from rotator.core.formatting import format_configured_limit
 from rotator.core.secret_size import MAX_SECRET_ENTRIES, fits_in_secret
 from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context, log
+from rotator.engine.customers.customer_list import CustomerList
 from rotator.engine.customers.store import (
-    CustomerList,
     patch_customer_list,
     read_and_merge_settings,
-    read_customer_list,
     reveal_list_fields,
+)
+from rotator.engine.customers.sync import (
+    read_customer_list,
     sync_customer_list,
     sync_roster_with_usage,
 )

@@ -17,7 +17,7 @@ from rotator.core.keys.discovery import KeyLocation, ProposedTarget
 from rotator.core.keys.model import IssuedKey
 from rotator.core.target import SecretRef
 from rotator.engine.context import walk_documents
-from rotator.engine.observation.observe import read_ledger
+from rotator.engine.observation.ledgers import read_ledger
 from rotator.ports import LedgerStore, SecretVersion
 
 _RECOVERED_GROUP_NOTE = (

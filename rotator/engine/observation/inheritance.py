@@ -37,8 +37,8 @@ from rotator.engine.observation.attachments import (
     published_at_monotonic,
     read_attachment_listings,
 )
-from rotator.engine.observation.observe import extract_key
 from rotator.engine.observation.policies import read_key_policies, read_workspace_policies
+from rotator.engine.observation.secret_fields import extract_key
 from rotator.errors import ServiceError
 
 _CHECK_TIMEOUT_SECONDS = 30.0

@@ -24,8 +24,9 @@ from rotator.core.spending.thresholds import (
 )
 from rotator.core.target import Target
 from rotator.engine.context import Context
+from rotator.engine.observation.fleet_sync import sync_with_fleet
 from rotator.engine.observation.key_listing import AccountListing, list_account_keys
-from rotator.engine.observation.observe import Observation, look_up_key, observe, sync_with_fleet
+from rotator.engine.observation.observe import Observation, look_up_key, observe
 from rotator.engine.storage.usage_reports import load_usage
 from rotator.errors import RejectedError, ServiceError
 

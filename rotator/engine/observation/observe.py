@@ -11,15 +11,13 @@ plaintext of a key stays in the `Observation`, and never enters the snapshot.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from fnmatch import fnmatchcase
 
 from rotator.core.keys.model import EMPTY_MAPPING, intern_value
-from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger
-from rotator.core.ledger.model import Ledger, RetiringKey, SpendingReading, TrackedKey
+from rotator.core.ledger.model import Ledger, TrackedKey
 from rotator.core.model.actions import (
     NeedKeyListing,
     NeedKeyLookup,
@@ -34,27 +32,29 @@ from rotator.core.model.snapshot import (
     KeyLookupResult,
     ObservedLedger,
     ObservedSecret,
-    ObservedValue,
     Snapshot,
-    UnmanagedRef,
 )
 from rotator.core.planner.drift import has_secret_drifted
-from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
-from rotator.core.rules.desired_state import is_compromised
-from rotator.core.target import AccessState, DeadlineAction, RotationPolicy, SecretRef, Target
+from rotator.core.reasons import Reason
+from rotator.core.target import AccessState, SecretRef, Target
 from rotator.engine.context import Context, ledger_document_name
-from rotator.engine.observation.attachments import get_cached_attachments
-from rotator.engine.observation.key_listing import (
-    AccountListing,
-    iter_target_key_hashes,
-    list_account_keys,
+from rotator.engine.observation.fleet_sync import (
+    get_last_spending,
+    index_served_key_from_ledger,
+    sync_with_fleet,
 )
+from rotator.engine.observation.key_listing import AccountListing, list_account_keys
 from rotator.engine.observation.known_files import observe_known_files
+from rotator.engine.observation.ledgers import parse_ledger_record, read_ledger
+from rotator.engine.observation.secret_fields import (
+    build_observed_secret,
+    extract_key,
+    find_unmanaged_refs,
+)
 from rotator.engine.storage.max_age_records import observe_max_age_record
 from rotator.engine.storage.usage_reports import load_usage
 from rotator.errors import STORE, RejectedError, ServiceError, TransientError
-from rotator.ports import LedgerRecord, LedgerStore, SecretVersion
-from rotator.secret import Secret, SecretFields
+from rotator.secret import Secret
 
 
 @dataclass(slots=True)
@@ -126,7 +126,7 @@ def observe(
         # Other targets still need what the ledger says, before they disable a key.
         if observed_ledger.ledger is not None:
             context.fleet.index.record_ledger_entries(target, observed_ledger.ledger)
-        _index_served_key_from_ledger(
+        index_served_key_from_ledger(
             context, target, observed_ledger.ledger, record.vault_time, error
         )
         raise
@@ -222,234 +222,6 @@ def _matches_former_name(context: Context, pattern: str, secret: SecretRef) -> b
     return False
 
 
-def find_unmanaged_refs(
-    context: Context, target: Target, key: TrackedKey, *, final_check: bool = False
-) -> tuple[UnmanagedRef, ...]:
-    """Read the other fields that may contain a target's key, and return those that still use it.
-
-    rotator does not watch unconfigured fields, so each one that is known to have contained the key
-    is read on every call. A field counts if it contains the key, if it did so recently enough that
-    its application may still use it, or if it is unconfigured and unreadable. No field counts for a
-    leaked key.
-
-    Args:
-        final_check: whether the key is about to be disabled or deleted. The fields of other
-            configured targets are then read too. If one of them currently contains the key, that is
-            recorded in the index and not returned, so the caller must check the index as well.
-    """
-    if key.compromised:
-        return ()
-    refs: list[UnmanagedRef] = []
-    index = context.fleet.index
-    peer_entries = index.peer_entries(target.name, [key.hash]).get(key.hash, ())
-    # These fields' own ledgers say how long the key must stay, so their history is not searched.
-    tracked_by_peers = {entry.target.secret for entry in peer_entries}
-    unconfigured = {
-        entry.target.secret
-        for entry in peer_entries
-        if index.find_target(entry.target.name) is None
-    }
-    candidates = {
-        **dict.fromkeys(unconfigured - {target.secret}),
-        **index.other_references(target, key),
-    }
-    for secret, name in candidates.items():
-        if name is not None and not final_check:
-            continue
-        owner = (index.find_target(name) if name else None) or target
-        try:
-            current = version = context.secrets.read(secret.path)
-            # Walk back through recent versions. The `else` branch runs if one of them has the key.
-            while not field_contains_key(version.fields, secret, key.hash, key.value_sha256):
-                if secret in tracked_by_peers or not _may_use_previous_version(
-                    version, secret, key, owner.policy
-                ):
-                    break
-                version = context.secrets.read(secret.path, version.version - 1)
-            else:
-                if name is None or version is not current:
-                    refs.append(UnmanagedRef(secret))
-                else:
-                    index.record_served_key(name, key.hash, observed_at=None)
-        except ServiceError as error:
-            if name is None:
-                refs.append(UnmanagedRef(secret, error.detail))
-    return tuple(refs)
-
-
-def _may_use_previous_version(
-    version: SecretVersion, secret: SecretRef, key: TrackedKey, policy: RotationPolicy
-) -> bool:
-    """Return whether `version` is so recent that an application may still use the one before it.
-
-    The period is the grace period plus `drain.quiet_for`, or plus `drain.deadline` if the key is
-    still in use or the policy disables it at the deadline.
-
-    The result is False for a first or deleted version, and for one that lacks the field.
-    """
-    if version.version <= 1 or version.created_time is None or version.fields is None:
-        return False
-    used_at = key.last_used_at if isinstance(key, RetiringKey) else None
-    drain = policy.drain
-    is_used = used_at is not None and version.vault_time - used_at < drain.quiet_for
-    # The recorded use may be outdated, and no drain check follows if the key's own deadline is over.
-    needs_deadline = is_used or drain.then is DeadlineAction.DISABLE
-    wait = policy.grace + (drain.deadline if needs_deadline else drain.quiet_for)
-    return (
-        secret.field in version.fields.names() and version.vault_time < version.created_time + wait
-    )
-
-
-def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
-    """Index the target's keys, and return its snapshot with what the process knows from elsewhere.
-
-    This adds other targets' use of the same keys, the last known spending, cached attachments, and
-    account-wide state such as the number of invalid keys. It makes no requests.
-    """
-    name = snapshot.target.name
-    fleet = context.fleet
-    if snapshot.observed_ledger.ledger is not None:
-        fleet.index.record_ledger_entries(snapshot.target, snapshot.observed_ledger.ledger)
-    hashes = {
-        *iter_target_key_hashes(snapshot),
-        *(snapshot.listing.keys if snapshot.listing else ()),
-    }
-    snapshot = replace(
-        snapshot, peer_entries=fleet.index.peer_entries(name, hashes) or EMPTY_MAPPING
-    )
-    _index_served_key(context, snapshot)
-    failure = (
-        snapshot.observed_ledger.ledger.failure
-        if snapshot.observed_ledger.ledger is not None
-        else None
-    )
-    backoff_until = None
-    if failure is not None and failure.reason in CREATE_REJECTED_REASONS:
-        backoff_until = context.rate_limiter.create_backoff_until(
-            failure.detail, name, snapshot.now
-        )
-    tracked_keys = (
-        snapshot.observed_ledger.ledger.list_tracked_keys()
-        if snapshot.observed_ledger.ledger is not None
-        else ()
-    )
-    refs_by_key = {
-        key.hash: {
-            field
-            for field, target_name in fleet.index.other_references(snapshot.target, key).items()
-            # Fields that are no longer configured matter only for retiring keys.
-            if target_name is not None or isinstance(key, RetiringKey)
-        }
-        for key in tracked_keys
-    }
-    return replace(
-        snapshot,
-        served_by_peers=fleet.index.find_shared_keys(name, hashes) or EMPTY_MAPPING,
-        last_spending=_get_last_spending(context, snapshot.observed_ledger.ledger),
-        known_refs={
-            key_hash: frozenset(fields) for key_hash, fields in refs_by_key.items() if fields
-        }
-        or EMPTY_MAPPING,
-        canary_keys=intern_value(fleet.index.canary_keys(name)),
-        invalid_peer_key_count=fleet.dead_keys.count_excluding(name),
-        unknown_workspaces=fleet.dead_keys.unknown_workspaces,
-        shared_backoff_until=backoff_until,
-        attachments=get_cached_attachments(context, snapshot) or EMPTY_MAPPING,
-    )
-
-
-def _get_last_spending(context: Context, ledger: Ledger | None) -> Mapping[str, SpendingReading]:
-    """Return each key's latest known spending by hash, from the ledger or the cached usage."""
-    if ledger is None:
-        return EMPTY_MAPPING
-    readings = [(entry.hash, entry.spending) for entry in ledger.deleted]
-    if (usage := context.fleet.usage.latest) is not None:
-        key_usages = (
-            (key.hash, usage.get_key_usage(key.hash)) for key in ledger.list_tracked_keys()
-        )
-        readings += [
-            (key_hash, key_usage.spent)
-            for key_hash, key_usage in key_usages
-            if key_usage is not None
-        ]
-    known = [(key_hash, spent) for key_hash, spent in readings if spent is not None]
-    return dict(sorted(known, key=lambda item: item[1].seen_at)) or EMPTY_MAPPING
-
-
-def _index_served_key(context: Context, snapshot: Snapshot) -> None:
-    """Record in the fleet's index which key a configured target serves.
-
-    The secret's value decides if it was read. Otherwise the ledger's served key is used, and the
-    target counts as observed only if the secret has not changed since the ledger recorded it.
-
-    Nothing is recorded for a live secret if neither its value nor a ledger is known. A deleted
-    secret serves no key, and neither does a suspended or ended target whose key has leaked. If the
-    ledger names another key, the field is also recorded as a reference to that key.
-    """
-    if not snapshot.target.is_configured:
-        return
-    ledger = snapshot.observed_ledger.ledger
-    value = snapshot.secret.value
-    served_hash = None
-    is_confirmed = True
-    if value is not None:
-        tracked_keys = (*ledger.retiring, ledger.served) if ledger is not None else ()
-        served_hash = next(
-            (key.hash for key in tracked_keys if key and key.value_sha256 == value.sha256),
-            value.sha256,
-        )
-    elif snapshot.secret.live:
-        if ledger is None:
-            return
-        served_hash = ledger.served.hash if ledger.served is not None else None
-        is_confirmed = ledger.secret == snapshot.target.secret and not has_secret_drifted(snapshot)
-    if (
-        ledger is not None
-        and ledger.is_suspended_or_ended()
-        and served_hash
-        and is_compromised(snapshot, served_hash)
-    ):
-        # The target gets a new key when it is resumed, so it must not keep the leaked one enabled.
-        served_hash = None
-    observed_at = context.clock.monotonic() if is_confirmed else None
-    context.fleet.index.record_served_key(
-        snapshot.target.name, served_hash, observed_at=observed_at
-    )
-    if ledger is not None and ledger.served is not None and ledger.served.hash != served_hash:
-        # The field may have contained the ledger's key until just now.
-        context.fleet.index.record_reference(
-            ledger.served.hash, ledger.secret, snapshot.target.name
-        )
-
-
-def _index_served_key_from_ledger(
-    context: Context,
-    target: Target,
-    ledger: Ledger | None,
-    vault_now: datetime,
-    error: ServiceError,
-) -> None:
-    """Record the ledger's served key in the fleet's index, because the secret could not be read.
-
-    Other targets disable no key until this target counts as observed. It does after a rejection, or
-    once the secret has been unreadable for one resync interval, because such an error may be
-    permanent and must not keep all old keys enabled forever.
-
-    Does nothing for an unconfigured target.
-    """
-    if not target.is_configured:
-        return
-    served_hash = ledger.served.hash if ledger is not None and ledger.served is not None else None
-    unreadable_since = ledger.unread_since if ledger is not None else None
-    is_persistent = (
-        unreadable_since is not None and vault_now - unreadable_since >= context.settings.resync
-    )
-    observed_at = (
-        context.clock.monotonic() if is_persistent or isinstance(error, RejectedError) else None
-    )
-    context.fleet.index.record_served_key(target.name, served_hash, observed_at=observed_at)
-
-
 def observe_unreadable_target(context: Context, target: Target) -> Observation | None:
     """Return a ledger-only observation of a target whose secret alone is unavailable.
 
@@ -483,7 +255,7 @@ def build_ledger_only_snapshot(
         vault_now=vault_now,
         observed_ledger=observed_ledger,
         secret=ObservedSecret(0, None, live=False),
-        last_spending=_get_last_spending(context, observed_ledger.ledger),
+        last_spending=get_last_spending(context, observed_ledger.ledger),
         hooks=intern_value(context.hooks.find(target.name)),
     )
 
@@ -507,43 +279,6 @@ def observe_with_value(
     if snapshot.secret.live and not is_ledger_current:
         read_secret_value(context, observation)
     return observation
-
-
-def read_ledger(ledgers: LedgerStore, target: str) -> Ledger | None:
-    """Return a target's ledger, or None if it is missing or unusable. Raises `ServiceError`."""
-    return parse_ledger_record(ledgers.read(ledger_document_name(target))).ledger
-
-
-def parse_ledger_record(record: LedgerRecord, *, lenient: bool = False) -> ObservedLedger:
-    """Return an `ObservedLedger` with the decoded ledger, or with the reason in `error`.
-
-    For a missing or deleted document, both `ledger` and `error` are None.
-
-    Args:
-        lenient: whether to use the understood part of a ledger that a newer rotator wrote. If its
-            claim is not understood, the error is `CLAIMED`, so that the caller waits for that
-            action to end.
-    """
-    deletion_time = record.deletion_time
-    document = record.document
-    observed = ObservedLedger(
-        record.version, record.created_time, None, deletion_time=deletion_time
-    )
-    if document is None:
-        return observed
-    try:
-        return replace(observed, ledger=decode_ledger(document))
-    except LedgerDecodeError as error:
-        reason = Reason.LEDGER_NEWER if error.is_newer_format else Reason.LEDGER_UNREADABLE
-        observed = replace(observed, error=reason, error_detail=str(error))
-    if reason is Reason.LEDGER_UNREADABLE or not lenient:
-        return observed
-    try:
-        ledger = decode_ledger(document, lenient=True)
-    except LedgerDecodeError as error:
-        reason = Reason.CLAIMED if error.is_newer_format else Reason.LEDGER_NEWER
-        return replace(observed, error=reason, error_detail=str(error))
-    return replace(observed, ledger=ledger, error=None, error_detail="", raw_document=document)
 
 
 def satisfy_needs(
@@ -595,7 +330,7 @@ def read_secret_value(context: Context, observation: Observation) -> None:
         current = context.secrets.read(snapshot.target.secret.path)
     except ServiceError as error:
         ledger = snapshot.observed_ledger.ledger
-        _index_served_key_from_ledger(context, snapshot.target, ledger, snapshot.vault_now, error)
+        index_served_key_from_ledger(context, snapshot.target, ledger, snapshot.vault_now, error)
         raise
     observation.secret_value = extract_key(current.fields, snapshot.target.secret)
     observation.snapshot = replace(
@@ -607,45 +342,6 @@ def read_secret_value(context: Context, observation: Observation) -> None:
         # The value may be a key that the target's part of the listing does not include yet.
         observation.apply_listing(observation.account_listing, fresh=snapshot.listing.is_fresh)
     observation.snapshot = sync_with_fleet(context, observation.snapshot)
-
-
-def extract_key(fields: SecretFields | None, secret: SecretRef) -> Secret | None:
-    """Return the key in a secret's field, without any text around it.
-
-    Returns the whole value if it does not contain exactly one key, and None if the field is
-    missing.
-    """
-    text = fields.get_secret(secret.field) if fields is not None else None
-    return text.extract_key() if text is not None else None
-
-
-def field_contains_key(fields: SecretFields | None, secret: SecretRef, *digests: str) -> bool:
-    """Return whether a field has a key with one of these SHA-256 digests, even among others."""
-    text = fields.get_secret(secret.field) if fields is not None else None
-    return text is not None and any(
-        candidate.sha256() in digests for candidate in (text, *text.extract_keys())
-    )
-
-
-def build_observed_secret(version: SecretVersion, secret: SecretRef) -> ObservedSecret:
-    """Return what a snapshot may contain of a secret version: its metadata and the key's digest."""
-    if version.fields is None:
-        return ObservedSecret(version.version, version.created_time, live=False)
-    text = version.fields.get_secret(secret.field)
-    value = ObservedValue(None)
-    if text is not None:
-        key = text.extract_key()
-        digest = intern_value(key.sha256())  # The ledger that was just read has the same digest.
-        value = ObservedValue(
-            digest, len(key.extract_keys()) > 1, has_surrounding_text=digest != text.sha256()
-        )
-    return ObservedSecret(
-        version.version,
-        version.created_time,
-        live=True,
-        value=value,
-        deletion_time=version.deletion_time,
-    )
 
 
 def _read_version_digests(

@@ -14,7 +14,8 @@ from rotator.core.target import Target
 from rotator.engine.context import Context, ledger_document_name, log
 from rotator.engine.fleet.caches import KeyLocations
 from rotator.engine.fleet.key_index import MAX_CANARY_KEYS
-from rotator.engine.observation.observe import observe_with_value, parse_ledger_record
+from rotator.engine.observation.ledgers import parse_ledger_record
+from rotator.engine.observation.observe import observe_with_value
 from rotator.errors import STORE, RejectedError, ServiceError, TransientError, UnauthorizedError
 from rotator.ports import KeySearch
 

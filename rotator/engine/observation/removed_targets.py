@@ -11,7 +11,7 @@ from rotator.core.target import Target, parse_customer_ref
 from rotator.engine.context import Context, ledger_document_name, log
 from rotator.engine.fleet.key_index import build_unconfigured_target
 from rotator.engine.observation.key_listing import AccountListing
-from rotator.engine.observation.observe import read_ledger
+from rotator.engine.observation.ledgers import read_ledger
 from rotator.errors import ServiceError
 
 _MAX_REMOVED_CUSTOMERS = 200

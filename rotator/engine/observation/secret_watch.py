@@ -11,7 +11,7 @@ from datetime import datetime
 
 from rotator.core.model.snapshot import Snapshot
 from rotator.engine.context import Context
-from rotator.engine.observation.observe import extract_key
+from rotator.engine.observation.secret_fields import extract_key
 from rotator.ports import SecretMetadata
 
 _VersionId = tuple[int, datetime | None, bool]

@@ -13,7 +13,8 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.core.spending.thresholds import describe_exhausted_limit
 from rotator.core.target import AccessState, OverLimitAction
-from rotator.engine.observation.observe import observe, read_ledger, satisfy_needs
+from rotator.engine.observation.ledgers import read_ledger
+from rotator.engine.observation.observe import observe, satisfy_needs
 from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation

@@ -13,7 +13,7 @@ from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
 from rotator.core.rules.restrictions import check_missing_restrictions
 from rotator.core.spending.thresholds import check_limit_exhausted
 from rotator.engine.observation.known_files import inspect_known_files
-from rotator.engine.observation.observe import extract_key
+from rotator.engine.observation.secret_fields import extract_key
 from rotator.engine.operations.operation import Operation
 from rotator.engine.reconcile import ReconcileReport
 from rotator.errors import ServiceError

@@ -8,12 +8,8 @@ from functools import partial
 
 from rotator.core.model.outcome import Outcome
 from rotator.core.model.request import OperatorRequest
-from rotator.engine.observation.observe import (
-    Observation,
-    observe,
-    observe_with_value,
-    sync_with_fleet,
-)
+from rotator.engine.observation.fleet_sync import sync_with_fleet
+from rotator.engine.observation.observe import Observation, observe, observe_with_value
 from rotator.engine.operations.emergency import rotate_compromised
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation

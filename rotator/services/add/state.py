@@ -14,7 +14,7 @@ from rotator.core.target import SecretRef, Target
 from rotator.engine.context import ledger_document_name, walk_documents
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret
-from rotator.engine.observation.observe import parse_ledger_record
+from rotator.engine.observation.ledgers import parse_ledger_record
 from rotator.engine.storage.liveness import read_last_run
 from rotator.ports import LedgerStore
 from rotator.services.add.model import AddRefusedError

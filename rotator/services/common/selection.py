@@ -11,7 +11,7 @@ from rotator.core.customers.group import CUSTOMER_PLACEHOLDER, Group, groups_sha
 from rotator.core.customers.settings import SETTING_PARSERS, ErrorSubject
 from rotator.core.formatting import format_suggestion
 from rotator.core.target import Target, parse_customer_ref
-from rotator.engine.customers.store import CustomerList
+from rotator.engine.customers.customer_list import CustomerList
 from rotator.services.common.errors import InvalidRequestError
 from rotator.wiring import Runtime
 

@@ -16,7 +16,7 @@ from rotator.core.formatting import find_closest_match, format_configured_limit
 from rotator.core.spending.thresholds import describe_exhausted_limit
 from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context
-from rotator.engine.customers.store import deferred_stops_warning
+from rotator.engine.customers.customer_list import deferred_stops_warning
 from rotator.services.common.connection import Caller
 from rotator.services.csv_import.reader import CustomerFile
 from rotator.services.customers.group_summary import MAX_CUSTOMER_LOOKUPS

@@ -17,8 +17,8 @@ from rotator.core.customers.scheduled_settings import is_schedule, parse_schedul
 from rotator.core.customers.settings import ErrorSubject
 from rotator.core.formatting import format_names
 from rotator.engine.context import Context
+from rotator.engine.customers.customer_list import deferred_stops_warning
 from rotator.engine.customers.registry import CustomerValidationError
-from rotator.engine.customers.store import deferred_stops_warning
 from rotator.services.common.connection import Caller, open_runtime
 from rotator.services.common.errors import CancelledError
 from rotator.services.csv_import.preview import ImportPreview, preview_import

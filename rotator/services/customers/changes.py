@@ -17,7 +17,7 @@ from rotator.core.formatting import find_closest_match, format_names, format_tim
 from rotator.core.target import AccessState, CustomerRef, SecretRef, parse_customer_ref
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import CustomerValidationError
-from rotator.engine.customers.store import sync_roster_with_usage
+from rotator.engine.customers.sync import sync_roster_with_usage
 from rotator.engine.storage.audit import audit_command
 from rotator.errors import AuditUnavailableError, ServiceError
 from rotator.services.common.connection import Caller, current_operator

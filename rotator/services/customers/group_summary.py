@@ -16,9 +16,9 @@ from rotator.core.planner.status import TargetStatus, count_customers
 from rotator.core.reasons import Reason
 from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context, ledger_document_name
-from rotator.engine.customers.store import CustomerList
+from rotator.engine.customers.customer_list import CustomerList
 from rotator.engine.observation.key_listing import AccountListing
-from rotator.engine.observation.observe import parse_ledger_record
+from rotator.engine.observation.ledgers import parse_ledger_record
 from rotator.errors import ServiceError, TransientError
 from rotator.services.common.connection import map_in_threads
 

@@ -24,7 +24,8 @@ from rotator.engine.observation.attachments import (
 from rotator.engine.observation.key_listing import is_hidden
 from rotator.errors import ServiceError, TransientError
 from rotator.services.health_check.result import CheckResult
-from rotator.services.status.query import MAX_POLICY_LOOKUPS, StatusReport, StatusRow
+from rotator.services.status.observation import MAX_POLICY_LOOKUPS
+from rotator.services.status.report import StatusReport, StatusRow
 from rotator.wiring import Runtime
 
 _LISTING_TIMEOUT_SECONDS = 30.0

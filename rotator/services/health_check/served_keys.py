@@ -29,11 +29,11 @@ from rotator.core.spending.thresholds import compute_budget_usage
 from rotator.core.target import AccessState
 from rotator.engine.context import Context
 from rotator.engine.observation.key_watch import observe_targets_with_listing
-from rotator.engine.observation.observe import extract_key
+from rotator.engine.observation.secret_fields import extract_key
 from rotator.errors import RejectedError, ServiceError, TransientError
 from rotator.services.customers.group_summary import SUMMARY_OMISSIONS
 from rotator.services.health_check.result import CheckResult, suggest_fix
-from rotator.services.status.query import StatusReport, StatusRow
+from rotator.services.status.report import StatusReport, StatusRow
 
 _MAX_PROBED_WORKSPACES = 10
 _MAX_ACCOUNT_PROBES = 3

@@ -8,12 +8,12 @@ from itertools import chain
 from rotator.core.formatting import format_names
 from rotator.core.model.liveness import NOT_STARTED
 from rotator.core.reasons import Reason
-from rotator.engine.observation.observe import read_ledger
+from rotator.engine.observation.ledgers import read_ledger
 from rotator.engine.storage.liveness import read_last_run
 from rotator.errors import ServiceError
 from rotator.services.health_check.result import CheckResult, suggest_fix
 from rotator.services.schedule.lookup import add_schedule_advice
-from rotator.services.status.query import StatusReport
+from rotator.services.status.report import StatusReport
 from rotator.wiring import Runtime
 
 

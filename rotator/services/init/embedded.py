@@ -26,7 +26,7 @@ from rotator.core.target import SecretRef
 from rotator.engine.context import ledger_document_name
 from rotator.engine.installation import read_installation
 from rotator.engine.observation.discovery import find_keys_in_secret, recover_groups
-from rotator.engine.observation.observe import read_ledger
+from rotator.engine.observation.ledgers import read_ledger
 from rotator.ports import LedgerStore
 from rotator.secret import Secret, SecretFields
 from rotator.services.common.clock import current_time

@@ -11,7 +11,7 @@ from rotator.core.model.application_files import ObservedFile
 from rotator.core.rules.known_files import list_keys_in_file
 from rotator.core.target import Target
 from rotator.engine.observation.known_files import inspect_as_sources, read_optional_record
-from rotator.engine.observation.observe import read_ledger
+from rotator.engine.observation.ledgers import read_ledger
 from rotator.engine.observation.removed_targets import read_unconfigured_targets
 from rotator.engine.storage.delivery_records import update_delivery_record
 from rotator.errors import AuditUnavailableError, ServiceError

@@ -18,7 +18,7 @@ from rotator.core.planner.key_records import build_retiring_key
 from rotator.core.reasons import Reason
 from rotator.core.target import NOTIFY_HOOK, HookEvent, Target
 from rotator.engine.context import Context
-from rotator.engine.observation.observe import find_unmanaged_refs
+from rotator.engine.observation.secret_fields import find_unmanaged_refs
 from rotator.regular_files import is_gone
 
 

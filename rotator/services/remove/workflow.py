@@ -27,7 +27,8 @@ from rotator.engine.observation.known_files import (
     read_optional_record,
     store_known_files,
 )
-from rotator.engine.observation.observe import observe_with_value, parse_ledger_record
+from rotator.engine.observation.ledgers import parse_ledger_record
+from rotator.engine.observation.observe import observe_with_value
 from rotator.engine.observation.peer_ledgers import observe_stale_peers, scan_peer_ledgers
 from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.storage.audit import audit_command

@@ -12,7 +12,8 @@ from rotator.core.reasons import Reason
 from rotator.engine.operations.rotation_checks import SKIP_REASONS
 from rotator.services.common.connection import Caller
 from rotator.services.rotation.rotate import RotationRequest
-from rotator.services.status.query import StatusReport, StatusRequest, StatusRow, query_status
+from rotator.services.status.query import StatusRequest, query_status
+from rotator.services.status.report import StatusReport, StatusRow
 
 
 class Prediction(Enum):

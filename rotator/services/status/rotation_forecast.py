@@ -12,7 +12,7 @@ from rotator.core.planner.forecast import iter_rotation_days
 from rotator.core.target import AccessState
 from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
 from rotator.services.common.connection import Caller, open_runtime
-from rotator.services.status.query import observe_targets
+from rotator.services.status.observation import observe_targets
 from rotator.wiring.mode import Mode
 
 WRITES_PER_ROTATION = 3

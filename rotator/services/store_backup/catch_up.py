@@ -34,12 +34,8 @@ from rotator.core.target import AccessState, Target, parse_customer_ref
 from rotator.engine.context import Context, ledger_document_name, walk_documents
 from rotator.engine.installation import adopt_all_keys, read_installation
 from rotator.engine.observation.key_listing import list_account_keys
-from rotator.engine.observation.observe import (
-    Observation,
-    observe,
-    parse_ledger_record,
-    read_secret_value,
-)
+from rotator.engine.observation.ledgers import parse_ledger_record
+from rotator.engine.observation.observe import Observation, observe, read_secret_value
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT
 from rotator.engine.storage.usage_reports import load_usage
 from rotator.errors import OperatorActionRequiredError, RejectedError

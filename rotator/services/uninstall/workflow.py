@@ -15,7 +15,7 @@ from rotator.core.reasons import Reason
 from rotator.core.rules.drain import compute_stage
 from rotator.engine.context import Context, ledger_document_name, walk_documents
 from rotator.engine.observation.known_files import store_known_files
-from rotator.engine.observation.observe import parse_ledger_record
+from rotator.engine.observation.ledgers import parse_ledger_record
 from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.resync import resync

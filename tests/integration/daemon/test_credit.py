@@ -14,7 +14,7 @@ from rotator.core.spending.anomalies import find_spend_anomalies
 from rotator.core.spending.credit import CreditBalance, compute_daily_spend
 from rotator.core.spending.usage import PeriodUsage, SpendAmount, UsageSnapshot, format_period_name
 from rotator.core.target import KeySettings
-from rotator.daemon.notifications import collect_target_alerts
+from rotator.daemon.alerts import collect_target_alerts
 from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.spend_monitor import poll_credit, poll_spend_anomalies
 from rotator.events import AccountCredit, TargetAttention

@@ -31,8 +31,8 @@ pytestmark = pytest.mark.usefixtures("fixed_date")
 THRESHOLDS = (
     "rotator.services.customers.group_summary.MAX_CUSTOMER_LOOKUPS",
     "rotator.services.customers.listing.MAX_CUSTOMER_LOOKUPS",
-    "rotator.services.status.query.MAX_CUSTOMER_LOOKUPS",
-    "rotator.services.status.query.MAX_POLICY_LOOKUPS",
+    "rotator.services.status.customers.MAX_CUSTOMER_LOOKUPS",
+    "rotator.services.status.observation.MAX_POLICY_LOOKUPS",
     "rotator.cli.common.status_format._MAX_OK_ROWS",
     "rotator.cli.common.status_format._MAX_NOTES",
     "rotator.web.metrics.MAX_TARGETS_WITH_SERIES",

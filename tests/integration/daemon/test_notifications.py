@@ -17,12 +17,9 @@ from rotator.core.model.snapshot import ObservedLedger
 from rotator.core.reasons import Reason, Severity
 from rotator.core.spending.thresholds import get_current_warning
 from rotator.core.target import KeySettings
-from rotator.daemon.notifications import (
-    AlertDispatcher,
-    NotificationLoop,
-    collect_audit_alerts,
-    collect_target_alerts,
-)
+from rotator.daemon.alert_dispatcher import AlertDispatcher
+from rotator.daemon.alerts import collect_audit_alerts, collect_target_alerts
+from rotator.daemon.notifications import NotificationLoop
 from rotator.daemon.once import run_once
 from rotator.engine.context import Context
 from rotator.engine.reconcile import ReconcileReport

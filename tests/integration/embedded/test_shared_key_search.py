@@ -188,10 +188,10 @@ def test_the_status_of_a_shared_key_is_the_same_without_the_search(fleet, monkey
 
 @pytest.mark.parametrize("max_lookups", [1, 200])
 def test_check_observes_once_for_the_named_customer_and_for_all(fleet, monkeypatch, max_lookups):
-    monkeypatch.setattr("rotator.services.status.query.MAX_CUSTOMER_LOOKUPS", max_lookups)
+    monkeypatch.setattr("rotator.services.status.customers.MAX_CUSTOMER_LOOKUPS", max_lookups)
     observed = []
     monkeypatch.setattr(
-        "rotator.services.status.query.observe",
+        "rotator.services.status.observation.observe",
         lambda context, target, **options: (
             observed.append(target.name) or observe(context, target, **options)
         ),

@@ -10,7 +10,7 @@ from rotator.core.ledger.model import FailureRecord
 from rotator.core.model.actions import RotateKey, UpdateLedger
 from rotator.core.model.backoff import FailureCause, to_failure_cause
 from rotator.core.reasons import Reason
-from rotator.engine.observation.observe import parse_ledger_record
+from rotator.engine.observation.ledgers import parse_ledger_record
 from rotator.engine.reconcile import reconcile
 from rotator.errors import (
     AuditUnavailableError,

@@ -176,7 +176,7 @@ def test_a_locked_suspension_overrides_the_customer_list(
     output = customers.call("status", "customers/acme").output
     assert "suspended it with a lock" in " ".join(output.split())
     assert "1 active, 1 suspended" in customers.call("status").stdout
-    monkeypatch.setattr("rotator.services.status.query.MAX_CUSTOMER_LOOKUPS", 1)
+    monkeypatch.setattr("rotator.services.status.customers.MAX_CUSTOMER_LOOKUPS", 1)
     assert "1 active, 1 suspended" in customers.call("status").stdout, "also of many"
     assert customers.call("member", "resume", "acme").exit_code == 0
     assert keys_disabled(customers, "acme") == [False]
@@ -190,7 +190,7 @@ def test_status_and_check_say_what_they_skip_in_a_large_group(
         return [check for check in checks if "pasted" in check["detail"]]
 
     assert not skipped()
-    monkeypatch.setattr("rotator.services.status.query.MAX_CUSTOMER_LOOKUPS", 1)
+    monkeypatch.setattr("rotator.services.status.customers.MAX_CUSTOMER_LOOKUPS", 1)
     (check,) = skipped()
     assert (check["ok"], check["warning"]) == (True, False)  # `--strict` must still pass
     assert "`rotator status --all`" in check["hint"]

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.spending import usage
+from rotator.core.spending import accounting, usage
 from tests.integration.daemon.harness import WATCH_EVERY_SECOND, running, wait_until_resynced
 from tests.support.customers import GROUP, key_of
 from tests.support.stand import FIELD, Stand, eventually
@@ -80,7 +80,8 @@ def test_spending_that_only_the_daemon_observed_stays_in_the_report_after_a_key_
 def test_the_report_says_at_least_if_a_key_was_deleted_before_its_usage_was_read(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(usage, "_CLOCK_TOLERANCE", timedelta())
+    for module in (accounting, usage):
+        monkeypatch.setattr(module, "CLOCK_TOLERANCE", timedelta())
     stand.call("run", "--once")
     key = stand.served()
     stand.sandbox.account.spend(key, 7.0)

@@ -91,7 +91,7 @@ def test_customers_at_their_limit_are_named_when_there_are_too_many_for_rows(sta
     patch(stand, acme={}, other={})
     stand.call("run", "--once")
     stand.sandbox.account.spend(key_of(stand, "acme")["hash"], 20)
-    monkeypatch.setattr("rotator.services.status.query.MAX_CUSTOMER_LOOKUPS", 1)
+    monkeypatch.setattr("rotator.services.status.customers.MAX_CUSTOMER_LOOKUPS", 1)
     assert (
         "customers/acme: The target has reached its spending limit" in stand.call("status").stdout
     )

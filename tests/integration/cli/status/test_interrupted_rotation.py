@@ -16,7 +16,7 @@ from rotator.core.planner.plan import plan_target
 from rotator.core.planner.status import TargetStatus, build_target_status
 from rotator.core.reasons import Reason, TargetState
 from rotator.engine.observation.observe import observe
-from rotator.services.status.query import StatusReport, StatusRow
+from rotator.services.status.report import StatusReport, StatusRow
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.faults import (
     all_keys_rejected,

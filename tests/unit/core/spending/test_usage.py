@@ -10,7 +10,8 @@ import pytest
 from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.reasons import Reason
-from rotator.core.spending.usage import UsageSnapshot, advance_usage, compute_last_period
+from rotator.core.spending.accounting import advance_usage, compute_last_period
+from rotator.core.spending.usage import UsageSnapshot
 from tests.unit.core.builders import NOW, A, B, issued, ledger, retiring, served
 
 

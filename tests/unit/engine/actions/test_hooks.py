@@ -18,7 +18,7 @@ from rotator.core.target import HookEvent, HookInfo, KeySettings
 from rotator.engine.observation.observe import observe
 from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import TransientError
-from rotator.services.status.query import StatusRow
+from rotator.services.status.report import StatusRow
 from tests.unit.engine.harness import POLICY, EngineHarness, operation
 
 TWO_ROTATIONS = timedelta(hours=26)

@@ -14,7 +14,7 @@ from rotator.core.model.request import OperatorRequest
 from rotator.core.planner.lost_limit import LOST_LIMIT_RETENTION
 from rotator.core.reasons import TargetState
 from rotator.core.target import AccessState, KeySettings
-from rotator.daemon.notifications import collect_target_alerts
+from rotator.daemon.alerts import collect_target_alerts
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.events import TargetAttention
 from tests.support.fakes.faults import Kind, nth

@@ -30,12 +30,9 @@ from rotator.core.target import KeySettings, SecretRef
 from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.fleet import Fleet
 from rotator.engine.observation.key_listing import list_account_keys
-from rotator.engine.observation.observe import (
-    build_observed_secret,
-    observe,
-    parse_ledger_record,
-    satisfy_needs,
-)
+from rotator.engine.observation.ledgers import parse_ledger_record
+from rotator.engine.observation.observe import observe, satisfy_needs
+from rotator.engine.observation.secret_fields import build_observed_secret
 from rotator.errors import RejectedError, ServiceError
 from rotator.ports import LedgerRecord, SecretVersion
 from rotator.secret import Secret

@@ -1,0 +1,81 @@
+"""The stored form of a spending reading in a usage snapshot, and its precision."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+from rotator.core.keys.model import SpendCounters, intern_value
+from rotator.core.ledger.model import SpendingReading
+
+_STORED_DECIMALS = 9
+"""Decimals in a usage snapshot. More than in reports, so that rounding errors do not add up."""
+
+LEGACY_DECIMALS = 4
+"""Decimals of the stored figures that earlier releases read and write."""
+
+
+def pack_reading(
+    reading: SpendingReading, at: datetime, *, exact: bool = True
+) -> list[float | None]:
+    """Return a reading as a short list, so that thousands fit in a document of 1 MiB.
+
+    The list has the reading's age at `at` in seconds, and up to six rounded figures: total, weekly
+    and monthly, for credits and then BYOK. If `exact`, it continues with what rounding removed from
+    each figure, in billionths. 0.4.1 ignores these remainders. Storing more decimals instead
+    would not work: 0.4.1 would treat a figure above its own rounded one as newer, and stop
+    counting the key.
+    """
+    figures = [
+        figure
+        for counters in (reading.credits, reading.byok)
+        for figure in (counters.total, counters.weekly, counters.monthly)
+    ]
+    rounded = [round_amount(figure, LEGACY_DECIMALS) for figure in figures]
+    remainders = [
+        round(((figure or 0.0) - (rounded_figure or 0.0)) * 10**_STORED_DECIMALS)
+        for figure, rounded_figure in zip(figures, rounded, strict=True)
+    ]
+    age = round((at - reading.seen_at).total_seconds())
+    has_byok = any(figures[3:])
+    if not (exact and any(remainders)):
+        return [age, *(rounded if has_byok else rounded[:3])]
+    if has_byok:
+        return [age, *rounded, *remainders]
+    return [age, *rounded[:3], 0, 0, 0, *remainders[:3]]
+
+
+def round_amount(figure: float | None, digits: int = _STORED_DECIMALS) -> float | None:
+    """Return the figure rounded to `digits` decimals. None (unknown) stays None."""
+    return None if figure is None else round(float(figure), digits)
+
+
+def round_reading(reading: SpendingReading) -> SpendingReading:
+    """Return a copy of the reading, rounded to the stored precision.
+
+    Otherwise a stored figure that was rounded up would seem to be ahead of the same unrounded
+    figure in the next listing.
+    """
+    return SpendingReading(
+        reading.seen_at, _round_counters(reading.credits), _round_counters(reading.byok)
+    )
+
+
+def _round_counters(counters: SpendCounters) -> SpendCounters:
+    """Return the counters, rounded to the stored precision."""
+    # Not `astuple`, whose deep copies cost a tenth of a report on thousands of keys.
+    amounts = (counters.total, counters.daily, counters.weekly, counters.monthly)
+    return intern_value(SpendCounters(*map(round_amount, amounts)))
+
+
+def unpack_reading(figures: list[float | None], at: datetime) -> SpendingReading:
+    """Decode the output of `pack_reading`. The daily counters are not stored, and stay unknown."""
+    # Vault returns 1.0 as 1, so convert every number back to a float.
+    age, *amounts = (None if number is None else float(number) for number in figures)
+    for index, remainder in enumerate(amounts[6:12]):
+        if remainder and (figure := amounts[index]) is not None:
+            amounts[index] = round_amount(figure + remainder / 10**_STORED_DECIMALS)
+    credits_and_byok = [
+        intern_value(SpendCounters(total, weekly=weekly, monthly=monthly))
+        for total, weekly, monthly in (amounts[:3], amounts[3:6] or (0.0, 0.0, 0.0))
+    ]
+    return SpendingReading(at - timedelta(seconds=age or 0), *credits_and_byok)

@@ -1,0 +1,235 @@
+"""Sends the new alerts as one notification.
+
+The sent alerts are recorded in the store, so that neither a cron job nor a second daemon repeats
+them.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Mapping
+from heapq import nlargest
+
+from rotator.adapters.notify import Notifier
+from rotator.core.formatting import format_names, pluralize
+from rotator.core.model.alerts import (
+    AlertSet,
+    SentAlerts,
+    decode_sent_alerts,
+    encode_sent_alerts,
+    find_new_alerts,
+    mark_alerts_sent,
+)
+from rotator.core.spending.key_alerts import UNMANAGED_SUBJECT_PREFIX
+from rotator.daemon.alerts import GLOBAL_SUBJECT_PREFIX, STORE_SUBJECT
+from rotator.engine.context import Context
+from rotator.engine.storage.chunking import read_chunked_document, write_chunked_document
+from rotator.engine.storage.usage_reports import spend_document_name
+from rotator.errors import AuditUnavailableError, ServiceError, TransientError
+
+_log = logging.getLogger("rotator.daemon.notifications")  # the released name, for log filters
+
+
+SENT_ALERTS_DOCUMENT = spend_document_name("told")
+"""Stored with the spending reports, because the Vault policies of 0.2.0 allow that path."""
+
+_MAX_MESSAGE_LINES = 20
+_MAX_UNMANAGED_KEY_LINES = 5
+_FAILURES_BEFORE_SHORT_MESSAGE = 3
+"""Failed sends after which a destination that rejects the notification gets a short fallback."""
+
+_MENTION_OR_LINK_PATTERN = re.compile(r"@|(?<=\w)\.(?=[A-Za-z])|:(?=//)|\](?=\()")
+
+_PATH_PATTERN = r"(?<![^\s(])~?/[\w.@+/-]*\w(?: [\w.@+-]+/[\w.@+/-]*\w)*"
+"""An absolute path, in which a directory's name may have a space, as in "Application Support"."""
+
+_ESCAPE_PATTERN = re.compile(
+    rf"(?P<code>`[^`]*`)|(?P<path>{_PATH_PATTERN})|{_MENTION_OR_LINK_PATTERN.pattern}"
+)
+
+
+def _escape_mentions_and_links(text: str) -> str:
+    """Return the text with zero-width spaces that break up mentions and links in a customer id.
+
+    Text between backticks is unchanged, so that commands can still be copied. A file path must be
+    copyable too, but can contain a customer id, so the path is put between backticks instead.
+    """
+    # Untrusted text is quoted and can itself contain quotes, so only the outermost ones count.
+    quoted = range(text.find('"'), text.rfind('"'))
+
+    def escape(match: re.Match[str]) -> str:
+        if match["code"]:
+            return match[0]
+        if match["path"] and match.start() not in quoted:
+            return f"`{match[0]}`" if _MENTION_OR_LINK_PATTERN.search(match[0]) else match[0]
+        if match["path"]:
+            return _MENTION_OR_LINK_PATTERN.sub("\\g<0>\u200b", match[0])
+        return f"{match[0]}\u200b"
+
+    return _ESCAPE_PATTERN.sub(escape, text)
+
+
+class AlertDispatcher:
+    """Sends all new alerts as one notification, and records them as sent.
+
+    An instance is not thread-safe, and belongs to one thread. Processes are coordinated by
+    check-and-set writes of the sent-alerts document. While that document cannot be written, the
+    instance keeps the record in memory, so that it can report a Vault outage exactly once.
+    """
+
+    def __init__(self, notifier: Notifier, instance: str, *, will_retry: bool = True) -> None:
+        """Create a dispatcher that has not read the sent alerts yet.
+
+        Args:
+            instance: the name of this rotator instance, for the notification's title.
+            will_retry: whether the caller retries soon after a failed send. If not, the first send
+                already falls back to a short message.
+        """
+        self._notifier = notifier
+        self._instance = instance
+        self._consecutive_failures = 0 if will_retry else _FAILURES_BEFORE_SHORT_MESSAGE
+        self._failure_logged = False
+        self._cached_sent_alerts: SentAlerts = {}
+        self._is_cache_saved = True
+        self._sent_alerts_unknown = True
+
+    def send_new_alerts(
+        self, context: Context, alert_sets: Mapping[str, AlertSet], *, is_last_chance: bool = False
+    ) -> None:
+        """Send the alerts that no process has sent yet, and forget those that are resolved.
+
+        The alerts are recorded with check-and-set before they are sent, so that only one of several
+        processes sends them. If no destination accepts the notification, the record is reverted,
+        and a later call tries again.
+
+        Until the sent alerts have been read once, a transient Vault error defers all alerts except
+        that of a Vault outage.
+
+        The first call that can store a record that was kept in memory only stores it, and sends
+        nothing.
+
+        Args:
+            alert_sets: the current alerts, by subject.
+            is_last_chance: whether the process is about to fail, so that no alert is deferred.
+        """
+        sent_alerts, version = self._read_sent_alerts(context)
+        outage = alert_sets.get(STORE_SUBJECT)
+        if self._sent_alerts_unknown and not (is_last_chance or (outage and outage.alerts)):
+            return  # another process may have sent these alerts; only an outage cannot wait
+        has_unsaved_record = not self._is_cache_saved and version is not None
+        if has_unsaved_record:
+            # During the outage, every daemon sent its own alert. Each now stores its record and
+            # sends nothing until the next call, so that only one of them reports the recovery.
+            self._write_sent_alerts(context, sent_alerts, version)
+        if has_unsaved_record and self._is_cache_saved:
+            return
+        subjects_by_text: dict[str, tuple[str, ...]] = {}
+        unmanaged: dict[str, float] = {}
+        for subject, text in find_new_alerts(sent_alerts, alert_sets):
+            if subject.startswith(UNMANAGED_SUBJECT_PREFIX):
+                unmanaged[text] = alert_sets[subject].priorities.get(text, 0.0)
+            else:
+                subjects_by_text[text] = (*subjects_by_text.get(text, ()), subject)
+        lines = [
+            text if names[0].startswith(GLOBAL_SUBJECT_PREFIX) else f"{format_names(names)}: {text}"
+            for text, names in subjects_by_text.items()
+        ]
+        # Last and summarized, so that unmanaged keys cannot displace an alert about a target.
+        lines += nlargest(_MAX_UNMANAGED_KEY_LINES, unmanaged, key=unmanaged.__getitem__)
+        if (omitted := len(unmanaged) - _MAX_UNMANAGED_KEY_LINES) > 0:
+            lines.append(f"... and {omitted} more about unmanaged keys: run `rotator keys`")
+        alert_count = sum(map(len, subjects_by_text.values())) + len(unmanaged)
+        updated = mark_alerts_sent(sent_alerts, alert_sets, context.clock.now())
+        if updated == sent_alerts and self._is_cache_saved:
+            self._cached_sent_alerts = sent_alerts
+        elif (
+            self._write_sent_alerts(context, updated, version)
+            and lines
+            and not self._send(lines, alert_count)
+        ):
+            # The send failed, so restore the previous record on top of the version just written.
+            self._write_sent_alerts(
+                context, sent_alerts, version + 1 if version is not None else None
+            )
+
+    def _send(self, lines: list[str], alert_count: int) -> bool:
+        """Send one notification, and return whether at least one destination accepted it.
+
+        Only the first `_MAX_MESSAGE_LINES` of `lines` are sent. `alert_count` is the number in the
+        title. Failures are logged and counted, and repeated ones allow a short fallback message.
+        """
+        title = f"rotator {self._instance}: {pluralize(alert_count, 'new alert')}"
+        if len(lines) > _MAX_MESSAGE_LINES:
+            more = (
+                f"... and {len(lines) - _MAX_MESSAGE_LINES} more: run `rotator status` to see all"
+            )
+            lines = [*lines[:_MAX_MESSAGE_LINES], more]
+        text = "\n".join(map(_escape_mentions_and_links, lines))
+        try:
+            failed_destinations = self._notifier.send(
+                title,
+                text,
+                is_last_attempt=self._consecutive_failures >= _FAILURES_BEFORE_SHORT_MESSAGE,
+            )
+        except ServiceError as error:
+            if not self._failure_logged:
+                _log.error("failed to send notification, will retry: %s", error)
+            self._failure_logged = True
+            self._consecutive_failures += 1
+            return False
+        if failed_destinations:
+            _log.error("notification did not reach all destinations: %s", failed_destinations)
+        self._consecutive_failures = 0
+        self._failure_logged = False
+        return True
+
+    def _read_sent_alerts(self, context: Context) -> tuple[SentAlerts, int | None]:
+        """Return the sent alerts, including unsaved ones, and the version of their document.
+
+        If the document cannot be read, return the cached alerts and None.
+
+        A damaged document counts as empty. This also updates `_sent_alerts_unknown`.
+        """
+        try:
+            record = read_chunked_document(context.ledgers, SENT_ALERTS_DOCUMENT)
+            stored = decode_sent_alerts(record.document) if record.document else {}
+        except ServiceError as error:
+            # Only a transient error is worth waiting out. After any other, rely on the cache.
+            self._sent_alerts_unknown = self._sent_alerts_unknown and isinstance(
+                error, TransientError
+            )
+            return self._cached_sent_alerts, None
+        except (ValueError, TypeError, KeyError, AttributeError):
+            stored = {}  # the document is damaged, so open alerts are sent again
+        self._sent_alerts_unknown = False
+        return (
+            stored if self._is_cache_saved else {**stored, **self._cached_sent_alerts},
+            record.version,
+        )
+
+    def _write_sent_alerts(
+        self, context: Context, sent_alerts: SentAlerts, version: int | None
+    ) -> bool:
+        """Record the sent alerts with check-and-set. Return False if another process wrote first.
+
+        If `version` is None or the write fails, the alerts are only kept in memory. The result is
+        then True, because a duplicate notification is better than none.
+        """
+        self._cached_sent_alerts = sent_alerts
+        self._is_cache_saved = False
+        if version is None:
+            return True
+        try:
+            self._is_cache_saved = write_chunked_document(
+                context, SENT_ALERTS_DOCUMENT, encode_sent_alerts(sent_alerts), version, "told"
+            )
+        except (ServiceError, AuditUnavailableError) as error:
+            _log.warning("failed to record the sent alerts, which may be sent again: %s", error)
+            return True
+        if not self._is_cache_saved:
+            # Another process wrote first. Drop the cache, so that its record applies next time.
+            self._cached_sent_alerts = {}
+            self._is_cache_saved = True
+            return False
+        return True

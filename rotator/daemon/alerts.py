@@ -1,0 +1,197 @@
+"""Collects the current alerts about targets, the account, the store and this host.
+
+Subjects and alert names are stored in the record of sent alerts. Renaming one sends its alert
+again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from datetime import datetime
+
+from rotator.core.formatting import capitalize_first
+from rotator.core.model.alerts import AlertSet, build_target_alerts
+from rotator.core.planner.lost_limit import build_lost_limit_alerts
+from rotator.core.reasons import Reason
+from rotator.core.rules.unused_key import build_unused_key_alerts
+from rotator.core.spending.byok import build_byok_alerts
+from rotator.core.spending.credit import CreditBalance
+from rotator.core.spending.thresholds import get_current_warning
+from rotator.engine.context import Context
+from rotator.engine.reconcile import ReconcileReport
+from rotator.engine.storage.incidents import read_incidents
+from rotator.errors import AuditUnavailableError, ConfigurationError
+
+GLOBAL_SUBJECT_PREFIX = "*"
+"""Prefix of the alert subjects that are not targets."""
+
+STORE_SUBJECT = f"{GLOBAL_SUBJECT_PREFIX}vault"
+
+
+def collect_target_alerts(
+    reports: Mapping[str, ReconcileReport],
+    management_key_error: str | None,
+    spend_anomalies: Mapping[str, str],
+) -> Iterator[tuple[str, AlertSet]]:
+    """Yield each target's name and current alerts, based on its last reconcile report.
+
+    A target whose findings are incomplete is skipped, unless its action failed, because a missing
+    alert would count as resolved. A failure that is caused by a rejected management key is left to
+    the global alert about that key.
+
+    Args:
+        management_key_error: why OpenRouter rejects the management key, or None.
+        spend_anomalies: a description of unusually high spending, by target name.
+    """
+    for name, report in reports.items():
+        status = report.status
+        plan = report.plan
+        snapshot = report.snapshot
+        if (
+            plan is not None
+            and not plan.has_complete_findings
+            and (plan.action is None or not status.failure)
+        ):
+            continue
+        if not report.target.is_configured:
+            # Its own subject, because another configuration may have the target and its alerts.
+            blocked = {
+                (old.key or "")[:12]: f"{name}: {old.sentence}" for old in status.blocked_findings
+            }
+            if plan is not None:
+                yield (
+                    f"{GLOBAL_SUBJECT_PREFIX}removed {name}",
+                    AlertSet(report.finished_at, blocked),
+                )
+            continue
+        failure = status.failure
+        if (
+            management_key_error is not None
+            and failure is not None
+            and failure.reason is Reason.UNAUTHORISED
+        ):
+            failure = None
+        limit_warning = get_current_warning(snapshot) if snapshot is not None else None
+        alerts = dict(
+            build_target_alerts(
+                status.attention_findings,
+                failure,
+                limit_warning,
+                report.finished_at,
+                status.consumer_impact,
+            )
+        )
+        if snapshot is not None:
+            alerts |= build_byok_alerts(snapshot) | build_lost_limit_alerts(snapshot)
+            alerts |= build_unused_key_alerts(snapshot)
+        if name in spend_anomalies:
+            alerts["runaway"] = spend_anomalies[name]
+        yield name, AlertSet(report.finished_at, alerts)
+
+
+def collect_global_alerts(
+    management_key_error: str | None,
+    roster_warnings: Mapping[str, str],
+    credit: CreditBalance | None,
+    now: datetime,
+    store_title: str,
+) -> dict[str, AlertSet]:
+    """Return the alerts that concern no single target, by subject.
+
+    Call this only while Vault is available and the process has started, because the result marks
+    the Vault outage and the question to the operator as resolved.
+
+    Args:
+        roster_warnings: maps the text of each warning about a customer list to its stable id.
+        credit: the account's credits, or None to leave the alerts about them unchanged.
+        store_title: what messages call the store.
+    """
+    roster_alerts = {name: text for text, name in roster_warnings.items()}
+    key_message = f"No key is changed: {management_key_error}"
+    return {
+        f"{GLOBAL_SUBJECT_PREFIX}key": AlertSet(
+            now, {"refused": key_message} if management_key_error else {}
+        ),
+        f"{GLOBAL_SUBJECT_PREFIX}customers": AlertSet(
+            now, roster_alerts, legacy_names=roster_alerts
+        ),
+        STORE_SUBJECT: AlertSet(
+            now,
+            resolved_message=f"{capitalize_first(store_title)} is available again, and rotator has resumed work",
+        ),
+        f"{GLOBAL_SUBJECT_PREFIX}question": AlertSet(now),  # answered, or we would not be running
+        **(
+            {f"{GLOBAL_SUBJECT_PREFIX}credit": AlertSet(credit.observed_at, credit.build_alerts())}
+            if credit is not None
+            else {}
+        ),
+    }
+
+
+def collect_incident_alerts(context: Context) -> dict[str, AlertSet]:
+    """Return an alert for each recent incident, or no subject if the incidents cannot be read."""
+    now = context.clock.now()
+    incidents = read_incidents(context.ledgers)
+    if incidents is None:
+        return {}
+    alerts = {
+        incident.alert_name: f"{incident.subject}: {incident.detail}" for incident in incidents
+    }
+    return {f"{GLOBAL_SUBJECT_PREFIX}incidents": AlertSet(now, alerts)}
+
+
+def collect_audit_alerts(context: Context) -> dict[str, AlertSet]:
+    """Check whether the audit trail is writable, and return the alerts for this host."""
+    try:
+        context.audit.check()
+    except AuditUnavailableError as error:
+        return build_audit_alerts(context, error)
+    return build_audit_alerts(context, None)
+
+
+def build_audit_alerts(
+    context: Context, error: AuditUnavailableError | None
+) -> dict[str, AlertSet]:
+    """Return the alerts about this host's audit trail. `error` is None if the trail is writable.
+
+    The subject includes the host name, because other hosts have their own audit trails.
+    """
+    host = context.identity.host
+    alerts = {}
+    if error is not None:
+        alerts["unwritable"] = (
+            f"{host} changes no key, because it cannot write the audit trail: {error}. "
+            "Run `rotator check` on that host"
+        )
+    resolved_message = f"{host} can write its audit trail again"
+    return {
+        f"{GLOBAL_SUBJECT_PREFIX}trail {host}": AlertSet(
+            context.clock.now(), alerts, resolved_message=resolved_message
+        )
+    }
+
+
+def build_outage_alerts(store_title: str, cause: str, now: datetime) -> dict[str, AlertSet]:
+    """Return the alert, by subject, for a store that cannot be used."""
+    text = f"No key is changed until {store_title} is available again; served keys keep working. {cause}"
+    return {STORE_SUBJECT: AlertSet(now, {"away": text})}
+
+
+def build_configuration_alerts(
+    context: Context, error: ConfigurationError | None
+) -> dict[str, AlertSet]:
+    """Return the alerts about this host's configuration. `error` is None if a run can use it."""
+    host = context.identity.host
+    text = f"{host} changes no key until its configuration is corrected: {error}"
+    alerts = {"unusable": text} if error is not None else {}
+    return {f"{GLOBAL_SUBJECT_PREFIX}configuration {host}": AlertSet(context.clock.now(), alerts)}
+
+
+def operator_action_alerts(question: str, now: datetime) -> dict[str, AlertSet]:
+    """Return the alert, by subject, for a question that an operator must answer."""
+    text = f"No key is changed until you answer this: {question}"
+    return {
+        f"{GLOBAL_SUBJECT_PREFIX}question": AlertSet(
+            now, {"asked": text}, legacy_names={"asked": question}
+        )
+    }

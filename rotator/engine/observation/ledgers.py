@@ -1,0 +1,49 @@
+"""Reads and decodes a target's ledger. An unusable ledger is a result, not an exception."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger
+from rotator.core.ledger.model import Ledger
+from rotator.core.model.snapshot import ObservedLedger
+from rotator.core.reasons import Reason
+from rotator.engine.context import ledger_document_name
+from rotator.ports import LedgerRecord, LedgerStore
+
+
+def read_ledger(ledgers: LedgerStore, target: str) -> Ledger | None:
+    """Return a target's ledger, or None if it is missing or unusable. Raises `ServiceError`."""
+    return parse_ledger_record(ledgers.read(ledger_document_name(target))).ledger
+
+
+def parse_ledger_record(record: LedgerRecord, *, lenient: bool = False) -> ObservedLedger:
+    """Return an `ObservedLedger` with the decoded ledger, or with the reason in `error`.
+
+    For a missing or deleted document, both `ledger` and `error` are None.
+
+    Args:
+        lenient: whether to use the understood part of a ledger that a newer rotator wrote. If its
+            claim is not understood, the error is `CLAIMED`, so that the caller waits for that
+            action to end.
+    """
+    deletion_time = record.deletion_time
+    document = record.document
+    observed = ObservedLedger(
+        record.version, record.created_time, None, deletion_time=deletion_time
+    )
+    if document is None:
+        return observed
+    try:
+        return replace(observed, ledger=decode_ledger(document))
+    except LedgerDecodeError as error:
+        reason = Reason.LEDGER_NEWER if error.is_newer_format else Reason.LEDGER_UNREADABLE
+        observed = replace(observed, error=reason, error_detail=str(error))
+    if reason is Reason.LEDGER_UNREADABLE or not lenient:
+        return observed
+    try:
+        ledger = decode_ledger(document, lenient=True)
+    except LedgerDecodeError as error:
+        reason = Reason.CLAIMED if error.is_newer_format else Reason.LEDGER_NEWER
+        return replace(observed, error=reason, error_detail=str(error))
+    return replace(observed, ledger=ledger, error=None, error_detail="", raw_document=document)

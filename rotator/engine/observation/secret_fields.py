@@ -1,0 +1,129 @@
+"""Finds keys in the fields of secrets: in a target's own field, and in unmanaged fields."""
+
+from __future__ import annotations
+
+from rotator.core.keys.model import intern_value
+from rotator.core.ledger.model import RetiringKey, TrackedKey
+from rotator.core.model.snapshot import ObservedSecret, ObservedValue, UnmanagedRef
+from rotator.core.target import DeadlineAction, RotationPolicy, SecretRef, Target
+from rotator.engine.context import Context
+from rotator.errors import ServiceError
+from rotator.ports import SecretVersion
+from rotator.secret import Secret, SecretFields
+
+
+def find_unmanaged_refs(
+    context: Context, target: Target, key: TrackedKey, *, final_check: bool = False
+) -> tuple[UnmanagedRef, ...]:
+    """Read the other fields that may contain a target's key, and return those that still use it.
+
+    rotator does not watch unconfigured fields, so each one that is known to have contained the key
+    is read on every call. A field counts if it contains the key, if it did so recently enough that
+    its application may still use it, or if it is unconfigured and unreadable. No field counts for a
+    leaked key.
+
+    Args:
+        final_check: whether the key is about to be disabled or deleted. The fields of other
+            configured targets are then read too. If one of them currently contains the key, that is
+            recorded in the index and not returned, so the caller must check the index as well.
+    """
+    if key.compromised:
+        return ()
+    refs: list[UnmanagedRef] = []
+    index = context.fleet.index
+    peer_entries = index.peer_entries(target.name, [key.hash]).get(key.hash, ())
+    # These fields' own ledgers say how long the key must stay, so their history is not searched.
+    tracked_by_peers = {entry.target.secret for entry in peer_entries}
+    unconfigured = {
+        entry.target.secret
+        for entry in peer_entries
+        if index.find_target(entry.target.name) is None
+    }
+    candidates = {
+        **dict.fromkeys(unconfigured - {target.secret}),
+        **index.other_references(target, key),
+    }
+    for secret, name in candidates.items():
+        if name is not None and not final_check:
+            continue
+        owner = (index.find_target(name) if name else None) or target
+        try:
+            current = version = context.secrets.read(secret.path)
+            # Walk back through recent versions. The `else` branch runs if one of them has the key.
+            while not field_contains_key(version.fields, secret, key.hash, key.value_sha256):
+                if secret in tracked_by_peers or not _may_use_previous_version(
+                    version, secret, key, owner.policy
+                ):
+                    break
+                version = context.secrets.read(secret.path, version.version - 1)
+            else:
+                if name is None or version is not current:
+                    refs.append(UnmanagedRef(secret))
+                else:
+                    index.record_served_key(name, key.hash, observed_at=None)
+        except ServiceError as error:
+            if name is None:
+                refs.append(UnmanagedRef(secret, error.detail))
+    return tuple(refs)
+
+
+def _may_use_previous_version(
+    version: SecretVersion, secret: SecretRef, key: TrackedKey, policy: RotationPolicy
+) -> bool:
+    """Return whether `version` is so recent that an application may still use the one before it.
+
+    The period is the grace period plus `drain.quiet_for`, or plus `drain.deadline` if the key is
+    still in use or the policy disables it at the deadline.
+
+    The result is False for a first or deleted version, and for one that lacks the field.
+    """
+    if version.version <= 1 or version.created_time is None or version.fields is None:
+        return False
+    used_at = key.last_used_at if isinstance(key, RetiringKey) else None
+    drain = policy.drain
+    is_used = used_at is not None and version.vault_time - used_at < drain.quiet_for
+    # The recorded use may be outdated, and no drain check follows if the key's own deadline is over.
+    needs_deadline = is_used or drain.then is DeadlineAction.DISABLE
+    wait = policy.grace + (drain.deadline if needs_deadline else drain.quiet_for)
+    return (
+        secret.field in version.fields.names() and version.vault_time < version.created_time + wait
+    )
+
+
+def extract_key(fields: SecretFields | None, secret: SecretRef) -> Secret | None:
+    """Return the key in a secret's field, without any text around it.
+
+    Returns the whole value if it does not contain exactly one key, and None if the field is
+    missing.
+    """
+    text = fields.get_secret(secret.field) if fields is not None else None
+    return text.extract_key() if text is not None else None
+
+
+def field_contains_key(fields: SecretFields | None, secret: SecretRef, *digests: str) -> bool:
+    """Return whether a field has a key with one of these SHA-256 digests, even among others."""
+    text = fields.get_secret(secret.field) if fields is not None else None
+    return text is not None and any(
+        candidate.sha256() in digests for candidate in (text, *text.extract_keys())
+    )
+
+
+def build_observed_secret(version: SecretVersion, secret: SecretRef) -> ObservedSecret:
+    """Return what a snapshot may contain of a secret version: its metadata and the key's digest."""
+    if version.fields is None:
+        return ObservedSecret(version.version, version.created_time, live=False)
+    text = version.fields.get_secret(secret.field)
+    value = ObservedValue(None)
+    if text is not None:
+        key = text.extract_key()
+        digest = intern_value(key.sha256())  # The ledger that was just read has the same digest.
+        value = ObservedValue(
+            digest, len(key.extract_keys()) > 1, has_surrounding_text=digest != text.sha256()
+        )
+    return ObservedSecret(
+        version.version,
+        version.created_time,
+        live=True,
+        value=value,
+        deletion_time=version.deletion_time,
+    )

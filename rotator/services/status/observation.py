@@ -1,0 +1,448 @@
+"""Observes several targets together without changing them, and builds a status row for each."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+
+from rotator.config import Config
+from rotator.core.keys.attachments import Attachment
+from rotator.core.keys.model import find_invalid_reason
+from rotator.core.model.actions import NeedKeyLookup, NeedSecretValue, Plan, UpdateLedger
+from rotator.core.model.request import OperatorRequest
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.drift import has_secret_drifted
+from rotator.core.planner.late_steps import has_late_step
+from rotator.core.planner.plan import plan_target, preview_ledger_update
+from rotator.core.planner.status import TargetStatus, build_target_status
+from rotator.core.reasons import Reason, TargetState
+from rotator.core.rules.attachment_inheritance import compute_next_key_attachments
+from rotator.core.rules.known_files import is_known_invalid
+from rotator.core.target import Target
+from rotator.engine.context import Context
+from rotator.engine.observation.attachments import with_current_attachments
+from rotator.engine.observation.fleet_sync import sync_with_fleet
+from rotator.engine.observation.inheritance import find_failed_reads
+from rotator.engine.observation.key_listing import AccountListing, list_account_keys
+from rotator.engine.observation.key_watch import update_dead_keys
+from rotator.engine.observation.observe import (
+    Observation,
+    observe,
+    read_secret_value,
+    satisfy_needs,
+)
+from rotator.engine.observation.resolve_plan import resolve_plan
+from rotator.engine.observation.secret_fields import extract_key
+from rotator.errors import ServiceError
+from rotator.services.common.connection import map_in_threads
+from rotator.services.status.report import StatusReport, StatusRow, get_sort_key
+
+MAX_POLICY_LOOKUPS = 200
+"""With more targets, guardrail policies are read only for named targets, to limit the requests."""
+
+
+def observe_targets(
+    context: Context, config: Config, targets: Sequence[Target], names: Collection[str] = ()
+) -> StatusReport:
+    """Return the rows of `status`, which needs no permission to read values. Changes nothing.
+
+    Failed requests are not raised. An unreadable target gets an `UNREACHABLE` row, and the first
+    failed lookups are in `openrouter_error` and `attachment_error`.
+
+    Args:
+        targets: the targets to observe, which may share keys with the named targets.
+        names: the targets to report. Their keys are looked up individually. If empty, all targets
+            are reported, based on one key listing.
+    """
+    reported = names or [target.name for target in targets]
+    shared = _SharedObservation(context, config, targets, names, reported=reported)
+    shared.read_targets()
+    if not names:
+        shared.list_keys()
+    shared.look_up_keys(_resolve_for_status)
+    return shared.build_report()
+
+
+def preview_targets(
+    context: Context,
+    config: Config,
+    targets: Sequence[Target],
+    names: Collection[str] = (),
+    rotation: OperatorRequest | None = None,
+) -> StatusReport:
+    """Return the rows of `plan` and `--dry-run`. Otherwise like `observe_targets`.
+
+    This also reads the secrets of new targets, to plan their first action, and works out what each
+    target's next key will be attached to.
+
+    Args:
+        rotation: a manual rotation to plan for the reported targets.
+    """
+    reported = names or [target.name for target in targets]
+    shared = _SharedObservation(context, config, targets, names, reported=reported)
+    shared.read_targets(rotation)
+    shared.read_new_secrets()
+    if not names:
+        shared.list_keys()
+    shared.look_up_keys(_resolve_for_preview)
+    shared.look_up_attachments()
+    shared.predict_next_attachments()
+    return shared.build_report()
+
+
+def check_targets(
+    context: Context,
+    config: Config,
+    targets: Sequence[Target],
+    names: Collection[str] = (),
+    peers: Iterable[Target] = (),
+) -> StatusReport:
+    """Return the rows of `check`, one for each of `targets`. Otherwise like `observe_targets`.
+
+    This also reads the secrets that changed outside rotator, to find out which key applications
+    get.
+
+    Args:
+        names: the targets for `named_rows`. Their keys are also looked up individually.
+        peers: further targets to observe without a row: named customers, and the targets that
+            may share their keys.
+    """
+    reported = {target.name for target in targets}
+    observed = (*targets, *(peer for peer in peers if peer.name not in reported))
+    shared = _SharedObservation(context, config, observed, names, reported=reported)
+    shared.read_targets()
+    shared.list_keys()
+    shared.look_up_keys(_resolve_for_check)
+    shared.look_up_attachments()
+    return replace(shared.build_report(), failed_reads=shared.find_failed_reads())
+
+
+@dataclass(slots=True)
+class _ObservedTarget:
+    """A readable target's observation, which the steps of `_SharedObservation` complete.
+
+    Attributes:
+        stored: the snapshot before any step previewed a change of the ledger.
+        next_attachments: the attachments that the next key will get.
+    """
+
+    observation: Observation
+    stored: Snapshot
+    next_attachments: tuple[Attachment, ...] = ()
+
+    @property
+    def name(self) -> str:
+        return self.stored.target.name
+
+
+class _SharedObservation:
+    """One observation of several targets, in steps that each command combines as it needs.
+
+    A step ends for all targets before the next one starts, because a target's plan depends on the
+    keys of other targets. After one lookup has failed, the other targets skip their optional
+    lookups, so that an outage does not cost a timeout for each target.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        config: Config,
+        targets: Sequence[Target],
+        names: Collection[str],
+        *,
+        reported: Collection[str],
+    ) -> None:
+        """Prepare the observation of `targets`, without reading anything.
+
+        Args:
+            names: the targets whose keys and guardrail policies are looked up individually.
+            reported: the targets that get a row.
+        """
+        self._context = context
+        self._config = config
+        self._targets = targets
+        self._names = frozenset(names)
+        self._reported = frozenset(reported)
+        self._readable: list[_ObservedTarget] = []
+        self._unreadable: dict[str, StatusRow] = {}
+        self._listing: AccountListing | None = None
+        self._lookup_errors: list[ServiceError] = []
+        self._attachment_errors: list[ServiceError] = []
+
+    def read_targets(self, rotation: OperatorRequest | None = None) -> None:
+        """Read each target's ledger and secret metadata. Reported targets get the `rotation`."""
+        read = partial(self._read_target, rotation=rotation)
+        for result in map_in_threads(self._config.daemon.workers, read, self._targets):
+            if isinstance(result, StatusRow):
+                self._unreadable[result.target.name] = result
+            else:
+                self._readable.append(result)
+
+    def _read_target(
+        self, target: Target, rotation: OperatorRequest | None
+    ) -> _ObservedTarget | StatusRow:
+        """Return a target's observation, or its `UNREACHABLE` row."""
+        request = rotation if target.name in self._reported else None
+        try:
+            observation = observe(self._context, target, request=request, may_read_values=False)
+        except ServiceError as error:
+            status = TargetStatus(target, TargetState.UNREACHABLE)
+            return StatusRow(status, Plan(Reason.UNAVAILABLE), error)
+        return _ObservedTarget(observation, observation.snapshot)
+
+    def read_new_secrets(self) -> None:
+        """Read the values of targets without a ledger, so that the fleet knows their keys."""
+        new = (target for target in self._readable if target.stored.observed_ledger.ledger is None)
+        map_in_threads(self._config.daemon.workers, self._read_new_secret, new)
+
+    def _read_new_secret(self, target: _ObservedTarget) -> None:
+        with suppress(ServiceError):  # `look_up_keys` repeats a failed read
+            read_secret_value(self._context, target.observation)
+            target.stored = target.observation.snapshot
+
+    def list_keys(self) -> None:
+        """List the keys in the targets' workspaces, and give each target its part of the listing.
+
+        Also records in the fleet which served keys are invalid, and which workspaces are gone.
+        """
+        snapshots = [target.stored for target in self._readable]
+        workspaces = {
+            workspace for snapshot in snapshots for workspace in snapshot.list_workspaces()
+        }
+        workspaces |= {
+            group.key.workspace_id
+            for group in self._config.groups
+            if group.key.workspace_id is not None
+        }
+        try:
+            self._listing = list_account_keys(self._context, frozenset(workspaces))
+        except ServiceError as error:
+            self._lookup_errors.append(error)
+            return
+        update_dead_keys(self._context, snapshots, self._listing)
+        for target in self._readable:
+            target.observation.apply_listing(self._listing, fresh=True)
+
+    def look_up_keys(self, resolve: Callable[[Context, Observation], None]) -> None:
+        """Look up the named targets' keys, and let `resolve` fetch what each plan still needs."""
+        look_up = partial(self._look_up_keys, resolve=resolve, blocking=self._find_blocking())
+        map_in_threads(self._config.daemon.workers, look_up, self._readable)
+
+    def _look_up_keys(
+        self,
+        target: _ObservedTarget,
+        resolve: Callable[[Context, Observation], None],
+        blocking: tuple[str, ...],
+    ) -> None:
+        observation = target.observation
+        observation.snapshot = replace(
+            sync_with_fleet(self._context, observation.snapshot), unreadable_peers=blocking
+        )
+        try:
+            if target.name in self._names:
+                _look_up_enabled_keys(self._context, observation)
+            if not self._lookup_errors:
+                resolve(self._context, observation)
+        except ServiceError as error:
+            self._lookup_errors.append(error)
+
+    def _find_blocking(self) -> tuple[str, ...]:
+        """Return the unreadable targets whose served keys are unknown, even from their ledgers.
+
+        Such a target may serve any old key, so it blocks the removal of other targets' old keys.
+        """
+        since = self._context.clock.monotonic() - self._context.settings.resync.total_seconds()
+        unknown = self._context.fleet.index.targets_not_observed_since(since)
+        unknown_names = {target.name for target in unknown}
+        return tuple(name for name in self._unreadable if name in unknown_names)
+
+    def look_up_attachments(self) -> None:
+        """Look up the guardrails and allowlists of the keys of all targets that get a row."""
+        map_in_threads(self._config.daemon.workers, self._look_up_attachments, self._with_row())
+
+    def _look_up_attachments(self, target: _ObservedTarget) -> None:
+        if self._lookup_errors or self._attachment_errors:
+            return
+        include_policies = target.name in self._names or len(self._reported) <= MAX_POLICY_LOOKUPS
+        try:
+            target.observation.snapshot = with_current_attachments(
+                self._context, target.observation.snapshot, include_policies=include_policies
+            )
+        except ServiceError as error:
+            self._attachment_errors.append(error)
+
+    def find_failed_reads(self) -> tuple[ServiceError, ...]:
+        """Return the failed reads that would stop a rotation. Call `look_up_attachments` first."""
+        if self._listing is None:
+            return ()
+        snapshots = [target.observation.snapshot for target in self._with_row()]
+        # Before the first run, no ledger names a workspace, and the listing has the default one.
+        listed = {key.workspace_id for key in self._listing.keys.values()}
+        workspaces = self._listing.workspaces or listed or {None}
+        probed = sorted(snapshots, key=lambda snapshot: snapshot.target.name not in self._names)
+        errors = find_failed_reads(
+            self._context, sorted(workspaces, key=str), probed[:MAX_POLICY_LOOKUPS]
+        )
+        return tuple(errors or self._attachment_errors[:1])
+
+    def predict_next_attachments(self) -> None:
+        """Work out what each target's next key will be attached to, unless a lookup failed."""
+        if self._attachment_errors:
+            return
+        for target in self._with_row():
+            snapshot = target.observation.snapshot
+            if snapshot.observed_ledger.ledger is not None:
+                target.next_attachments = compute_next_key_attachments(
+                    snapshot.ledger, snapshot.target.key, snapshot.attachments
+                )
+
+    def build_report(self) -> StatusReport:
+        """Plan each reported or named target, and return the rows, the most serious state first."""
+        rows = [*map(_build_row, self._with_row()), *self._unreadable.values()]
+        rows.sort(key=get_sort_key)
+        return StatusReport(
+            [row for row in rows if row.target.name in self._reported],
+            self._context.clock.now(),
+            next(iter(self._lookup_errors), None),
+            not self._context.fleet.index.is_complete,
+            self._listing,
+            attachment_error=next(
+                (
+                    f"Failed to look up the keys' guardrails and allowlists: {error}"
+                    for error in self._attachment_errors
+                ),
+                None,
+            ),
+            named_rows=tuple(row for row in rows if row.target.name in self._names),
+        )
+
+    def _with_row(self) -> list[_ObservedTarget]:
+        """Return the readable targets that are reported or named, and not just their peers."""
+        names = self._reported | self._names
+        return [target for target in self._readable if target.name in names]
+
+
+def _resolve_for_status(context: Context, observation: Observation) -> None:
+    """Fetch what the plan needs. A value counts only if it is an old key that no longer works."""
+    if _has_changed_secret(observation.snapshot) and _has_invalid_old_key(context, observation):
+        _resolve_with_values(context, observation)
+    else:
+        _resolve_without_values(context, observation)
+
+
+def _resolve_for_preview(context: Context, observation: Observation) -> None:
+    """Fetch what the plan needs, including the value of a new target or of one to be rotated."""
+    snapshot = observation.snapshot
+    if snapshot.observed_ledger.ledger is None or snapshot.request is not None:
+        _resolve_with_values(context, observation)
+    else:
+        _resolve_for_status(context, observation)
+
+
+def _resolve_for_check(context: Context, observation: Observation) -> None:
+    """Fetch what the plan needs, including each value that the ledger does not account for."""
+    if _has_changed_secret(observation.snapshot):
+        _resolve_with_values(context, observation)
+        return
+    if observation.snapshot.observed_ledger.error is not None:
+        satisfy_needs(context, observation, (NeedSecretValue(),))
+    _resolve_without_values(context, observation)
+
+
+def _resolve_with_values(context: Context, observation: Observation) -> None:
+    """Make all reads that the planner requests, up to the first action that changes a key.
+
+    Steps that change only the ledger are applied in memory.
+    """
+    observation.snapshot = replace(observation.snapshot, may_read_values=True)
+    while isinstance((plan := resolve_plan(context, observation)).action, UpdateLedger):
+        observation.snapshot = preview_ledger_update(observation.snapshot, plan.action)
+
+
+def _resolve_without_values(context: Context, observation: Observation) -> None:
+    """Make only the key lookups that the planner requests."""
+    while lookups := _needed_lookups(plan_target(observation.snapshot)):
+        satisfy_needs(context, observation, lookups)
+    snapshot = observation.snapshot
+    served = snapshot.served
+    if served and observation.account_listing is not None and not snapshot.find_lookup(served.hash):
+        # The planner handles an interrupted change before it looks up the served key, but the
+        # status must show whether that key is rejected.
+        satisfy_needs(context, observation, (NeedKeyLookup(served.hash),))
+
+
+def _look_up_enabled_keys(context: Context, observation: Observation) -> None:
+    """Look up the served key, and the retiring keys that rotator has not disabled yet."""
+    if (ledger := observation.snapshot.observed_ledger.ledger) is not None:
+        enabled_old_keys = (key for key in ledger.retiring if key.disabled_at is None)
+        keys = (key for key in (ledger.served, *enabled_old_keys) if key is not None)
+        satisfy_needs(context, observation, tuple(NeedKeyLookup(key.hash) for key in keys))
+
+
+def _has_changed_secret(snapshot: Snapshot) -> bool:
+    """Return whether the secret may contain another value than the served key of its ledger."""
+    ledger = snapshot.observed_ledger.ledger
+    if ledger is None or not snapshot.secret.live:
+        return False
+    return ledger.foreign is not None or has_secret_drifted(snapshot)
+
+
+def _build_row(target: _ObservedTarget) -> StatusRow:
+    """Plan a target whose observation is complete, and return its row."""
+    snapshot = target.observation.snapshot
+    plan = plan_target(snapshot)
+    status = build_target_status(snapshot, plan)
+    ledger = target.stored.observed_ledger.ledger
+    has_secret = target.stored.secret.live
+    keys = status.ledger.list_tracked_keys() if status.ledger is not None else ()
+    return StatusRow(
+        status,
+        plan,
+        is_new=ledger is None,
+        has_secret=has_secret,
+        has_enabled_key=any(snapshot.is_key_valid(key.hash) for key in keys),
+        has_late_step=has_late_step(snapshot),
+        next_attachments=target.next_attachments if status.next_due is not None else (),
+        has_working_key=_has_working_key(snapshot),
+        secret_deletion_time=snapshot.secret.deletion_time if has_secret else None,
+        was_foreign=ledger is not None and ledger.foreign is not None and status.served is not None,
+    )
+
+
+def _has_invalid_old_key(context: Context, observation: Observation) -> bool:
+    """Return whether an old key that no longer works was written into a file of the embedded store.
+
+    That store has read the file anyway. With Vault, `status` needs no permission to read values, so
+    the result is False.
+    """
+    snapshot = observation.snapshot
+    secret = snapshot.target.secret
+    if context.locate_file(secret.path) is None:
+        return False
+    key = extract_key(context.secrets.read(secret.path).fields, secret)
+    return key is not None and any(
+        entry.value_sha256 == key.sha256() and is_known_invalid(snapshot, entry)
+        for entry in (*snapshot.ledger.retiring, *snapshot.ledger.deleted)
+    )
+
+
+def _has_working_key(snapshot: Snapshot) -> bool | None:
+    """Return whether the target's field contains a working key, or None if that is unknown.
+
+    A field without a key gives False. None means that the value was not read, or that no lookup has
+    found its key.
+    """
+    value = snapshot.secret.value
+    if value is None or value.sha256 is None:
+        return None if value is None else False
+    lookup = snapshot.find_lookup(value.sha256)
+    if lookup is None or lookup.key is None:
+        return None
+    return find_invalid_reason(lookup.key, snapshot.vault_now) is None
+
+
+def _needed_lookups(plan: Plan) -> tuple[NeedKeyLookup, ...]:
+    """Return only the key lookups among the plan's needs, and not, for example, secret reads."""
+    return tuple(need for need in plan.needs if isinstance(need, NeedKeyLookup))

@@ -1,0 +1,147 @@
+"""The results of a status query: a row for each target, and the report that contains them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+
+from rotator.core.customers.settings import Customer
+from rotator.core.keys.attachments import Attachment
+from rotator.core.model.actions import Plan
+from rotator.core.model.incidents import Incident
+from rotator.core.model.liveness import LastRun, RunDescription
+from rotator.core.planner.status import TargetStatus
+from rotator.core.reasons import Reason, TargetState
+from rotator.core.spending.credit import CreditBalance
+from rotator.core.target import AccessState, Target
+from rotator.engine.observation.key_listing import AccountListing
+from rotator.errors import Problem, ServiceError
+from rotator.services.customers.group_summary import GroupSummary
+
+_STATE_SORT_ORDER = {state: index for index, state in enumerate(TargetState)}
+
+
+@dataclass(frozen=True, slots=True)
+class StatusRow:
+    """The observed status of one target, or the error that prevented the observation.
+
+    Attributes:
+        view: the target's status.
+        plan: the next step that a reconcile would take.
+        error: why the target could not be observed, or None.
+        is_new: whether the target has no readable ledger, as before its first reconcile.
+        next_attachments: the attachments that the next key will get. Only set in a preview.
+        has_working_key: whether the field contains a working key, regardless of the ledger. None
+            if the value was not read, or matches no key of the account.
+        secret_deletion_time: when Vault will automatically delete the secret's version, or None.
+        was_foreign: whether an earlier release recorded the field's value as foreign, although it
+            contains a key that this release manages.
+        has_secret: whether the secret has a readable version.
+        has_enabled_key: whether any key in the ledger, served or old, was seen to work.
+        has_late_step: whether a step has been due for more than a day.
+    """
+
+    view: TargetStatus
+    plan: Plan
+    error: ServiceError | None = None
+    is_new: bool = False
+    next_attachments: tuple[Attachment, ...] = ()
+    has_working_key: bool | None = None
+    secret_deletion_time: datetime | None = None
+    was_foreign: bool = False
+    has_secret: bool = False
+    has_enabled_key: bool = False
+    has_late_step: bool = False
+
+    @property
+    def target(self) -> Target:
+        return self.view.target
+
+    @property
+    def state(self) -> TargetState:
+        return self.view.state
+
+    @property
+    def has_usable_key(self) -> bool:
+        """Whether the target serves a key, and nothing is known to reject its requests."""
+        healthy = self.state is not TargetState.FOREIGN and not self.view.rejections
+        return self.view.served is not None and healthy
+
+    @property
+    def is_at_limit(self) -> bool:
+        """Whether an active target has reached its limit, which its state may not show."""
+        is_spent = any(finding.state is TargetState.OVER_LIMIT for finding in self.view.rejections)
+        return is_spent and self.view.access is AccessState.ACTIVE
+
+
+@dataclass(frozen=True, slots=True)
+class StatusReport:
+    """The status of the requested targets and of the account.
+
+    Attributes:
+        rows: one for each target, the most serious state first.
+        now: when the targets were observed.
+        openrouter_error: why the keys could not be looked up at OpenRouter, or None.
+        is_incomplete: whether targets may be missing, because the configuration has errors.
+        listing: the key listing, or None if none was fetched.
+        groups: summaries of the customers, most of whom have no row of their own.
+        missing_group_warning: a warning about customers who have a working key but no configured
+            group, or None.
+        customer_settings: by target name, the settings of the customers that the request names.
+        question: a decision that an operator must make before any key is changed, or None.
+        quota_warning: a warning that the daily write quota is nearly used up, or None.
+        last_run: the liveness record and its description, as `read_last_run` returns them.
+        credit: the account's credit balance, or None if the account has never bought credits or
+            the lookup failed.
+        attachment_error: why the keys' attachments are unknown, or None.
+        spend_anomalies: by target name, a message about unusually high spending.
+        customers_at_limit: customers who have no row and have reached their spending limit.
+        incidents: the recent problems that rotator has repaired, the oldest first.
+        named_rows: the rows of the named targets. In `check`, `rows` may lack named customers.
+        failed_reads: in `check`, the failed reads that would stop a routine rotation.
+        stopped_schedule: in `status`, a warning that steps are late because the daemon or the
+            schedule has stopped, or None.
+    """
+
+    rows: list[StatusRow]
+    now: datetime
+    openrouter_error: ServiceError | None
+    is_incomplete: bool
+    listing: AccountListing | None
+    groups: tuple[GroupSummary, ...] = ()
+    missing_group_warning: Problem | None = None
+    customer_settings: Mapping[str, Customer] = field(default_factory=dict)
+    question: str | None = None
+    quota_warning: str | None = None
+    last_run: tuple[LastRun | None, RunDescription] | None = None
+    credit: CreditBalance | None = None
+    attachment_error: str | None = None
+    spend_anomalies: Mapping[str, str] = field(default_factory=dict)
+    customers_at_limit: tuple[str, ...] = ()
+    incidents: tuple[Incident, ...] = ()
+    named_rows: tuple[StatusRow, ...] = ()
+    failed_reads: tuple[ServiceError, ...] = ()
+    stopped_schedule: Problem | None = None
+
+    def throttled_until(self) -> datetime | None:
+        """Return when the last target that got an HTTP 429 will retry, or None if none waits."""
+        failures = (row.view.failure for row in self.rows)
+        throttled = [
+            failure for failure in failures if failure and failure.reason is Reason.RATE_LIMITED
+        ]
+        retry_at = max((failure.next_try for failure in throttled), default=self.now)
+        return retry_at if retry_at > self.now else None
+
+    def is_audit_failing(self) -> bool:
+        """Return whether the last run could not write its audit trail, and so changed no key."""
+        last_run, _ = self.last_run or (None, "")
+        return last_run is not None and not last_run.can_write_audit
+
+    def is_credit_exhausted(self) -> bool:
+        """Return whether credits are exhausted, or False if the balance is unknown."""
+        return self.credit is not None and self.credit.is_exhausted
+
+
+def get_sort_key(row: StatusRow) -> tuple[int, str]:
+    return _STATE_SORT_ORDER[row.state], row.target.name
