@@ -105,6 +105,14 @@ COMMAND_ALIASES = {"member": "customer", "customers": "customer"}
 """Other names of commands, which help and completion do not list. `member` is a released name."""
 
 _ADVICE_BY_UNKNOWN_COMMAND = {
+    "list": (
+        "run `rotator status` to list the targets, `rotator keys` to list all keys of the "
+        "account, or `rotator customer list` to list the customers"
+    ),
+    "backup": "did you mean `rotator store backup`?",
+    "restore": (
+        "run `rotator store restore` to restore a backup, or `rotator rollback` to undo a rotation"
+    ),
     "reload": (
         "to make the daemon reload its configuration, send it SIGHUP, for example with "
         "`systemctl reload rotator` or `kill -HUP PID`"

@@ -9,7 +9,12 @@ import click
 from rotator.cli.app import CliSession
 from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.common.options import json_option, timeout_option
-from rotator.cli.common.outcome_output import print_deliveries, results_exit_code, warn_about_files
+from rotator.cli.common.outcome_output import (
+    format_hook_success,
+    print_deliveries,
+    results_exit_code,
+    warn_about_files,
+)
 from rotator.cli.common.session import (
     complete_target,
     interruptible_caller,
@@ -52,9 +57,8 @@ def deliver(session: CliSession, *, name: str, timeout: timedelta | None, as_jso
         warn_about_files([outcome])
         return results_exit_code(results)
     if outcome.is_success:
-        hooks = (
-            ", and its hooks succeeded" if outcome.delivery and outcome.delivery.has_hooks else ""
-        )
+        delivery = outcome.delivery
+        hooks = f", and {format_hook_success(delivery)}" if delivery and delivery.has_hooks else ""
         echo(f"{name}: delivered {short_hash(outcome.new)}{hooks}")
     print_deliveries([outcome], with_details=True)
     return results_exit_code(results)

@@ -22,6 +22,7 @@ from rotator.cli.common.outcome_output import (
     print_next_steps,
     results_exit_code,
     served_key_json_fields,
+    shorten_hook_failure,
     warn_about_files,
 )
 from rotator.cli.common.session import (
@@ -253,7 +254,7 @@ def _print_outcome(config: Config, printed_details: dict[str, str], outcome: Out
         if not has_files and (file := locate_target_file(config, outcome.name)) is not None:
             echo(f"  the new key is in {file}", wrap=False)
     if outcome.detail:
-        warn(f"{outcome.name}: {outcome.detail}")
+        warn(f"{outcome.name}: {shorten_hook_failure(outcome.detail)}")
 
 
 def _print_deliveries(outcomes: Iterable[Outcome], printed_details: Mapping[str, str]) -> None:

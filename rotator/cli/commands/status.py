@@ -60,8 +60,9 @@ _STAGE_MEANINGS = {
 def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everything: bool) -> int:
     """Show each target's current key, next rotation, old keys and problems.
 
-    With the NAME of a target, show its details: full key hashes, what each old key is waiting for,
-    the cause of any failure, and the time of the next retry.
+    With the NAME of a target, show its details: its files, what each old key is waiting for, the
+    cause of any failure, and the time of the next retry. On a terminal, key hashes are shortened
+    unless you add --all.
 
     The command changes no key. It reads rotator's stored state and the targets' files, and asks
     OpenRouter which keys work. `rotator docs operations` explains the columns.
@@ -97,7 +98,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
     else:
         print_global_warnings(report)
         if names:
-            _print_named_targets(config, report)
+            _print_named_targets(config, report, show_all=everything)
             if report.is_audit_failing():
                 print_last_run(config, report)
         else:
@@ -115,7 +116,7 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
     return status_exit_code(report)
 
 
-def _print_named_targets(config: Config, report: StatusReport) -> None:
+def _print_named_targets(config: Config, report: StatusReport, *, show_all: bool) -> None:
     """Print the details and recent events of each target that could be read."""
     views = {row.target.name: row.view for row in report.rows if row.error is None}
     ledgers = {name: view.ledger for name, view in views.items() if view.ledger is not None}
@@ -127,6 +128,7 @@ def _print_named_targets(config: Config, report: StatusReport) -> None:
             recent_entries.get(name, ()),
             report.customer_settings.get(name),
             config.locate_file(view.target.secret.path),
+            show_all=show_all,
         )
 
 

@@ -9,7 +9,8 @@ from rotator.cli import exit_codes
 from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.output import echo, print_json, print_terminal_hint, short_hash, warn
 from rotator.core.formatting import format_names, format_utc_day
-from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.outcome import DeliveryReport, Outcome, ResultCode
+from rotator.core.reasons import Reason
 from rotator.core.target import parse_customer_ref
 from rotator.services.common.operation_runner import OperationResults
 
@@ -53,7 +54,7 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
             for path in delivery.files:
                 echo(f"{outcome.name}: {path} has the served key", wrap=False)
             if delivery.was_restarted and outcome.verdict in _NEW_KEY_RESULTS:
-                echo(f"{outcome.name}: its hooks succeeded")
+                echo(f"{outcome.name}: {format_hook_success(delivery)}")
             if delivery.was_pushed:
                 echo(f"{outcome.name}: the push hook received the served key")
             warn_about_files([outcome])
@@ -62,13 +63,23 @@ def print_deliveries(outcomes: Iterable[Outcome], *, with_details: bool = False)
                 without_hooks.append(outcome.name)
                 is_in_file |= delivery.is_in_file
         if with_details and outcome.detail:
-            warn(f"{outcome.name}: {outcome.detail}")
+            warn(f"{outcome.name}: {shorten_hook_failure(outcome.detail)}")
     names = format_names(without_hooks) if without_hooks else ""
     advice = "restart each application that reads its key only at startup"
     if is_in_file:
         warn(f"no hook runs for {names}: {advice}")
     elif names:  # Applications usually poll Vault, and scripts expect a silent standard error.
         print_terminal_hint(f"No hook runs for {names}: {advice}.")
+
+
+def format_hook_success(delivery: DeliveryReport) -> str:
+    """Return that the hooks succeeded. A user of `add --restart` has never written a hook."""
+    return f"its {'restart command' if delivery.has_only_restart else 'hooks'} succeeded"
+
+
+def shorten_hook_failure(description: str) -> str:
+    """Return a description without the general sentence that precedes a hook's or file's error."""
+    return description.removeprefix(f"{Reason.HOOK_FAILED.meaning} ")
 
 
 def warn_about_files(outcomes: Iterable[Outcome]) -> None:
@@ -93,8 +104,10 @@ def print_next_steps(outcomes: Iterable[Outcome]) -> None:
     rollback_command = f"`rotator rollback {changed[0].name if len(changed) == 1 else 'NAME'}`"
     pronoun, key_is = ("it", "key is") if len(served) == 1 else ("them", "keys are")
     if served and day:
+        has_failed = any(outcome.has_failed_delivery for outcome in served)
+        caveat = f", but an application may not have {pronoun} yet" if has_failed else ""
         print_terminal_hint(
-            f"The {key_is} now served. The replaced {key_is} not disabled before {day}, so that "
+            f"The {key_is} now served{caveat}. The replaced {key_is} not disabled before {day}, so that "
             f"applications have time to switch. To undo this, run {rollback_command}."
         )
     elif served:

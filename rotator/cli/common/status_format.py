@@ -11,7 +11,7 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import report_error
-from rotator.cli.common.target_format import format_failure, plan_to_json
+from rotator.cli.common.target_format import format_failure, list_notes, plan_to_json
 from rotator.cli.output import echo, is_terminal
 from rotator.config import Config
 from rotator.core.formatting import format_names, format_time_until, pluralize
@@ -140,7 +140,7 @@ def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None
     names_by_sentence: dict[str, tuple[str, ...]] = {}
     for row in rows:
         status = row.view
-        sentences = [finding.sentence for finding in status.displayed_findings]
+        sentences = list_notes(status)
         if status.failure is not None:
             sentences.append(f"failing {format_failure(status, status.failure, now)}")
         if row.next_attachments:

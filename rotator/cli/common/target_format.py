@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from datetime import datetime
+from collections.abc import Callable, Iterable, Iterator
+from datetime import datetime, timedelta
 from math import inf
 from pathlib import Path
 from typing import Any
 
 from rotator.cli.common.history_format import format_entry
 from rotator.cli.common.json_output import attributes_to_json
-from rotator.cli.output import echo, is_terminal
+from rotator.cli.common.outcome_output import shorten_hook_failure
+from rotator.cli.output import echo, is_terminal, short_hash
 from rotator.core.customers.scheduled_settings import format_upcoming_changes
 from rotator.core.customers.settings import Customer
 from rotator.core.formatting import (
@@ -24,12 +25,17 @@ from rotator.core.formatting import (
     format_utc_day,
 )
 from rotator.core.keys.attachments import Attachment
-from rotator.core.ledger.history import HistoryEntry
+from rotator.core.ledger.history import HistoryEntry, HistoryEntryKind
 from rotator.core.ledger.model import Claim, FailureRecord, ServedKey
 from rotator.core.model.actions import Plan
 from rotator.core.planner.status import RetiringKeyStatus, ServedKeyUse, TargetStatus
+from rotator.core.reasons import Reason
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.target import NO_EXPIRY, KeySettings
+
+_HashFormat = Callable[[str], str]
+
+_FAILURE_RECORDING_DELAY = timedelta(seconds=5)
 
 _DUE_EARLY_EXPLANATION = (
     "That is earlier than `every`, because each customer has a fixed slot in the period, so that "
@@ -42,20 +48,46 @@ def print_details(
     now: datetime,
     recent_entries: Iterable[HistoryEntry] = (),
     customer: Customer | None = None,
-    file: Path | None = None,
+    store_file: Path | None = None,
+    *,
+    show_all: bool = False,
 ) -> None:
     """Print a target in full, as ``status NAME`` does: settings, keys, problems, recent events.
 
     Args:
-        file: the file from which applications read the key, if the store has files.
+        store_file: the store's file for the target's secret, if the store has files.
+        show_all: whether to print full hashes on a terminal too. Scripts always get them.
     """
     echo(f"{status.target.name}: {status.state}")
     customer_lines = _customer_lines(customer, now) if customer is not None else ()
-    file_lines = [("file", str(file))] if file is not None else []
-    for label, text in (*customer_lines, *file_lines, *_detail_lines(status, now)):
+    format_hash: _HashFormat = short_hash if is_terminal() and not show_all else str
+    detail_lines = _detail_lines(status, now, format_hash)
+    for label, text in (*customer_lines, *_file_lines(status, store_file), *detail_lines):
         echo(f"  {label:<9} {text}", indent=12)
-    for index, entry in enumerate(recent_entries):
+    other_entries = (entry for entry in recent_entries if not _repeats_failure(status, entry))
+    for index, entry in enumerate(other_entries):
         echo(f"  {'' if index else 'recent':<9} {format_entry(entry, now)}", indent=12)
+
+
+def _repeats_failure(status: TargetStatus, entry: HistoryEntry) -> bool:
+    """Return whether a history entry is the failed delivery that the ``failing`` line describes."""
+    failure = status.failure
+    if failure is None or failure.reason is not Reason.HOOK_FAILED:
+        return False
+    # The audit event is written shortly before the ledger records the failure.
+    is_current = (entry.until or entry.at) >= failure.since - _FAILURE_RECORDING_DELAY
+    is_effect = entry.what is HistoryEntryKind.ATTENTION and any(
+        entry.reason == finding.reason for finding, _ in status.failure_effects
+    )
+    return is_current and (entry.what is HistoryEntryKind.FAILED or is_effect)
+
+
+def _file_lines(status: TargetStatus, store_file: Path | None) -> Iterator[tuple[str, str]]:
+    """Yield the files that the application reads: its own, or else the store's file."""
+    for path in status.target.files:
+        yield "file", path
+    if store_file is not None:
+        yield "store" if status.target.files else "file", str(store_file)
 
 
 def _customer_lines(customer: Customer, now: datetime) -> Iterator[tuple[str, str]]:
@@ -73,16 +105,17 @@ def _customer_lines(customer: Customer, now: datetime) -> Iterator[tuple[str, st
         yield "upcoming", upcoming
 
 
-def _detail_lines(status: TargetStatus, now: datetime) -> Iterator[tuple[str, str]]:
+def _detail_lines(
+    status: TargetStatus, now: datetime, format_hash: _HashFormat = str
+) -> Iterator[tuple[str, str]]:
     """Yield (label, text) for a target's secret, keys, schedule, hold, claim and problems."""
     yield "secret", str(status.target.secret)
-    for path in status.target.files:
-        yield "updates", path
     if status.served is None:
         yield "serves", "no known key"
     else:
         age = format_age((now - status.served.effective_minted_at).total_seconds())
-        yield "serves", f"{status.served.hash}, {age} old, version {status.served.secret_version}"
+        key_hash = format_hash(status.served.hash)
+        yield "serves", f"{key_hash}, {age} old, version {status.served.secret_version}"
         if status.served_use is not None:
             yield "used", _format_served_use(status.served_use, now)
         if status.served.expires_at is not None:
@@ -100,10 +133,16 @@ def _detail_lines(status: TargetStatus, now: datetime) -> Iterator[tuple[str, st
         explanation = _DUE_EARLY_EXPLANATION if status.is_due_early else status.due_why.meaning
         yield "next", f"{_format_time(status, status.next_due, now)}. {explanation}"
     for retiring in status.retiring:
-        yield "retiring", _format_retiring_key(status, retiring, now)
+        yield (
+            "retiring",
+            f"{format_hash(retiring.key.hash)}, {_format_retirement(status, retiring, now)}",
+        )
     for key_hash in status.ledger.unexplained if status.ledger is not None else ():
         disable_command = f"`rotator keys disable {key_hash[:12]}`"
-        yield "untracked", f"{key_hash}. If this key is not needed, run {disable_command}"
+        yield (
+            "untracked",
+            f"{format_hash(key_hash)}. If this key is not needed, run {disable_command}",
+        )
     if status.hold is not None:
         until = (
             f" until {_format_time(status, status.hold.until, now)}"
@@ -118,8 +157,14 @@ def _detail_lines(status: TargetStatus, now: datetime) -> Iterator[tuple[str, st
         yield "changing", _format_claim(status.claim, status.claim_expires_at, now)
     if status.failure is not None:
         yield "failing", format_failure(status, status.failure, now)
-    for finding in status.displayed_findings:
-        yield "note", finding.sentence
+    for note in list_notes(status):
+        yield "note", note
+
+
+def list_notes(status: TargetStatus) -> list[str]:
+    """Return the sentences of a target's findings, except those that `format_failure` covers."""
+    effects = dict(status.failure_effects)
+    return [finding.sentence for finding in status.displayed_findings if finding not in effects]
 
 
 def _format_served_use(use: ServedKeyUse, now: datetime) -> str:
@@ -165,7 +210,7 @@ def _pending_setting_lines(settings: KeySettings, served: ServedKey) -> Iterator
         yield "upcoming", f"from the next rotation on, keys are created in workspace {workspace}"
 
 
-def _format_retiring_key(status: TargetStatus, retiring: RetiringKeyStatus, now: datetime) -> str:
+def _format_retirement(status: TargetStatus, retiring: RetiringKeyStatus, now: datetime) -> str:
     """Return an old key's description: its stage, what it waits for, and when it was last used."""
     key, progress = retiring.key, retiring.progress
     until = ""
@@ -178,8 +223,8 @@ def _format_retiring_key(status: TargetStatus, retiring: RetiringKeyStatus, now:
         last_use += (
             f"{in_use_note if key.last_used_at > key.since and key.disabled_at is None else ''}."
         )
-    stage = progress.stage.label if is_terminal() else progress.stage
-    return f"{key.hash}, {stage}{until}. {progress.why.meaning}{last_use}"
+    stage = progress.stage.label if is_terminal() else progress.stage.piped_label
+    return f"{stage}{until}. {progress.why.meaning}{last_use}"
 
 
 def _format_claim(claim: Claim, expires_at: datetime, now: datetime) -> str:
@@ -192,14 +237,16 @@ def _format_claim(claim: Claim, expires_at: datetime, now: datetime) -> str:
 
 def format_failure(status: TargetStatus, failure: FailureRecord, now: datetime) -> str:
     """Return a failure's description: how often and why, the impact, and the next retry."""
-    times = "once" if failure.count == 1 else f"{failure.count} times in a row"
+    times = "" if failure.count == 1 else f"{failure.count} times in a row "
+    since = format_local_time(failure.since, status.target.policy.timezone)
     retry = f"Next retry {format_time_until(failure.next_try, now)}."
     if status.is_retry_held:
         retry = f"The hold stops the retries; `rotator deliver {status.target.name}` retries now."
     elif failure.next_try <= now:
         retry = "A retry is due; `rotator run --once` retries now."
-    cause = failure.reason.describe(failure.detail).rstrip(". ")
-    return f"{times} since {format_timestamp(failure.since)}: {cause}. {status.consumer_impact} {retry}"
+    cause = shorten_hook_failure(failure.reason.describe(failure.detail)).rstrip(". ")
+    effects = dict.fromkeys(text for _, text in status.failure_effects if text)
+    return " ".join((f"{times}since {since}: {cause}.", status.consumer_impact, retry, *effects))
 
 
 def _format_time(status: TargetStatus, at: datetime, now: datetime) -> str:

@@ -43,6 +43,7 @@ class DeliveryReport:
         was_restarted: whether the target has `files`, and this command ran all its hooks.
         has_hooks: whether the target has `published` hooks. Without them, a restart is left to the
             operator.
+        has_only_restart: whether the only such hook is the restart command that `add` wrote.
         is_in_file: whether applications read the key from a file, which most do only at startup.
         has_failed: whether the target has `files`, a push hook or a hook that a rename detached, and
             the key was not delivered. The outcome's detail or a warning has the cause.
@@ -54,6 +55,7 @@ class DeliveryReport:
     was_pushed: bool = False
     was_restarted: bool = False
     has_hooks: bool = False
+    has_only_restart: bool = False
     is_in_file: bool = False
     has_failed: bool = False
     warnings: tuple[str, ...] = ()

@@ -259,6 +259,7 @@ def build_delivery_report(snapshot: Snapshot, results: Collection[HookResult]) -
         was_restarted=bool(hooks and snapshot.target.files) and have_all_run and not is_pending,
         has_hooks=bool(hooks),
         has_failed=bool(outdated) or (is_pending and (snapshot.delivers_key or bool(detached))),
+        has_only_restart=len(hooks) == 1 and hooks[0].application is not None and not pushes,
         warnings=tuple(warnings),
     )
 

@@ -7,7 +7,7 @@ severe finding determines the target's state.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime
 
@@ -24,6 +24,7 @@ from rotator.core.rules.conditions import check_foreign_value, check_key_served_
 from rotator.core.rules.deadline import add_deadline_findings
 from rotator.core.rules.delivery_retries import (
     check_delivery_retries,
+    describe_slow_retries,
     has_failed_delivery,
     is_outage,
     is_retry_held,
@@ -48,6 +49,8 @@ from rotator.core.target import AccessState, Target
 
 DEFERRAL_REASONS = frozenset({Reason.CONFLICT, Reason.STOPPING, Reason.CLAIMED})
 """Reasons that only postpone a target's work, and so are not shown as failures."""
+
+_OLD_KEYS_KEPT = "Old keys stay enabled until the delivery succeeds."
 
 _FULL_PERIOD_FRACTION = 0.9
 """The fraction of `every` that counts as a full period, since keys are created a little late."""
@@ -102,6 +105,8 @@ class TargetStatus:
         failure: the current failure, or None.
         is_retry_held: whether the hold stops the retries of that failure.
         findings: the conditions to report to operators.
+        failure_effects: the findings that only follow from a failed delivery, each with the text
+            that it adds to a description of that failure.
         observed_at: when the target was observed, or None if it was not.
         sibling_ledgers: a customer's ledgers in other groups that use the same field.
     """
@@ -124,6 +129,7 @@ class TargetStatus:
     served_use: ServedKeyUse | None = None
     sibling_ledgers: tuple[Ledger, ...] = ()
     is_retry_held: bool = False
+    failure_effects: tuple[tuple[Finding, str], ...] = ()
 
     @property
     def access(self) -> AccessState:
@@ -170,14 +176,16 @@ class TargetStatus:
     @property
     def old_key_summary(self) -> str:
         """How many old keys are in each stage, such as ``1 grace, 1 quarantine``, or ""."""
-        counts = Counter(key.progress.stage for key in self.retiring)
-        return ", ".join(f"{counts[stage]} {stage}" for stage in RetirementStage if counts[stage])
+        return self._count_old_keys(lambda stage: stage.piped_label)
 
     @property
     def labeled_old_key_summary(self) -> str:
         """Like `old_key_summary`, but by the stages' labels, such as ``2 drain, 1 deleting``."""
-        counts = Counter(key.progress.stage.label for key in self.retiring)
-        labels = dict.fromkeys(stage.label for stage in RetirementStage)
+        return self._count_old_keys(lambda stage: stage.label)
+
+    def _count_old_keys(self, get_label: Callable[[RetirementStage], str]) -> str:
+        counts = Counter(get_label(key.progress.stage) for key in self.retiring)
+        labels = dict.fromkeys(map(get_label, RetirementStage))
         return ", ".join(f"{counts[label]} {label}" for label in labels if counts[label])
 
     @property
@@ -303,12 +311,27 @@ def _add_delivery_wait(snapshot: Snapshot, status: TargetStatus) -> TargetStatus
     if not has_failed_delivery(snapshot):
         return status
     next_try = compute_delivery_retry_time(snapshot) or failure.next_try
+    slow_retries = check_delivery_retries(snapshot)
     return replace(
         status,
-        state=TargetState.ATTENTION if check_delivery_retries(snapshot) else status.state,
+        state=TargetState.ATTENTION if slow_retries else status.state,
+        failure_effects=tuple(_list_failure_effects(snapshot, status.findings, slow_retries)),
         failure=replace(failure, next_try=next_try),
         is_retry_held=is_retry_held(snapshot),
     )
+
+
+def _list_failure_effects(
+    snapshot: Snapshot, findings: tuple[Finding, ...], slow_retries: Finding | None
+) -> Iterator[tuple[Finding, str]]:
+    """Yield each finding that restates a failed delivery, with the text that is new in it."""
+    served = snapshot.served
+    for finding in findings:
+        if finding.reason is Reason.NOT_ANNOUNCED and finding.key is not None:
+            is_about_old_key = served is None or finding.key != served.hash
+            yield finding, _OLD_KEYS_KEPT if is_about_old_key else finding.detail
+    if slow_retries is not None:
+        yield slow_retries, describe_slow_retries(snapshot)
 
 
 def _collect_observed_findings(

@@ -142,18 +142,24 @@ def check_delivery_retries(snapshot: Snapshot) -> Finding | None:
     attempts = find_attempts(snapshot)
     if attempts is None or snapshot.served is None or not _is_exhausted(snapshot, attempts):
         return None
-    causes = []
+    detail = describe_slow_retries(snapshot)
     if hooks := _list_failed_hooks(snapshot, attempts):
         names = format_names([f"the {hook.name}" for hook in hooks])
-        causes.append(f"The delivery keeps failing at {names}.")
-    if paths := _list_undone_repairs(snapshot, attempts):
-        causes.append(f"A key that no longer works keeps coming back in {format_names(paths)}.")
-    detail = (
-        f"{' '.join(causes)} Each attempt may restart the application, so rotator now tries only "
+        detail = f"The delivery keeps failing at {names}. {detail}"
+    return Finding(Reason.NOT_SWITCHED, detail, snapshot.served.hash)
+
+
+def describe_slow_retries(snapshot: Snapshot) -> str:
+    """Return what `check_delivery_retries` reports beyond the hooks that a failure names too."""
+    attempts = find_attempts(snapshot)
+    cause = ""
+    if attempts is not None and (paths := _list_undone_repairs(snapshot, attempts)):
+        cause = f"A key that no longer works keeps coming back in {format_names(paths)}. "
+    return (
+        f"{cause}Each attempt may restart the application, so rotator now tries only "
         "once a day, or hourly if a hook fails during an outage. Fix the cause, and then run "
         f"`rotator deliver {snapshot.target.name}`."
     )
-    return Finding(Reason.NOT_SWITCHED, detail, snapshot.served.hash)
 
 
 def _is_exhausted(snapshot: Snapshot, attempts: DeliveryAttempts) -> bool:

@@ -47,8 +47,13 @@ class RetirementStage(StrEnum):
 
     @property
     def label(self) -> str:
-        """The stage's name on a terminal and on the status page. Scripts get the value."""
+        """The stage's name on a terminal and on the status page. JSON has the value."""
         return _STAGE_LABELS.get(self, self.value)
+
+    @property
+    def piped_label(self) -> str:
+        """The stage's name in piped text, which is always a value that scripts know."""
+        return RetirementStage.DRAIN.value if self is RetirementStage.LOOK else self.value
 
 
 _STAGE_LABELS = {

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 from datetime import timedelta
 
 import pytest
 
 from rotator.adapters.clock import SystemClock
+from rotator.cli.common import target_format
 from rotator.core.ledger.model import MAX_DELETED_KEYS
 from rotator.secret import Secret
 from tests.support.application import NAME
@@ -394,3 +396,15 @@ def test_the_daemon_repairs_a_file_within_its_watch_interval(embedded):
     eventually(lambda: "resync" in {event["event"] for event in embedded.events()}, "the start")
     file.write_text(first)
     eventually(lambda: Secret(file.read_text()).sha256() == embedded.served(), "the repair")
+
+
+def test_status_names_the_application_s_file_and_shortens_hashes_on_a_terminal(app, monkeypatch):
+    app.configure()
+    app.run("rotate", NAME)
+    served = app.stand.served()
+    assert f"file {app.env} store {app.stand.file()}" in app.run("status", NAME)
+    assert f"serves {served}," in app.run("status", NAME)
+    monkeypatch.setattr(target_format, "is_terminal", lambda: True)
+    assert not re.search("[0-9a-f]{64}", app.run("status", NAME))
+    assert f"serves {served[:12]}," in app.run("status", NAME)
+    assert f"serves {served}," in app.run("status", NAME, "--all")

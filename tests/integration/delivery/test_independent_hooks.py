@@ -26,7 +26,7 @@ def test_after_a_leak_a_deleted_application_does_not_stop_the_restart_of_another
     output = app.run("rotate", NAME, "--compromised", code=3)
     assert app.stand.works(app.key(app.folder / "shop/loaded"))
     assert f"hook #1 (echo in {app.folder}/experiment) was skipped" in output
-    assert "hooks succeeded" not in output
+    assert "succeeded" not in output
 
 
 def test_a_failure_stops_only_later_hooks_in_its_directory_and_a_push_stops_no_push(app):
@@ -76,7 +76,7 @@ def test_the_leak_of_an_old_key_does_not_claim_a_restart(app):
     result = app.stand.run("leaked", "--yes", given=app.first)
     output = " ".join((result.stdout + result.stderr).split())
     assert (result.returncode, app.take_log()) == (0, [])
-    assert "hooks succeeded" not in output
+    assert "succeeded" not in output
     assert f"needs a restart: run `rotator deliver {NAME}`" in output
 
 

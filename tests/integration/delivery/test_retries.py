@@ -38,6 +38,22 @@ def test_a_command_that_keeps_failing_is_retried_daily_and_needs_attention(app, 
     assert count_restarts(app, 3, hours=2) == 1
 
 
+def test_status_states_a_failure_once_with_all_of_its_effects(app):
+    fail_restart(app)
+    count_restarts(app, MAX_PROMPT_ATTEMPTS, hours=7)
+    for status in app.run("status", NAME, code=3), app.run("status", code=3):
+        assert status.count("hook #1") == status.count("exit code 7") == 1
+        assert "Old keys stay enabled" in status
+        assert f"run `rotator deliver {NAME}`" in status
+        for repetition in "A hook or a file update", "yet to be delivered", "not have switched":
+            assert repetition not in status
+    (target,) = app.stand.document("status", code=3)["targets"]
+    assert {finding["reason"] for finding in target["findings"]} >= {
+        "not_announced",
+        "not_switched",
+    }
+
+
 @pytest.mark.parametrize("command", ["deliver", "release", "rotate"])
 def test_an_operator_or_a_new_key_resets_the_count(app, command):
     fail_restart(app)

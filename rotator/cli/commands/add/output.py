@@ -6,7 +6,11 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from rotator.cli.common.outcome_output import print_deliveries
+from rotator.cli.common.outcome_output import (
+    format_hook_success,
+    print_deliveries,
+    shorten_hook_failure,
+)
 from rotator.cli.common.preview import Row, describe_key, print_rows
 from rotator.cli.output import echo, short_hash, terminal_width, warn
 from rotator.core.formatting import (
@@ -212,7 +216,7 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
     outcomes = result.deliveries.outcomes
     for outcome in outcomes:
         if not outcome.is_success:
-            warn(f"{outcome.name}: {outcome.detail}")
+            warn(f"{outcome.name}: {shorten_hook_failure(outcome.detail)}")
     print_deliveries(outcomes)
     if not result.plan.has_work:
         echo("Nothing was changed, because this is already configured.")
@@ -221,12 +225,12 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
             if result.plan.untested_restart:
                 echo("To correct the command, repeat `rotator add` with another --restart.")
         elif outcome.delivery is not None and outcome.delivery.was_restarted:
-            echo(f"{outcome.name}: its hooks succeeded")
+            echo(f"{outcome.name}: {format_hook_success(outcome.delivery)}")
     for note in _list_notes(result):
         echo(note)
     tested = {outcome.name for outcome in outcomes if outcome.is_success}
     steps = [
-        (("deliver", target.name), "test the delivery and its hooks")
+        (("deliver", target.name), _describe_delivery_test(target))
         for target in result.plan.targets
         if not (result.plan.untested_restart and target.name in tested)
         if target.matches or target.hook
@@ -245,6 +249,13 @@ def print_summary(result: AddResult, rotator: Sequence[str]) -> None:
     for command, (_, purpose) in zip(commands, steps, strict=True):
         line = f"  {command.ljust(width)}  # {purpose}"
         echo(line if len(line) <= terminal_width() else f"  {command}", wrap=False)
+
+
+def _describe_delivery_test(target: TargetPlan) -> str:
+    """Return what `rotator deliver` would test, in the terms of the options of `add`."""
+    if target.hook is None:
+        return "test the delivery of the key"
+    return f"test the {'push' if target.hook.hook.is_push else 'restart'} command"
 
 
 def _is_daemon_running(result: AddResult) -> bool:

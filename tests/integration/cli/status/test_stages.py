@@ -1,4 +1,4 @@
-"""`rotator status` labels the stages of old keys for people, but not for scripts."""
+"""`rotator status` labels the stages of old keys for people, but not in JSON."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from rotator.cli.commands import status
 from tests.support.stand import CALM, Stand
 
 
-def test_only_a_terminal_shows_the_label_of_a_stage(
+def test_a_due_usage_check_is_shown_as_part_of_the_drain(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
@@ -19,7 +19,8 @@ def test_only_a_terminal_shows_the_label_of_a_stage(
     stand.call("run", "--once")
     stand.call("rotate", "--all")
     stand.times.shift += timedelta(days=4)
-    assert "1 look" in stand.call("status").stdout
+    assert stand.document("status")["targets"][0]["retiring"][0]["stage"] == "look"
+    assert "1 drain" in stand.call("status").stdout
     monkeypatch.setattr(status, "is_terminal", lambda: True)
     output = stand.call("status").stdout
     assert "1 drain" in output

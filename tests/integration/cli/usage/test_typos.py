@@ -20,6 +20,18 @@ def test_a_misspelled_command_suggests_the_closest_command(stand: Stand) -> None
     assert stand.call("xyzzy").stderr.splitlines()[0] == "rotator: there is no command 'xyzzy'"
 
 
+@pytest.mark.parametrize(
+    ("guess", "command"),
+    [("list", "status"), ("backup", "store backup"), ("restore", "store restore")],
+)
+def test_a_command_that_users_expect_suggests_the_real_command(
+    stand: Stand, guess: str, command: str
+) -> None:
+    result = stand.call(guess)
+    assert result.exit_code == 2
+    assert result.stderr.split("`")[1] == f"rotator {command}"
+
+
 def test_a_member_subcommand_without_its_group_suggests_the_full_command(stand: Stand) -> None:
     result = stand.call("suspend", "acme")
     assert result.exit_code == 2

@@ -26,7 +26,7 @@ def add(user, monkeypatch):
 def test_an_accepted_test_runs_the_command_once_in_a_hooks_environment(user, add):
     user.env.write_text(f"A={user.key}\nB={user.create_key()}\n")
     output = add(RECORD, "y\n", SHELL_ONLY="set")
-    assert "its hooks succeeded" in output
+    assert "its restart command succeeded" in output
     assert "deliver billing #" not in output
     assert QUESTION not in add(RECORD, "y\n")
     user.wait(hours=1)
@@ -46,7 +46,7 @@ def test_a_failed_test_shows_the_cause_and_add_corrects_the_command(user, add):
     output = add("echo no such $((40 + 2)); exit 7", "y\n", code=3)
     assert "no such 42" in output
     assert "another --restart" in output
-    assert "its hooks succeeded" in add(RECORD, "y\n")
+    assert "its restart command succeeded" in add(RECORD, "y\n")
     assert user.commands() == [RECORD]
     user.run("status")
 
