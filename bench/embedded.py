@@ -61,7 +61,7 @@ def compare_rotations(target_count: int, runs: int, *, raft: bool) -> None:
 
 
 def write_customer_lists(services: Servers, count: int) -> None:
-    """Write the two customer lists, as `rotator member import` would."""
+    """Write the two customer lists, as `rotator customer import` would."""
     names, clock = [f"c{number:05}" for number in range(count)], SystemClock()
     with closing(Database(services.store, timeout=10)) as database:
         secrets = EmbeddedSecretStore(database, clock.now, clock, lambda _: False)

@@ -72,7 +72,7 @@ def test_a_key_that_was_mailed_to_a_student_works_until_the_course_is_over(stand
     students = [f"student{index}@example.com" for index in range(30)]
     file = stand.folder / "students.csv"
     file.write_text("\n".join(["member", *students]), encoding="utf-8")
-    assert stand.call("member", "import", str(file)).exit_code == 0
+    assert stand.call("customer", "import", str(file)).exit_code == 0
     stand.call("run", "--once")
     shown = stand.document("status", "--all")["targets"]
     due = [datetime.fromisoformat(target["next_due"]) for target in shown]
@@ -94,9 +94,9 @@ def test_the_bulk_scripts_increase_every_limit_temporarily_and_suspend_one_plan(
 ) -> None:
     stand.write([], policy=CALM, more=blocks("toml")[0])
     for name, plan in (("ann", "free"), ("bob", "pro"), ("cat", "pro")):
-        assert stand.call("member", "add", name, "--plan", plan).exit_code == 0
+        assert stand.call("customer", "add", name, "--plan", plan).exit_code == 0
     later = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%d}"
-    assert stand.call("member", "set", "cat", "--limit", "100", "--until", later).exit_code == 0
+    assert stand.call("customer", "set", "cat", "--limit", "100", "--until", later).exit_code == 0
     scripts = [
         ROOT / "examples/customers" / name for name in ("increase_limits.sh", "suspend_plan.sh")
     ]
@@ -104,11 +104,11 @@ def test_the_bulk_scripts_increase_every_limit_temporarily_and_suspend_one_plan(
     environment = {"PATH": path, "ROTATOR_CONFIG": str(stand.path), **stand.environment}
     for script in scripts:
         subprocess.run([script], env=environment, cwd=stand.folder, check=True)
-    listed = stand.document("member", "list")["members"]
+    listed = stand.document("customer", "list")["members"]
     assert [customer["limit"] for customer in listed] == [12, 60, 110]
     assert listed[2]["raised_until"].startswith(later)
     assert [customer["state"] for customer in listed] == ["suspended", "active", "active"]
 
     (undo,) = re.findall(r"`(xargs [^`]+)`", scripts[-1].read_text(encoding="utf-8"))
     subprocess.run(["bash", "-c", undo], env=environment, cwd=stand.folder, check=True)
-    assert {row["state"] for row in stand.document("member", "list")["members"]} == {"active"}
+    assert {row["state"] for row in stand.document("customer", "list")["members"]} == {"active"}

@@ -111,6 +111,7 @@ def test_arguments_streams_and_the_exit_code_pass_unchanged(wrap) -> None:
 def test_a_private_or_relative_file_reaches_the_command_and_no_copy_stays(wrap) -> None:
     cases = {
         "customer import 'my $file'": "private",
+        # Compatibility: the wrapper must recognize the alias itself.
         "member import --group file --dry-run ./file": "private",
         "--log-level info audit verify --ledgers /root/file": "private",
         "store restore --yes -- -file": "private",

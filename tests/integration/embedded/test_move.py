@@ -41,7 +41,7 @@ def rotate_twice(embedded):
 
 def list_customers(stand):
     """Return the table of customers, without the ages that grow during a test."""
-    return re.sub(r"\w+ ago|just now", "", run(stand, "member", "list"))
+    return re.sub(r"\w+ ago|just now", "", run(stand, "customer", "list"))
 
 
 def vault_twin(embedded, **options):
@@ -190,8 +190,8 @@ def test_the_documented_move_to_a_real_vault_keeps_everything(embedded, real_vau
         path.write_text(path.read_text().replace('"secret/', f'"secret/{prefix}/'))
     file = embedded.store / f"secret/{prefix}/apps/billing-api.env"
     for customer in ("acme", "globex"):
-        run(embedded, "member", "add", customer)
-    run(embedded, "member", "suspend", "globex")
+        run(embedded, "customer", "add", customer)
+    run(embedded, "customer", "suspend", "globex")
     run(embedded, "run", "--once")
     old_key = re.search(r"sk-or-[\w-]+", file.read_text())[0]
     run(embedded, "rotate", "billing-api")
@@ -236,7 +236,7 @@ def test_the_documented_move_to_a_real_vault_keeps_everything(embedded, real_vau
     assert roster["data"]["writes"]["version"] == roster["metadata"]["version"]
     run(twin, "rollback", "billing-api")
     assert read("apps/billing-api")["data"] == {"THEIRS": 2, FIELD: old_key}
-    run(twin, "member", "resume", "globex")
+    run(twin, "customer", "resume", "globex")
     assert not any(key["disabled"] for key in embedded.issued().values())
     assert f"moved to Vault at {real_vault.address}" in run(embedded, "status", code=1)
     run(twin, "audit", "verify", "--ledgers")

@@ -143,7 +143,7 @@ def test_check_and_status_warn_when_the_daily_write_quota_is_nearly_used(served:
 @pytest.mark.usefixtures("fixed_date")
 def test_check_of_a_named_customer_explains_why_requests_are_rejected(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
-    assert stand.call("member", "add", "acme", "--plan", "free").exit_code == 0
+    assert stand.call("customer", "add", "acme", "--plan", "free").exit_code == 0
     assert "customers/acme: its key is enabled, with $5 left" in served_keys_report(
         stand, "customers/acme", code=0
     )
@@ -152,7 +152,7 @@ def test_check_of_a_named_customer_explains_why_requests_are_rejected(stand: Sta
     spent = served_keys_report(stand, "customers/acme", code=0)
     assert "customers/acme has spent $6 of $5: requests are rejected until" in spent
     assert "`rotator customer set customers/acme --limit USD --until DAY`" in spent
-    assert stand.call("member", "suspend", "acme").exit_code == 0
+    assert stand.call("customer", "suspend", "acme").exit_code == 0
     off = served_keys_report(stand, "customers/acme", code=0)
     assert "customers/acme is suspended, so all its keys are disabled" in off
     assert "`rotator customer resume customers/acme` enables them" in off

@@ -38,7 +38,7 @@ def written(stand: Stand) -> list[int]:
 
 
 def test_several_customers_are_changed_in_one_write_and_each_has_a_line(stand: Stand) -> None:
-    assert stand.call("member", "add", "a", "b", "customers/c", "b").exit_code == 0
+    assert stand.call("customer", "add", "a", "b", "customers/c", "b").exit_code == 0
     assert disabled_customers(stand) == set()
     for verb, expected in (
         (["suspend"], "is suspended: all its keys are disabled"),
@@ -47,7 +47,7 @@ def test_several_customers_are_changed_in_one_write_and_each_has_a_line(stand: S
         (["end"], "is ended: all its keys are disabled"),
     ):
         before = written(stand)
-        result = stand.call("member", *verb, "a", "b", "c")
+        result = stand.call("customer", *verb, "a", "b", "c")
         assert result.exit_code == 0, result.output
         assert written(stand) == [version + 1 for version in before]
         lines = sorted(result.stdout.splitlines())
@@ -57,8 +57,8 @@ def test_several_customers_are_changed_in_one_write_and_each_has_a_line(stand: S
 
 
 def test_one_error_changes_nothing_and_the_message_lists_all_affected_names(stand: Stand) -> None:
-    stand.call("member", "add", "here", "gone", "left")
-    stand.call("member", "end", "gone", "left")
+    stand.call("customer", "add", "here", "gone", "left")
+    stand.call("customer", "end", "gone", "left")
     before, trail = written(stand), stand.audit.read_text().count('"command":"member"')
     for words, expected in (
         (
@@ -76,7 +76,7 @@ def test_one_error_changes_nothing_and_the_message_lists_all_affected_names(stan
         (["add", "new", "a/b"], ["a/b: the id must have"]),
         (["add", "n1", "n2", "--policy", "gold"], ["n1, n2: policy must be the name of a policy"]),
     ):
-        result = stand.call("member", *words)
+        result = stand.call("customer", *words)
         assert result.exit_code == 2
         shown = " ".join(result.output.split())
         assert all(fragment in shown for fragment in ["nothing was changed", *expected]), shown
@@ -85,14 +85,14 @@ def test_one_error_changes_nothing_and_the_message_lists_all_affected_names(stan
 
 
 def test_a_misspelled_id_suggests_the_closest_customer(stand: Stand) -> None:
-    stand.call("member", "add", "acme")
+    stand.call("customer", "add", "acme")
     for typed in ("ACME", "acmee"):
-        result = stand.call("member", "suspend", typed)
+        result = stand.call("customer", "suspend", typed)
         assert result.exit_code == 2
         assert f"there is no customers/{typed}: did you mean acme?" in " ".join(
             result.output.split()
         )
-    result = stand.call("member", "add", "Acme")
+    result = stand.call("customer", "add", "Acme")
     assert result.exit_code == 0, result.output
     assert "customers/acme and customers/Acme are different customers" in result.stderr
 
@@ -100,27 +100,27 @@ def test_a_misspelled_id_suggests_the_closest_customer(stand: Stand) -> None:
 def test_a_customers_full_name_selects_the_group(stand: Stand) -> None:
     team = GROUP.replace("customers", "team").replace("secret/keys", "secret/team-keys")
     stand.write([], policy=CALM, more=GROUP + team)
-    assert "choose one with --group" in stand.call("member", "add", "ann").stderr
-    assert stand.call("member", "add", "team/ann", "--limit", "0").exit_code == 0
+    assert "choose one with --group" in stand.call("customer", "add", "ann").stderr
+    assert stand.call("customer", "add", "team/ann", "--limit", "0").exit_code == 0
     output = " ".join(stand.call("check", "team/ann").stdout.split())
     assert "team/ann may spend nothing: its limit is $0" in output
     assert "`rotator customer set team/ann --limit" in output
-    assert stand.call("member", "suspend", "team/ann").exit_code == 0
-    assert stand.call("member", "resume", "team/ann").exit_code == 0
+    assert stand.call("customer", "suspend", "team/ann").exit_code == 0
+    assert stand.call("customer", "resume", "team/ann").exit_code == 0
 
 
 def test_a_customer_without_a_key_gets_its_validation_error_instead_of_a_name_suggestion(
     stand: Stand,
 ) -> None:
     """The error must not suggest another customer with a similar name."""
-    stand.call("member", "add", "acme1")
+    stand.call("customer", "add", "acme1")
     patch(stand, acme2={"limit": "much"})
     for words in (
         ["check", "customers/acme2"],
         ["status", "customers/acme2"],
         ["history", "customers/acme2"],
         ["rotate", "customers/acme2"],
-        ["member", "set", "acme2", "--limit", "5"],
+        ["customer", "set", "acme2", "--limit", "5"],
     ):
         result = stand.call(*words)
         assert result.exit_code == 2
@@ -128,7 +128,7 @@ def test_a_customer_without_a_key_gets_its_validation_error_instead_of_a_name_su
         assert "customers/acme2 gets no key, because its settings in secret/customers" in shown
         assert "limit must be" in shown
         assert "did you mean" not in shown
-    assert stand.call("member", "add", "acme2", "--limit", "5").exit_code == 0
+    assert stand.call("customer", "add", "acme2", "--limit", "5").exit_code == 0
 
 
 def test_the_advice_for_invalid_settings_works_and_keeps_custom_fields(
@@ -159,13 +159,13 @@ def test_the_advice_for_invalid_settings_works_and_keeps_custom_fields(
 
 
 def test_the_reason_appears_in_the_history_with_control_characters_escaped(stand: Stand) -> None:
-    stand.call("member", "add", "acme", "beta")
-    words = ("member", "suspend", "acme", "beta", "--why", "has not paid\x1b[2J")
+    stand.call("customer", "add", "acme", "beta")
+    words = ("customer", "suspend", "acme", "beta", "--why", "has not paid\x1b[2J")
     assert stand.call(*words).exit_code == 0
     for command in (["history", "customers/acme"], ["status", "customers/beta"]):
         shown = stand.call(*command).stdout
         assert "changed its settings: state=suspended (has not paid\\x1b[2J)" in shown
-    refused = stand.call("member", "resume", "acme", "--why", "sk-or-v1-" + "0" * 64)
+    refused = stand.call("customer", "resume", "acme", "--why", "sk-or-v1-" + "0" * 64)
     assert refused.exit_code == 2
     assert "seems to contain a secret" in refused.output
 
@@ -176,24 +176,24 @@ def test_stopping_more_than_max_ended_customers_requires_confirmation(
 ) -> None:
     names = add_customers(stand, 5)
     before = written(stand)
-    refused = stand.call("member", *words, *names[:4])
+    refused = stand.call("customer", *words, *names[:4])
     assert refused.exit_code == 2
     output = " ".join(refused.output.split())
     assert "nothing was changed. This cuts off 4 of 5 customers: c0, c1, c2, c3." in output
     assert "add --yes" in output
     assert written(stand) == before
-    assert stand.call("member", *words, *names[:4], "--yes").exit_code == 0
+    assert stand.call("customer", *words, *names[:4], "--yes").exit_code == 0
     assert written(stand) == [version + 1 for version in before]
-    assert stand.call("member", *words, *names).exit_code == 0, "only one of them still works"
+    assert stand.call("customer", *words, *names).exit_code == 0, "only one of them still works"
 
 
 def test_on_a_terminal_a_mass_stop_prompts_for_confirmation(stand: Stand) -> None:
     names = add_customers(stand, 4)
-    code, _, shown = on_a_terminal(stand, "n\n", "member", "suspend", *names)
+    code, _, shown = on_a_terminal(stand, "n\n", "customer", "suspend", *names)
     assert code == 1
     assert "This cuts off 4 of 4 customers: c0, c1, c2, c3. Continue? [y/N]" in shown
     assert disabled_customers(stand) == set()
-    code, out, _ = on_a_terminal(stand, "y\n", "member", "suspend", *names, "--json")
+    code, out, _ = on_a_terminal(stand, "y\n", "customer", "suspend", *names, "--json")
     assert code == 0
     assert [target["name"] for target in json.loads(out)["targets"]] == [
         f"customers/{name}" for name in names
@@ -207,7 +207,7 @@ def test_earlier_stops_by_other_writers_do_not_count_toward_the_confirmation_thr
     names = add_customers(stand, 8)
     patch(stand, **{name: {"state": "ended"} for name in names[:3]})
     assert stand.call("run", "--once").exit_code == 0
-    assert stand.call("member", "suspend", *names[3:6]).exit_code == 0
+    assert stand.call("customer", "suspend", *names[3:6]).exit_code == 0
     assert disabled_customers(stand) == set(names[:6])
 
 
@@ -217,10 +217,12 @@ def test_the_exit_code_is_the_worst_result_and_json_has_each_customers_result(st
     stand.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, api="openrouter", status=400, count=None, path=f"*{key}")
     )
-    targets = stand.document("member", "suspend", "c0", "c1", "--timeout", "5s", code=1)["targets"]
+    targets = stand.document("customer", "suspend", "c0", "c1", "--timeout", "5s", code=1)[
+        "targets"
+    ]
     assert [(target["name"], target["result"]) for target in targets] == [
         ("customers/c0", "done"),
         ("customers/c1", "failed"),
     ]
-    single = stand.document("member", "suspend", "c0")
+    single = stand.document("customer", "suspend", "c0")
     assert single == targets[0], "the same object as for one name"

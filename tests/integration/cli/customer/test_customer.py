@@ -18,20 +18,20 @@ def _group(stand: Stand) -> None:
 
 
 def test_a_customer_can_be_added_changed_suspended_resumed_and_ended(stand: Stand) -> None:
-    added = stand.document("member", "add", "acme", "--limit", "50/day")
+    added = stand.document("customer", "add", "acme", "--limit", "50/day")
     key = key_of(stand, "acme")
     assert key is not None
     assert (added["key"], added["secret"]) == (key["hash"], "secret/keys/acme")
     assert (key["limit"], key["limit_reset"]) == (50, "daily")
-    assert stand.call("member", "set", "acme", "--limit", "20/month").exit_code == 0
+    assert stand.call("customer", "set", "acme", "--limit", "20/month").exit_code == 0
     same = key_of(stand, "acme")
     assert same is not None
     assert (same["hash"], same["limit"], same["limit_reset"]) == (key["hash"], 20, "monthly")
     for verb, off in (("suspend", True), ("resume", False), ("end", True), ("resume", False)):
-        result = stand.call("member", verb, "acme")
+        result = stand.call("customer", verb, "acme")
         assert result.exit_code == 0, result.output
         assert stand.issued()[key["hash"]]["disabled"] == off
-    listed = stand.document("member", "list")["members"]
+    listed = stand.document("customer", "list")["members"]
     assert [(customer["name"], customer["state"], customer["limit"]) for customer in listed] == [
         ("acme", "active", 20)
     ]
@@ -39,15 +39,15 @@ def test_a_customer_can_be_added_changed_suspended_resumed_and_ended(stand: Stan
 
 
 def test_every_setting_of_a_customer_has_an_option(stand: Stand) -> None:
-    stand.call("member", "add", "acme", "--limit", "50/day", "--policy", "standard")
+    stand.call("customer", "add", "acme", "--limit", "50/day", "--policy", "standard")
     stand.write([], policy=CALM, more=GROUP + PLANS)
-    stand.call("member", "add", "beta", "--plan", "pro")
+    stand.call("customer", "add", "beta", "--plan", "pro")
     customers = stand.sandbox.vault.read("customers")["data"]
     assert {*customers["acme"], *customers["beta"]} == {"state", *SETTING_PARSERS}
 
 
 def test_the_import_help_names_every_column(stand: Stand) -> None:
-    output = stand.call("member", "import", "--help").stdout
+    output = stand.call("customer", "import", "--help").stdout
     assert {"member", "state", *SETTING_PARSERS} <= set(re.findall(r"\w+", output))
 
 
@@ -68,7 +68,7 @@ def test_a_usage_error_says_how_to_fix_it_and_changes_nothing(
     stand: Stand, words: list[str], expected_message: str
 ) -> None:
     patch(stand, acme={})
-    result = stand.call("member", *words)
+    result = stand.call("customer", *words)
     assert result.exit_code == 2
     assert expected_message in " ".join(result.output.split())
     assert "(in secret/customers)" not in result.output, "it is in the command"
@@ -95,7 +95,7 @@ def test_a_relative_limit_is_rejected_with_the_absolute_amount_to_use(
     patch(stand, shop={"limit": 20, "limit_reset": "never"}, free={"limit": "unlimited"})
     assert stand.call("run", "--once").exit_code == 0
     before = stand.sandbox.vault.read("customers")["data"]
-    result = stand.call("member", *words)
+    result = stand.call("customer", *words)
     assert (result.exit_code, expected_message in " ".join(result.output.split())) == (2, True), (
         result.output
     )
@@ -106,32 +106,32 @@ def test_invalid_settings_in_the_customer_list_are_reported_before_any_change(st
     patch(stand, acme={})
     assert stand.call("run", "--once").exit_code == 0
     patch(stand, acme={"limit": "much"})
-    assert stand.call("member", "suspend", "acme").exit_code == 0, "that needs no correct limit"
+    assert stand.call("customer", "suspend", "acme").exit_code == 0, "that needs no correct limit"
     before = stand.sandbox.vault.read("customers")["data"]
-    result = stand.call("member", "resume", "acme")
+    result = stand.call("customer", "resume", "acme")
     output = " ".join(result.output.split())
     assert result.exit_code == 2
     assert "nothing was changed: acme: limit must be a number of US dollars" in output
     assert "(in secret/customers)" in output
     assert stand.sandbox.vault.read("customers")["data"] == before
-    assert stand.call("member", "set", "acme", "--limit", "30").exit_code == 0
-    assert stand.call("member", "resume", "acme").exit_code == 0
+    assert stand.call("customer", "set", "acme", "--limit", "30").exit_code == 0
+    assert stand.call("customer", "resume", "acme").exit_code == 0
     key = key_of(stand, "acme") or {}
     assert (key["disabled"], key["limit"]) == (False, 30)
 
 
 @pytest.mark.usefixtures("fixed_date")
 def test_a_limit_below_the_amount_spent_says_how_long_requests_are_rejected(stand: Stand) -> None:
-    stand.call("member", "add", "acme")
+    stand.call("customer", "add", "acme")
     spend(stand, "acme", 15.0)
     for period, until in (("month", "until [0-9]+ [A-Z][a-z]+"), ("never", "until you raise")):
-        lowered = stand.call("member", "set", "acme", "--limit", f"10/{period}")
+        lowered = stand.call("customer", "set", "acme", "--limit", f"10/{period}")
         assert lowered.exit_code == 0
         assert re.search(f"has spent \\$15 of \\$10: requests are rejected {until}", lowered.stdout)
-        assert re.search(f" nothing {until}", stand.call("member", "list").stdout)
-    raised = stand.call("member", "set", "acme", "--limit", "16")
+        assert re.search(f" nothing {until}", stand.call("customer", "list").stdout)
+    raised = stand.call("customer", "set", "acme", "--limit", "16")
     assert "refused" not in raised.stdout
-    assert " $1 " in stand.call("member", "list").stdout
+    assert " $1 " in stand.call("customer", "list").stdout
 
 
 @pytest.mark.usefixtures("fixed_date")
@@ -140,13 +140,13 @@ def test_a_key_disabled_for_exceeding_its_limit_is_enabled_when_the_limit_is_rai
 ) -> None:
     off = GROUP.replace('"monthly"', '"monthly", over_limit = "disable"')
     stand.write([], policy=CALM, more=off)
-    stand.call("member", "add", "acme")
+    stand.call("customer", "add", "acme")
     spend(stand, "acme", 15.0)
-    lowered = stand.call("member", "set", "acme", "--limit", "10")
+    lowered = stand.call("customer", "set", "acme", "--limit", "10")
     assert "has spent $15 of $10: requests are rejected until" in lowered.stdout
     stand.call("run", "--once")
     assert (key_of(stand, "acme") or {})["disabled"]
-    assert stand.call("member", "set", "acme", "--limit", "30").exit_code == 0
+    assert stand.call("customer", "set", "acme", "--limit", "30").exit_code == 0
     key = key_of(stand, "acme") or {}
     assert (key["disabled"], key["limit"]) == (False, 30)
 
@@ -157,19 +157,19 @@ def test_list_shows_remaining_budgets_and_works_without_them_if_openrouter_is_un
 ) -> None:
     limits = {"acme": "20/never", "monthly": "20/month", "free": "unlimited", "gone": "5/never"}
     for name, limit in limits.items():
-        stand.call("member", "add", name, "--limit", limit)
+        stand.call("customer", "add", name, "--limit", limit)
     for name in ("acme", "monthly"):  # a rotation does not give them more
         spend(stand, name, 18.0)
         stand.call("rotate", f"customers/{name}")
-    stand.call("member", "end", "gone")
-    listed = stand.document("member", "list")["members"]
+    stand.call("customer", "end", "gone")
+    listed = stand.document("customer", "list")["members"]
     assert {customer["name"]: customer["can_spend"] for customer in listed} == {
         "acme": 2.0,
         "monthly": 2.0,
         "free": "unlimited",
         "gone": 0.0,
     }
-    near = stand.document("member", "list", "--over", "80")["members"]
+    near = stand.document("customer", "list", "--over", "80")["members"]
     assert [customer["name"] for customer in near] == ["acme", "monthly"]
     shown = stand.call("spend", "--over", "80").stdout
     assert re.search(r"customers/acme .* 90%\n", shown), shown
@@ -179,13 +179,13 @@ def test_list_shows_remaining_budgets_and_works_without_them_if_openrouter_is_un
     assert "$0.40 left to spend" in shown
     assert "lower max_tokens, or raise the limit" in shown
     spend(stand, "acme", -1.6)
-    shown = stand.call("member", "list").stdout
+    shown = stand.call("customer", "list").stdout
     assert re.search(r"acme +active .*\$20 lifetime +90% +\$2 ", shown)
     assert re.search(r"gone +ended .*\$5 lifetime +0% +nothing +-", shown)
     stand.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, api="openrouter", status=503, count=None, path="*")
     )
-    away = stand.call("member", "list")
+    away = stand.call("customer", "list")
     assert away.exit_code == 0
     assert "failed to look up the customers' spending" in away.output
     assert re.search(r"acme +active .*\$20 lifetime +- +\? ", away.stdout)
@@ -195,21 +195,21 @@ def test_list_shows_remaining_budgets_and_works_without_them_if_openrouter_is_un
 def test_listing_hundreds_of_new_customers_makes_no_openrouter_calls(stand: Stand) -> None:
     patch(stand, **{f"c{index}": {} for index in range(201)})
     stand.sandbox.calls.reset()
-    listed = stand.call("member", "list").stdout
+    listed = stand.call("customer", "list").stdout
     assert "`rotator spend customers`" in listed
     assert stand.sandbox.calls.count("openrouter") == 0
 
 
 @pytest.mark.usefixtures("fixed_date")
 def test_an_ended_customer_resumes_with_the_remaining_limit(stand: Stand) -> None:
-    stand.call("member", "add", "acme", "--limit", "20/never")
+    stand.call("customer", "add", "acme", "--limit", "20/never")
     spend(stand, "acme", 18.0)
-    assert stand.call("member", "end", "acme").exit_code == 0
-    added = stand.call("member", "add", "acme")
+    assert stand.call("customer", "end", "acme").exit_code == 0
+    added = stand.call("customer", "add", "acme")
     assert added.exit_code == 2
     assert "`rotator customer resume acme`" in " ".join(added.output.split())
-    assert stand.call("member", "resume", "acme").exit_code == 0
-    assert stand.document("member", "list")["members"][0]["can_spend"] == 2.0
+    assert stand.call("customer", "resume", "acme").exit_code == 0
+    assert stand.document("customer", "list")["members"][0]["can_spend"] == 2.0
 
 
 def test_an_import_names_the_customers_whose_stop_awaits_release(stand: Stand) -> None:
@@ -217,25 +217,25 @@ def test_an_import_names_the_customers_whose_stop_awaits_release(stand: Stand) -
     assert stand.call("run", "--once").exit_code == 0
     file = stand.folder / "customers.csv"
     file.write_text("member,state\n" + "".join(f"c{index},ended\n" for index in range(5)))
-    result = stand.call("member", "import", str(file))
+    result = stand.call("customer", "import", str(file))
     assert result.exit_code == 3
     assert "c0, c1, c2, c3, c4 would be cut off" in result.output
     assert "`rotator release customers`" in result.output
 
 
 def test_a_customer_on_hold_can_be_suspended(stand: Stand) -> None:
-    stand.call("member", "add", "acme")
+    stand.call("customer", "add", "acme")
     assert stand.call("hold", "customers/acme", "--why", "a test").exit_code == 0
-    suspended = stand.call("member", "suspend", "acme")
+    suspended = stand.call("customer", "suspend", "acme")
     assert (suspended.exit_code, (key_of(stand, "acme") or {})["disabled"]) == (0, True)
 
 
 def test_the_command_fails_if_openrouter_rejects_the_new_limit(stand: Stand) -> None:
-    stand.call("member", "add", "acme")
+    stand.call("customer", "add", "acme")
     stand.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, api="openrouter", status=400, count=None, method="PATCH")
     )
-    refused = stand.call("member", "set", "acme", "--limit", "10", "--timeout", "5s")
+    refused = stand.call("customer", "set", "acme", "--limit", "10", "--timeout", "5s")
     assert refused.exit_code != 0
     assert (key_of(stand, "acme") or {})["limit"] == 20
 
@@ -244,8 +244,8 @@ def test_the_customers_of_two_groups_are_kept_apart(stand: Stand) -> None:
     others = GROUP.replace("customers", "partners").replace("secret/keys/", "secret/others/")
     stand.write([], policy=CALM, more=GROUP + others)
     for group, name in (("customers", "acme"), ("partners", "bigco")):
-        assert stand.call("member", "add", name, "--group", group).exit_code == 0
-        (listed,) = stand.document("member", "list", "--group", group)["members"]
+        assert stand.call("customer", "add", name, "--group", group).exit_code == 0
+        (listed,) = stand.document("customer", "list", "--group", group)["members"]
         assert listed["name"] == name
 
 
@@ -253,18 +253,18 @@ def test_an_import_applies_all_rows_or_none(stand: Stand) -> None:
     patch(stand, acme={"limit": 5})
     file = stand.folder / "customers.csv"
     file.write_text("member,limit,state\nacme,20,\nbeta,unlimited,suspended\n")
-    shown = stand.call("member", "import", str(file), "--dry-run").stdout
+    shown = stand.call("customer", "import", str(file), "--dry-run").stdout
     assert "acme: limit $5/month -> $20/month" in shown
     assert "beta: new, state suspended, limit unlimited" in shown
     assert stand.sandbox.vault.read("customers")["data"] == {"acme": {"limit": 5}}
-    result = stand.call("member", "import", str(file))
+    result = stand.call("customer", "import", str(file))
     assert result.exit_code == 0, result.output
     assert stand.sandbox.vault.read("customers")["data"] == {
         "acme": {"limit": 20},
         "beta": {"limit": "unlimited", "state": "suspended"},
     }
     file.write_text("member,limit\nacme,7\nbeta,much\n")
-    result = stand.call("member", "import", str(file))
+    result = stand.call("customer", "import", str(file))
     assert result.exit_code == 2
     assert 'customers.csv:3: "much" in column limit: limit must be' in result.output
     assert stand.sandbox.vault.read("customers")["data"]["acme"] == {"limit": 20}
@@ -275,7 +275,7 @@ def test_an_import_applies_all_rows_or_none(stand: Stand) -> None:
 def test_an_import_too_large_for_vault_is_rejected_before_anything_is_written(stand: Stand) -> None:
     file = stand.folder / "customers.csv"
     file.write_text("member\n" + "".join(f"c{index}\n" for index in range(20_000)))
-    result = stand.call("member", "import", str(file))
+    result = stand.call("customer", "import", str(file))
     assert result.exit_code == 2
     output = " ".join(result.output.split())
     assert "customers.csv: secret/customers: the customer list is full" in output
@@ -328,7 +328,7 @@ def test_the_horizon_shows_days_that_exceed_the_write_quota(stand: Stand) -> Non
 def test_an_unknown_name_points_to_the_customer_list(stand: Stand) -> None:
     assert "`rotator customer list`" in stand.call("status", "acme").output
     assert "it is a group" in stand.call("rotate", "customers").output
-    added = stand.call("member", "add", "acme", "--limit", "60/month").stdout
+    added = stand.call("customer", "add", "acme", "--limit", "60/month").stdout
     assert "state active, limit $60, limit reset monthly" in " ".join(added.split())
 
 
@@ -340,11 +340,11 @@ def test_a_named_customer_is_stopped_immediately_while_other_stops_await_release
     patch(stand, **{f"c{index}": {"state": "ended"} for index in range(5)})
     shown = stand.call("status")
     assert "c0, c1, c2, c3, c4 would be cut off" in shown.stdout
-    result = stand.call("member", "suspend", "c7")
+    result = stand.call("customer", "suspend", "c7")
     assert result.exit_code == 0
     assert "customers/c7 is suspended: all its keys are disabled" in result.stdout
     assert (key_of(stand, "c7") or {})["disabled"]
-    assert stand.call("member", "end", "c0").exit_code == 0
+    assert stand.call("customer", "end", "c0").exit_code == 0
     assert (key_of(stand, "c0") or {})["disabled"]
     assert (key_of(stand, "c1") or {})["disabled"] is False
 
@@ -398,21 +398,21 @@ def test_no_customer_can_be_given_more_than_max_limit(
     stand: Stand, words: list[str], expected_message: str
 ) -> None:
     stand.write([], policy=CALM, more=f"{GROUP}max_limit = 500")
-    stand.call("member", "add", "acme")
+    stand.call("customer", "add", "acme")
     for verb, name in (("set", "acme"), ("add", "new")):
-        result = stand.call("member", verb, name, *words)
+        result = stand.call("customer", verb, name, *words)
         assert (result.exit_code, expected_message in " ".join(result.output.split())) == (2, True)
 
 
 @pytest.mark.usefixtures("fixed_date")
 def test_repeated_top_ups_can_exceed_max_limit_in_total(stand: Stand) -> None:
     stand.write([], policy=CALM, more=f"{GROUP}max_limit = 50")
-    assert stand.call("member", "add", "shop", "--limit", "40/never").exit_code == 0
+    assert stand.call("customer", "add", "shop", "--limit", "40/never").exit_code == 0
     spend(stand, "shop", 35.0)
-    bought = stand.call("member", "set", "shop", "--limit", "80/never")
+    bought = stand.call("customer", "set", "shop", "--limit", "80/never")
     assert bought.exit_code == 0, bought.output
     assert (key_of(stand, "shop") or {})["limit"] == 80
-    assert "member list" not in stand.call("status").stdout
+    assert "customer list" not in stand.call("status").stdout
 
 
 def test_a_sign_up_without_a_limit_gets_max_limit(stand: Stand) -> None:
@@ -432,12 +432,12 @@ def test_a_sign_up_without_a_limit_gets_max_limit(stand: Stand) -> None:
     assert "asks for more than `max_limit` for daily" in " ".join(
         stand.call("status").stdout.split()
     )
-    more = stand.call("member", "set", "daily", "--limit", "+1").output
+    more = stand.call("customer", "set", "daily", "--limit", "+1").output
     assert "the limit is $16.12/day now: write 17.12 for 1 more" in " ".join(more.split())
     output = " ".join(stand.call("check").stdout.split())
     assert "customers/old kept a limit above `max_limit`" in output
     assert "`rotator customer set old --limit 500.00`" in output
-    assert stand.call("member", "set", "old", "--limit", "500.00").exit_code == 0
+    assert stand.call("customer", "set", "old", "--limit", "500.00").exit_code == 0
     assert "customers/old" not in stand.call("check").stdout
 
 

@@ -23,7 +23,7 @@ def test_status_reports_the_field_without_its_value_and_keeps_its_exit_code(stan
     assert note in " ".join(status.stdout.split())
     check = stand.call("check")
     assert (check.exit_code, "seems to cut off access for acme" in check.stdout) == (0, True)
-    assert stand.call("member", "suspend", "customers/acme").exit_code == 0
+    assert stand.call("customer", "suspend", "customers/acme").exit_code == 0
     assert stand.document("status")["groups"][0]["notes"] == []
 
 

@@ -32,7 +32,7 @@ def test_a_setting_that_the_group_forbids_is_rejected_with_its_line_number(stand
         ("member,policy\ngamma,gold\n", "2: policy gold: policy must be the name"),
         ("member,policy\ndelta,standard\n", "2: policy standard: limit must be a number"),
     ):
-        result = stand.call("member", "import", save(stand, text))
+        result = stand.call("customer", "import", save(stand, text))
         assert result.exit_code == 2
         assert f"customers.csv:{expected}" in result.output
         assert ("(in secret/customers)" in result.output) is ("delta" in text)
@@ -44,7 +44,7 @@ def test_a_relative_limit_is_rejected_with_the_absolute_amount_to_use(
     stand: Stand, cell: str
 ) -> None:
     patch(stand, acme={"limit": 20})
-    result = stand.call("member", "import", save(stand, f"member;limit\nacme;{cell}\n"))
+    result = stand.call("customer", "import", save(stand, f"member;limit\nacme;{cell}\n"))
     assert result.exit_code == 2
     assert "csv:2: limit +" in result.output
     assert "the limit is $20/month now: write 30 for 10 more" in result.output
@@ -58,7 +58,7 @@ def test_a_stripe_export_reports_all_required_changes_in_one_run(stand: Stand) -
         f"cus_{index},c{index}@example.com,Jane Doe,2026-03-02 10:11,false,price_{index % 2},{state},240.00,12\n"
         for index, state in enumerate(states)
     )
-    refused = stand.call("member", "import", save(stand, text), "--dry-run")
+    refused = stand.call("customer", "import", save(stand, text), "--dry-run")
     assert refused.exit_code == 2
     lines = [line.partition("customers.csv:")[2] for line in refused.output.splitlines()]
     assert [line for line in lines if line] == [
@@ -81,14 +81,14 @@ def test_a_stripe_export_reports_all_required_changes_in_one_run(stand: Stand) -
         ("past_due", "active"), ("canceled", "ended"),
     ):  # fmt: skip
         text = text.replace(wrong, right)
-    shown = stand.call("member", "import", save(stand, text), "--dry-run").output
+    shown = stand.call("customer", "import", save(stand, text), "--dry-run").output
     assert shown.count("state active") == 75
     assert "cus_75: new, state ended" in shown
 
 
 def test_only_the_first_20_errors_are_shown(stand: Stand) -> None:
     text = "member,limit\n" + "".join(f"c{index},much{index}\n" for index in range(25))
-    shown = stand.call("member", "import", save(stand, text), "--dry-run").output
+    shown = stand.call("customer", "import", save(stand, text), "--dry-run").output
     assert shown.count("customers.csv:") == 20
     assert "and 5 more errors" in shown
 
@@ -100,16 +100,16 @@ def test_the_preview_names_customers_who_would_be_stopped_or_are_missing_from_th
     patch(stand, **{f"c{index}": {} for index in range(12)})
     assert stand.call("run", "--once").exit_code == 0
     stand.sandbox.account.spend((key_of(stand, "c1") or {})["hash"], 15.0)
-    stand.call("member", "end", "c11")
+    stand.call("customer", "end", "c11")
     file = save(
         stand,
         "member,limit,state,Company\nc0,,ended,x\nc1,$10,,x\nc2,10,,x\nc3,20,,x\nnew,1500,,x\n",
     )
     before = stand.state()
-    stand.call("member", "import", file, "--dry-run")
+    stand.call("customer", "import", file, "--dry-run")
     assert stand.state() == before
     for words in (["--dry-run"], []):
-        result = stand.call("member", "import", file, *words)
+        result = stand.call("customer", "import", file, *words)
         assert result.exit_code == 0, result.output
         changed, summary = result.stdout.splitlines()[:4], result.stdout.splitlines()[4:8]
         assert changed[1].startswith(
@@ -136,7 +136,7 @@ def test_the_preview_names_customers_whose_stop_will_await_release(stand: Stand)
     patch(stand, c0={"state": "ended"})
     file = save(stand, "member,state\n" + "".join(f"c{index},ended\n" for index in range(1, 4)))
     for words, code in ((["--dry-run"], 0), ([], 3)):
-        result = stand.call("member", "import", file, *words)
+        result = stand.call("customer", "import", file, *words)
         assert result.exit_code == code
         assert "cut off:" not in result.output
         assert "c1, c2, c3 would be cut off, but that exceeds `max_ended`" in result.output
@@ -145,8 +145,8 @@ def test_the_preview_names_customers_whose_stop_will_await_release(stand: Stand)
 
 def test_an_import_shows_the_first_changes_and_the_preview_all(stand: Stand) -> None:
     file = save(stand, "member\n" + "".join(f"c{index}\n" for index in range(25)))
-    assert stand.call("member", "import", file, "--dry-run").stdout.count(": new, ") == 25
-    shown = stand.call("member", "import", file).stdout
+    assert stand.call("customer", "import", file, "--dry-run").stdout.count(": new, ") == 25
+    shown = stand.call("customer", "import", file).stdout
     assert shown.count(": new, ") == 20
     assert "and 5 more" in shown
 
@@ -154,7 +154,7 @@ def test_an_import_shows_the_first_changes_and_the_preview_all(stand: Stand) -> 
 def test_unchanged_rows_are_not_audited_again(stand: Stand) -> None:
     for row, event_count in (("beta,20", 2), ("beta,20", 0), ("beta,10", 1)):
         before = len(stand.events())
-        result = stand.call("member", "import", save(stand, f"member,limit\nacme,5\n{row}\n"))
+        result = stand.call("customer", "import", save(stand, f"member,limit\nacme,5\n{row}\n"))
         assert result.exit_code == 0
         events = [event for event in stand.events()[before:] if "limit=" in str(event)]
         assert len(events) == event_count
@@ -169,14 +169,14 @@ def test_a_reformatted_id_stops_the_import_until_a_flag_says_who_is_meant(stand:
     patch(stand, acme={}, **{"007": {}})
     listed = save(stand, "member,limit\nAcme,1\nbeta,2\n7,4\n")
     for words in ([], ["--dry-run"]):
-        refused = stand.call("member", "import", listed, *words)
+        refused = stand.call("customer", "import", listed, *words)
         assert refused.exit_code == 2
         assert 'csv:2: "Acme" would be a new customer, but differs from acme' in refused.output
         assert 'csv:4: "7" would be a new customer, but differs from 007' in refused.output
         assert "`--match-ids`" in refused.output
         assert "`--new-member 7`" in refused.output
     assert stored(stand) == {"acme": {}, "007": {}}
-    result = stand.call("member", "import", listed, "--match-ids", "--new-member", "Acme")
+    result = stand.call("customer", "import", listed, "--match-ids", "--new-member", "Acme")
     assert result.exit_code == 0, result.output
     limits = {"Acme": {"limit": 1}, "beta": {"limit": 2}, "007": {"limit": 4}}
     assert stored(stand) == {"acme": {}, **limits}
@@ -187,7 +187,7 @@ def test_the_flags_that_an_error_suggests_import_the_file_as_intended(stand: Sta
     patch(stand, old={})
     sheet = "Course,member,Max Budget,target_disabled,expires\n"
     sheet += "math,1001,3,false,2031-01-01\nmath,1002,5,TRUE,\n,Total,8,,\n"
-    refused = stand.call("member", "import", save(stand, sheet))
+    refused = stand.call("customer", "import", save(stand, sheet))
     assert refused.exit_code == 2
     assert stored(stand) == {"old": {}}
     flags = [
@@ -197,7 +197,7 @@ def test_the_flags_that_an_error_suggests_import_the_file_as_intended(stand: Sta
         "--ignore-row Total",
     ]
     assert [flag for flag in flags if f"`{flag}`" not in refused.output] == []
-    result = stand.call("member", "import", save(stand, sheet), *shlex.split(" ".join(flags)))
+    result = stand.call("customer", "import", save(stand, sheet), *shlex.split(" ".join(flags)))
     assert result.exit_code == 0, result.output
     assert "ignored columns: Course, expires\nignored lines: 4\n" in result.stdout
     assert stored(stand) == {
@@ -220,14 +220,14 @@ def test_the_flags_that_an_error_suggests_import_the_file_as_intended(stand: Sta
 def test_a_mapping_that_cannot_apply_is_rejected(
     stand: Stand, flags: str, expected_message: str
 ) -> None:
-    result = stand.call("member", "import", save(stand, "member,budget\na,5\n"), *flags.split())
+    result = stand.call("customer", "import", save(stand, "member,budget\na,5\n"), *flags.split())
     assert result.exit_code == 2
     assert expected_message in result.output
 
 
 def test_standard_input_is_imported_within_the_same_limits(stand: Stand) -> None:
     def pipe(text: str) -> Result:
-        words = ["--config", str(stand.path), "member", "import", "-"]
+        words = ["--config", str(stand.path), "customer", "import", "-"]
         with preserve_logging():
             return CliRunner().invoke(cli, words, input=text, env=stand.environment)
 
@@ -246,14 +246,14 @@ def test_a_change_of_each_setting_is_shown(stand: Stand) -> None:
         if name == "plan":
             stand.write([], policy=CALM, more=GROUP + PLANS)
         file = save(stand, f"member,{name}\nacme,{cell}\n")
-        assert "0 new, 1 changed" in stand.call("member", "import", file, "--dry-run").stdout
+        assert "0 new, 1 changed" in stand.call("customer", "import", file, "--dry-run").stdout
 
 
 def test_a_file_that_is_much_too_large_is_not_read(stand: Stand) -> None:
     file = stand.folder / "wrong.log"
     with file.open("wb") as log:
         log.truncate(2**40)
-    result = stand.call("member", "import", str(file))
+    result = stand.call("customer", "import", str(file))
     assert result.exit_code == 2
     assert "wrong.log: the file is larger than 64 MiB" in result.output
 
@@ -261,10 +261,10 @@ def test_a_file_that_is_much_too_large_is_not_read(stand: Stand) -> None:
 def test_a_new_id_in_a_suspended_row_suggests_a_similar_customer(stand: Stand) -> None:
     patch(stand, mueller={}, schmidt={}, acme1={})
     listed = save(stand, "member,state\nmueler,suspended\nschmidt,suspended\nacme2,active\n")
-    shown = stand.call("member", "import", listed, "--dry-run").stdout
+    shown = stand.call("customer", "import", listed, "--dry-run").stdout
     assert "mueler: new, state suspended, limit $20/month; did you mean mueller?\n" in shown
     assert "acme2: new, state active, limit $20/month\n" in shown
-    assert "member end mueller" not in shown
+    assert "customer end mueller" not in shown
 
 
 @pytest.mark.parametrize("plans", [False, True])
@@ -279,15 +279,15 @@ def test_importing_an_export_changes_nothing_and_reverts_a_later_import(
         patch(stand, a=down, b=ends, c={"plan": "credit", "limit": 40}, d={"plan": "pro"})
     else:
         patch(stand, a={"limit": 7.5, "limit_reset": "daily"}, b=ends, c={}, d={"limit": 50})
-    assert stand.call("member", "set", "d", "--limit", "100", "--until", later).exit_code == 0
-    before = stand.document("member", "list")["members"]
-    saved = stand.call("member", "list", "--csv").stdout
-    assert "0 changed, 4 unchanged" in stand.call("member", "import", save(stand, saved)).stdout
+    assert stand.call("customer", "set", "d", "--limit", "100", "--until", later).exit_code == 0
+    before = stand.document("customer", "list")["members"]
+    saved = stand.call("customer", "list", "--csv").stdout
+    assert "0 changed, 4 unchanged" in stand.call("customer", "import", save(stand, saved)).stdout
     wrong = "plan\na,free\nb,\nc,free\n" if plans else "limit\na,30\nb,30\nc,30\n"
-    assert stand.call("member", "import", save(stand, f"member,{wrong}")).exit_code == 0
-    assert stand.document("member", "list")["members"] != before
-    assert stand.call("member", "import", save(stand, saved)).exit_code == 0
-    assert stand.document("member", "list")["members"] == before
+    assert stand.call("customer", "import", save(stand, f"member,{wrong}")).exit_code == 0
+    assert stand.document("customer", "list")["members"] != before
+    assert stand.call("customer", "import", save(stand, saved)).exit_code == 0
+    assert stand.document("customer", "list")["members"] == before
 
 
 def test_importing_an_export_keeps_pending_stops_and_scheduled_credit(stand: Stand) -> None:
@@ -299,7 +299,7 @@ def test_importing_an_export_keeps_pending_stops_and_scheduled_credit(stand: Sta
     stand.call("run", "--once")
     patch(stand, **{name: {"plan": "pro", "state": "suspended"} for name in debtors})
     before = stand.sandbox.vault.read("customers")["data"]
-    saved = stand.call("member", "list", "--csv")
+    saved = stand.call("customer", "list", "--csv")
     assert "importing them would change these customers: a, c0, c1 and 3 more" in saved.stderr
-    stand.call("member", "import", save(stand, saved.stdout))
+    stand.call("customer", "import", save(stand, saved.stdout))
     assert stand.sandbox.vault.read("customers")["data"] == before

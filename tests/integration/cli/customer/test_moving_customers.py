@@ -70,14 +70,14 @@ def test_a_customer_who_leaves_first_regains_access_when_added_to_the_new_group(
 
 def test_commands_say_where_a_customer_is_served(stand: Stand) -> None:
     for group in ("eu", "us"):
-        assert stand.call("member", "add", "acme", "--group", group).exit_code == 0
+        assert stand.call("customer", "add", "acme", "--group", group).exit_code == 0
     assert len(stand.issued()) == 1
     status = stand.call("status", "--all").stdout
     assert (status.count("ok "), "us: served by another group: eu/acme" in status) == (1, True)
     assert "us: 1 active, 0 suspended, 0 ended (including 1 served by another group)" in status
     assert "served as eu/acme" in stand.call("status", "us/acme").output
-    assert "see eu/acme" in stand.call("member", "list", "--group", "us").stdout
-    moved = stand.call("member", "end", "acme", "--group", "eu")
+    assert "see eu/acme" in stand.call("customer", "list", "--group", "us").stdout
+    moved = stand.call("customer", "end", "acme", "--group", "eu")
     assert (moved.exit_code, "served as us/acme" in moved.output) == (0, True), moved.output
     assert stand.call("run", "--once").exit_code == 0
     assert now(stand) == (True, 50)
@@ -89,18 +89,18 @@ def test_a_customer_in_two_groups_is_suspended_and_resumed_in_both(
     stand: Stand, group: str, lock: list[str]
 ) -> None:
     lists(stand, eu=ACTIVE, us=ACTIVE)
-    stopped = stand.call("member", "suspend", "acme", *lock, "--group", group)
+    stopped = stand.call("customer", "suspend", "acme", *lock, "--group", group)
     assert stopped.exit_code == 0, stopped.output
     lists(stand)
     assert not now(stand)[0]
     for region in ("eu", "us"):
         assert stand.sandbox.vault.read(region)["data"] == SUSPENDED
-    assert stand.call("member", "resume", "acme", "--group", group).exit_code == 0
+    assert stand.call("customer", "resume", "acme", "--group", group).exit_code == 0
     assert now(stand) == (True, 20 if group == "eu" else 50)
-    assert stand.call("member", "suspend", "acme", "--lock", "--group", "us").exit_code == 0
+    assert stand.call("customer", "suspend", "acme", "--lock", "--group", "us").exit_code == 0
     lists(stand, eu=ACTIVE)
     assert not now(stand)[0]
-    freed = stand.call("member", "resume", "acme", "--group", "us")
+    freed = stand.call("customer", "resume", "acme", "--group", "us")
     assert (freed.exit_code, now(stand)) == (0, (True, 20)), freed.output
 
 
@@ -109,7 +109,7 @@ def test_the_customer_list_applies_again_after_a_suspension_whichever_group_is_f
 ) -> None:
     lists(stand, eu=SUSPENDED, us=ACTIVE)
     assert now(stand) == (True, 50)
-    assert stand.call("member", "suspend", "acme", "--group", "us").exit_code == 0
+    assert stand.call("customer", "suspend", "acme", "--group", "us").exit_code == 0
     assert not now(stand)[0]
     lists(stand, us=ACTIVE)
     assert now(stand) == (True, 50)
@@ -120,16 +120,17 @@ def test_a_customer_who_moved_can_be_suspended_without_vault(stand: Stand) -> No
     lists(stand, us=ACTIVE)
     lists(stand, eu=ENDED)
     stand.sandbox.vault.sealed = True
-    stand.call("member", "suspend", "acme", "--group", "us", "--timeout", "3s")
+    stand.call("customer", "suspend", "acme", "--group", "us", "--timeout", "3s")
     stand.sandbox.vault.sealed = False
     assert not now(stand)[0]
 
 
 def test_a_customer_who_moves_can_top_up_prepaid_credit_in_the_new_group(stand: Stand) -> None:
     assert (
-        stand.call("member", "add", "acme", "--group", "eu", "--limit", "400/never").exit_code == 0
+        stand.call("customer", "add", "acme", "--group", "eu", "--limit", "400/never").exit_code
+        == 0
     )
     spend(stand, "acme", 350.0)
     for verb, group in (("set", "eu"), ("add", "us")):
-        bought = stand.call("member", verb, "acme", "--group", group, "--limit", "800/never")
+        bought = stand.call("customer", verb, "acme", "--group", group, "--limit", "800/never")
         assert bought.exit_code == 0, bought.output

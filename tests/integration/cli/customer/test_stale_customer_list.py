@@ -37,7 +37,7 @@ def customers(stand: Stand) -> dict[str, Any]:
 def stale_list(stand: Stand) -> dict[str, Any]:
     """Return a copy of the customer list that was read before four later changes."""
     stand.write([], policy=CALM, more=GROUP + PLANS)
-    assert stand.call("member", "add", *INITIAL_CUSTOMERS, "--plan", "pro").exit_code == 0
+    assert stand.call("customer", "add", *INITIAL_CUSTOMERS, "--plan", "pro").exit_code == 0
     read = customers(stand)
     for words in (
         ["suspend", "acme"],
@@ -45,7 +45,7 @@ def stale_list(stand: Stand) -> dict[str, Any]:
         ["set", "gamma", "--plan", "free"],
         ["add", "delta", "epsilon"],
     ):
-        assert stand.call("member", *words).exit_code == 0
+        assert stand.call("customer", *words).exit_code == 0
     assert (disabled_customers(stand), limit(stand, "gamma")) == ({"acme", "beta"}, 5)
     return read
 
@@ -73,9 +73,9 @@ def test_a_stale_form_changes_only_the_customer_that_it_edits(
 
 def test_customers_who_pay_between_two_runs_are_active_again(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP)
-    stand.call("member", "add", *INITIAL_CUSTOMERS)
+    stand.call("customer", "add", *INITIAL_CUSTOMERS)
     for name in ("acme", "gamma"):
-        stand.call("member", "suspend", name)
+        stand.call("customer", "suspend", name)
     for name in ("gamma", "acme"):
         stand.sandbox.vault.write("customers", {**customers(stand), name: {"state": "active"}})
     result = stand.call("run", "--once")
@@ -115,11 +115,11 @@ def test_the_suggested_command_restores_the_stale_list(
             run, env={**os.environ, **login}, capture_output=True, text=True, check=True
         ).stdout
 
-    assert stand.call("member", "add", *INITIAL_CUSTOMERS).exit_code == 0
+    assert stand.call("customer", "add", *INITIAL_CUSTOMERS).exit_code == 0
     stale_list = tmp_path / "form.json"
     stale_list.write_text(vault(f"vault kv get -format=json -field=data {location}/customers"))
     for words in (["suspend", "acme"], ["end", "beta"]):
-        stand.call("member", *words)
+        stand.call("customer", *words)
     vault(f"vault kv put {location}/customers @{stale_list}")
     output = stand.call("run", "--once").output
     assert disabled_customers(stand) == {"acme", "beta"}

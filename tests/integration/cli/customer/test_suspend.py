@@ -47,7 +47,7 @@ def test_an_unwritable_customer_list_does_not_block_any_suspension(stand: Stand)
     stand.sandbox.vault.write("two", {"beta": {"state": "active"}})
     assert stand.call("run", "--once").exit_code == 0
     fault = stand.sandbox.faults.add(broken("/v1/secret/data/two"))
-    result = stand.call("member", "suspend", "acme", "beta")
+    result = stand.call("customer", "suspend", "acme", "beta")
     assert result.exit_code == 3, result.output
     assert "customers/acme is suspended: all its keys are disabled" in result.stdout
     assert "customers/beta: all its keys are disabled and stay disabled" in result.output
@@ -62,11 +62,11 @@ def test_an_unwritable_customer_list_does_not_block_any_suspension(stand: Stand)
     assert "customers/beta is suspended" in stand.call("check", "customers/beta").output
     listed = {
         customer["name"]: customer["state"]
-        for customer in stand.document("member", "list")["members"]
+        for customer in stand.document("customer", "list")["members"]
     }
     assert listed == {"acme": "suspended", "beta": "suspended", "gamma": "active"}
     assert sorted(suspensions(stand)) == ["customers/acme", "customers/beta"]
-    assert stand.call("member", "resume", "beta").exit_code == 0
+    assert stand.call("customer", "resume", "beta").exit_code == 0
     assert keys_disabled(stand, "beta") == [False]
 
 
@@ -75,7 +75,7 @@ def test_a_full_customer_list_does_not_prevent_disabling_the_keys(customers: Sta
     customers.sandbox.vault.write("customers", full)
     fault = broken("/v1/secret/data/customers", status=413, body='{"errors": ["too large"]}')
     customers.sandbox.faults.add(fault)
-    result = customers.call("member", "suspend", "acme")
+    result = customers.call("customer", "suspend", "acme")
     assert result.exit_code == 3, result.output
     assert "Fix that, then run the command again" in result.output
     assert keys_disabled(customers, "acme", "beta") == [True, False]
@@ -90,7 +90,7 @@ def test_settings_nested_too_deeply_stop_no_suspension(customers: Stand) -> None
     assert written.status_code == 200, written.text
     cut = broken("/v1/secret/data/customers", kind=FaultKind.CUT, effect=True, count=1)
     number = customers.sandbox.faults.add(cut)
-    result = customers.call("member", "suspend", "beta")
+    result = customers.call("customer", "suspend", "beta")
     assert result.exit_code == 0, result.output
     assert customers.sandbox.faults.hits(number)
     assert keys_disabled(customers, "acme", "beta") == [False, True]
@@ -103,7 +103,7 @@ def test_without_vault_the_key_is_found_by_its_name(customers: Stand, away: str)
         customers.sandbox.vault.sealed = True
     else:
         customers.sandbox.faults.add(broken("/v1/secret/data/rotator/targets/*"))
-    result = customers.call("member", "suspend", "acme", "--timeout", "4s")
+    result = customers.call("customer", "suspend", "acme", "--timeout", "4s")
     customers.sandbox.vault.sealed = False
     assert keys_disabled(customers, "acme", "beta") == [True, False]
     assert suspensions(customers) == ["customers/acme"]
@@ -117,11 +117,11 @@ def test_without_vault_the_key_is_found_by_its_name(customers: Stand, away: str)
 
 def test_a_customer_suspended_while_vault_was_sealed_can_be_resumed(customers: Stand) -> None:
     customers.sandbox.vault.sealed = True
-    customers.call("member", "suspend", "acme", "--timeout", "1s")
+    customers.call("customer", "suspend", "acme", "--timeout", "1s")
     customers.sandbox.vault.sealed = False
     customers.call("run", "--once")
     for command in ("suspend", "resume"):
-        result = customers.call("member", command, "acme")
+        result = customers.call("customer", command, "acme")
         assert result.exit_code == 0, result.output
     assert keys_disabled(customers, "acme", "beta") == [False, False]
 
@@ -133,7 +133,7 @@ def test_a_live_claim_of_another_process_does_not_keep_a_key_enabled(customers: 
         "timeout": 600.0, "reason": "orphaned", "base_version": 1, "base_created_time": None,
     }  # fmt: skip
     vault.write(path, {**vault.read(path)["data"], "claim": claim})
-    result = customers.call("member", "suspend", "acme", "--timeout", "5s")
+    result = customers.call("customer", "suspend", "acme", "--timeout", "5s")
     assert result.exit_code == 3, result.output
     assert "its keys are disabled, and stay disabled" in result.output
     assert keys_disabled(customers, "acme", "beta") == [True, False]
@@ -141,16 +141,16 @@ def test_a_live_claim_of_another_process_does_not_keep_a_key_enabled(customers: 
 
 
 def test_a_name_that_is_in_no_list_and_on_no_key_is_rejected(customers: Stand) -> None:
-    assert "did you mean acme?" in customers.call("member", "suspend", "acmee").output
+    assert "did you mean acme?" in customers.call("customer", "suspend", "acmee").output
     customers.sandbox.vault.sealed = True
-    result = customers.call("member", "suspend", "acmee", "--timeout", "1s")
+    result = customers.call("customer", "suspend", "acmee", "--timeout", "1s")
     assert result.exit_code == 1
     assert "no key with this name was found" in result.output
 
 
 def test_a_failed_change_is_not_audited_as_an_operator_command(customers: Stand) -> None:
     customers.sandbox.faults.add(broken("/v1/secret/data/customers"))
-    result = customers.call("member", "end", "acme", "--timeout", "1s")
+    result = customers.call("customer", "end", "acme", "--timeout", "1s")
     assert result.exit_code == 1, result.output
     assert keys_disabled(customers, "acme") == [False]
     assert not [event for event in customers.events() if event["event"] == "operator.command"]
@@ -159,7 +159,7 @@ def test_a_failed_change_is_not_audited_as_an_operator_command(customers: Stand)
 def test_a_customer_reactivated_before_the_next_reconcile_gets_access_back(
     customers: Stand,
 ) -> None:
-    assert customers.call("member", "suspend", "acme").exit_code == 0
+    assert customers.call("customer", "suspend", "acme").exit_code == 0
     assert "1 suspended" in customers.call("status").stdout
     patch(customers, acme={"state": "active"})
     assert customers.call("run", "--once").exit_code == 0
@@ -169,7 +169,7 @@ def test_a_customer_reactivated_before_the_next_reconcile_gets_access_back(
 def test_a_locked_suspension_overrides_the_customer_list(
     customers: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert customers.call("member", "suspend", "acme", "--lock").exit_code == 0
+    assert customers.call("customer", "suspend", "acme", "--lock").exit_code == 0
     patch(customers, acme={"state": "active"})
     customers.call("run", "--once")
     assert keys_disabled(customers, "acme", "beta") == [True, False]
@@ -178,7 +178,7 @@ def test_a_locked_suspension_overrides_the_customer_list(
     assert "1 active, 1 suspended" in customers.call("status").stdout
     monkeypatch.setattr("rotator.services.status.customers.MAX_CUSTOMER_LOOKUPS", 1)
     assert "1 active, 1 suspended" in customers.call("status").stdout, "also of many"
-    assert customers.call("member", "resume", "acme").exit_code == 0
+    assert customers.call("customer", "resume", "acme").exit_code == 0
     assert keys_disabled(customers, "acme") == [False]
 
 

@@ -46,13 +46,13 @@ def on_a_full_disk(stand: Stand, *words: str, given: str = "") -> subprocess.Com
 
 
 @pytest.mark.parametrize(
-    "command", ["leaked --yes", "rotate billing-api --compromised", "member suspend acme"]
+    "command", ["leaked --yes", "rotate billing-api --compromised", "customer suspend acme"]
 )
 def test_an_emergency_proceeds_and_prints_its_audit_events_for_saving(
     stand: Stand, tmp_path: Path, command: str
 ) -> None:
     stand.write(more=GROUP)
-    stand.call("member", "add", "acme")
+    stand.call("customer", "add", "acme")
     stand.call("run", "--once")
     leaked_key = stand.value()
     if "acme" in command:
@@ -74,10 +74,10 @@ def test_an_emergency_proceeds_and_prints_its_audit_events_for_saving(
 
 def test_ordinary_commands_change_nothing_while_the_audit_file_is_unwritable(stand: Stand) -> None:
     stand.write(more=GROUP)
-    stand.call("member", "add", "acme")
+    stand.call("customer", "add", "acme")
     stand.call("run", "--once")
     before = stand.state()
-    for command in ("rotate billing-api", "member end acme"):
+    for command in ("rotate billing-api", "customer end acme"):
         result = on_a_full_disk(stand, *command.split())
         assert result.returncode == 1, result.stderr
         assert "nothing was changed" in result.stderr

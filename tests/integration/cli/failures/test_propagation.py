@@ -105,7 +105,7 @@ def test_other_commands_that_disable_a_key_print_the_delay_too(stand):
     stand.sandbox.account.propagation_seconds = 30
     for command in (
         ("retire", "billing-api"),
-        ("member", "suspend", "acme"),
+        ("customer", "suspend", "acme"),
         ("keys", "disable", stray, "--yes"),
     ):
         result = stand.call(*command)

@@ -133,7 +133,7 @@ def test_history_warns_if_the_audit_trail_starts_late(rotated: Stand) -> None:
 
 def test_history_accepts_a_customers_full_target_name(stand: Stand) -> None:
     stand.write(more=GROUP)
-    assert stand.call("member", "add", "acme").exit_code == 0
+    assert stand.call("customer", "add", "acme").exit_code == 0
     lines = history_sentences(stand, "customers/acme")
     assert any(line.startswith("first key: ") for line in lines)
     result = stand.call("history", "customers/acne")

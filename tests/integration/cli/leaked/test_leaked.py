@@ -84,7 +84,7 @@ def value_of_acme(stand: Stand) -> str:
 
 def test_a_customers_key_is_replaced_and_the_customer_named(stand: Stand) -> None:
     stand.write(more=GROUP)
-    stand.call("member", "add", "acme")
+    stand.call("customer", "add", "acme")
     leaked_key = value_of_acme(stand)
     result = leaked(stand, leaked_key, "--yes")
     assert result.returncode == 0, result.stderr
@@ -95,26 +95,26 @@ def test_a_customers_key_is_replaced_and_the_customer_named(stand: Stand) -> Non
 
 def test_a_suspended_customers_leaked_key_stays_disabled_after_resuming(stand: Stand) -> None:
     stand.write(more=GROUP)
-    stand.call("member", "add", "acme")
+    stand.call("customer", "add", "acme")
     leaked_key = value_of_acme(stand)
-    stand.call("member", "suspend", "acme")
+    stand.call("customer", "suspend", "acme")
     result = leaked(stand, leaked_key, "--yes")
     assert result.returncode == 0, result.stderr
-    stand.call("member", "resume", "acme")
+    stand.call("customer", "resume", "acme")
     assert not works(stand, leaked_key)
     assert works(stand, value_of_acme(stand))
 
 
 def test_a_suspended_customers_leaked_old_key_does_not_affect_the_served_key(stand: Stand) -> None:
     stand.write(more=GROUP)
-    stand.call("member", "add", "acme")
+    stand.call("customer", "add", "acme")
     leaked_key = value_of_acme(stand)
     stand.call("rotate", "customers/acme")
     served = value_of_acme(stand)
-    stand.call("member", "suspend", "acme")
+    stand.call("customer", "suspend", "acme")
     result = leaked(stand, leaked_key, "--yes")
     assert result.returncode == 0, result.stderr
-    stand.call("member", "resume", "acme")
+    stand.call("customer", "resume", "acme")
     assert value_of_acme(stand) == served
     assert works(stand, served)
     assert not works(stand, leaked_key)

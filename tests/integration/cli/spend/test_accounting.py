@@ -19,7 +19,7 @@ SHARED = ("billing-api", "payroll", "search")
 def acme_spends(stand: Stand, limit: str, spent: float) -> None:
     """Let a customer spend with a key, record the spending, and delete the key in the console."""
     stand.write([], more=GROUP)
-    assert stand.call("member", "add", "acme", "--limit", limit).exit_code == 0
+    assert stand.call("customer", "add", "acme", "--limit", limit).exit_code == 0
     stand.call("run", "--once")
     key = key_of(stand, "acme")
     assert key is not None
@@ -98,7 +98,7 @@ def test_a_lifetime_limit_does_not_reset_when_a_key_is_deleted(stand: Stand) -> 
     new = key_of(stand, "acme")
     assert new is not None
     assert new["limit"] == 2.0
-    assert stand.call("member", "set", "acme", "--limit", "50/never").exit_code == 0
+    assert stand.call("customer", "set", "acme", "--limit", "50/never").exit_code == 0
     more = key_of(stand, "acme")
     assert more is not None
     assert more["limit"] == 32.0, "what is bought later can be spent"

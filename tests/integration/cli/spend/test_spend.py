@@ -146,7 +146,7 @@ def test_a_customer_with_two_keys_has_one_sum(november: Stand) -> None:
 def test_the_over_option_lists_customers_with_their_limit_and_share(stand: Stand) -> None:
     stand.write(more=GROUP + BACKGROUND)
     for name, limit in (("acme", "10"), ("bolt", "10"), ("none", "0")):
-        assert stand.call("member", "add", name, "--limit", limit).exit_code == 0
+        assert stand.call("customer", "add", name, "--limit", limit).exit_code == 0
     stand.call("run", "--once")
     key = key_of(stand, "acme")
     assert key is not None
@@ -189,7 +189,7 @@ def test_an_invalid_or_unavailable_report_request_is_an_error(
 def test_a_single_customers_report_shows_spending_against_the_limit(stand: Stand) -> None:
     stand.write(more=GROUP)
     for name in ("acme", "bolt"):
-        assert stand.call("member", "add", name, "--limit", "20/month").exit_code == 0
+        assert stand.call("customer", "add", name, "--limit", "20/month").exit_code == 0
     stand.call("run", "--once")
     key = key_of(stand, "acme")
     assert key is not None

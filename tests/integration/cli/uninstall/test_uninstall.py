@@ -156,7 +156,7 @@ key = { limit = 20.0, limit_reset = "monthly" }
     stand.write((), more=group)
     stand.sandbox.vault.write("customers", {"acme": {}, "beta": {}})
     stand.call("run", "--once")
-    stand.call("member", "suspend", "beta", "--why", "x")
+    stand.call("customer", "suspend", "beta", "--why", "x")
     result = stand.call("uninstall", "--yes")
     assert result.exit_code == 0, result.output
     assert "not enable them again: customers/beta" in result.stdout

@@ -23,7 +23,7 @@ def run(*words):
     [
         ("help", "--help"),
         ("help rotate billing-api", "rotate --help"),
-        ("help member add", "customer add --help"),
+        ("help customer add", "customer add --help"),
         ("customers --help", "customer --help"),
         ("version", "--version"),
     ],
@@ -36,7 +36,7 @@ def test_help_and_version_are_also_commands(words, same_as):
 @pytest.mark.parametrize(
     ("words", "advice"),
     [
-        ("member remove acme", "`rotator customer end NAME`"),
+        ("customer remove acme", "`rotator customer end NAME`"),
         ("reload", "SIGHUP"),
         ("help statsu", 'did you mean "status"?'),
         ("plan billing-api --horizon 3d", "omit the names"),
@@ -47,15 +47,6 @@ def test_a_usage_error_says_what_to_run_instead(words, advice):
     result = run(*words.split())
     assert result.exit_code == 2
     assert advice in result.stderr
-
-
-def test_customer_and_member_give_the_same_json_and_audit_mode(stand: Stand):
-    stand.write([], more=GROUP)
-    for command in ("customer", "member"):
-        assert stand.call(command, "add", f"by-{command}").exit_code == 0
-    starts = [event for event in stand.events() if event["event"] == "process.start"]
-    assert [event["mode"] for event in starts] == ["member", "member"]
-    assert stand.document("customer", "list") == stand.document("member", "list")
 
 
 def test_a_customer_id_names_its_target_unless_a_configured_target_has_that_name(stand: Stand):

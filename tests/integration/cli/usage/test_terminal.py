@@ -332,7 +332,7 @@ def test_verifying_a_large_audit_trail_shows_progress(stand: Stand, tmp_path: Pa
 def test_terminal_output_states_the_result_and_how_to_undo_it(stand: Stand) -> None:
     """Only on a terminal, because scripts parse the preceding lines."""
     stand.write(more=GROUP)
-    stand.call("member", "add", "acme", "--limit", "60/month")
+    stand.call("customer", "add", "acme", "--limit", "60/month")
     stand.call("run", "--once")
 
     def terminal_output(*words: str) -> str:
@@ -351,24 +351,24 @@ def test_terminal_output_states_the_result_and_how_to_undo_it(stand: Stand) -> N
     assert re.search(f"again, run `rotator rollback billing-api` before {day}", retired)
     leaked = terminal_output("rotate", "billing-api", "--compromised")
     assert "Applications' requests are rejected until they read it." in leaked
-    assert terminal_output("member", "set", "acme", "--limit", "2/day").endswith(
+    assert terminal_output("customer", "set", "acme", "--limit", "2/day").endswith(
         " acme may spend $2/day. acme had limit $60/month before."
     )
-    terminal_output("member", "set", "acme", "--limit", "9", "--until", "friday")
-    assert terminal_output("member", "set", "acme", "--limit", "3", "--until", "friday").endswith(
+    terminal_output("customer", "set", "acme", "--limit", "9", "--until", "friday")
+    assert terminal_output("customer", "set", "acme", "--limit", "3", "--until", "friday").endswith(
         " acme had limit $9/day before."
     )
-    ended = terminal_output("member", "end", "acme")
+    ended = terminal_output("customer", "end", "acme")
     assert "`rotator customer resume acme` enables the same keys again." in ended
     assert re.search(f"After {day}, resuming creates new keys.", ended)
-    assert "the same keys again" not in terminal_output("member", "resume", "acme")
-    assert "`rotator customer resume acme`" in terminal_output("member", "suspend", "acme")
+    assert "the same keys again" not in terminal_output("customer", "resume", "acme")
+    assert "`rotator customer resume acme`" in terminal_output("customer", "suspend", "acme")
 
 
 def test_a_table_that_cannot_fit_is_not_cut_to_nothing(stand: Stand) -> None:
     stand.write([], more=GROUP + PLANS)
-    stand.call("member", "add", "acme-industries", "--plan", "pro")
-    stand.call("member", "set", "acme-industries", "--plan", "free", "--from", "friday")
-    assert on_a_terminal(stand, "member", "list")[1].split()[:2] == ["acme-industries", "active"]
-    kept = " ".join(on_a_terminal(stand, "member", "set", "acme-industries", "--plan", "pro"))
+    stand.call("customer", "add", "acme-industries", "--plan", "pro")
+    stand.call("customer", "set", "acme-industries", "--plan", "free", "--from", "friday")
+    assert on_a_terminal(stand, "customer", "list")[1].split()[:2] == ["acme-industries", "active"]
+    kept = " ".join(on_a_terminal(stand, "customer", "set", "acme-industries", "--plan", "pro"))
     assert "had plan pro until 20" in kept

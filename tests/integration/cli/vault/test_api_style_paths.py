@@ -40,7 +40,7 @@ def test_no_customer_key_or_customer_list_is_created_at_an_api_style_path(
     group = GROUP.replace(f'"{copied}"', f'"{copied.replace("secret/", "secret/data/")}"')
     assert group != GROUP
     stand.write([], more=group)
-    result = stand.call("member", "add", "globex")
+    result = stand.call("customer", "add", "globex")
     assert result.exit_code != 0, result.output
     assert 'write "secret/' in " ".join(result.output.split())
     assert stand.issued() == {}
