@@ -19,10 +19,10 @@ VERSION ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv tools demo test test-slow test-deployment test-full drift examples simulate year pairs chaos day prices midnight coverage bench lint docs pictures format lock dist release clean
+.PHONY: help venv tools demo test test-slow test-deployment test-full drift test-properties simulate year test-fault-pairs chaos test-operator-workload test-price-changes test-scheduled-changes coverage bench lint docs pictures format lock dist release clean
 
 help:  ## list these targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-23s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # --no-compile: Python compiles the modules that are imported, which are a fraction of those installed.
 PIP_INSTALL = $(BIN)/python -m pip install --no-compile --quiet --disable-pip-version-check
@@ -87,7 +87,7 @@ drift:  ## run the contract, sandbox and adapter tests with the newest SDK and d
 	@$(BIN)/python -m tests.support.programs vault jq curl
 	$(PYTEST) -m "not full" $(DRIFT_TESTS) $(ARGS)
 
-examples: tools  ## run each property test with a thousand new Hypothesis examples
+test-properties: tools  ## run each property test with a thousand new Hypothesis examples
 	$(BIN)/python -m pytest -m hypothesis --hypothesis-profile=new -n auto $(ARGS)
 
 simulate: venv  ## run the simulator for SEEDS seeds, starting at FIRST
@@ -96,19 +96,19 @@ simulate: venv  ## run the simulator for SEEDS seeds, starting at FIRST
 year: venv  ## simulate a year of applications that change or break, for SEEDS seeds, starting at FIRST
 	$(BIN)/python -m tests.applications.year $(SEEDS) $(FIRST)
 
-pairs: venv  ## run a rotation with every pair of faults (an hour and a half)
+test-fault-pairs: venv  ## run a rotation with every pair of faults (an hour and a half)
 	$(BIN)/python -m tests.unit.engine.pairs $(ARGS)
 
 chaos: tools  ## kill the daemon for MINUTES beside a real Vault; MODE=raft, releases or embedded: see tests/README.md
 	$(BIN)/python -m tests.chaos $(MINUTES) $(MODE) $(SEED)
 
-day: tools  ## simulate operators beside a daemon with its defaults and a real Vault, for MINUTES
+test-operator-workload: tools  ## simulate operators beside a daemon with its defaults and a real Vault, for MINUTES
 	$(BIN)/python -m tests.chaos.operator_workload $(MINUTES) $(SEED)
 
-prices: tools  ## change the prices of plans for CUSTOMERS (5000), beside release 2 and a real Vault
+test-price-changes: tools  ## change the prices of plans for CUSTOMERS (5000), beside release 2 and a real Vault
 	$(BIN)/python -m tests.e2e.new_prices $(CUSTOMERS)
 
-midnight: tools  ## apply scheduled changes to CHANGES (1000) of CUSTOMERS (5000) at one midnight, beside a real Vault
+test-scheduled-changes: tools  ## apply scheduled changes to CHANGES (1000) of CUSTOMERS (5000) at one midnight, beside a real Vault
 	$(BIN)/python -m tests.e2e.one_midnight $(CUSTOMERS) $(CHANGES)
 
 coverage: tools  ## list the lines that `test` and `test-slow` never reach
@@ -158,3 +158,11 @@ release: venv  ## write VERSION into the source, record what it offers, commit a
 clean:  ## remove .venv and every cache in this folder
 	rm -rf $(VENV) build dist .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis .coverage
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+# Earlier names, which `make help` does not list.
+.PHONY: examples pairs day prices midnight
+examples: test-properties
+pairs: test-fault-pairs
+day: test-operator-workload
+prices: test-price-changes
+midnight: test-scheduled-changes

@@ -39,7 +39,8 @@ pytest.register_assert_rewrite(
     "tests.support.shop",
 )
 
-# Every run gets the same examples, so that none fails by chance; `make examples` looks for new ones.
+# Every run gets the same examples, so that none fails by chance.
+# `make test-properties` looks for new ones.
 settings.register_profile("same", deadline=None, derandomize=True)
 settings.register_profile("new", deadline=None, derandomize=False, max_examples=1000)
 settings.load_profile("same")

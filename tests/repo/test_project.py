@@ -90,6 +90,25 @@ def test_help_describes_every_make_target() -> None:
     assert re.findall(r"^  make (\S+) +\S", shown, flags=re.MULTILINE) == declared[1].split()
 
 
+@pytest.mark.parametrize(
+    ("earlier", "current"),
+    [
+        ("examples", "test-properties"),
+        ("pairs", "test-fault-pairs"),
+        ("day", "test-operator-workload"),
+        ("prices", "test-price-changes"),
+        ("midnight", "test-scheduled-changes"),
+    ],
+)
+def test_the_earlier_name_of_a_make_target_runs_the_same_commands(
+    earlier: str, current: str
+) -> None:
+    def commands(target: str) -> bytes:
+        return subprocess.check_output(["make", "--dry-run", target], cwd=ROOT)
+
+    assert commands(earlier) == commands(current)
+
+
 def test_each_dependency_has_an_owner_in_the_import_contract() -> None:
     config = pyproject()
     contracts = {

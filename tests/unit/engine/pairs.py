@@ -1,4 +1,4 @@
-"""Exhaustive test of two faults in one rotation. ``make pairs`` runs all pairs.
+"""Exhaustive test of two faults in one rotation. ``make test-fault-pairs`` runs all pairs.
 
 A run covers one rotation, from the moment it is due to the deletion of the old key. The first fault
 is injected at each call in turn. The second is injected at each later call of the resulting run,

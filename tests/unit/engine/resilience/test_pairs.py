@@ -1,4 +1,4 @@
-"""A sample of all pairs of faults in one rotation. ``make pairs`` runs all of them."""
+"""A sample of all pairs of faults in one rotation. ``make test-fault-pairs`` runs all of them."""
 
 from __future__ import annotations
 
