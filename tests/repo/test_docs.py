@@ -216,7 +216,7 @@ def test_each_complete_configuration_in_the_docs_loads(tmp_path: Path) -> None:
             file.write_text(sample, encoding="utf-8")
             assert load(file).warnings == (), where
             whole.append(where)
-    assert whole == ["README.md", "docs/configuration.md"]
+    assert whole == ["docs/configuration.md"]
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,85 @@
-"""The README's quickstart is an excerpt of the full quickstart, whose commands other tests run."""
+"""The README's commands run against the sandbox, or are excerpts of guides that other tests run."""
 
 from __future__ import annotations
 
+import json
+import re
+import shlex
+import subprocess
+
 from tests.deployment.guides import blocks
+from tests.support.paths import ROOT
+from tests.support.readme import abridge_event
+from tests.support.stand import Stand, eventually
+
+README = (ROOT / "README.md").read_text(encoding="utf-8")
+
+GROUP = """
+[[group]]
+name = "customers"
+members = "secret/customers"
+secret = "secret/customer-keys/{member}"
+key = { limit = 5.0, limit_reset = "monthly" }
+"""
+
+
+def split_commands(script: str) -> list[list[str]]:
+    return [shlex.split(line, comments=True) for line in script.splitlines()]
 
 
 def test_the_readme_shows_the_three_commands_of_the_quickstart() -> None:
     install, add, _, schedule, _ = blocks("quickstart.md")
-    assert blocks("../README.md", "Quickstart") == [install + add + schedule]
+    assert blocks("../README.md", "On one machine") == [install + add + schedule]
+
+
+def test_the_daemon_rotates_a_key_in_vault_and_writes_the_event_that_is_shown(
+    stand: Stand, monkeypatch
+) -> None:
+    script = "".join(blocks("../README.md", "As a daemon with Vault"))
+    enable, init, run, kill, once = split_commands(script)
+    assert enable in split_commands("".join(blocks("vault.md", "Set up rotation")))
+    monkeypatch.chdir(stand.folder)
+    stand.path.unlink()
+    stand.put(stand.make_key())
+    stand.environment = {
+        "HOME": str(stand.folder),
+        "OPENROUTER_MANAGEMENT_KEY": stand.sandbox.management_key,
+        "VAULT_ADDR": stand.sandbox.vault_url,
+        "VAULT_TOKEN": stand.sandbox.vault_token,
+    }
+    result = stand.call(*init[1:], "--yes", "--base-url", stand.sandbox.openrouter_url)
+    assert result.exit_code == 0, result.output
+
+    first = stand.served()
+    daemon = stand.start(*run[1:])
+    eventually(
+        lambda: '"resync"' in stand.audit.read_text() if stand.audit.exists() else False,
+        "the start",
+    )
+    subprocess.run(["sh", "-c", shlex.join(kill).replace("PID", str(daemon.pid))], check=True)
+    eventually(lambda: stand.served() != first, "the rotation")
+    daemon.terminate()
+    daemon.communicate(timeout=60)
+
+    second = stand.served()
+    assert stand.call(*once[1:]).exit_code == 0
+    assert stand.served() != second
+
+    (sample,) = re.findall(r"```json\n(.*?)```", README, re.DOTALL)
+    shown = json.loads(sample)
+    *_, event = (event for event in stand.events() if event["event"] == shown["event"])
+    assert list(abridge_event(event)) == list(shown)
+    assert all(event[name] == shown[name] for name in ("phase", "reason", "result"))
+
+
+def test_the_command_of_each_use_has_its_result(stand: Stand) -> None:
+    commands = re.findall(r"^\|.*?\| `rotator ([^`]+)` \|", README, re.MULTILINE)
+    old_keys, add_customer, near_limit = map(shlex.split, commands)
+    stand.write([], more=GROUP)
+    assert stand.call(*add_customer).exit_code == 0
+    (key,) = stand.issued().values()
+    assert key["limit"] == 5.0
+    for command in old_keys, near_limit:
+        result = stand.call(*command)
+        assert result.exit_code == 0, result.output
+        assert "acme" not in result.stdout  # its key is new, and has spent nothing

@@ -6,57 +6,76 @@ real planner, because a running daemon would need weeks to have keys of these ag
 
 from __future__ import annotations
 
+import json
 import os
 import pty
 import re
 import subprocess
 import sys
 import termios
+import textwrap
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
+from rotator.core.spending.thresholds import BudgetUsage
 from rotator.sandbox.samples import write_sample_env_file
 from rotator.sandbox.server import Sandbox
 from tests.e2e.browser.conftest import launch_chromium
 from tests.e2e.browser.visits import serving, visiting
+from tests.support.readme import abridge_event
 from tests.unit.core.builders import DAY, HOUR
 from tests.unit.web.samples import (
     Sample,
     add_unhealthy_target,
     fleet,
     healthy_snapshot,
-    with_customers,
 )
 
 ROOT = Path(__file__).parents[3]
-OUTPUT_BLOCK = re.compile(r"(?<=<!-- output: rotation -->\n).*?(?=<!-- /output -->)", re.DOTALL)
 ROTATOR = (sys.executable, "-m", "rotator")
 
 
-def build_small_fleet() -> Sample:
-    """Return four services, one of which needs attention, and a group of customers."""
+def build_healthy_fleet() -> Sample:
+    """Return three services at different stages of a rotation."""
     sample = Sample()
-    add_unhealthy_target(sample, 2)
     for number, age in ((0, 6 * HOUR), (1, 3 * DAY), (3, 21 * DAY)):
         sample.add(healthy_snapshot(number, age=age))
-    return with_customers(sample, 43)
+    return sample
+
+
+def build_spending(sample: Sample) -> dict[str, BudgetUsage]:
+    """Return this month's spending and the limit of each target of the healthy fleet."""
+    amounts = ((142.18, 500.0), (61.4, 100.0), (18.75, 50.0))
+    return {
+        name: BudgetUsage(spent, spent, limit, "monthly", limit - spent)
+        for name, (spent, limit) in zip(sample.targets, amounts, strict=True)
+    }
+
+
+def build_fleet_with_problem() -> Sample:
+    """Return four services, one of which needs attention."""
+    sample = build_healthy_fleet()
+    add_unhealthy_target(sample, 2)
+    return sample
 
 
 def write_screenshots(directory: Path) -> None:
     """Write the screenshots. Each ends below a whole row or card."""
-    small = build_small_fleet()
+    healthy = build_healthy_fleet()
+    with_problem = build_fleet_with_problem()
     pictures = (
-        ("page-desktop", small, "desktop", "light", ".row >> nth=3"),
-        ("page-dark", small, "desktop", "dark", ".row >> nth=3"),
-        ("page-phone", small, "phone", "light", ".row >> nth=1"),
+        ("page-desktop", healthy, "desktop", "light", ".spenders"),
+        ("page-dark", with_problem, "desktop", "dark", ".row >> nth=2"),
+        ("page-phone", with_problem, "phone", "light", ".row >> nth=0"),
         ("page-thousand", fleet(1000, bad=140, busy=True), "desktop", "light", ".card >> nth=1"),
     )
     with launch_chromium() as browser:
         for name, sample, width, scheme, last_element in pictures:
+            spending = build_spending(sample) if sample is healthy else {}
             with (
-                serving(sample) as address,
+                serving(sample, budget_usage=spending) as address,
                 visiting(browser, address, width=width, scheme=scheme) as visit,
             ):
                 box = visit.page.locator(last_element).bounding_box()
@@ -88,6 +107,15 @@ def run_on_terminal(arguments: list[str], directory: Path, environment: dict[str
     return text.strip("\n")
 
 
+def build_environment(home: Path, sandbox: Sandbox) -> dict[str, str]:
+    return {
+        "HOME": str(home),
+        "PYTHONPATH": str(ROOT),
+        "TERM": "xterm",
+        MANAGEMENT_KEY_ENV_VAR: sandbox.management_key,
+    }
+
+
 def record_rotation() -> str:
     """Follow the README's quickstart against the sandbox, and return the rotation's output.
 
@@ -98,12 +126,7 @@ def record_rotation() -> str:
         application = home / "billing"
         application.mkdir()
         write_sample_env_file(sandbox, home).rename(application / ".env")
-        environment = {
-            "HOME": str(home),
-            "PYTHONPATH": str(ROOT),
-            "TERM": "xterm",
-            MANAGEMENT_KEY_ENV_VAR: sandbox.management_key,
-        }
+        environment = build_environment(home, sandbox)
         options = ["--yes", "--restart", "true", "--base-url", sandbox.openrouter_url]
         run_on_terminal(["add", ".env", *options], application, environment)
         output = run_on_terminal(["rotate", "billing"], application, environment)
@@ -113,15 +136,38 @@ def record_rotation() -> str:
     return output
 
 
-def write_sample_output(readme: Path) -> None:
-    block = f"```text\n$ rotator rotate billing\n{record_rotation()}\n```\n"
-    text, count = OUTPUT_BLOCK.subn(lambda _: block, readme.read_text())
+def record_audit_event() -> str:
+    """Rotate a key in the sandbox's Vault, and return the event of the new key's creation."""
+    with TemporaryDirectory() as temporary, Sandbox() as sandbox:
+        home = Path(temporary).resolve()
+        key = sandbox.account.create_key(f"Bearer {sandbox.management_key}", {"name": "billing"})
+        sandbox.vault.write("apps/billing", {"OPENROUTER_API_KEY": key["key"]})
+        environment = {
+            **build_environment(home, sandbox),
+            "VAULT_ADDR": sandbox.vault_url,
+            "VAULT_TOKEN": sandbox.vault_token,
+        }
+        run_on_terminal(["init", "--yes", "--base-url", sandbox.openrouter_url], home, environment)
+        run_on_terminal(["run", "--once", "--force"], home, environment)
+        lines = (home / "audit.jsonl").read_text().splitlines()
+    *_, outcome = (event for event in map(json.loads, lines) if event["event"] == "key.create")
+    # Lines are broken only between fields, so that the sample stays valid JSON.
+    text = json.dumps(abridge_event(outcome), separators=(", ", ":"))
+    return textwrap.fill(text, 96, subsequent_indent=" ", break_on_hyphens=False)
+
+
+def write_sample_output(readme: Path, name: str, block: str) -> None:
+    marker = f"<!-- output: {name} -->"
+    pattern = re.compile(rf"(?<={marker}\n).*?(?=<!-- /output -->)", re.DOTALL)
+    text, count = pattern.subn(lambda _: block, readme.read_text())
     if count != 1:
-        sys.exit(f"{readme.name} must have exactly one <!-- output: rotation --> block")
+        sys.exit(f"{readme.name} must have exactly one {marker} block")
     readme.write_text(text)
-    print(f"wrote the sample output in {readme.name}")
+    print(f"wrote the {name} sample in {readme.name}")
 
 
 if __name__ == "__main__":
     write_screenshots(ROOT / "docs" / "images")
-    write_sample_output(ROOT / "README.md")
+    rotation = f"```text\n$ rotator rotate billing\n{record_rotation()}\n```\n"
+    write_sample_output(ROOT / "README.md", "rotation", rotation)
+    write_sample_output(ROOT / "README.md", "audit", f"```json\n{record_audit_event()}\n```\n")

@@ -512,8 +512,8 @@ def test_the_docs_list_every_check() -> None:
 
 
 def documented_commands() -> list[str]:
-    status = part("README.md", "## Status\n", "\n## ")
-    samples = FENCE.findall(status + (ROOT / "docs/selftest.md").read_text())
+    quickstart = part("docs/quickstart.md", "## Run the self-test\n", "\n## ")
+    samples = FENCE.findall(quickstart + (ROOT / "docs/selftest.md").read_text())
     lines = (
         line.partition("#")[0].strip() for _, sample in samples for line in sample.splitlines()
     )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shutil
 import tomllib
 
@@ -10,7 +9,6 @@ import certifi
 import pytest
 
 from rotator.config import load
-from tests.support.paths import ROOT
 
 OPENROUTER_FORMS = {
     "dotted keys": "openrouter.base_url = URL  # mine\nopenrouter.management_key.env = VARIABLE",
@@ -19,14 +17,39 @@ OPENROUTER_FORMS = {
 }
 
 
-def write_readme_configuration(user):
-    """Install the README's configuration, with the user's home directory in the place of ``/``.
+HANDWRITTEN = """\
+instance = "prod"
+openrouter.management_key = { file = "/etc/rotator/management-key" }
+store.path = "/var/lib/rotator"
+audit.path = "/var/log/rotator-audit.jsonl"
+
+[policy.standard]
+every = "30d"    # rotate the key at this age
+grace = "1d"     # keep the old key working for at least this long
+
+[[target]]
+name = "billing"
+secret = "secret/billing"        # the store's copy of the key
+files = ["/srv/billing/.env"]    # the application's own file
+key = { limit = 50, limit_reset = "monthly" }
+
+[[hook]]
+on = "published"
+targets = ["billing"]
+call = ["docker", "compose", "up", "-d"]
+directory = "/srv/billing"
+"""
+
+
+def write_configuration_manually(user):
+    """Install `HANDWRITTEN`, with the user's home directory in the place of ``/``.
 
     Only the directories of a new system exist, beside the files that the configuration names.
     """
-    (text,) = re.findall(r"```toml\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     base_url = f'openrouter.base_url = "{user.stand.sandbox.openrouter_url}"\n'
-    user.write(".config/rotator/config.toml", base_url + text.replace('"/', f'"{user.home}/'))
+    user.write(
+        ".config/rotator/config.toml", base_url + HANDWRITTEN.replace('"/', f'"{user.home}/')
+    )
     assert load(user.config).audit.path.is_relative_to(user.home)
     for directory in ("var/lib", "var/log"):
         (user.home / directory).mkdir(parents=True)
@@ -40,11 +63,10 @@ def certificates(user):
     return str(shutil.copy(certifi.where(), user.home / "ca.pem"))
 
 
-def test_the_readmes_configuration_rotates_its_applications_key(user, monkeypatch):
-    write_readme_configuration(user)
+def test_a_handwritten_configuration_rotates_its_applications_key(user, monkeypatch):
+    write_configuration_manually(user)
     monkeypatch.setenv("PATH", str(user.home / "bin"), prepend=":")
     before = user.config.read_text()
-    assert "`rotator add /srv/billing/.env`" in (ROOT / "README.md").read_text()
 
     user.add(user.home / "srv/billing/.env")
     (user.home / "srv/billing/restarted").unlink(missing_ok=True)
@@ -58,7 +80,7 @@ def test_the_readmes_configuration_rotates_its_applications_key(user, monkeypatc
 
 
 def test_the_readmes_hook_belongs_only_to_its_application(user):
-    write_readme_configuration(user)
+    write_configuration_manually(user)
     assert "docker" not in user.add(user.write("shop/.env", user.create_key()))
     user.run("remove", "billing", "--yes")
     assert not load(user.config).hooks
@@ -66,7 +88,7 @@ def test_the_readmes_hook_belongs_only_to_its_application(user):
 
 @pytest.mark.parametrize("newline", ["\n", "\r\n"])
 def test_add_extends_the_readmes_configuration_and_keeps_each_line(user, certificates, newline):
-    write_readme_configuration(user)
+    write_configuration_manually(user)
     user.config.write_text(user.config.read_text(), newline=newline)
     before = user.config.read_bytes().splitlines(keepends=True)
     shop = user.write("shop/.env", user.create_key())
