@@ -27,12 +27,13 @@ from rotator.adapters.clock import SystemClock
 from rotator.events import Phase, ProcessStop, Result
 from rotator.sandbox.consumers import Report
 from rotator.sandbox.demo.audit_events import AuditFollower
-from rotator.sandbox.demo.result import DemoResult, check_outcome
+from rotator.sandbox.demo.overtime import MAX_STALL_SECONDS, Overtime
+from rotator.sandbox.demo.result import DemoResult, check_outcome, list_pending_events
 from rotator.sandbox.demo.targets import TARGET_NAMES, create_initial_keys
 from rotator.sandbox.server import Sandbox
 
-WAIT_SECONDS = 90.0
-"""The timeout of each wait, in seconds. A demo may run 40 seconds longer than requested."""
+WAIT_SECONDS = 300.0
+"""The timeout of each wait, in seconds. On a busy machine, a demo runs longer than requested."""
 
 NO_FAILURES = re.compile(r"applications, 0 failed\s+0 orphaned keys, audit trail intact")
 
@@ -267,3 +268,34 @@ def test_a_lost_key_that_was_deleted_is_not_reported_as_left_over(
         "has not been deleted" in problem
         for problem in check_outcome(idle, audit, trail, Report(), lost).problems
     )
+
+
+# --- waiting for events after the time is up -----------------------------------------------------
+
+
+def test_the_demo_waits_for_each_deletion_and_for_a_key_that_no_ledger_has(
+    idle: Sandbox, tmp_path: Path
+) -> None:
+    trail = AuditFollower(tmp_path / "audit.jsonl")
+    for name in TARGET_NAMES:
+        trail.deleted[name].add(f"old key of {name}")
+    assert list_pending_events(idle, trail, None) == []
+    assert list_pending_events(idle, trail, "old key of evals") == [
+        "the deletion of an old key of evals"
+    ]
+    idle.account.create_key(f"Bearer {idle.management_key}", {"name": "response was lost"})
+    assert list_pending_events(idle, trail, None) == ["every key to be served or retiring"]
+
+
+def test_the_demo_waits_as_long_as_events_keep_arriving() -> None:
+    overtime = Overtime()
+    for step, pending in enumerate((5, 4, 3, 2, 1)):
+        assert not overtime.has_stalled(pending, step * MAX_STALL_SECONDS)
+        assert not overtime.has_stalled(pending, (step + 0.9) * MAX_STALL_SECONDS)
+
+
+def test_rotations_of_other_targets_do_not_keep_a_stalled_demo_running() -> None:
+    overtime = Overtime()
+    for now, pending in enumerate((1, 2, 1)):
+        assert not overtime.has_stalled(pending, now)
+    assert overtime.has_stalled(1, MAX_STALL_SECONDS + 1)

@@ -59,6 +59,8 @@ class AuditFollower:
         self._path = path
         self._offset = 0
         self._partial_line = b""
+        self.starts = 0
+        """The number of times that the daemon has started."""
         self.rotations: Counter[str] = Counter()
         """The number of completed rotations, by target."""
         self.created: set[str] = set()
@@ -87,10 +89,12 @@ class AuditFollower:
         return events
 
     def _count(self, record: dict[str, Any]) -> None:
-        """Add a successful audit record to `created`, `deleted` or `rotations`, by its event."""
+        """Add a successful audit record to the count or set for its event."""
         if record.get("result") != "done":
             return
         match record["event"]:
+            case "process.start":
+                self.starts += 1
             case "key.create":
                 self.created.add(record["key_hash"])
             case "key.delete":

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
 import rotator
+from rotator.sandbox.demo.targets import PATIENCE_SECONDS
 
 
 class Daemon:
@@ -39,6 +41,11 @@ class Daemon:
         """Return the daemon's exit code, or None if it has not exited."""
         return None if self._process is None else self._process.poll()
 
+    def reload(self) -> None:
+        """Send SIGHUP. The daemon must have finished starting, or the signal would end it."""
+        assert self._process is not None
+        self._process.send_signal(signal.SIGHUP)
+
     def kill(self) -> None:
         """Send SIGKILL, which simulates the loss of the daemon's machine, and wait for the exit."""
         if self._process is not None:
@@ -48,12 +55,12 @@ class Daemon:
     def stop(self) -> int | None:
         """Send SIGTERM and return the exit code, or None if the daemon had to be killed.
 
-        The daemon gets ten seconds to exit.
+        The daemon enforces its own ``shutdown_grace``, so the timeout here is only a last resort.
         """
         assert self._process is not None
         self._process.terminate()
         try:
-            return self._process.wait(10)
+            return self._process.wait(2 * PATIENCE_SECONDS)
         except subprocess.TimeoutExpired:
             return None
         finally:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -74,14 +74,27 @@ class DemoResult:
         }
 
 
-def has_completed_lifecycles(trail: AuditFollower, lost: str | None) -> bool:
-    """Return whether every target has had an old key deleted, and the lost key is deleted too.
+def list_pending_events(sandbox: Sandbox, trail: AuditFollower, lost: str | None) -> list[str]:
+    """Return what must still happen before the daemon can stop and `check_outcome` can pass.
 
     `lost` is the hash of the key that the crash orphaned, or None. It does not count as an old key.
     """
-    return is_lost_key_deleted(trail, lost) and all(
-        trail.deleted[name] - {lost} for name in TARGET_NAMES
-    )
+    pending = [
+        f"the deletion of an old key of {name}"
+        for name in TARGET_NAMES
+        if not trail.deleted[name] - {lost}
+    ]
+    # A claim does not settle a key: the claim of an interrupted rotation can expire during the
+    # shutdown, which leaves its key orphaned until the next key listing.
+    ledgers = [replace(ledger, claim=None) for ledger in _read_ledgers(sandbox).values()]
+    if _find_orphans(sandbox, ledgers, {served_hash(sandbox, name) for name in TARGET_NAMES}):
+        pending.append("every key to be served or retiring")
+    return pending
+
+
+def count_claims(sandbox: Sandbox) -> int:
+    """Return the number of targets that are in the middle of an action."""
+    return sum(ledger.claim is not None for ledger in _read_ledgers(sandbox).values())
 
 
 def is_lost_key_deleted(trail: AuditFollower, lost: str | None) -> bool:
@@ -102,9 +115,7 @@ def check_outcome(
     Args:
         lost: the hash of the key whose creation the crash interrupted, if any.
     """
-    ledgers_by_name = {
-        name: ledger for name in TARGET_NAMES if (ledger := _read_ledger(sandbox, name))
-    }
+    ledgers_by_name = _read_ledgers(sandbox)
     ledgers = list(ledgers_by_name.values())
     served = {name: served_hash(sandbox, name) for name in TARGET_NAMES}
     orphans = _find_orphans(sandbox, ledgers, set(served.values()))
@@ -148,6 +159,11 @@ def check_outcome(
 def pluralize(count: int, name: str) -> str:
     """Format a count with its noun, such as ``1 request`` or ``1,200 requests``."""
     return f"{count:,} {name}{'' if count == 1 else 's'}"
+
+
+def _read_ledgers(sandbox: Sandbox) -> dict[str, Ledger]:
+    """Return the ledgers that exist, by target name."""
+    return {name: ledger for name in TARGET_NAMES if (ledger := _read_ledger(sandbox, name))}
 
 
 def _read_ledger(sandbox: Sandbox, name: str) -> Ledger | None:

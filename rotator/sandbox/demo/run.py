@@ -21,22 +21,31 @@ from rotator.sandbox.demo.audit_events import (
     DemoEvent,
 )
 from rotator.sandbox.demo.daemon import Daemon
+from rotator.sandbox.demo.overtime import MAX_STALL_SECONDS, Overtime
 from rotator.sandbox.demo.result import (
     DemoResult,
     check_outcome,
-    has_completed_lifecycles,
+    count_claims,
     is_lost_key_deleted,
+    list_pending_events,
     pluralize,
 )
 from rotator.sandbox.demo.screen import Screen
 from rotator.sandbox.demo.story import describe_crash, describe_recovery
-from rotator.sandbox.demo.targets import SETTINGS, create_consumers, create_initial_keys
+from rotator.sandbox.demo.targets import (
+    SETTINGS,
+    TARGET_NAMES,
+    create_consumers,
+    create_initial_keys,
+    postpone_rotations,
+)
 from rotator.sandbox.faults import Fault, FaultKind
 from rotator.sandbox.server import Sandbox
 
 _TICK_SECONDS = 0.1
-_MAX_OVERTIME_SECONDS = 40.0
-"""The extra seconds that a slow machine gets until every target has had an old key deleted."""
+_MIN_SECONDS_FOR_CRASH = 15
+_MAX_HOLD_SECONDS = 0.5
+"""How long the crash waits for other rotations to end. This is below the daemon's request timeout."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,8 +65,8 @@ def run_demo(folder: Path, seconds: int, screen: Screen, program: Program) -> De
     """Run the demo, and return its counts and problems.
 
     The configuration, audit trail and log are written to the empty directory `folder`. The demo
-    lasts `seconds`, plus up to 40 more until every target has had an old key deleted. With at least
-    15 `seconds`, the daemon is killed and restarted once.
+    lasts `seconds`, and then continues until every target has had an old key deleted. With at least
+    15 `seconds`, the daemon is killed once, and the demo also waits for its recovery.
     """
     with ExitStack() as stack:
         return _Demo(stack, folder, seconds, screen, program).run()
@@ -85,6 +94,10 @@ class _Demo:
         self._targets: dict[str, Any] = {}
         self._lost_hash: str | None = None
         self._killed = False
+        self._has_crash = seconds >= _MIN_SECONDS_FOR_CRASH
+        self._is_recovery_pending = self._has_crash
+        self._overtime = Overtime()
+        self._problems: list[str] = []
         self._interrupted = False
         for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             previous_handler = signal.signal(signal_number, self._handle_signal)
@@ -98,42 +111,61 @@ class _Demo:
 
     def run(self) -> DemoResult:
         """Rotate keys until the time is up, stop everything, and return the checked outcome."""
-        problems = []
         with self._screen:
             self._daemon.start()
             crash = self._crash_scenario()
+            wind_down = self._wind_down()
             ticks = 0
             while not self._is_over():
                 time.sleep(_TICK_SECONDS)
                 self._show_new_events()
                 next(crash, None)
+                next(wind_down, None)
                 if ticks % 4 == 0:
                     self._draw()
                 ticks += 1
             if (code := self._daemon.exit_code() or self._daemon.stop()) != 0:
-                problems.append(f"the daemon did not stop properly (exit code {code})")
-            # Show that the applications keep working without the daemon.
-            time.sleep(2 * _TICK_SECONDS)
+                self._problems.append(f"the daemon did not stop properly (exit code {code})")
+            self._wait_for_requests()
             report = self._applications.stop()
             self._show_new_events()
             self._draw()
         result = check_outcome(self._sandbox, self._audit, self._trail, report, self._lost_hash)
-        return replace(result, problems=problems + result.problems, interrupted=self._interrupted)
+        return replace(
+            result, problems=self._problems + result.problems, interrupted=self._interrupted
+        )
 
     def _is_over(self) -> bool:
         """Return whether to stop: on a signal, an unplanned daemon exit, or when time is up.
 
-        The time is extended by up to 40 seconds while no request has failed, and a target has had
-        no old key deleted or the lost key still exists.
+        While no request has failed, the demo continues after its time until all expected events
+        have happened. If they stop arriving, that is recorded as a problem.
         """
         if self._interrupted or (self._daemon.exit_code() is not None and not self._killed):
             return True
-        elapsed = time.monotonic() - self._start
-        finished = (
-            has_completed_lifecycles(self._trail, self._lost_hash)
-            or self._applications.report().failures
-        )
-        return elapsed > self._seconds + (0 if finished else _MAX_OVERTIME_SECONDS)
+        now = time.monotonic()
+        if now <= self._start + self._seconds:
+            return False
+        pending = list_pending_events(self._sandbox, self._trail, self._lost_hash)
+        if self._is_recovery_pending:
+            pending += ["the recovery"] if self._lost_hash else ["the crash", "the recovery"]
+        if not pending or self._applications.report().failures:
+            return True
+        if has_stalled := self._overtime.has_stalled(len(pending), now):
+            self._problems.append(
+                f"waited {MAX_STALL_SECONDS:.0f} seconds for {', '.join(pending)}; "
+                "run the demo with --keep DIR, and read DIR/daemon.log"
+            )
+        return has_stalled
+
+    def _wait_for_requests(self) -> None:
+        """Wait for another request of each application, to show that it works without the daemon."""
+        before = self._applications.report()
+        for name in TARGET_NAMES:
+            # The first request to end may have begun while the daemon was still running.
+            expected = before.counts_for(name)[0] + 2
+            while self._applications.report().counts_for(name)[0] < expected:
+                time.sleep(_TICK_SECONDS)
 
     def _show_new_events(self) -> None:
         """Read new audit records, which updates the counts, and display their events."""
@@ -142,6 +174,8 @@ class _Demo:
 
     def _draw(self) -> None:
         """Run ``rotator status --json`` in this process and redraw the display from its output."""
+        if not self._screen.shows_status:
+            return  # The command would take CPU time from the simulated services in this process.
         output = StringIO()
         with redirect_stdout(output):
             self._program.call(["--config", str(self._config), "status", "--json"])
@@ -161,10 +195,11 @@ class _Demo:
 
         A demo of less than 15 seconds has no crash.
         """
-        if self._seconds < 15:
+        if not self._has_crash:
             return
         while time.monotonic() < self._start + 0.35 * self._seconds:
             yield
+        earlier_keys = {key["hash"] for key in self._sandbox.account.all_keys()}
         delay_response = Fault(
             kind=FaultKind.LATENCY,
             api="openrouter",
@@ -174,30 +209,21 @@ class _Demo:
             seconds=30,
         )
         fault = self._sandbox.faults.add(delay_response)
-        suspect = None
-        since = 0.0
-        while True:
+        while not self._sandbox.faults.hits(fault):
             yield
-            candidate = (
-                self._find_unacknowledged_key() if self._sandbox.faults.hits(fault) else None
-            )
-            # An ordinary response may still be in flight, so require the same key on two ticks.
-            if candidate != suspect:
-                suspect = candidate
-                since = time.monotonic()
-            elif candidate is not None:
-                # A single interrupted rotation is easier to follow, so let the others finish.
-                key_hash, name = candidate
-                other_claims = (
-                    target["claim"] for target in self._targets.values() if target["name"] != name
-                )
-                if not any(other_claims) or time.monotonic() > since + 1:
-                    break
+        # A single interrupted rotation is easier to follow, so let the others finish.
+        hold_until = time.monotonic() + _MAX_HOLD_SECONDS
+        while count_claims(self._sandbox) > 1 and time.monotonic() < hold_until:
+            yield
         self._killed = True
         self._daemon.kill()
         self._sandbox.faults.clear()
-        self._lost_hash = key_hash
+        # Only now is the audit trail final, so a key that it lacks is lost and not just in flight.
         self._show_new_events()
+        while (lost := self._find_unacknowledged_key(earlier_keys)) is None:
+            yield
+        key_hash, name = lost
+        self._lost_hash = key_hash
         self._screen.add_event(
             DemoEvent(datetime.now(UTC), DAEMON_TARGET, "killed", note="kill -9")
         )
@@ -206,14 +232,37 @@ class _Demo:
             yield
         self._daemon.start()
         self._killed = False
-        while not is_lost_key_deleted(self._trail, key_hash):
+        while not self._has_last_daemon_started() or not is_lost_key_deleted(self._trail, key_hash):
             yield
+        self._is_recovery_pending = False
         self._screen.announce(describe_recovery(key_hash), "bold green")
 
-    def _find_unacknowledged_key(self) -> tuple[str, str] | None:
-        """Return the hash and target of a created key that is not in the audit trail yet."""
+    def _has_last_daemon_started(self) -> bool:
+        """Return whether the daemon has started, and is not going to be killed."""
+        return self._trail.starts == (2 if self._has_crash else 1)
+
+    def _wind_down(self) -> Iterator[None]:
+        """End the rotations when the time is up. Advance this generator every tick.
+
+        On a busy machine, rotations every few seconds never leave a target idle. The observation of
+        each resync is then outdated before it is used, and no resync finds the orphaned key.
+        """
+        while not (
+            time.monotonic() > self._start + self._seconds
+            and self._has_last_daemon_started()
+            and all(self._trail.rotations[name] for name in TARGET_NAMES)
+        ):
+            yield
+        postpone_rotations(self._config)
+        self._daemon.reload()
+        note = "no more rotations; old keys retire"
+        self._screen.add_event(DemoEvent(datetime.now(UTC), DAEMON_TARGET, "reload", note=note))
+
+    def _find_unacknowledged_key(self, earlier_keys: set[str]) -> tuple[str, str] | None:
+        """Return the hash and target of a key that is new, and is not in the audit trail."""
+        known = earlier_keys | self._trail.created
         for key in self._sandbox.account.all_keys():
             marker = parse_marker(key["name"])
-            if marker is not None and key["hash"] not in self._trail.created:
+            if marker is not None and key["hash"] not in known:
                 return key["hash"], marker.target
         return None

@@ -52,6 +52,9 @@ _EVENT_HEADER = _format_row("TIME", "TARGET", "EVENT", "KEY", "")
 class Screen:
     """The interface of the demo's displays. This base class shows nothing, as ``--json`` needs."""
 
+    shows_status = False
+    """Whether `show` displays anything."""
+
     def __init__(self) -> None:
         self.start = datetime.now(UTC)
 
@@ -102,6 +105,8 @@ class PlainScreen(Screen):
 
 class LiveScreen(Screen):
     """The display for terminals, which is redrawn several times per second."""
+
+    shows_status = True
 
     def __init__(self, console: Console) -> None:
         super().__init__()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from rotator.sandbox.consumers import ConsumerFleet, ConsumerTarget
 from rotator.sandbox.openrouter import key_hash
 from rotator.sandbox.server import Sandbox
@@ -13,22 +15,27 @@ TARGET_NAMES = ("support-bot", "chat-frontend", "billing-api", "evals")
 KEY_CACHE_SECONDS = 0.8
 """The seconds for which an application caches its key. This is shorter than the grace period."""
 
+PATIENCE_SECONDS = 60
+"""The timeout of an application's request and of the daemon's shutdown, ample for a busy machine."""
+
 _FIELD = "OPENROUTER_API_KEY"
 
-SETTINGS = """
+_ROTATION_INTERVAL = 'every = "5s"'
+
+SETTINGS = f"""
 [daemon]
 heartbeat = "500ms"
 resync = "10s"
 claim_timeout = "6s"
-shutdown_grace = "10s"
+shutdown_grace = "{PATIENCE_SECONDS}s"
 adopt_over = "0s"
 
 [policy.seconds]
-every = "5s"
+{_ROTATION_INTERVAL}
 jitter = "2s"
 min_age = "1s"
 grace = "2s"
-drain = { quiet_for = "1s", deadline = "30s" }
+drain = {{ quiet_for = "1s", deadline = "30s" }}
 quarantine = "2s"
 """ + "".join(
     f"""
@@ -40,6 +47,12 @@ policy = "seconds"
 """
     for name in TARGET_NAMES
 )
+
+
+def postpone_rotations(config: Path) -> None:
+    """Change the configuration file so that no further rotation is due during the demo."""
+    text = config.read_text(encoding="utf-8")
+    config.write_text(text.replace(_ROTATION_INTERVAL, 'every = "15m"'), encoding="utf-8")
 
 
 def create_initial_keys(sandbox: Sandbox) -> None:
@@ -61,6 +74,7 @@ def create_consumers(sandbox: Sandbox) -> ConsumerFleet:
         vault_token=sandbox.vault.add_token(("applications",)),
         rate=40.0,
         cache_for=KEY_CACHE_SECONDS,
+        timeout=PATIENCE_SECONDS,
     )
 
 
